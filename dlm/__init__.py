@@ -9,8 +9,7 @@
 from typing import TYPE_CHECKING
 
 from dlm.client.client import Client, connect
-from dlm.client.lock import Lock
-from dlm.client.multilock import HeldAll, LockAll
+from dlm.client.lock import Lock, LockAll
 from dlm.errors import (
     ConfigError,
     Deadlock,
@@ -29,6 +28,7 @@ from dlm.errors import (
     NotHeld,
     NotSupported,
     PermissionDenied,
+    SessionLost,
     SpaceBusy,
     SpaceExists,
     StaleFence,
@@ -36,7 +36,7 @@ from dlm.errors import (
 from dlm.libdlm.lockspace import Lockspace
 from dlm.libdlm.status import Lksb, Status
 from dlm.recipes import Barrier, Counter, Election, Semaphore
-from dlm.session.held import Held, Loss
+from dlm.session.held import Held, HeldAll, Loss
 from dlm.session.transaction import Transaction
 from dlm.types.deadlock import Waiting
 from dlm.types.failures import FailureInfo, Recovery
@@ -55,9 +55,9 @@ __all__ = [
     "ForkedProcess", "Held", "HeldAll", "HeldAt", "Holder", "InvalidRequest", "Lksb", "Lock", "LockAll",
     "LockBusy", "LockCancelled", "LockError", "LockEvent", "LockInfo", "LockLost", "LockSuspended",
     "LockTimeout", "Lockspace", "Loss", "Mode", "NameHistory", "NoQuorum", "NoSuchSpace", "NotConnected",
-    "NotHeld", "NotSupported", "Outcome", "Party", "PermissionDenied", "Recovery", "Semaphore", "SpaceBusy",
-    "SpaceExists", "SpaceInfo", "StaleFence", "Status", "Transaction", "Wait", "Waiting", "Why", "Withheld",
-    "connect",
+    "NotHeld", "NotSupported", "Outcome", "Party", "PermissionDenied", "Recovery", "Semaphore", "SessionLost",
+    "SpaceBusy", "SpaceExists", "SpaceInfo", "StaleFence", "Status", "Transaction", "Wait", "Waiting", "Why",
+    "Withheld", "connect",
 ]  # fmt: skip
 
 #: Imported when it is first used. Importing asyncio takes as long as all the rest, and few programs need these.

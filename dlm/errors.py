@@ -13,7 +13,8 @@
     │   ├── LockCancelled    the request was withdrawn
     │   └── ForkedProcess    also RuntimeError: the handle belongs to the parent process
     ├── NotConnected         also ConnectionError: there is no daemon
-    │   └── NoQuorum         the node is not in the primary component
+    │   ├── NoQuorum         the node is not in the primary component
+    │   └── SessionLost      the daemon has restarted, and the caller still relies on a lock that is lost
     ├── PermissionDenied     also PermissionError: a lockspace of another user
     ├── SpaceExists          the lockspace exists already
     ├── SpaceBusy            the lockspace has locks, or is being released
@@ -34,7 +35,7 @@ if TYPE_CHECKING:
 __all__ = [
     "ConfigError", "DLMError", "Deadlock", "ForkedProcess", "InvalidRequest", "LockBusy", "LockCancelled",
     "LockError", "LockLost", "LockSuspended", "LockTimeout", "NoQuorum", "NoSuchSpace", "NotConnected",
-    "NotHeld", "NotSupported", "PermissionDenied", "SpaceBusy", "SpaceExists", "StaleFence",
+    "NotHeld", "NotSupported", "PermissionDenied", "SessionLost", "SpaceBusy", "SpaceExists", "StaleFence",
 ]  # fmt: skip
 
 
@@ -73,11 +74,17 @@ class LockError(DLMError):
 
 
 class LockTimeout(LockError, TimeoutError):
-    """The lock was not granted within ``timeout`` seconds; 0: it was not free. The request is withdrawn."""
+    """The lock was not granted within ``timeout`` seconds; 0: it was not free. The request is withdrawn.
 
-    def __init__(self, message: str = "", *, name: bytes = b"", timeout: float | None = None) -> None:
+    ``reason``: ``held`` (by others), ``no_quorum``, ``recovery`` (grants wait after a failure), ``no_daemon``.
+    """
+
+    def __init__(
+        self, message: str = "", *, name: bytes = b"", timeout: float | None = None, reason: str = "held"
+    ) -> None:
         super().__init__(message, name=name)
         self.timeout = timeout
+        self.reason = reason
 
 
 class LockLost(LockError):
@@ -130,7 +137,7 @@ class LockCancelled(LockError):
 
 
 class ForkedProcess(LockError, RuntimeError):
-    """A child process used a client or handle of its parent. Call ``dlm.connect()`` in the child."""
+    """A child process used a lock handle or an embedded node of its parent."""
 
 
 class NotConnected(DLMError, ConnectionError):
@@ -143,6 +150,22 @@ class NotConnected(DLMError, ConnectionError):
 
 class NoQuorum(NotConnected):
     """The node is not in the primary component, and the request was not to wait for that."""
+
+
+class SessionLost(NotConnected):
+    """The daemon has restarted, and the caller has not been told that it has lost the locks of ``handles``.
+
+    It gets no new lock before it has left their ``with`` blocks, or has released or checked these handles.
+    """
+
+    handles: tuple[Any, ...] = ()
+
+    def __init__(self, message: str = "", *, handles: tuple[Any, ...] = ()) -> None:
+        super().__init__(message)
+        self.handles = handles
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _rebuild, (type(self), str(self)), {**self.__dict__, "handles": ()}  # they belong to this process
 
 
 class InvalidRequest(DLMError, ValueError):

@@ -2,10 +2,11 @@
 
 from dlm.aio.cancel import CancelOnLost
 from dlm.aio.client import AsyncClient
-from dlm.aio.held import AsyncHeld, AsyncLoss
-from dlm.aio.lock import AsyncLock
-from dlm.aio.multilock import AsyncHeldAll, AsyncLockAll
+from dlm.aio.held import AsyncHeld, AsyncHeldAll, AsyncLoss
+from dlm.aio.lock import AsyncLock, AsyncLockAll, AsyncReentrantLock
+from dlm.aio.recipes import AsyncBarrier, AsyncCounter, AsyncElection, AsyncPermit, AsyncSemaphore, AsyncTerm
 
 __all__ = [
-    "AsyncClient", "AsyncHeld", "AsyncHeldAll", "AsyncLock", "AsyncLockAll", "AsyncLoss", "CancelOnLost",
+    "AsyncBarrier", "AsyncClient", "AsyncCounter", "AsyncElection", "AsyncHeld", "AsyncHeldAll", "AsyncLock",
+    "AsyncLockAll", "AsyncLoss", "AsyncPermit", "AsyncReentrantLock", "AsyncSemaphore", "AsyncTerm", "CancelOnLost",
 ]  # fmt: skip

@@ -3,18 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from typing import Any
 
-from dlm.aio.callbacks import Subscription
-from dlm.errors import LockLost, NotHeld
-from dlm.session.entered import Entered
-from dlm.session.handle import AnyHandle, add_loss
+from dlm.errors import LockLost
+from dlm.session.any_handle import AnyHandle, add_loss
+from dlm.session.callbacks import Subscription
 
-if TYPE_CHECKING:
-    from dlm.aio.session import AsyncSession
-
-__all__ = ["AsyncEntered", "CancelOnLost", "leave"]
+__all__ = ["CancelOnLost", "raise_loss"]
 
 
 class CancelOnLost:
@@ -24,8 +19,8 @@ class CancelOnLost:
     as well it stays a ``CancelledError``. Each object is for one block.
     """
 
-    def __init__(self, session: AsyncSession, held: AnyHandle) -> None:
-        self._session = session
+    def __init__(self, held: AnyHandle) -> None:
+        self._session = held._session
         self._held = held
         self._task: asyncio.Task[Any] | None = None
         self._cancelling = 0  #: how many cancellations were requested before the block
@@ -40,17 +35,16 @@ class CancelOnLost:
         if self._task is not None:
             raise RuntimeError("this was entered before")
         self._task, self._cancelling = task, task.cancelling()
-        self._entry = self._session.watch.add(self._held, self._on_end)
+        self._entry = self._session.watch.add(self._held, self._on_lost)
 
-    def _on_end(self, reason: str | None) -> None:
+    def _on_lost(self, held: AnyHandle, reason: str) -> None:
         """Cancel the task. The event loop calls this, so the task is waiting somewhere and is interrupted there."""
-        if reason is None or self._task is None:
-            return
+        assert self._task is not None
         self._lost = self._held.loss_error()
         if self._lost is not None:
             self._task.cancel()
         else:  # the lease is valid again
-            self._entry = self._session.watch.add(self._held, self._on_end)
+            self._entry = self._session.watch.add(self._held, self._on_lost)
 
     def stop(self, error: BaseException | None) -> tuple[LockLost | None, bool]:
         """End the block. Return the loss, if there was one, and whether ``error`` is only our cancellation."""
@@ -76,47 +70,3 @@ def raise_loss(lost: LockLost | None, ours: bool, error: BaseException | None) -
     if ours:
         raise lost from error
     add_loss(error, lost)
-
-
-class _Releasable(Protocol):
-    @property
-    def released(self) -> bool: ...
-
-    def cancel_on_lost(self) -> CancelOnLost: ...
-
-    def release(self) -> Coroutine[Any, Any, None]: ...
-
-
-R = TypeVar("R", bound=_Releasable)
-
-
-class AsyncEntered(Generic[R]):
-    """What tasks have entered by one object; see ``Entered``. Its loss cancels the task, if that is wanted."""
-
-    def __init__(self, cancel_on_lost: bool) -> None:
-        self._cancel_on_lost = cancel_on_lost
-        self._entered: Entered[tuple[R, CancelOnLost | None]] = Entered(asyncio.current_task)
-
-    def push(self, held: R) -> R:
-        """Add what this task has entered, and return it."""
-        guard = held.cancel_on_lost() if self._cancel_on_lost else None
-        if guard is not None:
-            guard.start()
-        self._entered.push((held, guard))
-        return held
-
-    async def leave(self, error: BaseException | None) -> None:
-        """Release what this task has entered last."""
-        await leave(*self._entered.pop(), error)
-
-
-async def leave(held: _Releasable, guard: CancelOnLost | None, error: BaseException | None) -> None:
-    """Release ``held`` at the end of its block, which has raised ``error`` or nothing."""
-    lost, ours = (None, False) if guard is None else guard.stop(error)
-    if not held.released:
-        try:
-            await held.release()  # never waits
-        except (LockLost, NotHeld) as late:
-            if lost is None:
-                add_loss(error, late)
-    raise_loss(lost, ours, error)

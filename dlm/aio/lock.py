@@ -1,64 +1,117 @@
-"""What ``AsyncClient.lock`` returns: a lock to be taken by ``async with``."""
+"""Lock objects for tasks: what ``AsyncClient.lock`` and ``AsyncClient.all`` return."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable
+from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypeVar, overload
 
-from dlm.aio.cancel import AsyncEntered
-from dlm.aio.held import AsyncHeld, OnLost
-from dlm.session.deadline import checked_timeout
-from dlm.types.locks import Holder, Mode
-from dlm.types.names import name_text
+from dlm.aio.cancel import CancelOnLost, raise_loss
+from dlm.aio.held import AsyncHandle, AsyncHeld, AsyncHeldAll
+from dlm.client.lock import LockAllBase
+from dlm.recipes.lock_object import LockObject, NamedLock
+from dlm.recipes.reentrant import ReentrantBase
+from dlm.session.blocks import Entry, pop_entry
+from dlm.session.deadline import Timeout
+from dlm.session.flows import Claims, async_call
 
-if TYPE_CHECKING:
-    from dlm.aio.lock_client import AsyncLockClient
-    from dlm.session.requests import WhenNoQuorum
+__all__ = ["AsyncBlock", "AsyncLock", "AsyncLockAll", "AsyncReentrantLock"]
 
-__all__ = ["AsyncLock"]
+T = TypeVar("T")
+A = TypeVar("A", bound=AsyncHandle)
 
 
-class AsyncLock:
-    """A name with a mode and a time-out. Reusable, also by several tasks at once. Not reentrant."""
+class AsyncBlock(ABC, Generic[T]):
+    """A context manager for tasks. It needs no keeper, as a cancellation arrives only where a task waits."""
 
-    def __init__(
-        self,
-        client: AsyncLockClient,
-        name: bytes,
-        mode: Mode,
-        timeout: float | None,
-        no_quorum: WhenNoQuorum,
-        on_lost: OnLost | None,
-        cancel_on_lost: bool,
-        xid: int | None,
-    ) -> None:
-        self.name = name
-        self.mode = mode
-        self.timeout = checked_timeout(timeout)
-        self._client = client
-        self._no_quorum: WhenNoQuorum = no_quorum
-        self._on_lost = on_lost
-        self._xid = xid
-        self._entered: AsyncEntered[AsyncHeld] = AsyncEntered(cancel_on_lost)
+    _cancels = False
 
-    async def acquire(self) -> AsyncHeld:
-        """Acquire the lock without ``async with`` and return its handle. ``cancel_on_lost`` does not apply then."""
-        return await self._client.acquire(
-            self.name, self.mode, self.timeout, no_quorum=self._no_quorum, on_lost=self._on_lost, xid=self._xid
-        )
+    def _cancelling(self, on_lost: bool) -> Self:
+        """Say whether a loss cancels the task in the block, and return the object."""
+        self._cancels = on_lost
+        return self
 
-    async def holders(self) -> tuple[Holder, ...] | None:
-        """Return who holds the name; see ``AsyncClient.holders``."""
-        return await self._client.holders(self.name)
+    @abstractmethod
+    async def _enter(self, claims: Claims) -> T:
+        """Take what the block needs, and return it."""
 
-    async def contenders(self) -> tuple[Holder, ...] | None:
-        """Return who waits for the name; see ``AsyncClient.contenders``."""
-        return await self._client.contenders(self.name)
+    async def _exit(self, value: Any, error: BaseException | None) -> None:
+        """Give it back. ``error`` is what the block has raised."""
+        await value.__aexit__(None, error, None)
 
-    async def __aenter__(self) -> AsyncHeld:
-        return self._entered.push(await self.acquire())
+    async def __aenter__(self) -> T:
+        entry = Entry()
+        try:
+            value = await self._enter(entry)
+            guard = CancelOnLost(value) if self._cancels and isinstance(value, AsyncHandle) else None
+            if guard is not None:
+                guard.start()
+            entry.value, entry.who = (value, guard), asyncio.current_task()
+            vars(self).setdefault("_entries", []).append(entry)
+            return value
+        except BaseException:
+            entry.abandon()
+            raise
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        await self._entered.leave(error)
+        entry = pop_entry(vars(self)["_entries"], asyncio._get_running_loop() and asyncio.current_task())
+        value, guard = entry.value
+        try:
+            lost, ours = guard.stop(error) if guard else (None, False)
+            await self._exit(value, lost or error)
+        except BaseException:
+            entry.abandon()
+            raise
+        raise_loss(lost, ours, error)
 
-    def __repr__(self) -> str:
-        return f"<dlm.AsyncLock {name_text(self.name)!r} {self.mode.name} timeout={self.timeout}>"
+
+class AsyncLockObject(LockObject[A], AsyncBlock[A]):
+    """The methods of a lock object for tasks. ``cancel_on_lost`` applies only to ``async with``."""
+
+    if TYPE_CHECKING:
+
+        @overload
+        async def acquire(self, blocking: Literal[True] = True, timeout: Timeout = ...) -> A: ...
+        @overload
+        async def acquire(self, blocking: bool, timeout: Timeout = ...) -> A | None: ...
+        async def acquire(self, blocking: bool = True, timeout: Timeout = ...) -> A | None: ...
+
+    else:
+        acquire = async_call(LockObject._acquire)
+
+    def release(self) -> Awaitable[None]:
+        """Undo an ``acquire``, at once: with ``await`` or without. Raises what ``Lock.release`` raises."""
+        if (held := self._due()) is not None and (lost := held._release(False, False)[0]) is not None:
+            raise lost
+        done = asyncio.get_running_loop().create_future()
+        done.set_result(None)
+        return done
+
+    async def locked(self) -> bool:
+        """True if anybody in the cluster holds it."""
+        return await self._locked()
+
+    async def _enter(self, claims: Claims) -> A:
+        return await self._take(claims, self.timeout)
+
+
+class AsyncLock(NamedLock[AsyncHeld], AsyncLockObject[AsyncHeld]):
+    """A name with a mode and a time-out."""
+
+    holders = NamedLock._holders
+    contenders = NamedLock._contenders
+
+
+class AsyncReentrantLock(ReentrantBase[AsyncHeld], AsyncLock):
+    """The lock that ``client.lock(name, reentrant=True)`` returns; see ``ReentrantBase``."""
+
+    async def _exit(self, value: AsyncHeld, error: BaseException | None) -> None:
+        if value._session.foreign or self._due():
+            await super()._exit(value, error)
+
+
+class AsyncLockAll(LockAllBase[AsyncHeldAll], AsyncLockObject[AsyncHeldAll]):
+    """A multi-lock for tasks."""
+
+    handle_class = AsyncHeldAll

@@ -1,60 +1,76 @@
-"""The methods of ``Client`` for node failures, and for applications that recover from them: docs/failures.md."""
+"""The clients' methods for node failures, and for applications that recover from them: docs/failures.md."""
 
 from __future__ import annotations
 
-import time
-from typing import TYPE_CHECKING
+import contextlib
+from typing import Any
 
-from dlm.errors import NotConnected
-from dlm.session.requests import recovered_args
+from dlm.session.deadline import Deadline, Timeout
+from dlm.session.lock_client import LockClient
+from dlm.session.session import Session
 from dlm.types.failures import FailureInfo, Recovery
 
-if TYPE_CHECKING:
-    from dlm.session.session import Session
-
-__all__ = ["ClientFailures"]
+__all__ = ["failures", "next_recovery", "purge", "recovered", "recoveries"]
 
 
-class ClientFailures:
-    """A part of ``Client``."""
+async def failures(self: LockClient[Any]) -> list[FailureInfo]:
+    """Return the failures that grants wait for, in all lockspaces, as this node knows them."""
+    return [FailureInfo.from_row(row) for row in await self.call("failures", {})]
 
-    _session: Session
 
-    def failures(self) -> list[FailureInfo]:
-        """Return the failures that grants wait for, in all lockspaces, as this node knows them."""
-        return [FailureInfo.from_row(row) for row in self._session.call("failures", {})]
+async def recoveries(self: LockClient[Any]) -> list[Recovery]:
+    """Return what an application has to recover from in this client's lockspace, oldest failure first."""
+    return [Recovery.from_row(row) for row in await self.call("recoveries", {})]
 
-    def recoveries(self) -> list[Recovery]:
-        """Return what an application has to recover from in this client's lockspace, oldest failure first."""
-        args = {"space": self._session.space}
-        return [Recovery.from_row(row) for row in self._session.call("recoveries", args)]
 
-    def next_recovery(self, timeout: float | None = None) -> Recovery | None:
-        """Wait for the next failure that is ready for recovery, and return it; ``None`` after ``timeout`` seconds.
+async def next_recovery(self: LockClient[Any], timeout: Timeout = None) -> Recovery | None:
+    """Wait for the next failure that is ready for recovery, and return it; ``None`` after ``timeout`` seconds.
 
-        Only failures in this client's lockspace count, and each is returned once. Every program that waits gets it,
-        at all nodes.
-        """
-        session = self._session
-        limit = None if timeout is None else time.monotonic() + timeout
-        session.call("recover_watch", {"space": session.space})
-        with session.changed:
-            while (row := session.take_recovery()) is None:
-                if session.closed:
-                    raise NotConnected(f"the session has ended: {session.closed}")
-                rest = None if limit is None else limit - time.monotonic()
-                if rest is not None and rest <= 0:
-                    return None
-                session.changed.wait(rest)
-        return Recovery.from_row(row)
+    Only failures in this client's lockspace count, and each is returned once. Every program that waits gets it,
+    at all nodes.
+    """
+    deadline = Deadline(timeout)
 
-    def recovered(self, what: Recovery | int) -> None:
-        """Report that the application has recovered from a failure. Then others can get the locks of that node.
+    async def watch(session: Session) -> Recovery | None:
+        await session.call("recover_watch", {"space": session.space})
+        pushed = session.recoveries[session.space]
+        while await session.driver.wait(lambda: pushed or session.closed, deadline.rest(), session.changed):
+            with contextlib.suppress(IndexError):  # another thread was first
+                return Recovery.from_row(pushed.pop(0))
+            session.check_open()
+        return None
 
-        ``what`` is the ``Recovery``, or the id of a node for all its failures in this client's lockspace. The
-        method returns when all members know.
+    return await self.attempt(watch)
 
-        Raises ``InvalidRequest`` with the code ``no_failure`` (nothing waits for that) or ``early``, ``NoQuorum``,
-        and ``NotConnected`` if the outcome is not known: ``recoveries`` shows it later.
-        """
-        self._session.call("recovered", recovered_args(self._session.space, what))
+
+async def recovered(self: LockClient[Any], what: Recovery | int) -> None:
+    """Report that the application has recovered from a failure. Then others can get the locks of that node.
+
+    ``what`` is the ``Recovery``, or the id of a node for all its failures in this client's lockspace. The
+    method returns when all members know.
+
+    Raises ``InvalidRequest`` with the code ``no_failure`` (nothing waits for that) or ``early``, ``NoQuorum``,
+    and ``NotConnected`` if the outcome is not known: ``recoveries`` shows it later.
+    """
+    if isinstance(what, Recovery):
+        args = {"space": what.space, "node": what.node, "position": what.position}
+    else:
+        args = {"node": what}
+    await self.call("recovered", args, repeat=False)
+
+
+async def purge(self: LockClient[Any], node: int | None = None, pid: int = 0) -> int | None:
+    """Drop the orphans that process ``pid`` of node ``node`` has left: persistent locks without a session.
+
+    ``pid=0`` drops those of all processes; the default node is this one. With the caller's own process id all
+    locks of this client are dropped. Returns how many were dropped, or ``None`` for another node, which drops
+    them later.
+
+    Users can drop orphans of their own processes and those in their own lockspaces. Root and the daemon's user
+    can drop all, also those of other nodes. Raises ``PermissionDenied``.
+    """
+    if self._session is not None:
+        self._session.cache.locks.clear()
+    where = {} if node is None else {"node": node}
+    purged: int | None = (await self.call("purge", {"pid": pid, **where}, repeat=False))["purged"]
+    return purged

@@ -1,74 +1,71 @@
-"""What ``Client.lock`` returns: a lock to be taken by ``with``."""
+"""What ``Client.lock`` and ``Client.all`` return.
+
+Nobody ever holds only some locks of a multi-lock. So callers cannot block each other by asking for the same names
+in different orders. The request is one ordered message, and none if no other node uses the names.
+"""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import Any, TypeVar
 
-from dlm.session.deadline import checked_timeout
-from dlm.session.entered import Entered
+from dlm.recipes.lock_object import BlockingLock, LockObject, NamedLock
+from dlm.session import inspection
+from dlm.session.deadline import Deadline, Timeout
+from dlm.session.flows import Claims, blocking
+from dlm.session.handle_group import LockHandles, text_of
+from dlm.session.held import Held, HeldAll
+from dlm.session.lock_client import LockClient
+from dlm.session.session import Session
+from dlm.types.locks import Mode
 from dlm.types.names import name_text
 
-if TYPE_CHECKING:
-    from dlm.recipes.lock_client import LockClient
-    from dlm.session.held import Held, OnLost
-    from dlm.session.requests import WhenNoQuorum
-    from dlm.types.locks import Holder, Mode
+__all__ = ["G", "Lock", "LockAll", "LockAllBase"]
 
-__all__ = ["Lock"]
+G = TypeVar("G", bound=LockHandles[Any])
 
 
-class Lock:
-    """A name with a mode and a time-out, to be taken by ``with``. Reusable, also by several threads at once.
+class Lock(NamedLock[Held], BlockingLock[Held]):
+    """A name with a mode and a time-out. It is not reentrant: ``Client.lock(..., reentrant=True)`` is."""
 
-    It is not reentrant: ``Client.lock(..., reentrant=True)`` is.
-    """
+    holders = blocking(NamedLock._holders)
+    contenders = blocking(NamedLock._contenders)
 
-    def __init__(
-        self,
-        client: LockClient,
-        name: bytes,
-        mode: Mode,
-        timeout: float | None,
-        no_quorum: WhenNoQuorum,
-        on_lost: OnLost | None,
-        xid: int | None = None,
-        cache: bool | None = None,
-    ) -> None:
-        self.name = name
-        self.mode = mode
-        self.timeout = checked_timeout(timeout)
-        self._client = client
-        self._no_quorum: WhenNoQuorum = no_quorum
-        self._on_lost = on_lost
-        self._xid = xid
-        self._cache = cache
-        self._entered: Entered[Held] = Entered()
+    def _enter(self, claims: Claims) -> Held:
+        plain = self._xid is None and self._on_lost is None  # then a cached lock needs no flow
+        return (plain and self._client._cached(claims, self.name, self.mode, self._cache)) or super()._enter(claims)
 
-    def acquire(self) -> Held:
-        """Acquire the lock without ``with`` and return its handle; see ``Client.acquire``."""
-        return self._client.acquire(
-            self.name,
-            self.mode,
-            self.timeout,
-            no_quorum=self._no_quorum,
-            on_lost=self._on_lost,
-            xid=self._xid,
-            cache=self._cache,
-        )
 
-    def holders(self) -> tuple[Holder, ...] | None:
-        """Return who holds the name; see ``Client.holders``."""
-        return self._client.holders(self.name)
+class LockAllBase(LockObject[G]):
+    """Several names with their modes, which are locked at one moment or not at all."""
 
-    def contenders(self) -> tuple[Holder, ...] | None:
-        """Return who waits for the name; see ``Client.contenders``."""
-        return self._client.contenders(self.name)
+    handle_class: type[G]
 
-    def __enter__(self) -> Held:
-        return self._entered.push(self.acquire())
+    def __init__(self, client: LockClient[Any], names: dict[bytes, Mode], *how: Any) -> None:
+        """``how``: the further arguments of ``LockObject``."""
+        super().__init__(client, *how)
+        self.names = names  #: the mode of each
 
-    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        self._entered.pop().__exit__(kind, error, trace)
+    async def _take(self, claims: Claims, timeout: Timeout) -> G:
+        deadline = Deadline(timeout)
+
+        async def request(session: Session) -> G:
+            held = self.handle_class(session, self._client.handle_class, self.names)
+            await held._request(claims, deadline, self._no_quorum, self._xid)
+            if self._on_lost is not None:
+                session.watch.add(held, self._on_lost)
+            return held
+
+        return await self._client.attempt(request, claims, deadline, text_of(self.names))
+
+    async def _locked(self) -> bool:
+        return True in [await inspection.locked(self._client, name) for name in self.names]
 
     def __repr__(self) -> str:
-        return f"<dlm.Lock {name_text(self.name)!r} {self.mode.name} timeout={self.timeout}>"
+        names = ", ".join(f"{name_text(name)!r} {mode.name}" for name, mode in self.names.items())
+        return f"<dlm.{type(self).__name__} {names} timeout={self.timeout}>"
+
+
+class LockAll(LockAllBase[HeldAll], BlockingLock[HeldAll]):
+    """A multi-lock for threads."""
+
+    handle_class = HeldAll

@@ -12,11 +12,13 @@ from dlm.libdlm.callbacks import Callbacks
 from dlm.libdlm.status import Lksb, Status, status_of
 from dlm.modes import COMPATIBLE, PR
 from dlm.session import replies
-from dlm.session.held import Held
+from dlm.session.handle import LockHandle
 from dlm.types.locks import Flag, Mode, Outcome
 from vsync.errors import RequestFailed
 
 if TYPE_CHECKING:
+    from threading import RLock
+
     from dlm.session.session import Session
 
 __all__ = ["UNCHANGED", "Ast", "Bast", "CallbackLock", "OnLost", "Unchanged"]
@@ -50,16 +52,17 @@ class BlockingCallback:
             self._bast(self._arg, mode)
 
 
-class CallbackLock(Held):
+class CallbackLock(LockHandle):
     """A lock handle that reports by callbacks.
 
-    All methods are called under ``session.changed``. Methods that end an operation return its status blocks; the
-    caller wakes those who wait for them, with ``announce``, after it has left ``session.changed``.
+    All methods are called under ``guard``. Methods that end an operation return its status blocks; the
+    caller wakes those who wait for them, with ``announce``, after it has left ``guard``.
     """
 
     def __init__(
-        self, session: Session, callbacks: Callbacks, name: bytes, mode: Mode, on_lost: OnLost | None
+        self, session: Session, guard: RLock, callbacks: Callbacks, name: bytes, mode: Mode, on_lost: OnLost | None
     ) -> None:
+        self._guard = guard
         super().__init__(session, name, mode)
         self.operation: Lksb | None = None  #: the one in progress
         self.last = Lksb(self.serial, name)  #: the latest status block
@@ -177,6 +180,10 @@ class CallbackLock(Held):
 
     def note_blocking(self, mode: int) -> None:
         """Queue a blocking callback: another client waits for ``mode``."""
+        with self._guard:
+            self._queue_blocking(mode)
+
+    def _queue_blocking(self, mode: int) -> None:
         if not self.attached:
             self._early.append(mode)
         elif self._bast is not None and not self._stale(mode):
@@ -189,7 +196,7 @@ class CallbackLock(Held):
 
     def take_callback(self, callback: BlockingCallback) -> Mode | None:
         """Return the mode to report, or ``None`` if the lock does not block it any more."""
-        with self._session.changed:
+        with self._guard:
             if self._callback is callback:
                 self._callback = None
             return None if self._stale(callback.mode) else Mode(callback.mode)
@@ -203,8 +210,11 @@ class CallbackLock(Held):
     # -- loss
 
     def mark_lost(self, reason: str) -> None:
-        """Note the loss and queue ``on_lost``; see ``Held.mark_lost``."""
-        before = self.lost_reason
-        super().mark_lost(reason)
-        if before is None and self.lost_reason is not None and self._granted and self._on_lost is not None:
-            self._callbacks.add(partial(self._on_lost, self.serial, reason))
+        """Note the loss and queue ``on_lost``; see ``LockHandle.mark_lost``."""
+        if reason == "forked":  # another thread of the parent may have had the guard
+            return
+        with self._guard:
+            before = self.lost_reason
+            super().mark_lost(reason)
+            if before is None and self.lost_reason is not None and self._granted and self._on_lost is not None:
+                self._callbacks.add(partial(self._on_lost, self.serial, reason))

@@ -15,21 +15,23 @@ easier to use. Both can use the same session.
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
 
 from dlm import arguments
-from dlm.client.client import Client, HasChannel, connect
-from dlm.client.lockspaces import open_space
+from dlm.client.client import Client, HasChannel
 from dlm.errors import InvalidRequest, LockBusy, NotConnected, NotHeld
 from dlm.libdlm.callbacks import Callbacks
 from dlm.libdlm.lock import UNCHANGED, Ast, Bast, CallbackLock, OnLost, Unchanged
 from dlm.libdlm.status import Lksb
 from dlm.modes import CANCEL, FORCEUNLOCK, IVVALBLK, VALBLK, VALUE_DIRECTION, WRITES
 from dlm.session import replies
-from dlm.session.deadline import checked_timeout
-from dlm.session.held import WRITERS, both
+from dlm.session.deadline import Deadline
+from dlm.session.flows import run
+from dlm.session.handle import POLL_S, WRITERS, both
+from dlm.session.session import SERVICE
 from dlm.session.transaction import checked_xid
 from dlm.types.locks import NO_FLAGS, Flag, Holder, LockInfo, Mode
 from dlm.types.names import name_bytes
@@ -68,22 +70,19 @@ class Lockspace:
         poll: bool = False,
         on_lost: OnLost | None = None,
     ) -> None:
-        if isinstance(over, Client):
-            self._own, shared = None, over.session
-        else:
-            self._own = connect(over) if over is None or isinstance(over, str) else Client(over)
-            shared = self._own.session
+        self._client = over if isinstance(over, Client) else Client(over, reconnect=False)
+        self._own = None if self._client is over else self._client
+        shared = self._client.open().session
         self.name = shared.space if name is None else name
         try:
             with replies.refusing():
                 arguments.space({"space": self.name})
-            open_space(shared, self.name, create)
+            self._session = run(shared.open_space(self.name, create, "wait"))
         except BaseException:
             if self._own is not None:
                 self._own.close()
             raise
-        self._session = shared.within(self.name)
-        self._changed = self._session.changed
+        self._guard = threading.RLock()
         self._callbacks = Callbacks(poll)
         self._on_lost = on_lost
         self._locks: dict[int, CallbackLock] = {}
@@ -126,23 +125,22 @@ class Lockspace:
         with replies.refusing(key):
             args |= {"name": arguments.name({"name": key}), "space": self.name, "xid": checked_xid(xid), "owner": 0}
             arguments.check_lock(args, args["mode"], arguments.flags(args))
-        with self._changed:
+        with self._guard:
             self._require_open()
-            lock = CallbackLock(self._session, self._callbacks, key, Mode(mode), self._on_lost)
+            lock = CallbackLock(self._session, self._guard, self._callbacks, key, Mode(mode), self._on_lost)
             lksb = Lksb(lock.serial, key, value or b"")
             lock.call(ast, bast, astarg)
             lock.begin(lksb, given)
             self._locks[lock.serial] = lock
         args |= {"h": lock.serial, "blocking": lock.tells, "no_quorum": "wait"}
-        future = None
         try:
-            future = self._session.start("lock", args)
+            future = self._start("lock", args)
             self._attach(lock, future, lambda done: self._answered(lock, lksb, None, done))
         except BaseException:
-            with self._changed:
+            with self._guard:
                 self._locks.pop(lock.serial, None)
                 lock.mark_withdrawn()
-            self._session.withdraw(lock, future)
+            self._session.post("unlock", {"h": lock.serial})
             raise
         return lksb
 
@@ -165,7 +163,7 @@ class Lockspace:
         From this call on only what both modes allow is certain. Arguments and exceptions are those of ``lock``.
         """
         args, given = self._arguments(mode, flags, timeout, parent, range)
-        with self._changed:
+        with self._guard:
             self._require_open()
             lock = self._find(lkid, "E8")
             if lock.operation is not None or lock.unlocking is not None:
@@ -183,10 +181,10 @@ class Lockspace:
             lock.begin(lksb, given)
             args |= {"h": lkid, "blocking": lock.tells}
         try:
-            future = self._session.start("convert", args)
+            future = self._start("convert", args)
             self._attach(lock, future, lambda done: self._answered(lock, lksb, old, done))
         except BaseException:
-            with self._changed:
+            with self._guard:
                 lock.not_begun(lksb, old)
             self._session.post("cancel", {"h": lkid})
             raise
@@ -212,7 +210,7 @@ class Lockspace:
             arguments.check_unlock(arguments.flags(args))
         if given & Flag.CANCEL:
             return self.cancel(lkid)
-        with self._changed:
+        with self._guard:
             self._require_open()
             lock = self._find(lkid, "E21")
             if lock.unlocking is not None:
@@ -224,9 +222,8 @@ class Lockspace:
             lock.call(UNCHANGED, UNCHANGED, astarg)
             lock.unlocking = lock.last = lksb
             lock.mark_withdrawn()
-            self._changed.notify_all()
         try:
-            future = self._session.start("unlock", args)
+            future = self._start("unlock", args)
         except BaseException as error:
             self._session.post("unlock", args)
             self._unlocked(lock, lksb)
@@ -253,7 +250,7 @@ class Lockspace:
 
     def _cancel(self, lkid: int, deadlocked: bool) -> Lksb:
         token = object()
-        with self._changed:
+        with self._guard:
             self._require_open()
             lock = self._find(lkid, "E21")
             if lock.cancel is not None or lock.unlocking is not None:
@@ -264,12 +261,12 @@ class Lockspace:
             lock.cancel, lock.deadlocked = token, deadlocked
 
         def answered(_: object) -> None:
-            with self._changed:
+            with self._guard:
                 if lock.cancel is token:
                     lock.cancel = None
 
         try:
-            self._session.start("cancel", {"h": lkid}).add_done_callback(answered)
+            self._start("cancel", {"h": lkid}).add_done_callback(answered)
         except BaseException:
             answered(None)
             raise
@@ -313,7 +310,10 @@ class Lockspace:
         ``lock`` is the name, or the ``lkid`` of a lock on it. Raises ``NotHeld`` if there is no such lock.
         """
         key = self._name(lock) if isinstance(lock, int) else name_bytes(lock)
-        return self._session.show(key, self.name)
+        try:
+            return LockInfo.from_row(run(self._session.call("show", {"name": key, "space": self.name}, key)))
+        except NotHeld:
+            return None
 
     def blockers(self, lkid: int) -> tuple[Holder, ...]:
         """Return what lock ``lkid`` waits for: locks in an incompatible mode, then the requests ahead of it.
@@ -327,14 +327,15 @@ class Lockspace:
 
     def check(self, lkid: int) -> None:
         """Raise ``LockLost``, ``LockSuspended`` or ``NotHeld`` unless lock ``lkid`` is certainly held now."""
-        with self._changed:
+        with self._guard:
             lock = self._find(lkid, "E21")
-        self._session.catch_up(lock, SETTLE_S)
+        session = self._session  # the page with the lease may not be as new as the grant
+        run(session.wait(lambda: session.closed or session.lease()[0] >= lock.generation, SETTLE_S, lambda: POLL_S))
         lock.check()
 
     def purge(self, node: int | None = None, pid: int = 0) -> int | None:
         """Drop the orphans that a process has left; see ``Client.purge``."""
-        return self._session.purge(node, pid)
+        return self._client.purge(node, pid)
 
     # -- callbacks in a thread of the program (poll=True)
 
@@ -356,7 +357,7 @@ class Lockspace:
         """Release all locks except persistent ones; see the class. Closing twice is not an error."""
         self._session.check_process()
         self._callbacks.close()
-        with self._changed:
+        with self._guard:
             if self._closed:
                 return
             self._closed = True
@@ -376,7 +377,7 @@ class Lockspace:
         Raises ``SpaceBusy``, ``NoSuchSpace``, ``PermissionDenied``, ``NoQuorum``.
         """
         self._require_open()
-        self._session.call("space_release", {"space": self.name, "force": force})
+        self._client.release_space(self.name, force)
         self.close()
 
     def __enter__(self) -> Self:
@@ -390,14 +391,17 @@ class Lockspace:
 
     # -- inside
 
+    def _start(self, verb: str, args: dict[str, Any]) -> Future[Any]:
+        with replies.connecting():
+            return self._session.channel.start(SERVICE, verb, args)
+
     def _arguments(
         self, mode: int, flags: int, timeout: float | None, parent: object, extent: object
     ) -> tuple[dict[str, Any], Flag]:
         """Return the arguments that lock and convert have in common."""
         self._session.check_process()
-        checked_timeout(timeout)
         given = Flag(flags) & ~Flag.FORCEUNLOCK  # ignored here
-        args: dict[str, Any] = {**given.args(), **self._session.limit(timeout), "parent": parent, "range": extent}
+        args: dict[str, Any] = {**given.args(), **Deadline(timeout).args(), "parent": parent, "range": extent}
         if timeout == 0:
             args["noqueue"] = True
         with replies.refusing():
@@ -425,7 +429,7 @@ class Lockspace:
         self._end(lambda: lock.gone(lksb), lock)
 
     def _end(self, outcome: Callable[[], list[Lksb]], lock: CallbackLock) -> None:
-        with self._changed:
+        with self._guard:
             blocks = outcome()
             if lock.over:
                 self._locks.pop(lock.serial, None)
@@ -434,7 +438,7 @@ class Lockspace:
 
     def _attach(self, lock: CallbackLock, future: Future[Any], answered: Callable[[Future[Any]], None]) -> None:
         future.add_done_callback(answered)
-        with self._changed:
+        with self._guard:
             lock.attach()
 
     def _find(self, lkid: int, rule: str) -> CallbackLock:
@@ -446,11 +450,10 @@ class Lockspace:
         return lock
 
     def _name(self, lkid: int) -> bytes:
-        with self._changed:
+        with self._guard:
             return self._find(lkid, "E21").name
 
     def _require_open(self) -> None:
         if self._closed:
             raise InvalidRequest(f"lockspace {self.name!r} has been closed", rule="E11")
-        if self._session.closed is not None:
-            raise NotConnected(f"the session has ended: {self._session.closed}")
+        self._session.check_open()

@@ -6,17 +6,19 @@ Some use process groups to wake those who wait.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 from dlm.recipes.barrier import Barrier, Passage
 from dlm.recipes.counter import Counter
 from dlm.recipes.election import Election, Leader, Term
-from dlm.recipes.lock_client import LockClient
+from dlm.recipes.lock_object import refuse_plain_number
 from dlm.recipes.reentrant import ReentrantLock
 from dlm.recipes.semaphore import Permit, Semaphore
 from dlm.recipes.synchronized import synchronized
-from dlm.types.locks import Holder, LockInfo, Mode
-from dlm.types.names import name_bytes
+from dlm.session import inspection
+from dlm.session.deadline import Timeout
+from dlm.session.flows import blocking
+from dlm.types.locks import Mode
 
 __all__ = [
     "Barrier", "Counter", "Election", "Leader", "Passage", "Permit", "Recipes", "ReentrantLock", "Semaphore",
@@ -30,33 +32,34 @@ R = TypeVar("R")
 class Recipes:
     """The recipes as methods of ``Client``. Thread-safe. Nothing is sent before the returned object is used."""
 
-    def semaphore(self: LockClient, name: str | bytes, permits: int, timeout: float | None = None) -> Semaphore:
+    def semaphore(self: Any, name: str | bytes, permits: int, timeout: Timeout = None) -> Semaphore:
         """Return a semaphore with ``permits`` permits in the whole cluster. Waiters are served in order.
 
         ``timeout`` is how long ``with`` waits, in seconds; ``None`` waits without limit, 0 does not wait.
         """
         return Semaphore(self, name, permits, timeout)
 
-    def election(self: LockClient, name: str | bytes, identity: str | None = None) -> Election:
+    def election(self: Any, name: str | bytes, identity: str | None = None) -> Election:
         """Return a candidate in the election ``name``; it can also just observe who leads.
 
         ``identity`` is what others learn about this candidate; the default is host and process id.
         """
         return Election(self, name, identity)
 
-    def barrier(self: LockClient, name: str | bytes, parties: int, timeout: float | None = None) -> Barrier:
+    def barrier(self: Any, name: str | bytes, parties: int, timeout: Timeout = None) -> Barrier:
         """Return a barrier at which ``parties`` parties wait for each other; ``timeout`` is in seconds."""
         return Barrier(self, name, parties, timeout)
 
-    def counter(self: LockClient, name: str | bytes, start: int = 0) -> Counter:
+    def counter(self: Any, name: str | bytes, start: int = 0) -> Counter:
         """Return a number that the whole cluster shares as long as anybody has it open. It begins at ``start``."""
         return Counter(self, name, start)
 
+    @refuse_plain_number
     def synchronized(
-        self: LockClient,
+        self: Any,
         template: str,
-        mode: Mode = Mode.EX,
-        timeout: float | None = None,
+        mode: Mode | str = Mode.EX,
+        timeout: Timeout = None,
         *,
         reentrant: bool = False,
         held_as: str | None = None,
@@ -67,17 +70,5 @@ class Recipes:
         """
         return synchronized(self, template, mode, timeout, reentrant=reentrant, held_as=held_as)
 
-    def contenders(self: LockClient, name: str | bytes) -> tuple[Holder, ...] | None:
-        """Return who waits for ``name``, in the order in which they are served; ``None`` if only another node
-        knows.
-
-        Conversions are served before new requests.
-        """
-        info = self.show(name_bytes(name))
-        if info is None:
-            return ()
-        return None if info.waiters is None else (info.converting or ()) + info.waiters
-
-    def snapshot(self: LockClient) -> dict[bytes, LockInfo]:
-        """Return everything that ``ls`` returns, in a dictionary by name."""
-        return {info.name: info for info in self.ls()}
+    contenders = blocking(inspection.contenders)
+    snapshot = blocking(inspection.snapshot)

@@ -1,82 +1,124 @@
-"""A counter: a number in the value block of the lock ``NAME/counter``, which is changed under EX."""
+"""A counter: a number in the value block of the lock ``NAME/counter``, which is changed under EX.
+
+An open counter has an NL lock on that name, which keeps the block.
+"""
 
 from __future__ import annotations
 
-import threading
-from typing import TYPE_CHECKING
+import operator
+from typing import Any, Self
 
-from dlm.errors import NotHeld
-from dlm.recipes.pending import drop
-from dlm.types.locks import Flag, Mode
+from dlm.errors import LockLost, NotConnected, NotHeld
+from dlm.session.blocks import Block
+from dlm.session.deadline import FOREVER, Deadline, Timeout
+from dlm.session.flows import Claims, blocking_call, run
+from dlm.session.handle import LockHandle
+from dlm.session.lock_client import LockClient
+from dlm.session.requests import LockRequest
+from dlm.session.session import Session
+from dlm.types.locks import NO_FLAGS, Flag, Mode
 from dlm.types.names import name_bytes, name_text
 
-if TYPE_CHECKING:
-    from typing import Self
-
-    from dlm.recipes.lock_client import LockClient
-    from dlm.session.held import Held
-
-__all__ = ["Counter"]
+__all__ = ["Counter", "CounterBase"]
 
 
-class Counter:
-    """A whole number that the whole cluster shares. Thread-safe.
+class OutcomeUnknown(LockLost, NotConnected):
+    """The lock or the daemon was lost during a change, which was made once or not at all."""
 
-    ``with locks.counter("jobs") as counter`` opens it. When nobody has it open any more it is forgotten, and begins
-    at ``start`` the next time. If a process or node dies during a change, the change is made completely or not at
-    all. For numbers that must never be repeated use a fencing token.
+
+class CounterBase:
+    """A whole number that the whole cluster shares. ``with locks.counter("jobs") as counter`` opens it.
+
+    When nobody has it open any more it is forgotten, and begins at ``start`` the next time. If a process or node
+    dies during a change, the change is made completely or not at all. For numbers that must never be repeated use
+    a fencing token.
     """
 
-    def __init__(self, client: LockClient, name: str | bytes, start: int = 0) -> None:
+    def __init__(self, client: LockClient[Any], name: str | bytes, start: int = 0) -> None:
         self.name = name_bytes(name)
-        self.start = start
+        self.start = _whole(start)
         self._client = client
-        self._guard = threading.Lock()
-        self._held: Held | None = None
+        self._key = self.name + b"/counter"
+        self._keepers: list[LockHandle] = []  #: the NL locks; the last one counts
 
-    @property
-    def value(self) -> int:
-        """The number now. Raises what ``add`` raises."""
-        with self._guard:
-            held = self._open()
-            held.convert(Mode.NL)
-            return self._number(held)
-
-    def add(self, amount: int = 1, timeout: float | None = None) -> int:
-        """Add ``amount`` and return the sum. ``timeout`` is in seconds.
-
-        Raises ``LockTimeout`` if nothing was added, ``LockLost`` if it is not known whether it was, ``NotHeld`` if
-        the counter is not open, ``NotConnected``, ``ForkedProcess``.
-        """
-        with self._guard:
-            held = self._open()
-            held.convert(Mode.EX, timeout)
-            total = self._number(held)
-            try:
-                total += amount
-            finally:
-                held.convert(Mode.NL, value=b"%d" % total)
-            return total
-
-    def _number(self, held: Held) -> int:
-        return int(held.value) if held.value else self.start
-
-    def _open(self) -> Held:
-        if self._held is None:
-            raise NotHeld(f"counter {name_text(self.name)!r} is not open", name=self.name)
-        return self._held
-
-    def __enter__(self) -> Self:
-        with self._guard:
-            if self._held is None:
-                self._held = self._client.acquire(self.name + b"/counter", Mode.NL, flags=Flag.EXPEDITE)
+    async def _open(self, claims: Claims) -> Self:
+        keeper = await self._lock(claims, Mode.NL, FOREVER)
+        claims.append(self)
+        self._keepers.append(keeper)
         return self
 
-    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        with self._guard:
-            held, self._held = self._held, None
-        if held is not None:
-            drop(held)
+    def abandon(self) -> None:
+        """Close the counter."""
+        Claims(self._keepers).abandon()
+        self._keepers.clear()
+
+    async def _read(self, claims: Claims) -> int:
+        """The number now. Raises what ``add`` raises."""
+        held, number = await self._number(claims, Mode.NL, FOREVER)
+        held.abandon()
+        return number
+
+    async def _add(self, claims: Claims, amount: int = 1, timeout: Timeout = None) -> int:
+        """Add ``amount`` and return the sum. ``timeout`` is in seconds.
+
+        Raises ``TypeError`` if ``amount`` is no whole number, ``LockTimeout`` if nothing was added, ``NotHeld`` if
+        the counter is not open, ``NotConnected``. Raises ``LockLost`` if it is not known whether it was added, and
+        once if the number was forgotten with this client's daemon.
+        """
+        amount = _whole(amount)
+        held, number = await self._number(claims, Mode.EX, Deadline(timeout))
+        held.value = b"%d" % (number + amount)
+        try:
+            await held._released_by(*held._release(True, False))
+        except (LockLost, NotConnected) as error:
+            text = f"counter {name_text(self.name)!r}: whether {amount} was added is not known: {error}"
+            raise OutcomeUnknown(text, name=self.name, reason=getattr(error, "reason", "daemon_gone")) from error
+        return number + amount
+
+    async def _number(self, claims: Claims, mode: Mode, deadline: Deadline) -> tuple[LockHandle, int]:
+        """Lock the counter, and return that lock and the number. Open it again if its NL lock was lost."""
+        if not self._keepers:
+            raise NotHeld(f"counter {name_text(self.name)!r} is not open", name=self.name)
+        keeper = self._keepers[-1]
+        held = await self._lock(claims, mode, deadline)
+        if (lost := keeper.loss_error()) is not None and lost.reason != "lease":
+            again = await self._request(claims, held._session, Mode.NL, deadline.patient())
+            self._keepers.append(again)
+            claims.remove(again)
+            if not held.value and lost.reason != "forked":
+                lost.add_note(f"nobody else had the counter open: it begins again at {self.start}")
+                raise lost
+        return held, int(held.value) if held.value else self.start
+
+    async def _lock(self, claims: Claims, mode: Mode, deadline: Deadline) -> LockHandle:
+        return await self._client.attempt(
+            lambda session: self._request(claims, session, mode, deadline), claims, deadline, self._key
+        )
+
+    async def _request(self, claims: Claims, session: Session, mode: Mode, deadline: Deadline) -> LockHandle:
+        flags = Flag.EXPEDITE if mode is Mode.NL else NO_FLAGS
+        return await LockRequest(claims, LockHandle(session, self._key, mode), deadline, flags, xid=0).granted()
 
     def __repr__(self) -> str:
-        return f"<dlm.Counter {name_text(self.name)!r}>"
+        return f"<dlm.{type(self).__name__} {name_text(self.name)!r}>"
+
+
+class Counter(CounterBase, Block["Counter"]):
+    """A counter for threads; see ``CounterBase``."""
+
+    value = property(blocking_call(CounterBase._read))
+    add = blocking_call(CounterBase._add)
+
+    def _enter(self, claims: Claims) -> Counter:
+        return run(self._open(claims))
+
+    def _exit(self, value: object, error: BaseException | None) -> None:
+        self.abandon()
+
+
+def _whole(number: Any) -> int:
+    if isinstance(number, float) and number.is_integer():
+        return int(number)
+    if not hasattr(number, "__index__"):
+        raise TypeError(f"a counter takes whole numbers, not {number!r}")
+    return operator.index(number)

@@ -10,35 +10,33 @@ from __future__ import annotations
 import os
 import socket
 import struct
-import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
+from dlm import arguments
 from dlm.errors import InvalidRequest, LockCancelled, LockLost, LockTimeout, NotHeld
-from dlm.recipes.notifier import group_of, notifiers_of
-from dlm.recipes.pending import PendingLock, ask, wait_any
-from dlm.session.deadline import Deadline
-from dlm.session.handle import LockHandle, add_loss
-from dlm.types.locks import NO_FLAGS, Flag, Holder, Mode
+from dlm.recipes.notifier import Notifier
+from dlm.session import inspection
+from dlm.session.any_handle import AnyHandle, LossBase, Released, Unlock
+from dlm.session.blocks import Block
+from dlm.session.deadline import FOREVER, Deadline, Timeout
+from dlm.session.flows import Claims, Flow, blocking, blocking_call, run
+from dlm.session.handle import H, LockHandle
+from dlm.session.held import BlockingHandle, Held, Loss
+from dlm.session.lock_client import LockClient
+from dlm.session.requests import LockRequest
+from dlm.session.session import Session
+from dlm.types.locks import Flag, Holder, Mode
 from dlm.types.names import name_bytes, name_text
+from vsync.forked import close_in_child
+from vsync.ipc.reply import Signal
 
-if TYPE_CHECKING:
-    from typing import Self
+__all__ = ["Election", "ElectionBase", "Leader", "Observer", "Term", "TermBase", "TermEnd", "TermEndBase"]
 
-    from dlm.recipes.lock_client import LockClient
-    from dlm.recipes.notifier import Notifier
-    from dlm.session.base import SessionBase
-    from dlm.session.held import Held
-    from dlm.session.requests import WhenNoQuorum
-
-__all__ = [
-    "Election", "ElectionBase", "Leader", "Term", "TermBase", "TermEnd", "TermEndBase", "leader_in",
-]  # fmt: skip
-
-MAX_NAME = 64 - len("/leader")  #: bytes
+MAX_NAME = arguments.MAX_NAME - len("/leader")  #: bytes
 MAX_IDENTITY = 1000  #: bytes, of the 1024 that a value block has
-H = TypeVar("H", bound=LockHandle)
 _HEAD = struct.Struct(">QIQ")  #: term, node, session; the identity follows
 
 
@@ -52,142 +50,54 @@ class Leader:
     session: int
 
 
-class TermEndBase:
-    """Is set when a term is over, lost or resigned; for threads and tasks."""
-
-    def __init__(self, held: LockHandle) -> None:
-        self._held = held
+class TermEndBase(LossBase):
+    """Is set when a term is over, lost or resigned."""
 
     @property
     def reason(self) -> str | None:
         """``resigned``, or a reason as in ``LockLost.reason``; ``None`` while the term lasts."""
-        lost = self._held.loss_now()
-        return "resigned" if lost is None and self._held.released else lost
-
-    def is_set(self) -> bool:
-        """True if the term is over, or its lease has run out."""
-        return self.reason is not None
-
-    __bool__ = is_set
-
-    def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.reason or 'not over'}>"
+        return super().reason or ("resigned" if self._held.released else None)
 
 
-class TermEnd(TermEndBase):
-    """Is set when a term is over, like a ``threading.Event``, and has the ``reason``. Thread-safe."""
+class TermBase(AnyHandle, Generic[H]):
+    """One term as the leader. ``fence`` is its number, which increases also across crashes and restarts."""
 
-    _held: Held
-
-    def wait(self, timeout: float | None = None) -> bool:
-        """Wait until the term is over. Return ``False`` after ``timeout`` seconds."""
-        return self._held.lost.wait(timeout) or self.is_set()
-
-
-class TermBase(Generic[H]):
-    """One term as the leader; for threads and tasks.
-
-    ``fence`` is the number of the term. It increases from term to term, also across crashes and restarts.
-    """
-
-    lost: TermEndBase
-
-    def __init__(self, identity: str, held: H) -> None:
-        self.identity = identity
+    def __init__(self, election: ElectionBase[Any], held: H, notifier: Notifier) -> None:
+        self.identity = election.identity
         self.fence = held.fence
         self.since = held.held_since  #: ``time.time()`` of the election
         self.held = held  #: the lock that it is
-        self._over = False
-
-    @property
-    def valid(self) -> bool:
-        """True if this is certainly the leader at this moment."""
-        return self.held.valid
-
-    def check(self) -> None:
-        """Raise ``LockLost`` or ``NotHeld`` unless this is certainly the leader at this moment."""
-        self.held.check()
-
-    def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.fence} of {self.identity!r}, {self.lost.reason or 'leading'}>"
-
-
-class Term(TermBase["Held"]):
-    """One term as the leader, won by ``Election``. The end of ``with`` resigns. Thread-safe."""
-
-    lost: TermEnd
-
-    def __init__(self, election: Election, held: Held, notifier: Notifier) -> None:
-        super().__init__(election.identity, held)
-        self.lost = TermEnd(held)
+        self._session = held._session
         self._election = election
         self._notifier = notifier
-        self._guard = threading.Lock()
+        self._unlocks: Sequence[Unlock] = ()
 
-    def resign(self) -> None:
-        """Step down, and return when the next candidate can lead. Resigning twice is not an error.
+    @property
+    def _parts(self) -> Sequence[LockHandle]:
+        return (self.held,)
 
-        Raises ``LockLost`` if this may not have been the leader any more.
-        """
-        with self._guard:
-            if self._over:
-                return
-            self._over = True
-        certain = self.held.lost.reason is None
-        try:
-            if certain:
-                self.held.value = b""
-            self.held.release(wait=certain)  # after a loss the node may not answer
-        finally:
-            self._election.ended(self, self._notifier, certain)
+    def _release(self, wait: bool, invalidate: bool) -> Released:
+        lost = None if self.held.released else self.held.loss_error()
+        self.abandon()
+        return lost, self._unlocks
 
-    def __enter__(self) -> Self:
-        if self._over:
-            raise NotHeld(f"{self!r} is over", name=self.held.name)
-        return self
-
-    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        try:
-            self.resign()
-        except LockLost as lost:
-            add_loss(error, lost)
-
-
-class ElectionBase:
-    """What elections for threads and for tasks have in common: the name, and what the leader writes."""
-
-    def __init__(self, name: str | bytes, identity: str | None = None) -> None:
-        """``identity`` is what others learn about this candidate; the default is host and process id."""
-        self.name = name_bytes(name)
-        if not 1 <= len(self.name) <= MAX_NAME:
-            raise InvalidRequest(f"the name of an election is 1..{MAX_NAME} bytes", rule="E2")
-        self.identity = f"{socket.gethostname()}/{os.getpid()}" if identity is None else identity
-        if len(self.identity.encode()) > MAX_IDENTITY:
-            raise InvalidRequest(f"an identity is at most {MAX_IDENTITY} bytes")
-        self._key = self.name + b"/leader"
-
-    def _says(self, fence: int, session: SessionBase) -> bytes:
-        """Return what the leader writes into the value block."""
-        me = session.channel.welcome
-        return _HEAD.pack(fence, int(me["node"]["id"]), int(me["session"])) + self.identity.encode()
-
-    def _how(self, deadline: Deadline) -> tuple[Flag, WhenNoQuorum]:
-        """Return the flags of the leader's lock, and what to do without the primary component."""
-        return (Flag.NOQUEUE, "fail") if deadline.timeout == 0 else (NO_FLAGS, "wait")
-
-    def _cancelled(self) -> LockCancelled:
-        return LockCancelled(f"election {name_text(self.name)!r}: resigned", name=self.name)
-
-    def _not_won(self, timeout: float | None) -> LockTimeout:
-        text = f"election {name_text(self.name)!r} was not won within {timeout or 0:g} s"
-        return LockTimeout(text, name=self.name, timeout=timeout)
+    def abandon(self) -> None:
+        certain = self.held.loss_now() is None  # after a loss the node may not answer
+        self.held._set_value(b"")
+        # It does not matter whether the block is written: the end of the session marks it as not valid.
+        self._unlocks = [(reply, False) for reply, _ in self.held._unlock(wait=certain)] or self._unlocks
+        self._election.ended(self, self._notifier, certain)
 
     def __repr__(self) -> str:
-        return f"<dlm.{type(self).__name__} {name_text(self.name)!r} identity={self.identity!r}>"
+        state = self.loss_now() or ("resigned" if self.released else "leading")
+        return f"<{type(self).__name__} {self.fence} of {self.identity!r}, {state}>"
 
 
-class Election(ElectionBase):
-    """A candidate in the election ``name`` (at most 57 bytes). Thread-safe. Each thread can have a term of its own.
+T = TypeVar("T", bound=TermBase[Any])
+
+
+class ElectionBase(Generic[T]):
+    """A candidate in the election ``name``. Each thread or task can have a term of its own.
 
     ::
 
@@ -196,185 +106,247 @@ class Election(ElectionBase):
                 tick(epoch=term.fence)
 
     The body of the loop runs only as the leader. The term ends with the body; then the candidate campaigns again,
-    behind those who wait. ``resign()``, ``break`` and an exception end the term and the candidacy. If the daemon
-    ends the loop raises ``NotConnected``. After a node was cut off and is back, its candidates campaign again.
+    behind those who wait. ``resign()``, ``break`` and an exception end the term and the candidacy. If the daemon is
+    away for longer than the client's patience, the loop raises ``NotConnected``.
     """
 
-    def __init__(self, client: LockClient, name: str | bytes, identity: str | None = None) -> None:
+    term_class: type[T]
+
+    def __init__(self, client: LockClient[Any], name: str | bytes, identity: str | None = None) -> None:
         """``identity`` is what others learn about this candidate; the default is host and process id."""
-        super().__init__(name, identity)
+        self.name = name_bytes(name)
+        if not 1 <= len(self.name) <= MAX_NAME:
+            raise InvalidRequest(f"the name of an election is 1..{MAX_NAME} bytes", rule="E2")
+        if identity is not None and len(identity.encode()) > MAX_IDENTITY:
+            raise InvalidRequest(f"an identity is at most {MAX_IDENTITY} bytes")
+        self.identity = identity or ""
+        if identity is None:
+            self._name_after_process()
+            close_in_child(self._name_after_process)
         self._client = client
-        self._session = client.session
-        self._terms: list[Term] = []  #: under session.changed, as the next one
+        self._key = self.name + b"/leader"
+        self._terms: set[TermBase[Any]] = set()
         self._resigned = 0  #: how often
+        self._resigning = Signal()
+
+    def _name_after_process(self) -> None:
+        self.identity = f"{socket.gethostname()}/{os.getpid()}"
 
     # -- leading
 
-    def campaign(self, timeout: float | None = None) -> Term:
-        """Wait until this candidate leads, and return the term. ``timeout`` is in seconds, as for
-        ``Client.acquire``.
+    async def _campaign(self, claims: Claims, timeout: Timeout = None) -> T:
+        """Wait until this candidate leads, and return the term. ``timeout`` is as for ``Client.acquire``.
 
         The end of ``with election.campaign() as term:`` raises ``LockLost`` if the term was lost in the block. If
         the call fails the candidate leaves the queue.
 
-        Raises ``LockTimeout``, ``LockCancelled`` after ``resign()``, ``NotConnected``, ``ForkedProcess``,
-        ``Deadlock``, and ``LockLost`` if the term was lost before the call could return.
+        Raises ``LockTimeout``, ``LockCancelled`` after ``resign()``, ``NotConnected``, ``Deadlock``, and
+        ``LockLost`` if the term was lost before the call could return.
         """
-        return self._campaign(Deadline(timeout), self._resigned)
+        return await self._until_won(claims, Deadline(timeout), self._resigned)
 
-    def __iter__(self) -> Iterator[Term]:
-        """Campaign again and again, and give the terms of this candidate."""
-        resigned = self._resigned
+    async def _next_term(self, claims: Claims, resigned: int) -> T | None:
+        """Return the next term of a loop; ``None`` after ``resign()``."""
         while resigned == self._resigned:
-            try:
-                term = self._campaign(Deadline(None), resigned)
-            except LockCancelled:
-                return
-            except LockLost:
-                continue
-            try:
-                yield term
-            finally:
-                _end(term)
+            with suppress(LockCancelled, LockLost):
+                return await self._until_won(claims, FOREVER, resigned)
+            claims.abandon()
+        return None
 
-    def resign(self) -> None:
-        """End this candidate's terms and its candidacy, and return when the next candidate can lead.
+    async def _until_won(self, claims: Claims, deadline: Deadline, resigned: int) -> T:
+        return await self._client.attempt(
+            lambda session: self._win(claims, session, deadline, resigned), claims, deadline, self.name
+        )
+
+    async def _win(self, claims: Claims, session: Session, deadline: Deadline, resigned: int) -> T:
+        notifier = await Notifier.open(claims, session, "election", self.name, deadline)
+        asked = LockRequest(claims, self._client.handle_class(session, self._key, Mode.EX), deadline)
+        await session.driver.wait(
+            lambda: asked.reply.settled or resigned != self._resigned, deadline.rest(), asked.reply, self._resigning
+        )
+        self._require_candidate(resigned)
+        if (held := await asked.if_free(relied_on=True)) is None:
+            text = f"election {name_text(self.name)!r} was not won within {deadline.timeout:g} s"
+            raise LockTimeout(text, name=self.name, timeout=deadline.timeout)
+        term = self.term_class(self, held, notifier)
+        claims[:] = [term]
+        self._terms.add(term)
+        me = session.channel.welcome
+        said = _HEAD.pack(held.fence, int(me["node"]["id"]), int(me["session"])) + self.identity.encode()
+        with suppress(NotHeld):  # resigned meanwhile
+            await held._convert(Mode.EX, deadline.patient().rest(), value=said)
+        notifier.notify()
+        self._require_candidate(resigned)
+        return term
+
+    def _require_candidate(self, resigned: int) -> None:
+        if resigned != self._resigned:
+            raise LockCancelled(f"election {name_text(self.name)!r}: resigned", name=self.name)
+
+    def _resign(self) -> Flow[None]:
+        """End this candidate's terms and its candidacy at the call, and return when the next candidate can lead.
 
         A waiting ``campaign`` raises ``LockCancelled``, and a loop over the election ends. It can be a candidate
         again.
         """
-        with self._session.changed:
-            self._resigned += 1
-            terms = list(self._terms)
-            self._session.changed.notify_all()
-        for term in terms:
-            _end(term)
+        self._resigned += 1
+        self._resigning.notify()
+        terms = self._terms.copy()
+        Claims(terms).abandon()
 
-    def _campaign(self, deadline: Deadline, resigned: int) -> Term:
-        notifier = self._open_notifier(deadline)
-        try:
-            held = self._win(deadline, resigned)
-        except BaseException:
-            notifier.close()
-            raise
-        term = Term(self, held, notifier)
-        with self._session.changed:
-            self._terms.append(term)
-        try:
-            held.convert(Mode.EX, deadline.rest(), value=self._says(held.fence, self._session))
-            notifier.notify()
-        except NotHeld:  # resigned in another thread
-            raise self._cancelled() from None
-        except BaseException:
-            _end(term)
-            raise
-        if resigned != self._resigned:  # by a thread that did not see the term yet
-            _end(term)
-            raise self._cancelled()
-        return term
+        async def freed() -> None:
+            for term in terms:
+                await term._released_by(None, term._unlocks)
 
-    def _win(self, deadline: Deadline, resigned: int) -> Held:
-        flags, alone = self._how(deadline)
-        asked = ask(self._session, self._key, Mode.EX, flags, no_quorum=alone)
-        try:
-            if wait_any(self._session, [asked], deadline.patient(), lambda: resigned != self._resigned) is None:
-                if resigned != self._resigned:
-                    raise self._cancelled()
-                raise self._not_won(deadline.timeout)
-            return asked.take(deadline)
-        except BaseException:
-            asked.withdraw()
-            raise
+        return freed()
 
-    def ended(self, term: Term, bell: Notifier, certain: bool) -> None:
-        """Forget a term that is over. For ``Term``."""
-        with self._session.changed:
-            if term in self._terms:
-                self._terms.remove(term)
-        try:
-            bell.notify(wait=certain)
-        except ConnectionError:  # then the group's view wakes the others
-            pass
-        finally:
-            bell.close()
+    def ended(self, term: TermBase[Any], bell: Notifier, certain: bool) -> None:
+        """Forget a term that is over, and wake the observers when they can read that. For ``Term``."""
+        bell.farewell = True
+        if certain and term._unlocks:
+            term._unlocks[0][0].then(bell.abandon)
+        else:
+            bell.abandon()
+        self._terms.discard(term)
 
     # -- observing
 
-    def leader(self) -> Leader | None:
+    async def _leader(self, claims: Claims) -> Leader | None:
         """Return the leader, or ``None`` if nobody leads or the new leader has not written its identity yet.
 
         The cluster is asked, with one or two messages. While the node is not in the primary component this waits.
-        Raises ``NotConnected``, ``ForkedProcess``.
         """
-        while True:
-            with self._look() as asked:
-                wait_any(self._session, [asked], Deadline(None))
-                try:
-                    return leader_in(asked.take(Deadline(None)))
-                except LockLost:  # the lock that was taken to read; read again
-                    continue
+        leader = leader_in(await self._client.attempt(lambda session: self._look(claims, session)))
+        claims.abandon()
+        return leader
 
-    def candidates(self) -> tuple[Holder, ...]:
+    async def _candidates(self, claims: Claims) -> tuple[Holder, ...]:
         """Return who waits to be elected, in that order, without the leader.
 
         That is their programs, nodes and process ids. The identity of a candidate is known when it leads.
         """
-        # While this lock lasts all nodes know the queue.
-        with self._client.acquire(self._key, Mode.NL, flags=Flag.EXPEDITE):
-            return self._client.contenders(self._key) or ()
+        await self._client.attempt(lambda session: self._look(claims, session))  # now all nodes know the queue
+        found = await inspection.contenders(self._client, self._key)
+        claims.abandon()
+        return found or ()
+
+    async def _look(self, claims: Claims, session: Session, stop: Callable[[], bool] = bool) -> LockHandle | None:
+        """Return an NL lock that has read the value block; ``None`` as soon as ``stop()``."""
+        while not stop():
+            asked = LockRequest(claims, LockHandle(session, self._key, Mode.NL), FOREVER, Flag.EXPEDITE)
+            reply = asked.reply
+            await session.driver.wait(lambda: reply.settled or stop(), None, reply, session.changed)  # noqa: B023
+            with suppress(LockLost):  # then read again
+                if reply.settled:
+                    return await asked.granted()
+        return None
+
+    def __repr__(self) -> str:
+        return f"<dlm.{type(self).__name__} {name_text(self.name)!r} identity={self.identity!r}>"
+
+
+class Observer:
+    """Follows who leads an election, until its ``claims`` are abandoned."""
+
+    def __init__(self, election: ElectionBase[Any]) -> None:
+        self._election = election
+        self._looks = Claims()
+        self.claims = Claims([self._looks])
+        self._notifier: Notifier | None = None
+        self._seen = -1  #: the number of notifications before the last look
+        self._known: list[Leader | None] = []
+
+    async def next(self) -> Leader | None:
+        """Return the leader: the first time at once, then when it is another one."""
+        while [leader := await self._election._client.attempt(self._observe)] == self._known:
+            pass
+        self._known = [leader]
+        return leader
+
+    async def _observe(self, session: Session) -> Leader | None:
+        if self._notifier is None or self._notifier.session.closed:
+            self._notifier = await Notifier.open(self.claims, session, "election", self._election.name, FOREVER)
+        else:
+            await self._notifier.wait(self._seen, FOREVER)
+        heard = self._notifier.heard
+        self._seen = heard.notifications
+        leader = leader_in(await self._election._look(self._looks, session, lambda: not heard.primary))
+        self._looks.abandon()
+        # A dead process leaves the group and loses its locks by two messages: the first of them counts.
+        return leader if leader is not None and (leader.node, leader.session) in heard.members else None
+
+
+class TermEnd(TermEndBase, Loss):
+    """Is set when a term is over, like a ``threading.Event``, and has the ``reason``."""
+
+
+class Term(TermBase[Held], BlockingHandle):
+    """One term as the leader, won by ``Election``. The end of ``with`` resigns."""
+
+    @property
+    def lost(self) -> TermEnd:
+        """Is set when the term is over, lost or resigned."""
+        return TermEnd(self)
+
+    def resign(self) -> None:
+        """Step down, and return when the next candidate can lead. Resigning twice is not an error.
+
+        Raises ``LockLost`` if this may not have been the leader any more.
+        """
+        self.release()
+
+
+class Election(ElectionBase[Term]):
+    """A candidate for threads; see ``ElectionBase``."""
+
+    term_class = Term
+    campaign = blocking_call(ElectionBase[Term]._campaign)
+    resign = blocking(ElectionBase._resign)
+    leader = blocking_call(ElectionBase._leader)
+    candidates = blocking_call(ElectionBase._candidates)
+
+    def __iter__(self) -> Iterator[Term]:
+        """Campaign again and again, and give the terms of this candidate."""
+        turn = _Turn(self)
+        while True:
+            with turn as term:
+                if term is None:
+                    return
+                yield term
 
     def changes(self) -> Iterator[Leader | None]:
         """Give the leader now, then after every change; this never ends.
 
         ``None`` means that nobody leads, or that this node is not in the primary component. Changes that follow
-        each other fast may be given as one. Raises ``NotConnected`` when the session ends, ``ForkedProcess``.
+        each other fast may be given as one. Raises ``NotConnected`` when the daemon is away.
         """
-        with self._open_notifier(Deadline(None)) as notifier:
-            known: Leader | None = None
-            first = True
+        observer = Observer(self)
+        try:
             while True:
-                seen, leader = self._observe(notifier)
-                if first or leader != known:
-                    first, known = False, leader
-                    yield leader
-                notifier.wait(seen, Deadline(None))
-
-    def _observe(self, notifier: Notifier) -> tuple[int, Leader | None]:
-        """Return the leader, and the number of notifications before it was read."""
-        while True:
-            with self._session.changed:
-                seen, primary = notifier.notifications, notifier.primary
-            if not primary:
-                return seen, None
-            with self._look() as asked:
-                if wait_any(self._session, [asked], Deadline(None), lambda: not notifier.primary) is None:
-                    continue
-                try:
-                    leader = leader_in(asked.take(Deadline(None)))
-                except LockLost:
-                    continue
-            with self._session.changed:
-                gone = leader is not None and (leader.node, leader.session) not in notifier.members
-            # A dead process leaves the group and loses its locks by two messages: the first of them counts.
-            return seen, None if gone else leader
-
-    def _look(self) -> PendingLock:
-        return ask(self._session, self._key, Mode.NL, Flag.EXPEDITE)
-
-    def _open_notifier(self, deadline: Deadline) -> Notifier:
-        return notifiers_of(self._session).open(group_of(self._session.space, "election", self.name), deadline)
+                yield run(observer.next())
+        finally:
+            observer.claims.abandon()
 
 
-def _end(term: Term) -> None:
-    try:
-        term.resign()
-    except LockLost:
-        pass
+class _Turn(Block[Term | None]):
+    """One pass of a loop over an election."""
+
+    def __init__(self, election: Election) -> None:
+        self._election = election
+        self._resigned = election._resigned
+
+    def _enter(self, claims: Claims) -> Term | None:
+        return run(self._election._next_term(claims, self._resigned))
+
+    def _exit(self, value: Term | None, error: BaseException | None) -> None:
+        if value is not None:
+            with suppress(LockLost):
+                value.resign()
 
 
-def leader_in(look: LockHandle) -> Leader | None:
+def leader_in(look: LockHandle | None) -> Leader | None:
     """Return the leader in the value block that a lock has just read."""
-    if not look.value_valid or len(look.value) < _HEAD.size:
+    if look is None or not look.value_valid or len(look.value) < _HEAD.size:
         return None
     term, node, session = _HEAD.unpack_from(look.value)
     return Leader(look.value[_HEAD.size :].decode(errors="replace"), term, node, session)

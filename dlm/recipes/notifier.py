@@ -9,224 +9,166 @@ view reports its death, in the same order as the messages. So no change is misse
 from __future__ import annotations
 
 import hashlib
-import threading
-import time
-from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
-from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any
 
-from dlm.errors import DLMError, LockTimeout, NotConnected
+from dlm.errors import DLMError, LockTimeout
+from dlm.session.deadline import Deadline
+from dlm.session.flows import Claims
+from dlm.session.session import Session
 from dlm.types.names import name_text
-from vsync import errors as vsync_errors
+from vsync.ipc.reply import Reply
 
-if TYPE_CHECKING:
-    from typing import Self
-
-    from dlm.session.base import SessionBase
-    from dlm.session.deadline import Deadline
-    from dlm.session.session import Session
-
-__all__ = [
-    "FULL_POLL_S", "SERVICE", "Notifier", "NotifierState", "Notifiers", "group_of", "notifiers_of", "start",
-]  # fmt: skip
-
-_making = threading.Lock()
+__all__ = ["Notifier", "group_of"]
 
 SERVICE = "group"
 MAX_GROUP = 128  #: bytes
 FULL_POLL_S = 0.01  #: between attempts while the node's send queue is full; no event says when it has room
 
 
-class NotifierState(ABC):
-    """What has come in one process group, as long as it is open; for threads and tasks.
+class Membership:
+    """What has come in one process group. A session can join it only once, so its notifiers share this."""
 
-    ``notifications`` counts everything that may mean a change, ``deaths`` the views that report one. ``primary`` is
-    false in a minority. ``members`` are the (node, session) that have the notifier open.
-    """
-
-    def __init__(self, group: str) -> None:
-        self.group = group
-        self.notifications = 0
-        self.deaths = 0
-        self.primary = True
-        self.members: frozenset[tuple[int, int]] = frozenset()
-        self.users = 0  #: in this session
-        self.joined: Future[Any] | None = None  #: the reply to the join
+    def __init__(self) -> None:
+        self.notifications = 0  #: counts everything that may mean a change
+        self.deaths = 0  #: counts the views that report one
+        self.primary = True  #: false in a minority
+        self.members: frozenset[tuple[int, int]] = frozenset()  #: node and session
+        self.verb = "join"  #: of the last request
+        self.reply = Reply()
 
     def on_push(self, kind: str, data: Mapping[str, Any]) -> None:
-        """Take in an event of the group. Called under ``session.changed``."""
+        """Take in an event of the group. It is counted last, when all that it says can be read."""
+        reasons = set()
         if kind == "view":
             reasons = {process["reason"] for process in (*data["joined"], *data["left"])}
-            # Somebody who joins or leaves alive notifies the others if that changes the recipe's state.
-            self.notifications += not reasons or not reasons <= {"join", "leave"}
             self.deaths += bool(reasons & {"procdown", "nodedown"})
             self.primary = bool((data.get("view") or {}).get("primary"))
             self.members = frozenset((member["node"], member["session"]) for member in data["members"])
-        else:
-            self.notifications += 1
+        # Somebody who joins or leaves alive notifies the others if that changes the recipe's state.
+        self.notifications += not reasons or not reasons <= {"join", "leave"}
 
-    @abstractmethod
-    def close(self) -> None:
-        """Leave the group, if nobody else in this session uses it. To be called once for each ``open``."""
 
-    def __enter__(self) -> Self:
+class Notifier:
+    """One use of a recipe's process group. It only notes what it wants; ``_Groups`` sends the requests."""
+
+    def __init__(self, session: Session, group: str) -> None:
+        self.session = session
+        self.group = group
+        self.joined = Reply()  #: with the ``Membership``
+        self.due = False  #: the others are to be woken
+        self.farewell = False  #: they are to be woken when this use ends
+        self.over = False
+        self._groups: _Groups = session.shared.get(SERVICE) or session.shared.setdefault(SERVICE, _Groups(session))
+
+    @classmethod
+    async def open(cls, claims: Claims, session: Session, kind: str, key: bytes, deadline: Deadline) -> Notifier:
+        """Join the group of the recipe ``kind`` with the name ``key``. Raises ``NotConnected``, ``LockTimeout``."""
+        self = cls(session, group_of(session.space, kind, key))
+        claims.append(self)
+        self._groups.add(self)
+        if not await self._until(self.joined.done, deadline.patient()):
+            raise LockTimeout("the node did not order a message in time", name=key, timeout=deadline.timeout)
+        if self.joined.error is not None:
+            raise DLMError(f"cannot join the group {self.group!r}: {self.joined.error}")
         return self
 
-    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        self.close()
+    @property
+    def heard(self) -> Membership:
+        """What has come in the group."""
+        membership: Membership = self.joined.result
+        return membership
+
+    def notify(self) -> None:
+        """Wake all who wait. If the session ends first, the group's view wakes them."""
+        self.due = True
+        self._groups.wake()
+
+    async def wait(self, seen: int, deadline: Deadline, stop: Callable[[], bool] = bool) -> bool:
+        """Wait for more than ``seen`` notifications. Return ``False`` after ``stop()`` or at the deadline."""
+        await self._until(lambda: self.heard.notifications != seen or stop(), deadline)
+        return self.heard.notifications != seen
+
+    def abandon(self) -> None:
+        """Leave the group, if nobody else in this session uses it."""
+        self.due, self.over = self.due or self.farewell, True
+        if not self.session.closed:
+            self._groups.wake()
+
+    async def _until(self, ready: Callable[[], bool], deadline: Deadline) -> bool:
+        session = self.session
+        await session.driver.wait(lambda: ready() or session.closed, deadline.rest(), session.changed)
+        session.check_open()
+        return ready()
 
 
-class Notifier(NotifierState):
-    """The process group of one recipe, as long as ``with notifiers.open(name) as notifier`` lasts. Thread-safe.
-
-    Its state changes under ``session.changed``.
-    """
-
-    def __init__(self, owner: Notifiers, group: str) -> None:
-        super().__init__(group)
-        self._owner = owner
-
-    def notify(self, wait: bool = True) -> None:
-        """Wake all who wait. Return when the node has accepted the message.
-
-        Without ``wait`` this returns at once, and the message may be dropped. If it raises ``NotConnected`` the
-        group's view wakes the others.
-        """
-        self._owner.send(self.group, wait)
-
-    def wait(self, seen: int, deadline: Deadline, stop: Callable[[], bool] = lambda: False) -> bool:
-        """Wait until there are more than ``seen`` notifications. Return ``False`` after ``stop()`` or at the
-        deadline.
-
-        Raises ``NotConnected`` when the session ends.
-        """
-        session = self._owner.session
-        with session.changed:
-            while self.notifications == seen:
-                if session.closed is not None:
-                    raise NotConnected(f"the session has ended ({session.closed})")
-                if stop() or deadline.over:
-                    return False
-                session.changed.wait(deadline.rest())
-        return True
-
-    def close(self) -> None:
-        """See ``NotifierState.close``."""
-        self._owner.close(self)
-
-
-class Notifiers:
-    """The notifiers of a session. They receive all events of process groups on its channel. Thread-safe.
-
-    A session can join a group only once, so those who open the same notifier share it.
+class _Groups:
+    """The worker that joins, notifies and leaves for all notifiers of a session, one request at a time for each
+    group.
     """
 
     def __init__(self, session: Session) -> None:
-        self.session = session
-        self._guard = threading.Lock()  # never held while waiting
-        self._notifiers: dict[str, Notifier] = {}
-        self._leaving: dict[str, Future[Any]] = {}
-        session.channel.on_push(SERVICE, self._on_push)
+        self._session = session
+        self._notifiers: dict[Notifier, None] = {}
+        self.memberships: dict[str, Membership] = {}
+        self.wake = session.driver.worker("dlm-notifier", self._work)
 
-    def open(self, name: str, deadline: Deadline) -> Notifier:
-        """Join the group ``name`` and return its notifier. Raises ``NotConnected``, ``LockTimeout``,
-        ``ForkedProcess``.
-
-        The join is an ordered message, so a deadline of 0 is extended.
-        """
-        limit = deadline.patient().rest()
-        self.session.check_process()
-        while True:
-            with self._guard:
-                leaving = self._leaving.get(name)
-                if leaving is None or leaving.done():
-                    self._leaving.pop(name, None)
-                    notifier = self._notifiers.setdefault(name, Notifier(self, name))
-                    notifier.users += 1
-                    if notifier.joined is None:
-                        notifier.joined = start(self.session, "join", name)
-                    break
-            self._answer(leaving, limit)  # a member cannot join
-        try:
-            self._answer(notifier.joined, limit)
-        except vsync_errors.RequestFailed as refused:
-            self.close(notifier)
-            raise DLMError(f"cannot join the group {name!r}: {refused}") from None
-        except BaseException:
-            self.close(notifier)
-            raise
-        return notifier
-
-    def close(self, notifier: Notifier) -> None:
-        """See ``Notifier.close``."""
-        with self._guard:
-            notifier.users -= 1
-            if notifier.users == 0 and self._notifiers.get(notifier.group) is notifier:
-                del self._notifiers[notifier.group]
-                self._leaving[notifier.group] = self._leave(notifier)
-
-    def send(self, group: str, wait: bool) -> None:
-        """See ``Notifier.notify``."""
-        while True:
-            sent = start(self.session, "send", group, data=b"")
-            if not wait:
-                return
-            try:
-                self._answer(sent)
-                return
-            except vsync_errors.RequestFailed as refused:
-                if refused.code != "backpressure":
-                    raise DLMError(f"cannot notify the group {group!r}: {refused}") from None
-            time.sleep(FULL_POLL_S)
-
-    def _leave(self, notifier: Notifier) -> Future[Any]:
-        """Leave after the join is done: before, the node would refuse it."""
-        left: Future[Any] = Future()
-
-        def leave(_: Future[Any]) -> None:
-            start(self.session, "leave", notifier.group).add_done_callback(lambda _: left.set_result(None))
-
-        assert notifier.joined is not None
-        notifier.joined.add_done_callback(leave)
-        return left
-
-    @staticmethod
-    def _answer(future: Future[Any], limit: float | None = None) -> None:
-        try:
-            future.result(limit)
-        except vsync_errors.NotConnected as error:
-            raise NotConnected(str(error)) from error
-        except TimeoutError:
-            raise LockTimeout(f"the node did not order a message within {limit:.3g} s", timeout=limit) from None
+    def add(self, notifier: Notifier) -> None:
+        self._session.channel.on_push(SERVICE, self._on_push)
+        self._notifiers[notifier] = None
+        self.wake()
 
     def _on_push(self, kind: str, data: Any) -> None:
-        notifier = self._notifiers.get(data.get("group", ""))
-        if notifier is None:
-            return
-        with self.session.changed:
-            notifier.on_push(kind, data)
-            self.session.changed.notify_all()
+        if (membership := self.memberships.get(data.get("group", ""))) is not None:
+            membership.on_push(kind, data)
+            self._session.changed.notify()
 
+    def _work(self) -> float | None:
+        users: dict[str, list[Notifier]] = {group: [] for group in self.memberships}
+        for notifier in self._notifiers.copy():
+            if notifier.over and not notifier.due:
+                del self._notifiers[notifier]
+            else:
+                users.setdefault(notifier.group, []).append(notifier)
+        full = [self._step(group, notifiers) for group, notifiers in users.items() if not self._session.closed]
+        self._session.changed.notify()
+        return FULL_POLL_S if any(full) else None
 
-def start(session: SessionBase, verb: str, group: str, **more: Any) -> Future[Any]:
-    """Send a request about a group. If the session has ended the future fails."""
-    try:
-        return session.channel.start(SERVICE, verb, {"group": group, **more})
-    except vsync_errors.NotConnected as error:
-        failed: Future[Any] = Future()
-        failed.set_exception(error)
-        return failed
+    def _step(self, group: str, users: list[Notifier]) -> bool:
+        """Send the next request about a group. Return whether the node had no room for the last one."""
+        membership = self.memberships.get(group)
+        if membership is None:
+            self._send(self.memberships.setdefault(group, Membership()), "join", group)
+        elif not membership.reply.settled or isinstance(error := membership.reply.error, ConnectionError):
+            pass
+        elif membership.verb == "leave" or (membership.verb == "join" and error is not None):
+            del self.memberships[group]
+            for user in users if membership.verb == "join" else ():
+                user.joined.settle(None, error)
+                del self._notifiers[user]
+            self.wake()
+        elif getattr(error, "code", "") == "backpressure":
+            membership.verb, membership.reply.error = "full", None
+            return True
+        else:
+            self._serve(membership, group, users)
+        return False
 
+    def _serve(self, membership: Membership, group: str, users: list[Notifier]) -> None:
+        due = [user for user in users if user.due]
+        for user in users:
+            user.joined.settle(membership, None)
+        for user in due:
+            user.due = False
+        if due or membership.verb == "full":
+            self._send(membership, "send", group, data=b"")
+        elif not users:
+            self._send(membership, "leave", group)
 
-def notifiers_of(session: Session) -> Notifiers:
-    """Return the notifiers of a session. It has one set for all its lockspaces, as its channel has one handler."""
-    root = cast("Session", session.root)
-    with _making:
-        if root.notifiers is None:
-            root.notifiers = Notifiers(root)
-        notifiers: Notifiers = root.notifiers
-        return notifiers
+    def _send(self, membership: Membership, verb: str, group: str, **more: Any) -> None:
+        membership.verb, membership.reply = verb, Reply()
+        membership.reply.then(self.wake)
+        self._session.channel.request(SERVICE, verb, {"group": group, **more}, membership.reply.settle)
 
 
 def group_of(space: str, kind: str, key: bytes) -> str:

@@ -1,136 +1,104 @@
-"""Reentrant locks: the thread that holds one can take it again, and releases it with the last exit.
+"""Reentrant locks: the thread or task that holds one can take it again, and releases it with the last exit.
 
-The owner is the thread, for all objects of one client. All uses share one grant, and so one fencing token.
+That counts for all objects of one client. All uses share one grant, and so one fencing token.
 """
 
 from __future__ import annotations
 
-import threading
-from typing import TYPE_CHECKING
-
 from dlm.errors import InvalidRequest, NotHeld
 from dlm.modes import COMPATIBLE
-from dlm.session.deadline import Deadline
-from dlm.types.locks import Holder, Mode
-from dlm.types.names import name_bytes, name_text
+from dlm.recipes.lock_object import BlockingLock, NamedLock
+from dlm.session.deadline import Timeout
+from dlm.session.flows import Claims, blocking
+from dlm.session.handle import H, LockHandle
+from dlm.session.held import Held
+from dlm.types.locks import Mode
+from dlm.types.names import name_text
 
-if TYPE_CHECKING:
-    from dlm.recipes.lock_client import LockClient
-    from dlm.session.held import Held, OnLost
-    from dlm.session.requests import WhenNoQuorum
-    from dlm.session.session import Session
-
-__all__ = ["Holds", "ReentrantLock"]
-
-_making = threading.Lock()
+__all__ = ["ReentrantBase", "ReentrantLock"]
 
 
-class Holds(threading.local):
-    """What the current thread holds through a client: by name the handle, and how often it was taken."""
+class _Use:
+    """One ``acquire`` or ``with``. The lock ends with the last of ``uses``."""
 
-    def __init__(self) -> None:
-        self.by_name: dict[bytes, tuple[Held, int]] = {}
+    def __init__(self, held: LockHandle, uses: dict[_Use, None]) -> None:
+        self.held = held
+        self._uses = uses
 
-
-def holds_of(session: Session) -> Holds:
-    """Return those of a client, which has one session for each lockspace."""
-    with _making:
-        if session.holds is None:
-            session.holds = Holds()
-        holds: Holds = session.holds
-        return holds
+    def abandon(self) -> None:
+        self._uses.pop(self, None)
+        if not self._uses:
+            self.held.abandon()
 
 
-class ReentrantLock:
-    """The lock that ``client.lock(name, reentrant=True)`` returns. Thread-safe.
+class ReentrantBase(NamedLock[H]):
+    """Each ``acquire`` needs a ``release`` in the same thread or task, and each ``with`` must end there.
 
-    Each ``acquire`` needs a ``release`` in the same thread, and each ``with`` must end there. All of them return
-    the same handle; do not release that itself.
+    All of them return the same handle; do not release that itself. To take it once more raises ``LockLost`` if it
+    has been lost, and ``InvalidRequest`` if its mode does not include this one.
     """
-
-    def __init__(
-        self,
-        client: LockClient,
-        name: str | bytes,
-        mode: Mode = Mode.EX,
-        timeout: float | None = None,
-        no_quorum: WhenNoQuorum = "wait",
-        on_lost: OnLost | None = None,
-        xid: int | None = None,
-    ) -> None:
-        self.name = name_bytes(name)
-        self.mode = Mode(mode)
-        self.timeout = Deadline(timeout).timeout
-        self._client = client
-        self._no_quorum: WhenNoQuorum = no_quorum
-        self._on_lost = on_lost
-        self._xid = xid
-        self._holds = holds_of(client.session)
-
-    def acquire(self) -> Held:
-        """Acquire the lock, or take it once more, and return its handle.
-
-        Raises what ``Client.acquire`` raises. If this thread holds the lock already, raises ``LockLost`` if it has
-        been lost, and ``InvalidRequest`` if its mode does not include this one.
-        """
-        mine = self._holds.by_name
-        if self.name not in mine:
-            held = self._client.acquire(
-                self.name, self.mode, self.timeout, no_quorum=self._no_quorum, on_lost=self._on_lost, xid=self._xid
-            )
-            mine[self.name] = held, 1
-            return held
-        held, count = mine[self.name]
-        held.check()
-        if not _includes(held.mode, self.mode):
-            text = f"lock {name_text(self.name)!r} is held in {held.mode.name}, which does not include"
-            raise InvalidRequest(f"{text} {self.mode.name}: convert it")
-        mine[self.name] = held, count + 1
-        return held
-
-    def release(self) -> None:
-        """Undo one ``acquire``; the last one releases the lock. Raises what ``Held.release`` raises."""
-        held = self._once_less()
-        if held is not None:
-            held.release()
 
     @property
     def count(self) -> int:
-        """How often this thread has taken it."""
-        return self._holds.by_name[self.name][1] if self.name in self._holds.by_name else 0
+        """How often this thread or task has taken it."""
+        return len(self._holds().get(self._key, ()))
 
-    def holders(self) -> tuple[Holder, ...] | None:
-        """Return who holds the name; see ``Client.holders``."""
-        return self._client.holders(self.name)
+    @property
+    def _key(self) -> tuple[str, bytes]:
+        return self._client.space_name, self.name
 
-    def contenders(self) -> tuple[Holder, ...] | None:
-        """Return who waits for the name; see ``Client.contenders``."""
-        return self._client.contenders(self.name)
+    def _holds(self) -> dict[tuple[str, bytes], dict[_Use, None]]:
+        return self._client.connection.driver().owner().holds
 
-    def _once_less(self) -> Held | None:
-        """Undo one ``acquire``; return the handle if it was the last."""
-        mine = self._holds.by_name
-        if self.name not in mine:
-            raise NotHeld(f"lock {name_text(self.name)!r} is not held by this thread", name=self.name)
-        held, count = mine[self.name]
-        if count > 1:
-            mine[self.name] = held, count - 1
+    async def _take(self, claims: Claims, timeout: Timeout) -> H:
+        holds = self._holds()
+        if uses := holds.get(self._key):
+            held = list(uses)[-1].held
+            held.check()
+            if not _includes(held.mode, self.mode):
+                text = f"lock {name_text(self.name)!r} is held in {held.mode.name}, which does not include"
+                raise InvalidRequest(f"{text} {self.mode.name}: convert it")
+        else:
+            held = await super()._take(claims, timeout)
+            uses = holds[self._key] = {}
+        use = _Use(held, uses)
+        claims[:] = [use]
+        uses[use] = None
+        return held  # type: ignore[return-value]
+
+    def _due(self) -> LockHandle | None:
+        """Undo one use. Return the handle if it is the last one."""
+        holds = self._holds()
+        if not (uses := holds.get(self._key)):
+            raise NotHeld(f"lock {name_text(self.name)!r} is not held by this thread or task", name=self.name)
+        use, _ = uses.popitem()
+        if uses:
             return None
-        del mine[self.name]
-        return held
+        del holds[self._key]
+        return use.held
 
-    def __enter__(self) -> Held:
-        return self.acquire()
 
-    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        held = self._once_less()
-        if held is not None:
-            held.__exit__(kind, error, trace)
+class ReentrantLock(ReentrantBase[Held], BlockingLock[Held]):
+    """The lock that ``client.lock(name, reentrant=True)`` returns; see ``ReentrantBase``."""
 
-    def __repr__(self) -> str:
-        return f"<dlm.ReentrantLock {name_text(self.name)!r} {self.mode.name} timeout={self.timeout}>"
+    holders = blocking(NamedLock._holders)
+    contenders = blocking(NamedLock._contenders)
+
+    def release(self) -> None:
+        """Undo one ``acquire``; the last one releases the lock. Raises what ``Held.release`` raises."""
+        last = Claims(list(self._holds().get(self._key, ()))[-1:])
+        try:
+            if isinstance(held := self._due(), Held):
+                held.release()
+        except BaseException:
+            last.abandon()
+            raise
+
+    def _exit(self, value: Held, error: BaseException | None) -> None:
+        if value._session.foreign or self._due():
+            value._exit(value, error)
 
 
 def _includes(held: Mode, wanted: Mode) -> bool:
     """True if ``held`` excludes at least what ``wanted`` excludes."""
-    return all(not COMPATIBLE[held][other] or COMPATIBLE[wanted][other] for other in Mode)
+    return not [other for other in range(len(Mode)) if COMPATIBLE[held][other] and not COMPATIBLE[wanted][other]]

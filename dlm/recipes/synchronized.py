@@ -6,15 +6,11 @@ import functools
 import inspect
 import string
 from collections.abc import Callable
-from typing import TYPE_CHECKING, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar, cast
 
 from dlm.errors import ConfigError
-from dlm.recipes.reentrant import ReentrantLock
-from dlm.session.deadline import Deadline
+from dlm.session.deadline import Timeout, checked_timeout
 from dlm.types.locks import Mode
-
-if TYPE_CHECKING:
-    from dlm.recipes.lock_client import LockClient
 
 __all__ = ["synchronized"]
 
@@ -23,10 +19,10 @@ R = TypeVar("R")
 
 
 def synchronized(
-    client: LockClient,
+    client: Any,
     template: str,
-    mode: Mode = Mode.EX,
-    timeout: float | None = None,
+    mode: Mode | str = Mode.EX,
+    timeout: Timeout = None,
     *,
     reentrant: bool = False,
     held_as: str | None = None,
@@ -37,41 +33,47 @@ def synchronized(
     ``{vol.id}``, ``{self.name}``, ``{0}``. ``mode``, ``timeout`` and ``reentrant`` are those of ``Client.lock``.
     ``held_as`` is the name of a keyword parameter that gets the ``Held``, for its fencing token.
 
-    The decorator raises ``ConfigError`` if a field is not a parameter. It raises ``TypeError`` for coroutines and
-    generators, as their bodies run after the call. A call raises what ``with client.lock(...)`` raises, also
-    ``LockLost`` at its end.
+    The decorator raises ``ConfigError`` if a field is not a parameter. It raises ``TypeError`` for generators, as
+    their bodies run after the call. ``AsyncClient`` decorates coroutine functions, ``Client`` all others. A call
+    raises what ``with client.lock(...)`` raises, also ``LockLost`` at its end.
     """
-    Deadline(timeout)
+    checked_timeout(timeout)
+    for_tasks = hasattr(client, "__aenter__")
 
     def decorate(function: Callable[P, R]) -> Callable[P, R]:
         signature = inspect.signature(function)
-        _check(function, template, signature, held_as)
+        _check(function, template, held_as, for_tasks)
 
-        @functools.wraps(function)
-        def locked(*args: P.args, **kwargs: P.kwargs) -> R:
-            given = {**kwargs, held_as: None} if held_as else kwargs
-            bound = signature.bind(*args, **given)
+        def lock(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+            bound = signature.bind(*args, **given(kwargs, None))
             bound.apply_defaults()
             name = template.format(*args, **bound.arguments)
-            lock = ReentrantLock(client, name, mode, timeout) if reentrant else client.lock(name, mode, timeout)
-            with lock as held:
-                if held_as:
-                    kwargs[held_as] = held
-                return function(*args, **kwargs)
+            return client.lock(name, mode=mode, timeout=timeout, reentrant=reentrant)
 
-        return locked
+        def given(kwargs: dict[str, Any], held: object) -> dict[str, Any]:
+            return {**kwargs, held_as: held} if held_as else kwargs
+
+        def locked(*args: Any, **kwargs: Any) -> R:
+            with lock(args, kwargs) as held:
+                return function(*args, **given(kwargs, held))
+
+        async def awaited(*args: Any, **kwargs: Any) -> Any:
+            async with lock(args, kwargs) as held:
+                return await cast(Any, function(*args, **given(kwargs, held)))
+
+        return cast(Callable[P, R], functools.wraps(function)(awaited if for_tasks else locked))
 
     return decorate
 
 
-def _check(
-    function: Callable[..., object], template: str, signature: inspect.Signature, held_as: str | None
-) -> None:
+def _check(function: Callable[..., object], template: str, held_as: str | None, for_tasks: bool) -> None:
     """Raise for mistakes that can be seen before the first call."""
-    late = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
-    if any(kind(function) for kind in late):
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(f"{function!r} would run after its lock has been released")
-    names = set(signature.parameters)
+    if inspect.iscoroutinefunction(function) != for_tasks:
+        late = "" if for_tasks else "would run after its lock has been released: it "
+        raise TypeError(f"{function!r} {late}needs a dlm.{'Client' if for_tasks else 'AsyncClient'}")
+    names = set(inspect.signature(function).parameters)
     if held_as is not None and held_as not in names:
         raise ConfigError(f"{function!r} has no parameter {held_as!r}")
     for _, field, _, _ in string.Formatter().parse(template):

@@ -9,13 +9,14 @@ the size; with half the size if less than a quarter of the last block was used.
 When another client wants the lock an idle entry is released at once. For one in use the node is told that it is in
 use, and it is released after that use. An entry belongs to one thread, as deadlock detection goes by owners.
 
-Pure: the time is an argument, in µs. Not thread-safe: ``dlm.session.lock_cache`` guards it.
+Pure: the time is an argument, in µs. There is no mutex, and an interrupt may strike between any two steps. Two
+fields of an entry decide. A use writes ``user``, then reads ``ending``. Its end by others writes ``ending``, then
+reads ``user``. So at least one sees the other. If both do, both release the lock, which does no harm.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
 from dlm.modes import EX, MAX_FENCES, PR, PW
 
@@ -27,7 +28,7 @@ LIMIT = 1000  #: number of idle locks
 PATIENCE_US = 10_000_000  #: how long an idle lock is kept
 FIRST_FENCES = 16  #: fencing tokens of the first grant
 
-IDLE, GONE = 0, -1  #: in place of a user's number
+IDLE = 0  #: in place of a user's number
 _KNOWN = 4096  #: how many keys have their block size remembered
 
 
@@ -35,7 +36,7 @@ class Entry:
     """One cached lock of the session, in use or idle."""
 
     __slots__ = (
-        "called", "end", "fence", "fences", "generation", "holder", "key", "serial", "since", "user", "value",
+        "called", "end", "ending", "fence", "fences", "generation", "key", "serial", "since", "user", "value",
         "value_valid",
     )  # fmt: skip
 
@@ -44,19 +45,23 @@ class Entry:
         self.serial = serial  #: the number of the lock in the session
         self.user = user
         self.fences = fences  #: how many fencing tokens to ask for
-        self.called = False  #: another client wants it: to be released after this use
+        self.called = False  #: another client wants it
+        self.ending = False  #: no further use may begin
         self.fence = 0  #: the fencing token of this use, or of the last one
         self.end = 0  #: of its block of fencing tokens
         self.generation = 0  #: of the lease under which it was granted
         self.since = 0  #: when it became idle
-        self.holder: Callable[[], Any] | None = None  #: finds the handle that uses it; for ``LockCache``
         self.value, self.value_valid = b"", True  #: the value block, which nobody else can change meanwhile
 
 
 class CachedLocks:
-    """The cached locks of one session. If a method ends idle locks it returns their numbers, to be released."""
+    """The cached locks of one session. If a method ends idle locks it returns their numbers."""
 
-    def __init__(self, limit: int = LIMIT, patience: int = PATIENCE_US) -> None:
+    def __init__(
+        self, limit: int = LIMIT, patience: int = PATIENCE_US, release: Callable[[list[int]], None] | None = None
+    ) -> None:
+        """``release`` gets these numbers before the locks are forgotten, so that no interrupt leaves one behind."""
+        self._release = release
         self.limit = limit
         self.patience = patience
         self.entries: dict[int, Entry] = {}  #: by number
@@ -81,18 +86,19 @@ class CachedLocks:
     def take(self, entry: Entry, user: int, lease: tuple[int, int], now: int) -> bool:
         """Take an idle lock, if its lease (generation, deadline) is valid and it has a fencing token left.
 
-        If not it stays idle, until ``make_room`` ends it.
+        If not, ``drop`` or ``make_room`` ends it.
         """
         if entry.user != IDLE or entry.generation != lease[0] or now >= lease[1]:
             return False
         if entry.fence + 1 >= entry.end:
             self._resize(entry.key, min(2 * entry.fences, MAX_FENCES))
             return False
-        del self.idle[entry.key]
+        if self.idle.pop(entry.key, None) is not entry:  # a signal handler has taken it
+            return False
         entry.user = user
         entry.fence += 1
         self.hits += 1
-        return True
+        return not entry.ending
 
     def store(self, entry: Entry, user: int, now: int) -> bool:
         """End a use. Return ``False`` if the lock does not stay cached and must be released.
@@ -101,12 +107,12 @@ class CachedLocks:
         """
         if entry.user != user:
             return False
-        if entry.called or self.closed or entry.key in self.idle:
+        if entry.ending or self.closed or entry.key in self.idle:
             self.drop(entry, user)
             return False
-        entry.user, entry.since = IDLE, now
+        entry.since, entry.user = now, IDLE
         self.idle[entry.key] = entry
-        return True
+        return not entry.ending
 
     def spare(self) -> list[int]:
         """End those that have been idle longest, if there are too many."""
@@ -114,8 +120,11 @@ class CachedLocks:
         return self._give_up(list(self.idle.values())[:over]) if over > 0 else []
 
     def drop(self, entry: Entry, user: int) -> bool:
-        """Make a lock in use an ordinary one, released after its use. ``False`` if that use has ended."""
-        if entry.user != user or user in (IDLE, GONE):
+        """Make a lock an ordinary one, which its user releases. Return ``False`` if a later use has it."""
+        if entry.user not in (user, IDLE):
+            return False
+        entry.ending = True
+        if entry.user not in (user, IDLE):
             return False
         self._forget(entry)
         return True
@@ -125,12 +134,12 @@ class CachedLocks:
     def call(self, serial: int) -> str:
         """Note that another client wants the lock.
 
-        Return "idle" if the lock must be released now, "used" if the node must be told that it is in use, else "".
+        Return "idle" if the lock has ended, "used" if the node must be told that it is in use, else "".
         """
         entry = self.entries.get(serial)
         if entry is None or entry.called:
             return ""
-        entry.called = True
+        entry.called = entry.ending = True
         if entry.user != IDLE:
             return "used"
         self._give_up([entry])
@@ -145,14 +154,14 @@ class CachedLocks:
     def make_room(self, space: str, name: bytes) -> list[int]:
         """End the idle locks of a name for which the session is about to request another lock."""
         named = self._by_name.get((space, name))
-        return self._give_up([entry for entry in named.values() if entry.user == IDLE]) if named else []
+        return self._give_up([entry for entry in named.copy().values() if entry.user == IDLE]) if named else []
 
     # -- expiry and end
 
     def expire(self, now: int) -> list[int]:
         """End the locks that have been idle for too long."""
         due: list[Entry] = []
-        for entry in self.idle.values():
+        for entry in self.idle.copy().values():
             if now - entry.since < self.patience:
                 break  # longest idle first
             due.append(entry)
@@ -160,40 +169,45 @@ class CachedLocks:
 
     def clear(self, space: str | None = None) -> list[int]:
         """End all idle locks, or those of one lockspace."""
-        return self._give_up([entry for entry in self.idle.values() if space in (None, entry.key[0])])
+        return self._give_up([entry for entry in self.idle.copy().values() if space in (None, entry.key[0])])
 
     def leave(self, space: str) -> list[int]:
         """End the idle locks of a lockspace. Those in use will be released after their use."""
-        idle = self.clear(space)
-        self._give_up([entry for entry in self.entries.values() if entry.key[0] == space])
-        return idle
+        return self._give_up([entry for entry in self.entries.copy().values() if entry.key[0] == space])
 
     def close(self) -> None:
-        """Forget all locks: the session ends, and its locks with it."""
+        """End the idle locks and forget all: the session ends."""
         self.closed = True
-        for entry in list(self.entries.values()):
+        self.clear()
+        for entry in self.entries.copy().values():
             self._forget(entry)
 
     def _give_up(self, entries: list[Entry]) -> list[int]:
         for entry in entries:
+            entry.ending = True
+        idle = [entry for entry in entries if entry.user == IDLE]
+        serials = [entry.serial for entry in idle]
+        if self._release is not None:
+            self._release(serials)
+        for entry in idle:
             self._forget(entry)
-        return [entry.serial for entry in entries]
+        return serials
 
     def _forget(self, entry: Entry) -> None:
-        if entry.user == IDLE:
-            del self.idle[entry.key]
-        entry.user = GONE
+        entry.ending = True
+        if self.idle.get(entry.key) is entry:
+            self.idle.pop(entry.key, None)
+        if self.entries.pop(entry.serial, None) is None:
+            return
         if entry.fences > FIRST_FENCES and entry.end - entry.fence > entry.fences * 3 // 4:
             self._resize(entry.key, entry.fences // 2)  # most of the block was not used
-        del self.entries[entry.serial]
-        named = self._by_name[entry.key[:2]]
-        del named[entry.serial]
+        named = self._by_name.get(entry.key[:2], {})
+        named.pop(entry.serial, None)
         if not named:
-            del self._by_name[entry.key[:2]]
+            self._by_name.pop(entry.key[:2], None)
 
     def _resize(self, key: Key, fences: int) -> None:
         """Ask for so many fencing tokens next time."""
-        self._sizes.pop(key, None)
+        if len(self._sizes) >= _KNOWN:
+            self._sizes.clear()
         self._sizes[key] = fences
-        if len(self._sizes) > _KNOWN:
-            del self._sizes[next(iter(self._sizes))]

@@ -1,82 +1,113 @@
-"""The ``on_lost`` and ``on_blocking`` callbacks. One thread for each client makes the calls.
+"""The callbacks of a client: ``on_lost``, ``on_blocking``, ``on_state``. One worker makes the calls, in this order.
 
-They cannot run in the channel's reader thread, as that must not block. The thread also checks the lease, as a node
+They cannot run in the channel's reader thread, as that must not block. The worker also checks the lease, as a node
 that is stopped or cut off cannot push a loss.
 """
 
 from __future__ import annotations
 
 import logging
-import threading
+from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from vsync.ipc.reply import Signal
+
 if TYPE_CHECKING:
-    from dlm.session.handle import AnyHandle
-    from dlm.session.session import Session
+    from dlm.session.any_handle import AnyHandle
+    from dlm.session.connection import Connection
+    from dlm.session.flows import Driver, Owner
     from dlm.types.locks import Mode
 
-__all__ = ["HandleWatch"]
+__all__ = ["HandleWatch", "OnBlocking", "OnLost", "Subscription"]
 
-OnLost = Callable[[Any, str], object]
-OnBlocking = Callable[[Any, "Mode"], object]
+OnLost = Callable[[Any, str], object]  #: with the handle and the reason
+OnBlocking = Callable[[Any, "Mode"], object]  #: with the handle and the mode that another client asks for
+
+STATE_POLL_S = 0.1  #: no push tells of a lease that is back, or of a daemon that is
 
 _log = logging.getLogger("dlm")
 
 
+@dataclass(eq=False, slots=True)
+class Subscription:
+    """What to call for one handle. It keeps the handle alive, so that the program need not."""
+
+    held: AnyHandle
+    on_lost: OnLost | None
+    on_blocking: OnBlocking | None
+
+
 class HandleWatch:
-    """Watches lock handles and calls ``on_lost`` and ``on_blocking``. Thread-safe.
+    """Watches lock handles and the state of their connection."""
 
-    ``on_lost(held, reason)`` is called once, when the lock is lost or its lease runs out. ``on_blocking(held,
-    mode)`` is called when another client waits for the lock.
-    """
+    def __init__(self, connection: Connection, driver: Driver) -> None:
+        self.driver = driver
+        self.called = Signal()  #: an ``on_lost`` has returned
+        self.states: deque[tuple[str, str]] = deque(maxlen=100)  #: those that may have passed before the next look
+        self._connection = connection
+        self._entries: dict[Subscription, None] = {}
+        self._reported = "offline"
+        self._caller: Owner | None = None
+        self._wake = driver.worker("dlm-on-lost", self._look)
 
-    def __init__(self, session: Session) -> None:
-        self._session = session
-        # This keeps the handles alive, so that a program need not keep them to learn of a loss.
-        self._watched: dict[AnyHandle, tuple[OnLost | None, OnBlocking | None]] = {}
-        self._thread: threading.Thread | None = None
+    def add(self, held: AnyHandle, on_lost: OnLost | None, on_blocking: OnBlocking | None = None) -> Subscription:
+        """Watch ``held`` until it is released or lost. ``on_lost`` is called once, also if its lease runs out."""
+        entry = Subscription(held, on_lost, on_blocking)
+        for part in held._parts:
+            part.observed = True
+        self._entries[entry] = None
+        self._wake()
+        return entry
 
-    def add(self, held: AnyHandle, on_lost: OnLost | None, on_blocking: OnBlocking | None = None) -> None:
-        """Watch ``held`` until it is released or lost."""
-        with self._session.changed:
-            self._watched[held] = on_lost, on_blocking
-            self._session.changed.notify_all()
-            if self._thread is None:
-                self._thread = threading.Thread(target=self._run, name="dlm-on-lost", daemon=True)
-                self._thread.start()
+    def remove(self, entry: Subscription) -> None:
+        """Stop watching. Doing it twice is not an error."""
+        self._entries.pop(entry, None)
 
-    def _run(self) -> None:
-        changed = self._session.changed
-        while True:
-            with changed:
-                due = self._due()
-                if not due:
-                    if not self._watched:
-                        self._thread = None
-                        return
-                    changed.wait(min(self._rest_s(held) for held in self._watched))
-            for held, call in due:
-                try:
-                    call()
-                except Exception:  # noqa: BLE001 - code of the program; the next callback must still run
-                    _log.exception("a callback of %r failed", held)
+    def notice(self) -> None:
+        """Look soon, as something may have changed."""
+        if self._entries or self._connection.on_state:
+            self._wake()
 
-    def _rest_s(self, held: AnyHandle) -> float:
-        """Seconds until it must be checked again, even if nothing has changed."""
-        return held.lease_rest_s() if self._watched[held][0] is not None else 1.0
+    def caught_up(self) -> bool:
+        """True if no ``on_lost`` is due, or if the caller is a callback, which cannot wait for the others."""
+        due = any(entry.on_lost is not None and entry.held.loss_now() for entry in self._entries.copy())
+        return not due or self._caller is self.driver.owner()
 
-    def _due(self) -> list[tuple[AnyHandle, Callable[[], object]]]:
-        due: list[tuple[AnyHandle, Callable[[], object]]] = []
-        for held, (on_lost, on_blocking) in list(self._watched.items()):
-            reason = held.loss_now()
-            if reason is not None and on_lost is not None:
-                due.append((held, partial(on_lost, held, reason)))
-                self._watched[held] = None, on_blocking
-            elif reason is None and on_blocking is not None and (mode := held.take_blocking()) is not None:
-                due.append((held, partial(on_blocking, held, mode)))
-            # After the lease has run out it may be valid again, and block others.
-            if held.released or (reason is not None and (reason != "lease" or on_blocking is None)):
-                del self._watched[held]
-        return due
+    def _look(self) -> float | None:
+        self._caller, connection = self.driver.owner(), self._connection
+        states = [self.states.popleft() for _ in range(len(self.states))] + [connection.state()]
+        for entry in self._entries.copy():
+            self._check(entry)
+        for state, reason in states:
+            if state != self._reported and connection.on_state:
+                self._reported = state
+                for callback in connection.on_state:
+                    self._call(callback, state, reason)
+        rests = [entry.held.lease_rest_s() if entry.on_lost else 1.0 for entry in self._entries.copy()]
+        if connection.on_state and self._reported != "closed":
+            connection.look_for_daemon()
+            rests.append(STATE_POLL_S)
+        return min(rests, default=None)
+
+    def _check(self, entry: Subscription) -> None:
+        held = entry.held
+        reason = held.loss_now()
+        if reason is not None and entry.on_lost is not None:
+            self._call(entry.on_lost, held, reason)
+            held._told(reason)
+            entry.on_lost = None
+            self.called.notify()
+        elif reason is None and entry.on_blocking is not None and (mode := held.take_blocking()) is not None:
+            self._call(entry.on_blocking, held, mode)
+        # After the lease has run out it may be valid again, and block others.
+        if held.released or (reason is not None and (reason != "lease" or entry.on_blocking is None)):
+            self.remove(entry)
+
+    def _call(self, callback: Callable[..., object], *args: object) -> None:
+        try:
+            self.driver.call_back(partial(callback, *args))
+        except Exception:  # noqa: BLE001 - code of the program; the next callback must still run
+            _log.exception("a callback of %r failed", args[0])

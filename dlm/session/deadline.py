@@ -2,37 +2,65 @@
 
 from __future__ import annotations
 
+import math
 import threading
 import time
+from datetime import timedelta
+from typing import SupportsFloat
 
-__all__ = ["TRY_PATIENCE_S", "Deadline", "checked_timeout"]
+__all__ = ["FOREVER", "GRACE_S", "TRY_PATIENCE_S", "Deadline", "Timeout", "checked_timeout"]
 
-TRY_PATIENCE_S = 5.0  #: how long a request with a time-out of 0 waits for the daemon's reply
+Timeout = SupportsFloat | timedelta | None  #: seconds; ``None``: no limit
+
+TRY_PATIENCE_S = 5.0  #: how long a request with a time-out of 0 waits for a daemon that runs
+GRACE_S = 1.0  #: how long a reply may take that waits for no other holder
 
 
-def checked_timeout(timeout: float | None) -> float | None:
-    """Return a time-out: ``None``, 0 or a number of seconds. Raises ``ValueError`` for anything else."""
-    if timeout is not None and not 0 <= timeout <= threading.TIMEOUT_MAX:
+def checked_timeout(timeout: Timeout) -> float | None:
+    """Return a time-out in seconds, or ``None``. Raises ``ValueError`` or ``TypeError`` if it is none."""
+    if timeout is None:
+        return None
+    if isinstance(timeout, timedelta):
+        timeout = timeout.total_seconds()
+    if not hasattr(timeout, "__float__"):
+        raise TypeError(f"timeout is None, a number of seconds or a timedelta, not {timeout!r}")
+    seconds = timeout if isinstance(timeout, int) else float(timeout)
+    if seconds == math.inf:
+        return None
+    if not 0 <= seconds <= threading.TIMEOUT_MAX:
         raise ValueError(f"timeout is None, 0 or a number of seconds, not {timeout!r}")
-    return timeout
+    return seconds
 
 
 class Deadline:
-    """``timeout`` seconds from now; ``None``: never. Raises ``ValueError`` if it is not a valid time-out."""
+    """``timeout`` seconds from now; ``None``: never. With 0 a call is a *try*: it waits for no other holder."""
 
-    def __init__(self, timeout: float | None) -> None:
+    def __init__(self, timeout: Timeout) -> None:
         self.timeout = checked_timeout(timeout)
-        self.at = None if timeout is None else time.monotonic() + timeout  #: on the monotonic clock
+        self.at = None if self.timeout is None else time.monotonic() + self.timeout  #: on the monotonic clock
 
     def rest(self) -> float | None:
         """Return the seconds that are left, at least 0; ``None`` if there is no limit."""
         return None if self.at is None else max(0.0, self.at - time.monotonic())
 
+    def within(self, seconds: float) -> float:
+        """Return the seconds that are left, but at most ``seconds``."""
+        rest = self.rest()
+        return seconds if rest is None else min(rest, seconds)
+
     def patient(self) -> Deadline:
-        """Return this deadline, or with a time-out of 0 a later one: the reply to a request takes some time."""
-        return Deadline(TRY_PATIENCE_S) if self.timeout == 0 else self
+        """Return the deadline of a step that waits for no other holder. It has time even if this one is over."""
+        least = TRY_PATIENCE_S if self.timeout == 0 else GRACE_S
+        return self if self.within(least) == least else Deadline(least)
+
+    def args(self) -> dict[str, int]:
+        """Return the argument of a request for the time that is left, which the node counts."""
+        return {"timeout_us": max(1, int(self.within(self.timeout) * 1e6))} if self.timeout else {}
 
     @property
     def over(self) -> bool:
         """True after the deadline."""
         return self.rest() == 0
+
+
+FOREVER = Deadline(None)

@@ -1,4 +1,4 @@
-"""Lock handles: what a program knows of a lock that it holds, and what operations do to it. Nothing here waits.
+"""Lock handles: what a program knows of a lock that it holds, and what operations do to it.
 
 A handle is valid if the lock was granted, and not released or reported as lost, and if the session has a valid
 lease of the generation in which the lock was granted. ``valid`` takes some microseconds and no message.
@@ -6,117 +6,90 @@ lease of the generation in which the lock was granted. ``valid`` takes some micr
 A handle ends when its release is *called*. In the same way a conversion gives up at its call what the new mode does
 not allow. The cluster may act on these requests before their replies arrive here.
 
-``dlm.session.held`` adds waiting for threads, ``dlm.aio.held`` for asyncio.
+``dlm.session.held`` has the classes for threads, ``dlm.aio.held`` those for asyncio.
 """
 
 from __future__ import annotations
 
 import time
-import warnings
-from collections.abc import Iterator, Mapping
-from concurrent.futures import Future
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Protocol
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Self, TypeVar
+from weakref import ref
 
-from dlm.errors import InvalidRequest, LockBusy, LockLost, LockTimeout, NotHeld
+from dlm.errors import DLMError, InvalidRequest, LockBusy, LockLost, LockTimeout, NotHeld
 from dlm.modes import COMPATIBLE
 from dlm.session import replies
-from dlm.types.locks import Flag, Mode, Outcome
+from dlm.session.any_handle import AnyHandle, Released, Unlock
+from dlm.session.deadline import Deadline, Timeout
+from dlm.types.locks import NO_FLAGS, Flag, Mode, Outcome
 from dlm.types.names import name_text
+from vsync.ipc.reply import Reply
 
 if TYPE_CHECKING:
-    from dlm.session.base import SessionBase
+    from dlm.session.cache_policy import Entry
+    from dlm.session.session import Session
 
-__all__ = ["WRITERS", "AnyHandle", "LockHandle", "LossBase", "add_loss", "both"]
+__all__ = ["WRITERS", "H", "LockHandle", "both"]
 
+H = TypeVar("H", bound="LockHandle")
+POLL_S = 0.01  #: a lease that is valid again is written to the page, and no push need follow
 NO_OUTCOME = Outcome(0)
 _MODES = tuple(Mode)  # by value; faster than Mode(value)
 
 WRITERS = (Mode.PW, Mode.EX)  #: the modes that may write the value block
 
 
-class AnyHandle(Protocol):
-    """A lock handle, or those of several locks together."""
-
-    @property
-    def released(self) -> bool:
-        """True if it has been released."""
-        ...
-
-    def loss_now(self) -> str | None:
-        """Return why it is not valid at this moment, if it was not released; else ``None``."""
-        ...
-
-    def loss_error(self) -> LockLost | None:
-        """Return the exception for that loss."""
-        ...
-
-    def take_blocking(self) -> Mode | None:
-        """Return a mode that another client waits for because of it, once."""
-        ...
-
-    def lease_rest_s(self, at_most: float | None = None) -> float:
-        """Return the seconds until its lease runs out."""
-        ...
-
-
-class LossBase:
-    """Is set when a handle is lost, and has the ``reason``. Subclasses can wait for it.
-
-    It is also set while the lease has run out (reason ``lease``). That can pass: then the lock is valid again.
-    """
-
-    def __init__(self, held: AnyHandle) -> None:
-        self._held = held
-
-    @property
-    def reason(self) -> str | None:
-        """Why the lock is lost, a word of ``LockLost.reason``; ``None`` while it is not."""
-        return self._held.loss_now()
-
-    def is_set(self) -> bool:
-        """True if the lock is lost or its lease has run out. A lock that was released before is not lost."""
-        return self.reason is not None
-
-    __bool__ = is_set
-
-    def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.reason or 'not lost'}>"
-
-
-class LockHandle:
+class LockHandle(AnyHandle):
     """The handle of one lock. Any thread or task of its session can use it.
 
     ``name`` is in bytes, ``held_since`` is the ``time.time()`` of the grant.
     """
 
-    _session: SessionBase
-
     held_since = 0.0
-    # What follows changes under session.changed.
     lost_reason: str | None = None
     generation = 0  #: of the lease under which it was granted
     blocking: int | None = None  #: a mode that another client waits for, not yet reported to ``on_blocking``
     tells = False  #: it has an ``on_blocking``
     outcome = NO_OUTCOME  #: what the last successful operation reported
     fences = 1  #: how many fencing tokens came with the grant
+    entry: Entry | None = None  #: in the lock cache, if the lock is cached
+    user = 0  #: the number of this use of a cached lock
+    observed = False  #: somebody may wait for the end of this handle
     _fence = 0
     _value = b""
     _value_valid = False
     _value_dirty = False
     _granted = False
     _released = False
-    _conversion: Future[None] | None = None  #: done when the conversion in progress has ended
+    _invalidate = False  #: the release marks the value block as not valid
+    _at_node = False  #: the node may have the lock or its request, and no unlock has been sent
+    _conversion: _Conversion | None = None  #: the latest one
 
-    def __init__(self, session: SessionBase, name: bytes, mode: Mode, serial: int | None = None) -> None:
+    def __init__(self, session: Session, name: bytes, mode: Mode, serial: int | None = None) -> None:
         self.name = name
         self.space = session.space  #: the lockspace of the name
-        self.serial = session.next_serial() if serial is None else serial
+        self.serial = next(session.serials) if serial is None else serial
         self._session = session
         self._mode = mode
         session.register(self)
 
+    @classmethod
+    def again(cls, session: Session, entry: Entry, mode: Mode, user: int) -> Self:
+        """Return a handle for another use of a cached lock; ``user`` is the number of that use."""
+        self = object.__new__(cls)
+        self.space, self.name, _, _ = entry.key
+        self._session, self._mode, self.entry, self.user = session, mode, entry, user
+        self.serial, self.generation = entry.serial, entry.generation
+        self._value, self._value_valid = entry.value, entry.value_valid
+        self.held_since = time.time()
+        self._granted = self._at_node = True
+        return self
+
     # -- what it is
+
+    @property
+    def _parts(self) -> Sequence[LockHandle]:
+        return (self,)
 
     @property
     def mode(self) -> Mode:
@@ -138,13 +111,16 @@ class LockHandle:
         return self._value
 
     @value.setter
-    def value(self, value: bytes) -> None:
+    def value(self, value: bytes | str) -> None:
         if self._mode not in WRITERS:
             raise InvalidRequest(f"mode {self._mode.name} may not write the value block: PW and EX may")
         self._set_value(value)
 
-    def _set_value(self, value: bytes) -> None:
+    def _set_value(self, value: bytes | str) -> None:
         limit = self._session.value_limit
+        if not hasattr(value, "__len__"):
+            raise TypeError(f"a value block is bytes or text, not {type(value).__name__}")
+        value = value.encode() if isinstance(value, str) else value
         if len(value) > limit:  # checked now, as a release that is refused would leave the lock behind
             raise InvalidRequest(f"a value block of lockspace {self.space!r} has at most {limit} bytes", rule="E7")
         self._value, self._value_dirty = bytes(value), True
@@ -162,28 +138,29 @@ class LockHandle:
     @property
     def converting(self) -> bool:
         """True while a conversion is in progress."""
-        return self._conversion is not None
+        return self._conversion is not None and self._conversion.running
 
     # -- is it still held?
 
     def loss_now(self) -> str | None:
         """Return why the lock is not valid at this moment; ``None`` if it is, or if it was released before."""
-        self._session.check_process()
         if self.lost_reason is not None or self._released or not self._granted:
             return self.lost_reason
-        generation, deadline = self._session.lease()
-        if generation > self.generation:
-            # The node has joined the lock table anew since the grant; the push about the loss is not read yet.
-            with self._session.changed:
-                self.mark_lost("evicted")
-            return self.lost_reason
-        current = generation == self.generation and self._session.clock_us() < deadline
-        return None if current else "lease"
+        return self._doubt()
+
+    def _doubt(self) -> str | None:
+        """Return what the session and its lease say against the lock. The push about a loss may not be read yet."""
+        session = self._session
+        generation, deadline = session.lease()
+        if ended := session.root._closed or ("evicted" if generation > self.generation else None):
+            self.mark_lost(ended)
+            return ended
+        return None if generation == self.generation and session.clock_us() < deadline else "lease"
 
     @property
     def valid(self) -> bool:
         """True if the lock is certainly held at this moment."""
-        return self._granted and not self._released and self.loss_now() is None
+        return self._told(self.loss_now()) is None and self._granted and not self._released
 
     @property
     def suspended(self) -> bool:
@@ -192,16 +169,6 @@ class LockHandle:
         The lock may become valid again, with the same fencing token, or turn out to be lost.
         """
         return self.loss_now() == "lease"
-
-    def check(self) -> None:
-        """Raise ``LockLost`` or ``NotHeld`` unless the lock is certainly held at this moment.
-
-        It is ``LockSuspended``, a kind of ``LockLost``, if only the lease has run out.
-        """
-        lost = self.loss_error()
-        if lost is not None:
-            raise lost
-        self._require_unreleased()
 
     def loss_error(self) -> LockLost | None:
         """Return the exception for the loss at this moment; ``None`` if there is none."""
@@ -216,99 +183,83 @@ class LockHandle:
         self.check()
         return False
 
-    def lacks_lease(self, limit: float | None) -> bool:
-        """True while a new grant has no valid lease: the reply may come before the lease is published.
+    async def _wait_valid(self, timeout: Timeout = None) -> bool:
+        """Wait while the lock is suspended. Return ``True`` when it is valid, ``False`` after ``timeout`` seconds.
 
-        Raises ``LockLost``, and ``LockTimeout`` after ``limit`` (monotonic seconds).
+        It keeps its fencing token. Raises ``LockLost`` if it is lost, and ``NotHeld`` after its release.
         """
-        lost = self.loss_error()
-        if lost is None:
-            return False
-        if lost.reason != "lease":
-            raise lost
-        if limit is not None and time.monotonic() >= limit:
-            raise LockTimeout(f"lock {name_text(self.name)!r} was granted, but without a lease", name=self.name)
-        return True
+        return await self._session.wait(lambda: not self.still_suspended(), timeout, lambda: POLL_S)
 
-    def lease_rest_s(self, at_most: float | None = None) -> float:
-        """Return the seconds until the lease runs out, at least a millisecond."""
-        return self._session.lease_rest_s(at_most)
+    async def _wait_for_lease(self, deadline: Deadline) -> None:
+        """Wait until a new grant is valid: the reply may come before the lease is published."""
+        if not await self._wait_valid(deadline.patient().rest()):
+            text = f"lock {name_text(self.name)!r} was granted, but without a lease"
+            raise LockTimeout(text, name=self.name, timeout=deadline.timeout, reason="no_quorum")
 
-    # -- changing it
+    def _rely(self, holder: tuple[int, int] | None) -> None:
+        """Note that the program gets this handle; see ``Registration``."""
+        if note := self._session.registered.get(self.serial):
+            note.holder, note.relied_on = holder, True
 
-    @contextmanager
-    def _convert(
-        self, mode: Mode, timeout: float | None, value: bytes | None, invalidate: bool, flags: Flag
-    ) -> Iterator[Future[Any]]:
-        """Request a conversion. The block waits for the reply; if it fails the conversion is withdrawn.
+    def _told(self, reason: str | None) -> str | None:
+        if not self._released and (note := self._session.registered.get(self.serial)):
+            note.told = reason is not None
+        return reason
 
-        Raises what ``convert`` raises. If the lock was lost that is raised instead of other errors, but not instead
-        of a cancellation or an interrupt.
+    # -- converting it
+
+    async def _convert(
+        self,
+        mode: Mode | str,
+        timeout: Timeout = None,
+        *,
+        value: bytes | str | None = None,
+        invalidate: bool = False,
+        flags: Flag = NO_FLAGS,
+    ) -> None:
+        """Change the mode of the lock. If that fails the lock keeps its old mode.
+
+        A change to a lower mode never waits for other holders; others may. ``timeout`` is as for
+        ``Client.acquire``. An interrupt or a cancellation withdraws the conversion, unless it was granted first.
+
+        ``value`` is written to the value block, ``invalidate=True`` marks the block as not valid. Both need a
+        change from PW or EX to the same or a lower mode. With ``Flag.CONVDEADLK`` no mode is certain until the
+        conversion has ended. Afterwards ``mode`` is the mode that was granted, and ``outcome`` has what else the
+        node reported.
+
+        Raises ``LockTimeout``, ``LockLost``, ``NotHeld``, ``LockBusy`` (another conversion is in progress),
+        ``Deadlock``, ``InvalidRequest``, ``NoQuorum``, ``NotConnected``.
         """
-        session = self._session
+        session, deadline, new = self._session, Deadline(timeout), Mode.of(mode)
         session.check_process()
+        session.driver.usable()
         replies.check_friendly(flags)
-        with session.changed:
-            old, new, args = self._begin_convert(Mode(mode), timeout, value, invalidate, flags)
-        future: Future[Any] | None = None
-        try:
-            future = session.start("convert", args)
-            yield future
-        except BaseException as failure:
-            if future is None:
-                self._not_converted(old)
-                raise
-            if not future.done():
-                session.post("cancel", {"h": self.serial})
-            # The caller does not wait any longer, but the handle still has to learn its mode.
-            future.add_done_callback(lambda done: self._converted(old, new, done))
-            if self.lost_reason is not None and isinstance(failure, Exception):
-                raise replies.lost(self.name, self._fence, self.lost_reason) from None
-            raise
-        self._converted(old, new, future)
-        if self.lost_reason is not None:
-            raise replies.lost(self.name, self._fence, self.lost_reason)
-
-    def _begin_convert(
-        self, new: Mode, timeout: float | None, value: bytes | None, invalidate: bool, flags: Flag
-    ) -> tuple[Mode, Mode, dict[str, Any]]:
-        """Begin a conversion: from now on only what both modes allow is certain. Under ``session.changed``."""
         self._require_unreleased("E8")
+        self._raise_if_lost()
+        args = {"h": self.serial, "mode": int(new), "blocking": self.tells, **flags.args(), **deadline.args()}
+        args["noqueue"] = deadline.timeout == 0 or bool(flags & Flag.NOQUEUE)
+        conversion = _Conversion(self, new)
+        try:
+            conversion.begin()
+            args |= self._block_for(self._mode, new, value, invalidate)
+            if self.entry is not None:
+                session.cache.locks.drop(self.entry, self.user)
+            self._mode = Mode.NL if flags & Flag.CONVDEADLK else both(self._mode, new)
+            conversion.send(args)
+            await session.outcome(conversion, self.name, deadline)
+        except BaseException as failure:
+            conversion.abandon()
+            if isinstance(failure, DLMError):
+                self._raise_if_lost()
+            raise
+        self._raise_if_lost()
+
+    def _raise_if_lost(self) -> None:
         if self.lost_reason is not None:
-            raise replies.lost(self.name, self._fence, self.lost_reason)
-        if self._conversion is not None:
-            raise LockBusy(f"lock {name_text(self.name)!r} is being converted", name=self.name)
-        old = self._mode
-        args: dict[str, Any] = {"h": self.serial, "mode": int(new), "blocking": self.tells, **flags.args()}
-        args["noqueue"] = timeout == 0 or bool(flags & Flag.NOQUEUE)
-        args |= self._session.limit(timeout)
-        args |= self._block_for(old, new, value, invalidate)
-        self._mode = Mode.NL if flags & Flag.CONVDEADLK else both(old, new)
-        self._conversion = Future()
-        return old, new, args
+            self._told(self.lost_reason)
+            raise replies.lost(self.name, self._fence, self.lost_reason) from None
 
-    def _converted(self, old: Mode, new: Mode, answer: Future[Any]) -> None:
-        failure = answer.exception()
-        if failure is not None:
-            demoted = getattr(failure, "more", {}).get("flags", 0) & Outcome.DEMOTED
-            self._not_converted(Mode.NL if demoted else old)
-            return
-        with self._session.changed:
-            self._mode = Mode(answer.result().get("mode", new))
-            self._take(answer.result(), written=old in WRITERS and new <= old)
-        self._conversion_over()
-
-    def _not_converted(self, old: Mode) -> None:
-        self._mode = old
-        self._conversion_over()
-
-    def _conversion_over(self) -> None:
-        with self._session.changed:
-            over, self._conversion = self._conversion, None
-        if over is not None:
-            over.set_result(None)
-
-    def _block_for(self, old: Mode, new: Mode, value: bytes | None, invalidate: bool) -> dict[str, Any]:
+    def _block_for(self, old: Mode, new: Mode, value: bytes | str | None, invalidate: bool) -> dict[str, Any]:
         """Return the arguments that read the value block, or write it if the lock goes down from PW or EX."""
         writes = old in WRITERS and new <= old
         if (value is not None or invalidate) and not writes:
@@ -322,55 +273,80 @@ class LockHandle:
             return {"valblk": self._value_dirty, "value": self._value if self._value_dirty else None}
         return {"valblk": True, "value": None}
 
-    def begin_release(self, invalidate: bool) -> dict[str, Any]:
-        """End the handle and return the arguments of the unlock. Called under ``session.changed``."""
-        args: dict[str, Any] = {"h": self.serial}
-        if invalidate:
-            args["ivvalblk"] = True
-        elif self._value_dirty and self._mode in WRITERS:
-            args |= {"valblk": True, "value": self._value}
-        self._released = True
-        return args
+    # -- releasing it
 
-    def _end(self, invalidate: bool) -> tuple[LockLost | None, dict[str, Any], Future[None] | None]:
-        """End the handle. Return the loss, if there was one, the arguments of the unlock, and the pending
-        conversion.
-
-        That has to end before the unlock is sent, as the node refuses an unlock while it converts the lock. Raises
-        ``NotHeld`` the second time.
-        """
+    def _release(self, wait: bool, invalidate: bool) -> Released:
         session = self._session
-        lost = self.loss_error()
-        with session.changed:
+        self._invalidate = self._invalidate or invalidate
+        ended, self._released = self._released, True  # in one step: one of two threads releases
+        if ended or not self._granted:
+            session.check_process()
             self._require_unreleased("E21")
-            args, converting = self.begin_release(invalidate), self._conversion
-            session.changed.notify_all()
-        if converting is not None:
-            session.post("cancel", {"h": self.serial})
-        return lost, args, converting
+        if self.entry is not None and not wait and not invalidate and session.cache.store(self):
+            self._at_node, self.entry = False, None
+            if self.observed:
+                session.changed.notify()
+            return None, ()
+        reason = self.lost_reason or self._doubt()
+        if reason == "forked":
+            session.check_process()
+        if reason != "lease":
+            self.lost_reason = reason
+        # Even after a loss: if that was a mistake the node would keep the lock.
+        return replies.lost(self.name, self._fence, reason) if reason else None, self._unlock(wait)
 
-    def _unlock(self, args: Mapping[str, Any], after: Future[None] | None) -> None:
-        """Send the unlock, when the conversion has ended, and do not wait for the reply."""
-        session = self._session
-        if after is None:
-            session.post("unlock", args)
+    def abandon(self) -> None:
+        """Release the lock or withdraw its request, without an exception. Doing it twice is not an error."""
+        self._unlock(False)
+
+    def _unlock(self, wait: bool) -> Sequence[Unlock]:
+        """End the handle, then the lock. The node also ends its request or its conversion."""
+        session, args = self._session, self.begin_release(False)
+        if (entry := self.entry) is not None:  # a later use may have the lock
+            due = session.cache.locks.drop(entry, self.user) and (self._at_node or self._granted)
         else:
-            after.add_done_callback(lambda _: session.post("unlock", args))
+            due = self._at_node
+        unlocks = self._send_unlock("unlock", args, wait) if due else ()
+        if due or not self.user or not self._granted:
+            session.registered.pop(self.serial, None)
+        self._at_node, self.entry = False, None
+        if self.observed:
+            session.changed.notify()
+        return unlocks
 
-    # -- events, called under session.changed
+    def begin_release(self, invalidate: bool) -> dict[str, Any]:
+        """End the handle and return the arguments of the unlock."""
+        self._invalidate = self._invalidate or invalidate
+        self._released = True
+        if self._invalidate:
+            return {"h": self.serial, "ivvalblk": True}
+        if self._value_dirty and self._mode in WRITERS:
+            return {"h": self.serial, "valblk": True, "value": self._value}
+        return {"h": self.serial}
+
+    def may_be_kept(self) -> bool:
+        """True if the lock can stay cached: nothing has happened to it, and its release has nothing to write."""
+        return self._granted and self.lost_reason is None and self._conversion is None and not self._value_dirty
+
+    def end_use(self, over: bool = True) -> None:
+        """Mark the handle as released, without a message; with ``over=False`` undo that."""
+        self._released = over
+
+    # -- events
 
     def mark_granted(self, result: Mapping[str, Any]) -> None:
         """Note the grant; ``result`` is the node's reply."""
-        self._granted = True
         self._mode = _MODES[result["mode"]] if "mode" in result else self._mode
         self.held_since = time.time()
         self._take(result, written=False)
+        self._granted = True
 
     def mark_lost(self, reason: str) -> None:
         """Note that the lock is lost. The first reason stays."""
         if self.lost_reason is None and not self._released:
             self.lost_reason = reason
-            self._session.changed.notify_all()
+            if self.observed:
+                self._session.changed.notify()
 
     def note_blocking(self, mode: int) -> None:
         """Note that another client waits for ``mode``. Only the latest is kept until it is reported."""
@@ -385,7 +361,8 @@ class LockHandle:
 
     def mark_withdrawn(self) -> None:
         """Note that the request was withdrawn before anybody got the handle."""
-        self._released = True
+        self.end_use()
+        self._session.registered.pop(self.serial, None)
 
     def _take(self, result: Mapping[str, Any], written: bool) -> None:
         self._fence = max(self._fence, int(result["fence"]))  # of a cached lock a later token counts
@@ -414,21 +391,49 @@ class LockHandle:
         kind, name = type(self).__name__, name_text(self.name)
         return f"<{kind} {name!r} {self._mode.name} fence={self._fence} {state}>"
 
-    def __del__(self) -> None:
-        try:
-            leaked = self._granted and not (self._released or self.lost_reason or self._session.foreign)
-        except AttributeError:  # the constructor has failed
-            return
-        if leaked:
-            warnings.warn(f"nobody can release {self!r} any more", ResourceWarning, stacklevel=1, source=self)
 
+class _Conversion(Reply):
+    """One conversion. Its reply changes the handle, even if the caller does not wait any longer."""
 
-def add_loss(error: BaseException | None, lost: BaseException) -> None:
-    """Add a loss as a note to the exception of a ``with`` block. If there is none raise the loss."""
-    if error is None:
-        raise lost
-    if not isinstance(error, LockLost):
-        error.add_note(f"meanwhile: {lost}")
+    running = True
+    _sending = _sent = False
+
+    def __init__(self, held: LockHandle, new: Mode) -> None:
+        super().__init__()
+        self._held, self._new = ref(held), new
+        self._session, self._serial = held._session, held.serial
+
+    def begin(self) -> None:
+        """Become the conversion of the handle. Raises ``LockBusy`` if it has one."""
+        held = self._held()
+        assert held is not None
+        held._conversion = last if (last := held._conversion) and last.running else self  # in one step
+        if held._conversion is not self:
+            raise LockBusy(f"lock {name_text(held.name)!r} is being converted", name=held.name)
+        self._old = held.mode
+
+    def send(self, args: Mapping[str, Any]) -> None:
+        self._sending = True
+        self._session.request("convert", args, self)
+        self._sent = True
+
+    def settle(self, result: Any, error: Exception | None) -> None:
+        held, old = self._held(), self._old
+        if held is not None and held._conversion is self:
+            if error is None:
+                held._take(result, written=old in WRITERS and self._new <= old)
+                held._mode = Mode(result.get("mode", self._new))
+            else:
+                held._mode = Mode.NL if getattr(error, "more", {}).get("flags", 0) & Outcome.DEMOTED else old
+        self.running = False
+        super().settle(result, error)
+
+    def abandon(self) -> None:
+        """Withdraw it. If it may not have been sent, the handle keeps the mode that is certain either way."""
+        if not self._sent:
+            self.running = False
+        if self._sending and not self.settled:
+            self._session.post("cancel", {"h": self._serial})
 
 
 def both(a: Mode, b: Mode) -> Mode:

@@ -1,49 +1,74 @@
-"""The lock handles of a multi-lock, and its request. Nothing here waits."""
+"""The lock handles of a multi-lock, and its request."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
+import itertools
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, overload
 
 from dlm.arguments import split_by_size
-from dlm.errors import InvalidRequest, LockLost, NotHeld
-from dlm.session.handle import LockHandle
+from dlm.errors import InvalidRequest, NotHeld
+from dlm.session.any_handle import AnyHandle, Released, Unlock
+from dlm.session.deadline import Deadline
+from dlm.session.flows import Claims
+from dlm.session.handle import H
+from dlm.session.requests import request_args
 from dlm.types.locks import Mode
 from dlm.types.names import name_bytes, name_text
 
 if TYPE_CHECKING:
-    from dlm.session.base import SessionBase
+    from dlm.session.session import Session
 
-__all__ = ["LockHandles", "MultiLockRequest", "Name", "NameAndMode", "merged", "numbered"]
+__all__ = ["LockHandles", "Name", "NameAndMode", "merged", "text_of"]
 
 Name = str | bytes
-NameAndMode = Name | tuple[Name, Mode]
-G = TypeVar("G", bound=LockHandle)
+NameAndMode = Name | tuple[Name, Mode | str]
 
 
-class LockHandles(Sequence[G]):
+class LockHandles(AnyHandle, Sequence[H]):
     """The locks of one request, in the order of their names. Each is a handle of its own.
 
     ``held["acct/1"]`` is the one with that name.
     """
 
-    _session: SessionBase
-
-    def __init__(self, session: SessionBase, parts: Sequence[G]) -> None:
+    def __init__(self, session: Session, kind: type[H], names: Mapping[bytes, Mode]) -> None:
+        # The node expects numbers in a row, in the order of the sorted names. ``list`` takes them in one step.
+        numbers = dict(zip(sorted(names), list(itertools.islice(session.serials, len(names))), strict=True))
         self._session = session
-        self._parts = tuple(parts)
-        self._by_name = {part.name: part for part in parts}
+        self._by_name = {name: kind(session, name, mode, numbers[name]) for name, mode in names.items()}
+        self._handles = tuple(self._by_name.values())
+
+    async def _request(self, claims: Claims, deadline: Deadline, no_quorum: str, xid: int | None) -> None:
+        """Request all locks, and wait until they are granted."""
+        session, ordered = self._session, sorted(self._parts, key=lambda part: part.serial)
+        claims.append(self)
+        session.cache.make_room(session.space, self._by_name)
+        args = request_args(session, deadline, no_quorum, xid)
+        args |= {"h": ordered[0].serial, "locks": [(part.name, int(part.mode)) for part in ordered]}
+        for part in ordered:
+            part._at_node = True
+        result = await session.outcome(session.request("lock_all", args), text_of(self._by_name), deadline)
+        rows = {row["h"]: row for row in result["locks"]}
+        for part in ordered:
+            part.mark_granted(rows[part.serial])
+            part._rely((args["xid"], args["owner"]) if claims.in_block else None)
+        for part in ordered:
+            if part.loss_now():
+                await part._wait_for_lease(deadline)
+
+    @property
+    def _parts(self) -> Sequence[H]:
+        return self._handles
 
     # -- a sequence
 
     @overload
-    def __getitem__(self, which: int | str | bytes) -> G: ...
+    def __getitem__(self, which: int | str | bytes) -> H: ...
 
     @overload
-    def __getitem__(self, which: slice) -> Sequence[G]: ...
+    def __getitem__(self, which: slice) -> Sequence[H]: ...
 
-    def __getitem__(self, which: int | str | bytes | slice) -> G | Sequence[G]:
+    def __getitem__(self, which: int | str | bytes | slice) -> H | Sequence[H]:
         if isinstance(which, str | bytes):
             return self._by_name[name_bytes(which)]
         return self._parts[which]
@@ -61,143 +86,42 @@ class LockHandles(Sequence[G]):
         """The fencing tokens; see ``Held.fence``."""
         return tuple(part.fence for part in self._parts)
 
-    # -- are they still held?
-
-    @property
-    def released(self) -> bool:
-        """True if all of them have been released."""
-        return all(part.released for part in self._parts)
-
-    @property
-    def valid(self) -> bool:
-        """True if all of them are certainly held at this moment."""
-        return all(part.valid for part in self._parts)
-
-    def loss_now(self) -> str | None:
-        """Return why one of them is not valid, although it was not released; ``None`` if there is none."""
-        return next((reason for part in self._parts if (reason := part.loss_now()) is not None), None)
-
-    def loss_error(self) -> LockLost | None:
-        """Return the exception for the first that is lost; ``None`` if there is none."""
-        return next((lost for part in self._parts if (lost := part.loss_error()) is not None), None)
-
-    def check(self) -> None:
-        """Raise what ``Held.check`` raises, unless all of them are certainly held at this moment."""
-        for part in self._parts:
-            part.check()
-
-    def lease_rest_s(self, at_most: float | None = None) -> float:
-        """Return the seconds until their lease runs out."""
-        return self._parts[0].lease_rest_s(at_most)
-
-    def take_blocking(self) -> Mode | None:
-        """Return ``None``: a multi-lock has no ``on_blocking``."""
-        return None
-
     # -- releasing them
 
-    def _end_all(self, invalidate: bool) -> tuple[LockLost | None, list[dict[str, Any]], list[G]]:
-        """End all handles that are not released, except those in a conversion: that has to be withdrawn first.
+    def _release(self, wait: bool, invalidate: bool) -> Released:
+        self._session.check_process()
+        if self.released:
+            raise NotHeld(f"locks {name_text(text_of(self.names))!r} have been released")
+        return self.loss_error(), self._unlock(wait, invalidate)
 
-        Return the loss, if there was one, the arguments of the unlocks, and the handles in a conversion. Raises
-        ``NotHeld`` if all were released before.
-        """
-        session = self._session
-        lost = self.loss_error()
-        rows: list[dict[str, Any]] = []
-        converting: list[G] = []
-        with session.changed:
-            due = [part for part in self._parts if not part.released]
-            if not due:
-                raise NotHeld(f"locks {name_text(text_of(self.names))!r} have been released")
-            for part in due:
-                if part.converting:
-                    converting.append(part)
-                else:
-                    rows.append(part.begin_release(invalidate))
-            session.changed.notify_all()
-        return lost, rows, converting
+    def abandon(self) -> None:
+        self._unlock(False, False)
 
-    def _unlocks(self, rows: list[dict[str, Any]]) -> Iterator[dict[str, Any]]:
-        """Give the requests that release ``rows``. Usually there is one; long value blocks may need more."""
-        for portion in split_by_size(rows, lambda row: len(row.get("value") or b"")):
-            yield {"locks": portion}
+    def _unlock(self, wait: bool, invalidate: bool) -> list[Unlock]:
+        """End all handles, then their locks. Usually that is one request; long value blocks may need more."""
+        rows = [part.begin_release(invalidate) for part in self._parts if part._at_node]
+        unlocks: list[Unlock] = []
+        for portion in list(split_by_size(rows, lambda row: len(row.get("value") or b""))):
+            unlocks += self._send_unlock("unlock_all", {"locks": portion}, wait)
+        for part in self._parts:
+            part._at_node = False
+            part.abandon()
+        return unlocks
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {', '.join(map(repr, self._parts))}>"
 
 
-class MultiLockRequest(Generic[G]):
-    """The request for a multi-lock. Its number is that of its first handle, its name has all names."""
-
-    def __init__(self, session: SessionBase, handles: LockHandles[G]) -> None:
-        ordered = sorted(handles, key=lambda handle: handle.serial)
-        self.serial = ordered[0].serial
-        self.name = text_of(handle.name for handle in ordered)
-        self.locks = [(handle.name, int(handle.mode)) for handle in ordered]
-        self.handles = handles
-        self._session = session
-
-    def args(self, timeout: float | None, no_quorum: str, xid: int | None) -> dict[str, Any]:
-        """Return the arguments of the request."""
-        session = self._session
-        return {
-            "h": self.serial,
-            "locks": self.locks,
-            "noqueue": timeout == 0,
-            "no_quorum": "fail" if timeout == 0 else no_quorum,
-            "space": session.space,
-            "valblk": True,
-            **session.identity(xid),
-            **session.limit(timeout),
-        }
-
-    def granted(self, result: dict[str, Any]) -> None:
-        """Note the grant. Called under ``session.changed``."""
-        rows = {row["h"]: row for row in result["locks"]}
-        for handle in self.handles:
-            handle.mark_granted(rows[handle.serial])
-
-    def withdraw(self, future: Future[Any] | None) -> None:
-        """Withdraw the request. If it has been granted meanwhile all locks are released."""
-        for handle in self.handles:
-            handle.mark_withdrawn()
-        session, unlock = self._session, {"locks": [{"h": handle.serial} for handle in self.handles]}
-        if future is None or not future.done():
-            session.post("cancel", {"h": self.serial})
-        if future is None:  # interrupted while sending: the node may know the request
-            session.post("unlock_all", unlock)
-            return
-
-        def release_if_granted(done: Future[Any]) -> None:
-            if not done.cancelled() and done.exception() is None:
-                session.post("unlock_all", unlock)
-
-        future.add_done_callback(release_if_granted)
-
-
-def numbered(session: SessionBase, names: Mapping[bytes, Mode]) -> dict[bytes, int]:
-    """Return handle numbers for the names. The node expects them in a row, in the order of the sorted names."""
-    return dict(zip(sorted(names), session.next_serials(len(names)), strict=True))
-
-
-def merged(names: Iterable[NameAndMode], default: Mode) -> dict[bytes, Mode]:
+def merged(names: Iterable[NameAndMode], default: Mode | str) -> dict[bytes, Mode]:
     """Return the names in their order, each once, with its mode. Raises ``InvalidRequest`` if there is none."""
     found: dict[bytes, Mode] = {}
-    for name, mode in _pairs(names, default):
+    for each in names:
+        given, wanted = each if isinstance(each, tuple) else (each, default)
+        name, mode = name_bytes(given), Mode.of(wanted)
         found[name] = _including(found.get(name, mode), mode)
     if not found:
         raise InvalidRequest("which locks? At least one name is needed")
     return found
-
-
-def _pairs(names: Iterable[NameAndMode], default: Mode) -> Iterator[tuple[bytes, Mode]]:
-    for each in names:
-        if isinstance(each, tuple):
-            name, mode = each
-            yield name_bytes(name), Mode(mode)
-        else:
-            yield name_bytes(each), default
 
 
 def _including(a: Mode, b: Mode) -> Mode:
@@ -209,4 +133,4 @@ def _including(a: Mode, b: Mode) -> Mode:
 
 def text_of(names: Iterable[bytes]) -> bytes:
     """Return the name of a multi-lock for messages: all its names."""
-    return b" + ".join(names)
+    return b" + ".join(sorted(names))

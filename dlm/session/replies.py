@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Any
 
 from dlm import errors
 from dlm.arguments import BadArgument
@@ -12,8 +13,14 @@ from dlm.types.locks import LOW_LEVEL, Flag
 from dlm.types.names import name_text
 from vsync import errors as vsync_errors
 from vsync.errors import RequestFailed
+from vsync.ipc.reply import Reply
 
-__all__ = ["LOST_TEXT", "bad_argument", "check_friendly", "connecting", "lost", "refusal", "refusing"]
+__all__ = [
+    "LOST_TEXT", "SILENT", "bad_argument", "check_friendly", "connecting", "explained", "lost", "no_daemon",
+    "refusal", "refusing", "result", "too_late",
+]  # fmt: skip
+
+SILENT = "the daemon does not answer; is the process stopped or overloaded? (systemctl status vsyncd)"
 
 #: reason of a loss -> its text in exceptions
 LOST_TEXT = {
@@ -27,6 +34,7 @@ LOST_TEXT = {
     "purged": "its process asked for all its locks to be dropped",
     "released": "its lockspace was released",
     "space_closed": "the client closed its lockspace while it held the lock",
+    "forked": "it belongs to the parent process",
     "broken": "it was broken by an administrator",
 }
 
@@ -37,6 +45,36 @@ def lost(name: bytes, fence: int, reason: str) -> errors.LockLost:
     why = LOST_TEXT.get(reason, reason)
     verb = "cannot be shown to be held" if reason == "lease" else "was lost"
     return kind(f"lock {name_text(name)!r} (fence {fence}) {verb}: {why}", name=name, fence=fence, reason=reason)
+
+
+def result(reply: Reply, name: bytes = b"", timeout: float | None = None) -> Any:
+    """Return the result of a reply that has come. Raises the exception for a refusal."""
+    if reply.error is None:
+        return reply.result
+    if isinstance(reply.error, RequestFailed):
+        raise refusal(reply.error, name, timeout)
+    raise errors.NotConnected(str(reply.error)) from reply.error
+
+
+def too_late(name: bytes, timeout: float | None) -> errors.LockTimeout:
+    """Return the exception for a lock that was not granted within ``timeout`` seconds."""
+    after = "in time" if timeout is None else f"within {timeout:g} s"
+    return errors.LockTimeout(f"lock {name_text(name)!r} was not granted {after}", name=name, timeout=timeout)
+
+
+def no_daemon(name: bytes, timeout: float | None, why: str) -> errors.DLMError:
+    """Return the exception for a daemon that is away. For a try it is no time-out, which would mean "taken"."""
+    if not timeout:
+        return errors.NotConnected(why)
+    return errors.LockTimeout(f"{too_late(name, timeout)}: {why}", name=name, timeout=timeout, reason="no_daemon")
+
+
+def explained(late: errors.LockTimeout, probe: Reply) -> errors.LockTimeout:
+    """Add why the node defers replies, if it does, and return the exception."""
+    for row in [row for row in probe.result or () if row["for"] != "stable"][:1]:
+        late.args = (f"{late}: {row['text']}; {row['remedy']}",)
+        late.reason = "no_quorum" if row["for"] in ("quorum", "lease") else "recovery"
+    return late
 
 
 def bad_argument(bad: BadArgument, name: bytes = b"") -> errors.InvalidRequest:
@@ -60,6 +98,8 @@ def connecting(url: str | None = None) -> Iterator[None]:
     """In the ``with`` block the errors of ``vsync`` about connections become those of this package."""
     try:
         yield
+    except vsync_errors.ForkedProcess as error:
+        raise errors.ForkedProcess(str(error)) from error
     except vsync_errors.NotConnected as error:
         raise errors.NotConnected(str(error), url=url) from error
     except vsync_errors.ConfigError as error:
@@ -83,9 +123,7 @@ def refusal(failed: RequestFailed, name: bytes, timeout: float | None = None) ->
                 f"lock {name_text(name)!r} is not free", name=name, timeout=0 if timeout is None else timeout
             )
         case "timeout":
-            after = "in time" if timeout is None else f"within {timeout:g} s"
-            text = f"lock {name_text(name)!r} was not granted {after}"
-            return errors.LockTimeout(text, name=name, timeout=timeout)
+            return too_late(name, timeout)
         case "canceled":
             return errors.LockCancelled(text, name=name)
         case "no_quorum":

@@ -1,86 +1,110 @@
-"""Lock requests: their arguments, and their withdrawal if the caller gives up."""
+"""Lock requests. Each is claimed before it is sent, so it is withdrawn if the caller gives up."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
-from concurrent.futures import Future
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Literal
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Generic, Literal
 
-from dlm.types.failures import Recovery
-from dlm.types.locks import Flag
+from dlm.errors import LockTimeout
+from dlm.session.deadline import Deadline
+from dlm.session.flows import Claims
+from dlm.session.handle import H
+from dlm.types.locks import NO_FLAGS, Flag
+from vsync.ipc.reply import Reply
 
 if TYPE_CHECKING:
-    from dlm.session.base import SessionBase
-    from dlm.session.handle import LockHandle
+    from dlm.session.session import Session
 
-__all__ = ["Answer", "WhenNoQuorum", "lock_args", "recovered_args", "requested", "space_options", "taken_back"]
+__all__ = ["LockRequest", "WhenNoQuorum", "first_answered", "request_args"]
 
 WhenNoQuorum = Literal["wait", "fail"]
-Answer = Literal["delivery", "stable"]
+
+#: Owners of requests that belong to no thread have numbers above those of threads. Deadlock detection assumes that
+#: an owner needs everything that it waits for. That is wrong for a caller that needs one of several locks.
+APART = 1 << 40
 
 
-def lock_args(
-    session: SessionBase, handle: LockHandle, flags: Flag, timeout: float | None, no_quorum: str, xid: int | None
-) -> dict[str, Any]:
-    """Return the arguments of a request for one lock, without defaults: each one costs time at both ends."""
-    args: dict[str, Any] = flags.args() if flags else {}
-    args["h"], args["name"], args["mode"] = handle.serial, handle.name, int(handle.mode)
-    args["space"], args["valblk"] = session.space, True
-    if handle.tells:
-        args["blocking"] = True
-    if timeout == 0:
-        args["no_quorum"] = "fail"
-        if not flags & Flag.EXPEDITE:
-            args["noqueue"] = True
-    elif no_quorum != "wait":
+def request_args(session: Session, deadline: Deadline, no_quorum: str, xid: int | None) -> dict[str, Any]:
+    """Return the arguments that all lock requests have, without defaults: each one costs time at both ends."""
+    xid, owner = session.identity(xid)
+    args: dict[str, Any] = {"space": session.space, "valblk": True, "xid": xid, "owner": owner}
+    if deadline.timeout == 0:
+        args["noqueue"], no_quorum = True, "fail"
+    elif deadline.timeout:
+        args |= deadline.args()
+    if no_quorum != "wait":
         args["no_quorum"] = no_quorum
-    args.update(session.identity(xid))
-    if timeout:
-        args.update(session.limit(timeout))
     return args
 
 
-@contextmanager
-def requested(
-    session: SessionBase, verb: str, args: Mapping[str, Any], withdraw: Callable[[Future[Any] | None], None]
-) -> Iterator[Future[Any]]:
-    """Send a request. The ``with`` block waits for the reply and uses it.
+class LockRequest(Generic[H]):
+    """The request for the lock of a new handle. It is sent when it is made."""
 
-    If the block fails, by a refusal, a time-out, a cancellation or an interrupt, ``withdraw`` is called with the
-    future; with ``None`` if it is not known whether the request was sent. Raises ``NotConnected``,
-    ``ForkedProcess``.
-    """
-    future: Future[Any] | None = None
-    try:
-        future = session.start(verb, args)
-        yield future
-    except BaseException:
-        withdraw(future)
-        raise
+    def __init__(
+        self,
+        claims: Claims,
+        held: H,
+        deadline: Deadline,
+        flags: Flag = NO_FLAGS,
+        *,
+        no_quorum: WhenNoQuorum = "wait",
+        xid: int | None = None,
+        cache: bool | None = False,
+        apart: bool = False,
+    ) -> None:
+        """``apart`` gives the request an owner of its own, so that deadlock detection never refuses it."""
+        claims.append(held)
+        session = held._session
+        self.held, self._deadline, self._cache = held, deadline, cache
+        args = request_args(session, deadline, no_quorum, xid)
+        self._holder = (args["xid"], args["owner"]) if claims.in_block else None
+        args["h"], args["name"], args["mode"] = held.serial, held.name, held.mode._value_
+        if flags:
+            if flags & Flag.EXPEDITE:
+                args.pop("noqueue", None)
+            args |= flags.args()
+        if held.tells:
+            args["blocking"] = True
+        if apart:
+            args |= {"xid": 0, "owner": APART + held.serial}
+        session.cache.make_room(held.space, (held.name,))
+        if cache or (cache is None and session.cache.private):
+            session.cache.ask(held, cache, flags, args)
+        held._at_node = True
+        self.reply = session.request("lock", args)
+
+    async def granted(self, relied_on: bool = False) -> H:
+        """Wait for the lock and return its handle. ``relied_on``: the program gets it, not just a recipe."""
+        held, session = self.held, self.held._session
+        try:
+            held.mark_granted(await session.outcome(self.reply, held.name, self._deadline))
+        finally:
+            held._at_node = held._at_node and self.reply.error is None
+        if relied_on:
+            held._rely(self._holder)
+        if held.loss_now():
+            await held._wait_for_lease(self._deadline)
+        if held.entry is not None:
+            session.cache.granted(held, self._cache)
+        return held
+
+    async def if_free(self, relied_on: bool = False) -> H | None:
+        """As ``granted``, for a request that does not queue. Return ``None`` if the lock is not free."""
+        try:
+            return await self.granted(relied_on)
+        except LockTimeout:
+            if self.reply.error is None:
+                raise
+            self.held.abandon()
+            return None
 
 
-def taken_back(session: SessionBase, handle: LockHandle) -> Callable[[Future[Any] | None], None]:
-    """Return the function that withdraws the request for one lock."""
-
-    def withdraw(future: Future[Any] | None) -> None:
-        handle.mark_withdrawn()
-        session.withdraw(handle, future)
-
-    return withdraw
-
-
-def space_options(
-    answer: Answer | None, lock_delay: float | None, fencing: bool | None, recovery: bool | None
-) -> dict[str, Any]:
-    """Return the arguments for options of a lockspace, without those that are ``None``."""
-    delay = None if lock_delay is None else round(lock_delay * 1000)
-    said = {"answer": answer, "lock_delay_ms": delay, "fencing": fencing, "recovery": recovery}
-    return {key: value for key, value in said.items() if value is not None}
-
-
-def recovered_args(space: str, what: Recovery | int) -> dict[str, Any]:
-    """Return the arguments of ``recovered``."""
-    if isinstance(what, Recovery):
-        return {"space": what.space, "node": what.node, "position": what.position}
-    return {"space": space, "node": what}
+async def first_answered(asked: Sequence[LockRequest[H]], deadline: Deadline) -> LockRequest[H]:
+    """Wait until one of the requests has a reply, or until the deadline. Return that one; withdraw the others."""
+    replies = [one.reply for one in asked]
+    await asked[0].held._session.driver.wait(lambda: any(map(Reply.done, replies)), deadline.rest(), *replies)
+    first = min(asked, key=lambda one: (not one.reply.settled, one.reply.error is not None))
+    for one in asked:
+        if one is not first:
+            one.held.abandon()
+    return first

@@ -1,154 +1,239 @@
-"""A session with a node for threads: it adds waiting. Each thread is the owner of the locks that it asks for.
+"""One session with a node: its channel, its lock handles, its lease, and how its requests wait for replies.
 
-``Client`` and ``Held`` use it. All methods can be called by any thread. The channel's reader thread calls
-``_on_push`` and ``_on_close``.
+A session never comes back after its end; ``dlm.session.connection`` opens the next one. Each handle belongs to one
+session, so a late release cannot hit a lock of the next. No state here has a mutex (``vsync.ipc.reply`` says why).
 """
 
 from __future__ import annotations
 
-import contextlib
+import copy
 import itertools
-import threading
-import time
+import logging
+from collections import defaultdict
 from collections.abc import Callable, Mapping
-from concurrent.futures import CancelledError, Future
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 
-from dlm.errors import DLMError, LockCancelled, NotHeld
-from dlm.session.base import CANCEL_GRACE_S, HOME_MARGIN_S, SETTLE_POLL_S, Requested, SessionBase, unwritten
-from dlm.session.deadline import TRY_PATIENCE_S
+from dlm.arguments import VALUE_LIMIT
+from dlm.errors import ForkedProcess, NotConnected
+from dlm.session import replies
+from dlm.session.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Timeout
+from dlm.session.janitor import Note
 from dlm.session.lock_cache import LockCache
-from dlm.types.locks import LockInfo
+from dlm.session.transaction import checked_xid, current_xid
+from dlm.types.names import name_text
+from vsync import errors as vsync_errors
+from vsync.forked import close_in_child
+from vsync.ipc.reply import Reply, Signal
 
 if TYPE_CHECKING:
+    from dlm.session.connection import Connection
     from dlm.session.handle import LockHandle
     from vsync.ipc.channel import Channel
 
-__all__ = ["Session"]
+__all__ = ["SERVICE", "Registration", "Session"]
+
+SERVICE = "dlm"
+MARGIN_S = 0.05  #: the node counts a time-out; the client begins to doubt so long after it
+
+_log = logging.getLogger("dlm")
 
 
-class Session(SessionBase):
-    """The lock handles of one channel, and what they share.
+class Registration(Note):
+    """A handle that has not been released. The reference is weak, so that a dropped handle is noticed."""
 
-    ``changed`` guards their state. It is notified when a handle ends, or when the lease may have changed.
-    """
+    session: Session
+    serial: int
+    name: bytes
+    relied_on = False  #: the program has the handle
+    told = False  #: the last that the program has learnt is that the lock is not valid
+    holder: tuple[int, int] | None = None  #: the transaction and the owner in its ``with`` block; else anybody
 
-    changed: threading.Condition
+    def sweep(self) -> None:
+        """The program has dropped the handle. It may mean to keep the lock until it ends."""
+        session: Session | None = getattr(self, "session", None)  # an interrupt may have struck ``register``
+        if session is None or session.foreign or session.registered.get(self.serial) is not self:
+            return
+        if session.connection.dropped == "release":
+            session.registered.pop(self.serial, None)
+            session.cache.locks.lost(self.serial)
+            session.post("unlock", {"h": self.serial})
+        elif not self.relied_on or self.told:
+            session.registered.pop(self.serial, None)
+        elif not session.closed:
+            text = "lock %r stays held until its client is closed: the program has dropped its handle; use `with`"
+            _log.warning(text, name_text(self.name))
 
-    def __init__(self, channel: Channel, space: str, clock_us: Callable[[], int]) -> None:
-        self.notifiers: Any = None  #: belongs to ``dlm.recipes.notifier``; that of ``root`` counts
-        self.holds: Any = None  #: belongs to ``dlm.recipes.reentrant``
-        self._owners = itertools.count(1)
-        self._thread = threading.local()
-        self.cache = LockCache(self, channel.local)  #: locks that stay after their release
-        super().__init__(channel, space, clock_us, threading.Condition())
+
+class Session:
+    """The lock handles of one channel, and what they share. The channel calls ``_on_push`` and ``end_all``."""
+
+    def __init__(self, connection: Connection, channel: Channel) -> None:
+        self.connection = connection
+        self.channel = channel
+        self.watch = connection.watch
+        self.driver = self.watch.driver
+        self.clock_us = connection.clock_us
+        self.lease = channel.lease_deadline  #: returns the generation, and the deadline in µs of boot time
+        self.space = "default"
+        self.value_limit = VALUE_LIMIT  #: the length limit of value blocks there, in bytes
+        self.root = self  #: the session of which this is a view; see ``within``
+        self.changed = Signal()  #: a handle has ended, or the lease may have changed
+        self.changed.listeners.add(self.watch.notice)
+        self.serials = itertools.count(1)  #: the numbers of handles
+        self.registered: dict[int, Registration] = {}  #: by number
+        self.recoveries: dict[str, list[Any]] = defaultdict(list)  #: by lockspace: pushed, and not taken yet
+        self.cache = LockCache(self)  #: locks that stay after their release
+        self.shared: dict[str, Any] = {}  #: what recipes have once for each session
+        self._closed: str | None = None
+        close_in_child(self._forked)
+        channel.on_push(SERVICE, self._on_push)
+        channel.on_close(lambda _: self.end_all("daemon_gone"))
+
+    def within(self, space: str, value_limit: int = VALUE_LIMIT) -> Self:
+        """Return a view of this session for the names of another lockspace."""
+        view = copy.copy(self)
+        view.space, view.value_limit = space, value_limit
+        return view
+
+    async def open_space(
+        self, name: str, create: bool, no_quorum: str, deadline: Deadline | None = None
+    ) -> Session:
+        """Open a lockspace and return the view for it. ``default`` is always open."""
+        if name == "default":
+            return self.root
+        reply = self.request("space_create" if create else "space_open", {"space": name, "no_quorum": no_quorum})
+        row = await (self.answer(reply) if deadline is None else self.outcome(reply, name.encode(), deadline))
+        return self.within(name, int(row.get("value_limit", VALUE_LIMIT)))
+
+    @property
+    def closed(self) -> str | None:
+        """The reason if the session has ended, else ``None``."""
+        return self.root._closed
+
+    @property
+    def foreign(self) -> bool:
+        """True in a child of the process that opened the session."""
+        return self.root._closed == "forked"
+
+    def check_process(self) -> None:
+        """Raise ``ForkedProcess`` in a child of the process that opened the session."""
+        if self.foreign:
+            raise ForkedProcess("this lock belongs to the parent process; take it again in the child")
+
+    def check_open(self) -> None:
+        """Raise ``NotConnected`` if the session has ended."""
+        if self.closed:
+            raise NotConnected(f"the session has ended: {self.closed}")
+
+    def lease_rest_s(self, at_most: float | None = None) -> float:
+        """Return the seconds until the lease runs out, at least a millisecond."""
+        rest = (self.lease()[1] - self.clock_us()) / 1e6
+        return max(rest if at_most is None else min(rest, at_most), 0.001)
 
     # -- requests
 
-    def call(self, verb: str, args: Mapping[str, Any], name: bytes = b"") -> Any:
-        """Send a request, wait for its reply and return that. Raises what ``result`` raises."""
-        return self.result(self.start(verb, args), name)
-
-    def call_release(self, verb: str, args: Mapping[str, Any], name: bytes, lost: bool = False) -> None:
-        """Release a lock and wait for the reply. Whatever that is, this session does not hold the lock any more.
-
-        Raises ``NotConnected`` if a value block may not have been written, unless the lock was ``lost`` before.
-        """
+    def request(self, verb: str, args: Mapping[str, Any], reply: Reply | None = None) -> Reply:
+        """Send a request and return its reply, which comes later."""
+        reply = reply or Reply()
         try:
-            self.call(verb, args, name)
-        except (DLMError, OSError) as failed:
-            # The session has ended, or the node does not know the lock any more.
-            error = unwritten(args, name)
-            if error is not None and not lost:
-                raise error from failed
+            self.channel.request(SERVICE, verb, args, reply.settle)
+        except vsync_errors.NotConnected as error:
+            reply.settle(None, error)
+        return reply
 
-    def outcome(self, future: Future[Any], asked: Requested, timeout: float | None) -> tuple[Any, bool]:
-        """Wait for the reply to a lock or convert request. Return it, and whether it came too late.
-
-        The node counts the time-out. If it does not reply in time the client sends a cancel. The cancel may come
-        after the grant; then the reply is a late grant.
-
-        Raises ``LockTimeout`` if the cancel came first, or if there is no outcome within ``CANCEL_GRACE_S``; then
-        the future is not done. Raises what ``result`` raises.
-        """
-        if timeout is None:
-            return self.result(future, asked.name), False
-        if answered(future, timeout + HOME_MARGIN_S if timeout > 0 else TRY_PATIENCE_S):
-            return self.result(future, asked.name, timeout), False
-        self.post("cancel", {"h": asked.serial})
-        if not answered(future, CANCEL_GRACE_S):
-            raise self.too_late(asked.name, timeout)
+    def post(self, verb: str, args: Mapping[str, Any]) -> None:
+        """Send a request without a reply. A closed channel is not an error, as its end released everything."""
         try:
-            return self.result(future, asked.name, timeout), True
-        except LockCancelled:
-            raise self.too_late(asked.name, timeout) from None
+            self.channel.post(SERVICE, verb, args)
+        except vsync_errors.NotConnected:
+            pass
 
-    def owner(self) -> int:
-        """Return the number of the calling thread in this session. It is the owner of its locks."""
-        number: int | None = getattr(self._thread, "owner", None)
-        if number is None:
-            number = self._thread.owner = next(self._owners)
-        return number
+    async def call(self, verb: str, args: Mapping[str, Any], name: bytes = b"") -> Any:
+        """Send a request and return its result; see ``answer``."""
+        self.check_process()
+        return await self.answer(self.request(verb, args), name)
 
-    def purge(self, node: int | None, pid: int) -> int | None:
-        """Drop orphans; see ``Client.purge``."""
-        where = {} if node is None else {"node": node}
-        purged: int | None = self.call("purge", {"pid": pid, **where})["purged"]
-        return purged
+    async def answer(self, reply: Reply, name: bytes = b"") -> Any:
+        """Wait for a reply as long as the daemon runs. Return its result, or raise the exception for a refusal."""
+        while not await self.driver.wait(reply.done, GRACE_S, reply):
+            probe = self.probe()
+            if not await self.driver.wait(probe.done, TRY_PATIENCE_S - GRACE_S, probe) and not reply.settled:
+                raise NotConnected(replies.SILENT)
+        return replies.result(reply, name)
 
-    def show(self, name: bytes, space: str) -> LockInfo | None:
-        """Return who holds a name and who waits for it; see ``Client.show``."""
-        try:
-            return LockInfo.from_row(self.call("show", {"name": name, "space": space}, name))
-        except NotHeld:
-            return None
+    async def outcome(self, reply: Reply, name: bytes, deadline: Deadline) -> Any:
+        """As ``answer``, for a request whose time-out the node counts. Raises ``LockTimeout`` if it does not."""
+        wait, rest, trying = self.driver.wait, deadline.rest(), deadline.timeout == 0
+        if not await wait(reply.done, None if rest is None else GRACE_S if trying else rest + MARGIN_S, reply):
+            probe = self.probe()
+            if not await wait(reply.done, GRACE_S, reply) and not probe.settled:
+                raise replies.no_daemon(name, deadline.timeout, replies.SILENT)
+            if not await wait(reply.done, TRY_PATIENCE_S - 2 * GRACE_S if trying else 0, reply):
+                raise replies.explained(replies.too_late(name, deadline.timeout), probe)
+        return replies.result(reply, name, deadline.timeout)
 
-    # -- the end
+    def probe(self) -> Reply:
+        """Ask why the node defers replies. A daemon that runs answers that at once."""
+        return self.request("waiting", {"space": self.space})
 
-    def close(self) -> None:
-        """Release the cached locks, end all handles, then the channel."""
-        self.cache.close()
-        super().close()
+    async def wait(self, ready: Callable[[], object], timeout: Timeout, poll: Callable[[], float]) -> bool:
+        """Wait until ``ready()``. It is checked after each change, and after ``poll()`` seconds: for the lease."""
+        deadline = Deadline(0 if isinstance(timeout, int | float) and timeout < 0 else timeout)
+        while not await self.driver.wait(ready, deadline.within(poll()), self.changed):
+            if deadline.over:
+                return False
+        return True
+
+    def identity(self, xid: int | None) -> tuple[int, int]:
+        """Return the transaction ``xid``, by default that which the caller is in, and its thread or task."""
+        return current_xid(self.connection) if xid is None else checked_xid(xid), self.driver.owner().number
+
+    # -- handles
+
+    def register(self, handle: LockHandle) -> Registration:
+        """Add a handle. That happens before its request is sent, so that no loss can be missed."""
+        note = Registration(handle, self.driver.later)
+        note.serial, note.name, note.session = handle.serial, handle.name, self
+        self.registered[handle.serial] = note
+        return note
+
+    def handles(self) -> list[LockHandle]:
+        """Return the handles that the program has and has not released, oldest first."""
+        return [handle for _, note in sorted(self.registered.copy().items()) if (handle := note()) is not None]
+
+    def _on_push(self, kind: str, data: Any) -> None:
+        if kind == "blocking":
+            self.cache.called(data["h"])
+            if (note := self.registered.get(data["h"])) and (handle := note()):
+                handle.note_blocking(int(data["mode"]))
+        elif kind == "lost":
+            self.cache.locks.lost(data["h"])
+            if (note := self.registered.get(data["h"])) and (handle := note()):
+                handle.mark_lost(str(data.get("reason", "broken")))
+        elif kind == "recover":
+            self.recoveries[data["space"]].append(data)
+        self.changed.notify()
+
+    # -- endings
 
     def close_space(self) -> None:
-        """Do the same for one lockspace; the session goes on."""
-        self.cache.leave(self.space)
-        super().close_space()
-        self.cache.leave(self.space)  # what another thread has taken or released meanwhile
+        """End all handles in this lockspace, then close the lockspace. The session goes on."""
+        self.cache.locks.leave(self.space)
+        for handle in self.handles():
+            if handle.space == self.space:
+                handle.mark_lost("space_closed")
+        self.post("space_close", {"space": self.space})
 
     def end_all(self, reason: str) -> None:
-        """Mark all handles as lost."""
-        self.cache.ended()
-        super().end_all(reason)
+        """Mark all handles as lost. Idle cached locks are released, as the end would invalidate their values."""
+        reason = self.root._closed = self.closed or reason
+        self.cache.close()
+        for handle in self.handles():
+            handle.mark_lost(reason)
+        self.connection.ended(self.root)
+        self.changed.notify()
 
-    def _called(self, serial: int) -> None:
-        self.cache.called(serial)
-
-    def _lost(self, serial: int) -> None:
-        self.cache.lost(serial)
-
-    # -- the lease
-
-    def settle(self, held: LockHandle, limit: float | None) -> None:
-        """Wait until a new grant has a valid lease, at most until ``limit`` (monotonic seconds).
-
-        Raises ``LockLost``, ``LockTimeout``.
-        """
-        if held.lacks_lease(limit):
-            with self.changed:
-                while held.lacks_lease(limit):
-                    self.changed.wait(SETTLE_POLL_S)
-
-    def catch_up(self, held: LockHandle, seconds: float) -> None:
-        """Wait until the page with the lease is as new as a grant, at most so many seconds."""
-        limit = time.monotonic() + seconds
-        with self.changed:
-            while self.closed is None and self.lease()[0] < held.generation and time.monotonic() < limit:
-                self.changed.wait(SETTLE_POLL_S)
-
-
-def answered(future: Future[Any], timeout: float) -> bool:
-    """Wait for a future, at most ``timeout`` seconds. Return whether it is done."""
-    with contextlib.suppress(TimeoutError, CancelledError):
-        future.exception(timeout)
-    return future.done()
+    def _forked(self) -> None:
+        self._closed = "forked"
+        self.cache.locks.idle.clear()
+        self.changed.listeners.clear()

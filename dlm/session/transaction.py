@@ -19,18 +19,18 @@ __all__ = ["XID_BITS", "Transaction", "checked_xid", "current_xid", "in_transact
 
 XID_BITS = 63
 
-#: The transactions that this thread or task is in, innermost last, each with its session.
+#: The transactions that this thread or task is in, innermost last, each with its client's connection.
 _inside: ContextVar[tuple[tuple[object, int], ...]] = ContextVar("dlm-transactions", default=())
 
 
-def current_xid(session: object) -> int:
-    """Return the innermost transaction that this thread or task is in with that session; 0 if there is none."""
+def current_xid(connection: object) -> int:
+    """Return the innermost transaction that this thread or task is in with that connection; 0 if there is none."""
     inside = _inside.get()
-    return next((xid for of, xid in reversed(inside) if of is session), 0) if inside else 0
+    return dict(inside).get(connection, 0) if inside else 0
 
 
 def in_transaction() -> bool:
-    """True if this thread or task is in a transaction, of any session."""
+    """True if this thread or task is in a transaction, of any client."""
     return bool(_inside.get())
 
 
@@ -48,8 +48,8 @@ class Transaction:
     innermost counts. Each object is for one block. Its end releases no locks.
     """
 
-    def __init__(self, session: object, xid: int | None = None) -> None:
-        self._session = session
+    def __init__(self, connection: object, xid: int | None = None) -> None:
+        self._connection = connection
         self.xid = checked_xid(xid) if xid is not None else secrets.randbits(XID_BITS) or 1
         if not self.xid:
             raise InvalidRequest("a transaction needs an id other than 0")
@@ -59,14 +59,14 @@ class Transaction:
         if self._entered:
             raise RuntimeError(f"{self!r} was entered before; make another with client.transaction({self.xid})")
         self._entered = True
-        _inside.set((*_inside.get(), (self._session, self.xid)))
+        _inside.set((*_inside.get(), (self._connection, self.xid)))
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         inside = list(_inside.get())
         # Generators may end their blocks in another order: remove this one, wherever it is.
         for index in range(len(inside) - 1, -1, -1):
-            if inside[index] == (self._session, self.xid):
+            if inside[index] == (self._connection, self.xid):
                 del inside[index]
                 break
         _inside.set(tuple(inside))

@@ -237,7 +237,7 @@ MUTANTS = (
         (lease_page.clock_shift, FIRST, "return 0"), (lease_page.clock_changed, FIRST, "return False"),
         stress=DEATHS, plugins=elsewhere),
     _mutant("a kept lock that is called back may still be taken", "K11",
-        (CachedLocks.call, "self._give_up([entry])", "pass"), stress=CALM, plugins=keeping),
+        (CachedLocks.call, "self._give_up([entry])", "entry.ending = False"), stress=CALM, plugins=keeping),
     _mutant("a joiner works with a table that is not whole", "K15, C13",
         (LockNode._begin_anew, FIRST, "full = frozenset()"), stress=DEATHS),
     _mutant("an agent whose result is unknown has fenced the node", "FENCED",

@@ -24,6 +24,11 @@ class Mode(IntEnum):
     EX = 5  #: writes, nobody else reads or writes
 
     @classmethod
+    def of(cls, mode: int | str) -> Mode:
+        """Return the mode with this number or name. Raises ``ValueError``."""
+        return mode if type(mode) is cls else cls.parse(mode) if isinstance(mode, str) else cls(mode)
+
+    @classmethod
     def parse(cls, text: str) -> Mode:
         """Return the mode with this name, in any case. Raises ``ValueError`` with the names of all modes."""
         try:

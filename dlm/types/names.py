@@ -8,7 +8,7 @@ __all__ = ["name_bytes", "name_text"]
 def name_bytes(name: str | bytes) -> bytes:
     """Return a name in bytes; text becomes UTF-8. Raises ``TypeError`` for anything else."""
     if isinstance(name, str):
-        return name.encode()
+        return name.encode(errors="surrogateescape")  # as in arguments and file names that are not UTF-8
     if isinstance(name, bytes):
         return name
     raise TypeError(f"a lock's name is str or bytes, not {type(name).__name__}")

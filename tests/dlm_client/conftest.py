@@ -65,6 +65,18 @@ class FakeChannel:
         self._record(verb, args)
         return future
 
+    def request(self, service: str, verb: str, args: Mapping[str, Any], on_reply: Any) -> None:
+        def answered(done: Future[Any]) -> None:
+            on_reply(None if done.exception() else done.result(), done.exception())
+
+        if verb == "waiting" and verb not in self.script:  # asked after each time-out; not worth a record
+            on_reply([], None)
+        else:
+            self.start(service, verb, args).add_done_callback(answered)
+
+    async def flushed(self, timeout: float) -> bool:
+        return True
+
     def post(self, service: str, verb: str, args: Mapping[str, Any]) -> None:
         if self.closed:
             raise NotConnected("the channel is closed")

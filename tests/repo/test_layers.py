@@ -32,7 +32,7 @@ MAY_IMPORT = {
         "session": {"modes", "types", "errors", "arguments"},
         "recipes": {"modes", "types", "errors", "arguments", "session"},
         "client": {"modes", "types", "errors", "arguments", "session", "recipes"},
-        "aio": {"modes", "types", "errors", "arguments", "session", "recipes"},
+        "aio": {"modes", "types", "errors", "arguments", "session", "recipes", "client"},
         "libdlm": {"modes", "types", "errors", "arguments", "session", "client"},
     },
 }

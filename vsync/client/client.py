@@ -6,6 +6,7 @@ objects may be used from several threads. ``vsync.client.events`` has what is re
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from queue import SimpleQueue
@@ -23,7 +24,7 @@ _RECORD_S = 60.0
 _CALL_S = 30.0  # only a stopped daemon takes this long
 
 
-def connect(url: str | None = None, name: str | None = None) -> Client:
+def connect(url: str | os.PathLike[str] | None = None, name: str | None = None) -> Client:
     """Open a session with the daemon at ``url`` (default: $VSYNC_URL, else unix:///run/vsync/vsyncd.sock).
 
     ``name`` is what operators see of this program. Raises ``NotConnected``, which names the URL and the remedy.

@@ -7,14 +7,13 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator, Mapping
-from concurrent.futures import Future
+from queue import SimpleQueue
 from typing import Any, Literal, Self
 
-from vsync.client.event_queue import EventQueue
 from vsync.client.events import Message, View, messages_of
 from vsync.client.send_buffer import KINDS, SendBuffer
 from vsync.errors import NotConnected, NotMember, RequestFailed, VsyncError
-from vsync.ipc.channel import Channel
+from vsync.ipc.channel import Channel, OnReply
 
 __all__ = ["Group"]
 
@@ -33,13 +32,10 @@ class Group:
         self.view: View | None = None  #: the last one that was read
         self._channel = channel
         self._left = left
-        self._events: EventQueue[View | Message | Iterator[Message] | NotConnected | None]
-        self._events = EventQueue(channel.shared_reader)
+        self._events: SimpleQueue[View | Message | Iterator[Message] | NotConnected | None] = SimpleQueue()
         self._batch: Iterator[Message] = iter(())  #: messages that came together and have not been read yet
         self._over: NotConnected | None = None
-        shared_reader = channel.shared_reader
-        attend = shared_reader.attend if shared_reader else lambda: None
-        self._send_buffer = SendBuffer(self._transmit, len(name.encode()), attend)
+        self._send_buffer = SendBuffer(self._transmit, len(name.encode()))
 
     def send(
         self,
@@ -90,16 +86,15 @@ class Group:
 
     def on_push(self, kind: str, data: Mapping[str, Any]) -> None:
         """For ``Client``: an event of this group."""
-        frame = self._channel.frame
         if kind == "view":
-            self._events.put(View.from_dict(data), frame)
+            self._events.put(View.from_dict(data))
         elif kind == "messages":
-            self._events.put(messages_of(data), frame)
+            self._events.put(messages_of(data))
         elif kind == "message":
-            self._events.put(Message.from_dict(data), frame)
+            self._events.put(Message.from_dict(data))
 
-    def _transmit(self, batch: bytes, order: str) -> Future[Any]:
-        return self._channel.start("group", "sends", {"group": self.name, "batch": batch, "order": order})
+    def _transmit(self, batch: bytes, order: str, on_reply: OnReply) -> None:
+        self._channel.request("group", "sends", {"group": self.name, "batch": batch, "order": order}, on_reply)
 
     def on_close(self, reason: str) -> None:
         """For ``Client``: the session is over."""
@@ -114,7 +109,7 @@ class Group:
             return message
         if self._over is not None:
             raise self._over
-        event = self._events.take()
+        event = self._events.get()
         if event is None:
             self._events.put(None)  # for the next call
             raise StopIteration

@@ -10,15 +10,12 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from concurrent.futures import Future
 from dataclasses import dataclass
-from functools import partial
-from typing import Any
 
 import msgpack
 
 from vsync.errors import Backpressure, MessageTooLarge, NotConnected, NotMember, RequestFailed, VsyncError
-from vsync.ipc.reply import ReplyFuture
+from vsync.ipc.channel import OnReply
 from vsync.types import MAX_MESSAGE
 
 __all__ = ["KINDS", "SendBuffer"]
@@ -45,16 +42,10 @@ class _Batch:
 class SendBuffer:
     """What one member sends, in order. Thread-safe."""
 
-    def __init__(
-        self,
-        transmit: Callable[[bytes, str], Future[Any]],
-        head: int = 0,
-        attend: Callable[[], None] = lambda: None,
-    ) -> None:
+    def __init__(self, transmit: Callable[[bytes, str, OnReply], None], head: int = 0) -> None:
         """``transmit`` sends a request with a batch (msgpack, a list of bytes) and its order; ``head``: bytes that
-        are added to it. ``attend`` is called when a thread waits here for the reply.
+        are added to it.
         """
-        self._attend = attend
         self._limit = MAX_MESSAGE - HEAD - head
         self._transmit = transmit
         # A plain lock: an interrupt of ``with`` cannot leave it locked, as it can with that of a Condition, and the
@@ -64,7 +55,6 @@ class SendBuffer:
         self._waiting: deque[_Batch] = deque()
         self._size = 0  #: bytes that wait
         self._under_way = False
-        self._number = 0  # of the last batch
         self._failed: Exception | None = None
 
     def add(self, data: bytes, order: str, timeout: float | None) -> None:
@@ -92,7 +82,6 @@ class SendBuffer:
         limit = None if timeout is None else time.monotonic() + timeout
         with self._lock:
             while self._under_way and self._failed is None:
-                self._attend()
                 if not self._changed.wait(None if limit is None else max(0.0, limit - time.monotonic())):
                     raise TimeoutError("the node has not accepted what was sent before")
             self._raise_failure()
@@ -106,7 +95,6 @@ class SendBuffer:
             self._changed.notify_all()
 
     def _wait_room(self, timeout: float | None) -> None:
-        self._attend()
         if not self._changed.wait_for(lambda: self._size < ROOM or self._failed is not None, timeout):
             waiting = sum(len(batch.messages) for batch in self._waiting)
             raise Backpressure(f"{waiting} messages wait for the node")
@@ -130,7 +118,6 @@ class SendBuffer:
     def _take(self) -> _Batch:
         """Return the next batch."""
         batch = self._waiting.popleft()
-        self._number += 1
         full = self._size >= ROOM
         self._size -= batch.size
         if full:
@@ -138,32 +125,12 @@ class SendBuffer:
         return batch
 
     def _send(self, batch: _Batch) -> None:
-        number = self._number  # no other batch is taken before this one is accepted
         try:
-            future = self._transmit(msgpack.packb(batch.messages), batch.order)
+            self._transmit(msgpack.packb(batch.messages), batch.order, self._accepted)
         except NotConnected as error:
             self.end(error)
-            return
-        if isinstance(future, ReplyFuture):
-            future.add_quick_callback(self._accepted, partial(self._was_last, number))
-        else:
-            future.add_done_callback(self._accepted)
 
-    def _was_last(self, number: int) -> bool:
-        """That batch was accepted. Return true if no message waits behind it. It may be called again for the same
-        batch.
-        """
-        with self._lock:
-            if number != self._number or not self._under_way:
-                return True
-            if self._waiting:
-                return False
-            self._changed.notify_all()
-            self._under_way = False
-            return True
-
-    def _accepted(self, future: Future[Any]) -> None:
-        error = future.exception()
+    def _accepted(self, _: object, error: Exception | None) -> None:
         if error is not None:
             kind = KINDS.get(error.code) if isinstance(error, RequestFailed) else None
             self.end(kind(error.message) if kind and isinstance(error, RequestFailed) else NotConnected(str(error)))

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 import msgpack
 
 from vsync.errors import ProtocolError
 
-__all__ = ["MAX_IPC_FRAME", "PROTOCOL_VERSION", "Decoder", "Inbox", "encode"]
+__all__ = ["MAX_IPC_FRAME", "PROTOCOL_VERSION", "Decoder", "encode"]
 
 MAX_IPC_FRAME = 2 << 20  #: bytes without the length; twice the largest message: listings are long
 PROTOCOL_VERSION = 1
@@ -69,64 +68,6 @@ class Decoder:
             return _decoded(self._data[start:end])
         with memoryview(self._data) as data, data[start:end] as body:
             return _decoded(body)
-
-
-class Inbox:
-    """Whole frames from a socket. Each is looked at (``peek``) before it is removed (``take``).
-
-    An exception such as ``KeyboardInterrupt`` may interrupt the reader between any two steps. So every method
-    changes the contents in one step, or not at all. Not thread-safe.
-    """
-
-    def __init__(self) -> None:
-        #: What was received, where in it the next frame begins, and that one's number.
-        self._state: tuple[list[bytes], int, int] = ([], 0, 1)
-        self._end = 0  # where the frame that was looked at ends
-
-    def fill(self, receive: Callable[[int], bytes], size: int) -> bool:
-        """Append what ``receive(size)`` returns. Return false if that is nothing."""
-        chunks = self._state[0]
-        # Not append(receive(size)): between the two an interrupt would lose what was received.
-        chunks.extend(map(receive, (size,)))
-        return bool(chunks[-1])
-
-    def peek(self) -> Any:
-        """Return the next frame, ``None`` if there is none yet. Raises ``ProtocolError`` for bytes that are no
-        frame.
-        """
-        chunks, at, _ = self._state
-        if not chunks:
-            return None
-        data, start = chunks[0], at + _HEAD
-        if len(chunks) > 1 and len(data) < start:
-            data = self._join()
-        if len(data) < start:
-            return None
-        size = int.from_bytes(data[at:start], "big")
-        if size > MAX_IPC_FRAME:
-            raise _too_long(size)
-        end = self._end = start + size
-        if len(data) < end:
-            if sum(map(len, chunks)) < end:
-                return None  # joined when it is whole: a long one comes in many pieces
-            data = self._join()
-        return _decoded(data[start:end] if size < _LONG else memoryview(data)[start:end])
-
-    def _join(self) -> bytes:
-        chunks, at, number = self._state
-        data = b"".join(chunks)
-        self._state = [data], at, number
-        return data
-
-    def take(self) -> None:
-        """Remove the frame that was looked at. Look at the next one before the next ``take``."""
-        (chunks, _, number), end = self._state, self._end
-        self._state = (chunks, end, number + 1) if end < len(chunks[0]) else (chunks[1:], 0, number + 1)
-
-    @property
-    def number(self) -> int:
-        """The number of the next frame, from 1 on."""
-        return self._state[2]
 
 
 def _decoded(body: bytes | bytearray | memoryview) -> list[Any]:

@@ -10,22 +10,17 @@ import socket
 import struct
 import sys
 import threading
-from collections.abc import Mapping
-from concurrent.futures import Future
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from vsync.clock import boot_us
 from vsync.errors import NotConnected, ProtocolError
-from vsync.ipc.channel import BaseChannel, report
-from vsync.ipc.framing import PROTOCOL_VERSION, Inbox, encode
+from vsync.ipc.channel import Channel, ThreadChannel
+from vsync.ipc.framing import PROTOCOL_VERSION, Decoder, encode
 from vsync.ipc.lease_page import LeasePageError, LeasePageReader
-from vsync.ipc.reader import SharedReader
-from vsync.ipc.reply import ReplyFuture
+from vsync.ipc.socket_writer import SocketWriter, hang_up
 
-__all__ = [
-    "CONNECT_S", "DEFAULT_URL", "RECEIVE", "SocketChannel", "connect", "hang_up", "hello", "read_lease", "refusal",
-    "socket_path", "welcomed",
-]  # fmt: skip
+__all__ = ["CONNECT_S", "DEFAULT_URL", "RECEIVE", "SocketBase", "SocketChannel", "connect", "hello", "url_of"]
 
 DEFAULT_URL = "unix:///run/vsync/vsyncd.sock"
 CONNECT_S = 5.0
@@ -34,14 +29,19 @@ _POLL_MOST = 1 << 30  # milliseconds
 _TIMEVAL = struct.Struct("ll")
 
 
-def connect(url: str | None = None, name: str | None = None) -> SocketChannel:
+def connect(url: str | os.PathLike[str] | None = None, name: str | None = None) -> SocketChannel:
     """Open a session with the daemon at ``url``: ``unix:///path`` or a path. Default: $VSYNC_URL, else the
     system's.
 
     ``name`` is what operators see; default: the program's. Raises ``NotConnected``, which names the URL and the
     remedy.
     """
-    return SocketChannel(url or os.environ.get("VSYNC_URL") or DEFAULT_URL, name)
+    return SocketChannel(url_of(url), name)
+
+
+def url_of(url: str | os.PathLike[str] | None) -> str:
+    """Return ``url`` as text, or the default."""
+    return os.fspath(url or os.environ.get("VSYNC_URL") or DEFAULT_URL)
 
 
 def socket_path(url: str) -> str:
@@ -54,125 +54,124 @@ def socket_path(url: str) -> str:
     return rest
 
 
-class SocketChannel(BaseChannel):
-    """A session over a Unix stream socket. It is the ``Source`` that its shared reader reads."""
+class SocketBase(Channel):
+    """What all channels over a Unix stream socket have in common."""
+
+    def __init__(self, url: str) -> None:
+        self.url = url
+        self._path = socket_path(url)
+        self._page: LeasePageReader | None = None
+        self._decoder = Decoder()
+        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        super().__init__()
+
+    def lease_deadline(self) -> tuple[int, int]:
+        if self._page is None or self._closed is not None or self._forked:
+            return 0, 0
+        try:
+            return self._page.read()
+        except LeasePageError:  # the clock has changed: a new connection compares the clocks again
+            hang_up(self._socket)
+            return 0, 0
+
+    def fileno(self) -> int:
+        return self._socket.fileno()
+
+    @contextlib.contextmanager
+    def _connecting(self) -> Iterator[None]:
+        """If the block fails the socket is closed, and the error becomes ``NotConnected`` with a remedy."""
+        try:
+            yield
+        except BaseException as e:
+            self._socket.close()
+            if isinstance(e, (OSError, ProtocolError)):
+                raise refusal(self.url, e) from e
+            raise
+
+    def _welcomed(self, data: bytes, greeted: int) -> bool:
+        """Take in what has come after the greeting. Return whether the welcome is whole."""
+        if not data:
+            raise ProtocolError("the connection was closed before a welcome")
+        self._decoder.feed(data)
+        if (frame := self._decoder.next()) is not None:
+            self.welcome, self._page = welcomed(frame, greeted)
+        return frame is not None
+
+    def _receive(self) -> None:
+        """Read from the socket once. Its end is the end of the session."""
+        try:
+            data = self._socket.recv(RECEIVE)
+        except BlockingIOError:
+            return
+        except OSError as e:
+            self._end(f"the connection to {self.url} broke: {e.strerror}")
+            return
+        if data:
+            self._decoder.feed(data)
+        else:
+            self._end(f"the daemon at {self.url} closed the connection")
+
+    def _broken(self, error: Exception) -> str:
+        if isinstance(error, ProtocolError):
+            return f"the daemon at {self.url} ended the session: {error}"
+        return super()._broken(error)
+
+    def _drop_in_child(self) -> None:
+        super()._drop_in_child()
+        # Without shutdown: the parent goes on using the connection. ``socket.close`` would keep the descriptor
+        # while an event loop such as uvloop has it registered.
+        if (descriptor := self._socket.detach()) >= 0:
+            os.close(descriptor)
+
+
+class SocketChannel(SocketBase, ThreadChannel):
+    """A session with a daemon, for threads."""
 
     def __init__(self, url: str, name: str | None = None) -> None:
-        super().__init__()
-        self.url = url
-        self._page: LeasePageReader | None = None
-        self._writing = threading.Lock()
-        self._inbox = Inbox()
-        self._shared_reader = SharedReader(self, self._settle, self._handle)
-        self._poll = select.poll()
-        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        try:
+        super().__init__(url)
+        with self._connecting():
             # Not settimeout: with it, connect fails at once when many others are connecting too (EAGAIN).
             limit = _TIMEVAL.pack(int(CONNECT_S), int(CONNECT_S % 1 * 1_000_000))
+            self._socket.settimeout(None)
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, limit)
-            self._socket.connect(socket_path(url))
+            self._socket.connect(self._path)
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _TIMEVAL.pack(0, 0))
             self._socket.settimeout(CONNECT_S)
             self._greet(name)
             self._socket.settimeout(None)
-            self._poll.register(self._socket, select.POLLIN)
-        except BaseException as e:
-            self._socket.close()
-            if isinstance(e, (OSError, ProtocolError)) and not isinstance(e, NotConnected):
-                raise refusal(url, e) from e
-            raise
-        self._reader = threading.Thread(target=self._read, name="vsync-channel", daemon=True)
-        self._reader.start()
-
-    def lease_deadline(self) -> tuple[int, int]:
-        """Read the lease page. (0, 0) without a page, after the end, and in a forked child."""
-        page = self._page
-        if page is None or self._closed is not None or self._forked:
-            return 0, 0
-        return read_lease(page, self._socket)
-
-    def fileno(self) -> int:
-        return self._socket.fileno()
+        self._writer = SocketWriter(self._socket)
+        self._start_reader()
 
     def _greet(self, name: str | None) -> None:
         greeted = boot_us()
         with contextlib.suppress(BrokenPipeError):  # the daemon has said why, or nothing is there to be read
             self._socket.sendall(hello(name))
-        while (frame := self._inbox.peek()) is None:
-            if not self._inbox.fill(self._socket.recv, RECEIVE):
-                raise ProtocolError("the connection was closed before a welcome")
-        self._inbox.take()
-        self.welcome, self._page = welcomed(frame, greeted)
+        while not self._welcomed(self._socket.recv(RECEIVE), greeted):
+            pass
 
     def _transmit(self, rid: int, service: str, verb: str, args: Mapping[str, Any]) -> None:
-        data = encode([rid, service, verb, args])
-        try:
-            with self._writing:
-                self._socket.sendall(data)
-        except OSError as e:
-            # The reader thread notices the end, too. Close handlers must run there, not on this thread.
-            hang_up(self._socket)
-            raise NotConnected(f"the daemon at {self.url} is gone: {e.strerror}") from e
+        self._writer.write(encode([rid, service, verb, args]))
 
-    def _promise(self) -> Future[Any]:
-        return ReplyFuture(self._shared_reader)
+    def _read(self, timeout: float | None) -> None:
+        if not self._decoder.has_frame() and (timeout is None or self._readable(timeout)):
+            self._receive()
+        if (frame := self._decoder.next()) is not None:
+            self._handle(frame)
 
-    @property
-    def shared_reader(self) -> SharedReader | None:
-        return self._shared_reader
+    def _readable(self, timeout: float) -> bool:
+        poll = select.poll()
+        poll.register(self._socket, select.POLLIN)
+        return bool(poll.poll(min(math.ceil(timeout * 1000), _POLL_MOST)))
 
-    @property
-    def frame(self) -> int:
-        return self._inbox.number
-
-    def _settle(self, frame: list[Any]) -> bool:
-        """Handle a frame that any thread may handle. It may be called again for the same frame."""
-        match frame:
-            case [0, str(service), str(kind), data]:
-                handler = self._quick.get(service)
-                if handler is not None:
-                    handler(kind, data)
-                return handler is not None
-        return self._offer(frame)
-
-    def peek(self) -> Any:
-        return self._inbox.peek()
-
-    def take(self) -> None:
-        self._inbox.take()
-
-    def more(self, patience: float | None) -> None:
-        if patience is not None and not self._poll.poll(min(math.ceil(patience * 1000), _POLL_MOST)):
-            return
-        if not self._inbox.fill(self._socket.recv, RECEIVE):
-            raise EOFError
-
-    def _read(self) -> None:
-        reason = f"the daemon at {self.url} closed the connection"
-        try:
-            self._shared_reader.run()
-        except EOFError:
-            pass
-        except ProtocolError as e:
-            reason = f"the daemon at {self.url} ended the session: {e}"
-        except OSError as e:
-            reason = f"the connection to {self.url} broke: {e.strerror}"
-        except Exception as e:  # noqa: BLE001 - a handler may raise anything
-            report(e)
-            reason = f"a handler of this program failed: {e!r}"
-        finally:
-            self._end(reason)
-
-    def _release(self) -> None:
-        hang_up(self._socket)  # first: close alone does not wake a thread that is blocked in recv
-        self._shared_reader.end()
-        if threading.current_thread() is not self._reader:
-            self._reader.join(timeout=1)
+    def _run(self) -> None:
+        super()._run()
+        self._writer.close()
         self._socket.close()
 
-    def _drop_in_child(self) -> None:
-        super()._drop_in_child()
-        self._socket.close()  # without shutdown: the parent goes on using the connection
+    def _release(self) -> None:
+        hang_up(self._socket)  # wakes the reader thread, which closes the socket
+        if threading.get_ident() != self._reader.ident:
+            self._reader.join(timeout=1)
 
 
 def hello(name: str | None) -> bytes:
@@ -199,21 +198,6 @@ def welcomed(frame: Any, greeted: int) -> tuple[dict[str, Any], LeasePageReader 
         return welcome, LeasePageReader(welcome["page"], greeted, welcome.get("lease_us", 0))
     except LeasePageError as e:
         raise ProtocolError(f"{e}; the client needs read access to the daemon's runtime_dir") from e
-
-
-def read_lease(page: LeasePageReader, connection: socket.socket) -> tuple[int, int]:
-    """Read the lease page. If the clock has changed the connection ends: a new one compares the clocks again."""
-    try:
-        return page.read()
-    except LeasePageError:
-        hang_up(connection)
-        return 0, 0
-
-
-def hang_up(connection: socket.socket) -> None:
-    """End a connection. Whoever reads from it finds its end, and ends the session."""
-    with contextlib.suppress(OSError):
-        connection.shutdown(socket.SHUT_RDWR)
 
 
 def refusal(url: str, cause: OSError | ProtocolError) -> NotConnected:

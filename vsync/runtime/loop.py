@@ -18,6 +18,7 @@ import itertools
 import os
 import select
 import threading
+import weakref
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -66,11 +67,14 @@ class Loop:
         self._subprocesses = Subprocesses(self._program_ended)
         self._sessions: dict[int, Session] = {}
         self._numbers = itertools.count(1)
-        self._lock = threading.Lock()  # guards the next four
         self._calls: deque[Callable[[], None]] = deque()
+        self._lock = threading.Lock()  # guards the next two
         self._adopted: dict[int, Session] = {}
         self._ended: str | None = None
         self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        # The descriptor is closed when no thread can be writing to it any more.
+        self._ring: Callable[[], None] = partial(os.eventfd_write, self._wake, 1)
+        weakref.finalize(self._ring, os.close, self._wake).atexit = False
         services = core.by_name.values()
         self._leases = next((service.lease for service in services if service.lease is not None), None)
         self._warnings = frozenset[str]().union(*(service.warnings for service in services))
@@ -96,7 +100,7 @@ class Loop:
 
     def discard(self) -> None:
         """Instead of ``run``: close what this object itself opened."""
-        os.close(self._wake)
+        self._ring = lambda: None
         if isinstance(self._poller, select.epoll):
             self._poller.close()
 
@@ -104,12 +108,10 @@ class Loop:
 
     def post(self, call: Callable[[], None]) -> None:
         """Let the loop call ``call``, soon and in order. Raises ``NotConnected`` when the loop has ended."""
-        with self._lock:
-            if self._ended is not None:
-                raise NotConnected(self._ended)
-            if not self._calls:
-                os.eventfd_write(self._wake, 1)
-            self._calls.append(call)
+        if self._ended is not None:  # no mutex here: a signal handler may interrupt this, or call it
+            raise NotConnected(self._ended)
+        self._calls.append(call)
+        self._ring()
 
     def adopt(self, session: Session) -> None:
         """Send ``session`` a last frame when the loop ends. Raises ``NotConnected`` when it has ended."""
@@ -167,6 +169,8 @@ class Loop:
         if not ready.isdisjoint(self._doors):
             self._receive()
         if self._wake in ready:
+            os.eventfd_read(self._wake)
+        if self._calls:
             self._run_calls()
         if self._server is not None and (self._server.backlog or self._server.fileno() in ready):
             self._server.turn()
@@ -184,7 +188,7 @@ class Loop:
         """Return how many milliseconds to wait, rounded up so that the deadline has passed then; -1: without a
         limit.
         """
-        if self._server is not None and self._server.backlog:
+        if self._calls or (self._server is not None and self._server.backlog):
             return 0
         deadlines = [d for d in (self._core_deadline(), self._transport.next_deadline()) if d is not None]
         return max(0, (min(deadlines) - boot_us() + 999) // 1000) if deadlines else -1
@@ -217,10 +221,7 @@ class Loop:
             self._carry_out()
 
     def _run_calls(self) -> None:
-        with self._lock:
-            calls = [self._calls.popleft() for _ in range(min(CALLS_PER_TURN, len(self._calls)))]
-            if not self._calls:
-                os.eventfd_read(self._wake)
+        calls = [self._calls.popleft() for _ in range(min(CALLS_PER_TURN, len(self._calls)))]
         for call in calls:
             call()
             self._carry_out()

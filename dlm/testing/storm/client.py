@@ -21,7 +21,7 @@ from types import FrameType
 from typing import Any, NamedTuple
 
 import dlm
-from dlm.session.held import WRITERS
+from dlm.session.handle import WRITERS
 from dlm.testing.calls import BUSY, PASSING, Notebook, Result, Verb, What
 from dlm.testing.storm.registers import OWN_NAMES, Registers, from_data, hot_name, kept_name, own_name, to_data
 from vsync.clock import boot_us

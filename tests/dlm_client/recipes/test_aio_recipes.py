@@ -9,9 +9,9 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
+from dlm.aio.notifier import notifiers_of
 
 import dlm
-from dlm.aio.notifier import notifiers_of
 from dlm.recipes import Leader
 from tests.in_loop import in_loop, turns
 

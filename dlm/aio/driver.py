@@ -1,0 +1,108 @@
+"""The driver of flows for an event loop; see ``dlm.session.flows``. It uses no thread."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+import itertools
+import logging
+import os
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+from dlm.session.flows import Flow, Owner
+from dlm.session.janitor import do
+from vsync.ipc.reply import Signal
+
+__all__ = ["LoopDriver"]
+
+_log = logging.getLogger("dlm")
+
+
+class LoopDriver:
+    """A ``Driver`` that suspends the calling task. It belongs to the running event loop."""
+
+    def __init__(self) -> None:
+        self.later: Callable[[Any], object] = self._later
+        self._loop = asyncio.get_running_loop()
+        self._pid = os.getpid()
+        self._numbers = itertools.count(1)
+        self._owners: weakref.WeakKeyDictionary[asyncio.Task[Any], Owner] = weakref.WeakKeyDictionary()
+        self._running: set[asyncio.Future[Any]] = set()
+
+    async def wait(self, ready: Callable[[], object], timeout: float | None, *signals: Signal) -> bool:
+        limit = None if timeout is None else self._loop.time() + timeout
+        while not ready():
+            if limit is not None and self._loop.time() >= limit:
+                return False
+            await self._sleep(limit, signals)
+        return True
+
+    async def _sleep(self, limit: float | None, signals: tuple[Signal, ...]) -> None:
+        woken = self._loop.create_future()
+
+        def wake() -> None:
+            if not woken.done() and not self._loop.is_closed():
+                woken.set_result(None)
+
+        timer = None if limit is None else self._loop.call_at(limit, wake)
+        try:
+            for signal in signals:
+                signal.listeners.add(wake)
+            await woken
+        finally:
+            if timer is not None:
+                timer.cancel()
+            for signal in signals:
+                signal.listeners.discard(wake)
+
+    def owner(self) -> Owner:
+        task = asyncio.current_task()
+        if task is None:
+            return Owner(next(self._numbers))  # a callback, not a task: it holds nothing else
+        return self._owners.get(task) or self._owners.setdefault(task, Owner(next(self._numbers)))
+
+    def usable(self) -> bool:
+        if asyncio.get_running_loop() is self._loop:
+            return True
+        if not self._loop.is_closed():
+            raise RuntimeError("a dlm.AsyncClient and its locks are used in the event loop that opened it")
+        return False
+
+    def spawn(self, flow: Callable[[], Flow[None]]) -> None:
+        self.call_back(flow)
+
+    def worker(self, name: str, step: Callable[[], float | None]) -> Callable[[], None]:
+        timers: list[asyncio.TimerHandle] = []
+        soon: list[asyncio.Handle] = []
+
+        def work() -> None:
+            soon.clear()
+            while timers:
+                timers.pop().cancel()
+            if (rest := step()) is not None:
+                timers.append(self._loop.call_later(rest, work))
+
+        def wake() -> None:
+            if not soon and not self._loop.is_closed():
+                soon.append(self._loop.call_soon(work))
+
+        return wake
+
+    def call_back(self, callback: Callable[[], object]) -> None:
+        if inspect.isawaitable(result := callback()):
+            task = asyncio.ensure_future(result, loop=self._loop)
+            self._running.add(task)
+            task.add_done_callback(self._finished)
+
+    def _finished(self, task: asyncio.Future[Any]) -> None:
+        self._running.discard(task)
+        if not task.cancelled() and task.exception() is not None:
+            _log.error("a callback for a lock failed", exc_info=task.exception())
+
+    def _later(self, chore: Any) -> None:
+        if os.getpid() == self._pid:
+            with contextlib.suppress(RuntimeError):  # the loop has ended
+                self._loop.call_soon_threadsafe(do, chore)

@@ -1,0 +1,195 @@
+"""Lock objects: a name and a way to lock it, for ``with`` or for ``acquire`` and ``release``."""
+
+from __future__ import annotations
+
+import functools
+import logging
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from types import EllipsisType
+from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, TypeVar, overload
+
+from dlm.errors import LockTimeout, NotHeld
+from dlm.session import inspection
+from dlm.session.any_handle import AnyHandle
+from dlm.session.blocks import Block
+from dlm.session.callbacks import OnLost
+from dlm.session.deadline import Timeout, checked_timeout
+from dlm.session.flows import Claims, Flow, blocking_call, run
+from dlm.session.janitor import Note
+from dlm.session.lock_client import LockClient
+from dlm.session.requests import WhenNoQuorum
+from dlm.types.locks import Holder, Mode
+from dlm.types.names import name_bytes, name_text
+
+__all__ = ["BlockingLock", "LockObject", "NamedLock", "none_if_taken", "refuse_plain_number"]
+
+P = ParamSpec("P")
+R = TypeVar("R")
+T = TypeVar("T", bound=AnyHandle)
+
+_MODES = (Mode, str)
+_log = logging.getLogger("dlm")
+
+
+def refuse_plain_number(method: Callable[P, R], place: int = 2) -> Callable[P, R]:
+    """Refuse a number after the name. Other libraries take a time-out there; here 3 would be a shared mode."""
+
+    @functools.wraps(method)
+    def checked(*args: P.args, **kwargs: P.kwargs) -> R:
+        if len(args) > place and not isinstance(args[place], _MODES):
+            raise TypeError(f"the second argument is the mode: write timeout={args[place]!r}, or mode=…")
+        return method(*args, **kwargs)
+
+    return checked
+
+
+async def none_if_taken(attempt: Flow[R]) -> R | None:
+    """Return the result of a try, or ``None`` if others have the lock."""
+    try:
+        return await attempt
+    except LockTimeout:
+        return None
+
+
+class _Acquired(Note):
+    """A handle that ``acquire`` has returned. Refers to the thread or task, so that its end is noticed."""
+
+    held: Any = None
+
+    def sweep(self) -> None:
+        if self.held is not None and not self.held.released and not self.held.loss_now():
+            _log.warning("%r stays held: its thread or task has ended without release(); use `with`", self.held)
+
+
+class LockObject(ABC, Generic[T]):
+    """Reusable, also by several threads or tasks at once. ``T`` is the class of its handles."""
+
+    def __init__(
+        self,
+        client: LockClient[Any],
+        timeout: Timeout = None,
+        no_quorum: WhenNoQuorum = "wait",
+        on_lost: OnLost | None = None,
+        xid: int | None = None,
+    ) -> None:
+        self.timeout = checked_timeout(timeout)
+        self._client = client
+        self._no_quorum: WhenNoQuorum = no_quorum
+        self._on_lost = on_lost
+        self._xid = xid
+        self._acquired: dict[int, _Acquired] = {}
+
+    @abstractmethod
+    async def _take(self, claims: Claims, timeout: Timeout) -> T:
+        """Acquire it and return the handle."""
+
+    @abstractmethod
+    async def _locked(self) -> bool:
+        """True if anybody in the cluster holds it."""
+
+    async def _acquire(self, claims: Claims, blocking: bool = True, timeout: Timeout | EllipsisType = ...) -> Any:
+        """Acquire it without ``with`` and return the handle. Release this object or the handle later.
+
+        ``timeout`` replaces that of the object; -1 waits without limit, as ``None`` does. At its end this raises
+        ``LockTimeout``. With ``blocking=False`` it returns ``None`` at once if others have the lock.
+        """
+        if not isinstance(blocking, bool):
+            raise TypeError(f"the first argument is blocking=True or False: write timeout={blocking!r}")
+        if not blocking and timeout not in (..., None, -1):
+            raise ValueError("blocking=False does not wait, so it takes no timeout")
+        driver = self._client.connection.driver()
+        owner = driver.owner()
+        owner.failed = self
+        limit = self.timeout if timeout is ... else None if timeout == -1 else timeout
+        held = await (self._take(claims, limit) if blocking else none_if_taken(self._take(claims, 0)))
+        if held is not None:
+            self._unreleased()
+            note = _Acquired(owner, driver.later)
+            note.held, owner.failed = held, None
+            self._acquired[id(held)] = note
+        return held
+
+    def _unreleased(self) -> list[_Acquired]:
+        for key, note in self._acquired.copy().items():
+            if note.held.released:
+                self._acquired.pop(key, None)
+        return list(self._acquired.values())
+
+    def _due(self) -> Any:
+        """Return the handle to release: the caller's last one, else that of another, as ``threading.Lock`` does.
+
+        Not so after the caller's own ``acquire`` has failed: its ``finally`` must not free the lock of another.
+        """
+        owner, notes = self._client.connection.driver().owner(), self._unreleased()
+        due = [note for note in notes if note() is owner] or (notes if owner.failed is not self else [])
+        if not due:
+            raise NotHeld(f"{self!r} is not held by this thread or task: release() needs an acquire()")
+        return due[-1].held
+
+
+class NamedLock(LockObject[T]):
+    """A lock object for one name."""
+
+    def __init__(
+        self,
+        client: LockClient[Any],
+        name: str | bytes,
+        mode: Mode | str = Mode.EX,
+        timeout: Timeout = None,
+        no_quorum: WhenNoQuorum = "wait",
+        on_lost: OnLost | None = None,
+        xid: int | None = None,
+        cache: bool | None = None,
+    ) -> None:
+        LockObject.__init__(self, client, timeout, no_quorum, on_lost, xid)
+        self.name = name_bytes(name)
+        self.mode = Mode.of(mode)
+        self._cache = cache
+
+    async def _take(self, claims: Claims, timeout: Timeout) -> T:
+        held: T = await self._client._acquire(
+            claims, self.name, self.mode, timeout,
+            no_quorum=self._no_quorum, on_lost=self._on_lost, xid=self._xid, cache=self._cache,
+        )  # fmt: skip
+        return held
+
+    async def _locked(self) -> bool:
+        return await inspection.locked(self._client, self.name)
+
+    async def _holders(self) -> tuple[Holder, ...] | None:
+        """Return who holds the name; see ``Client.holders``."""
+        return await inspection.holders(self._client, self.name)
+
+    async def _contenders(self) -> tuple[Holder, ...] | None:
+        """Return who waits for the name; see ``Client.contenders``."""
+        return await inspection.contenders(self._client, self.name)
+
+    def __repr__(self) -> str:
+        return f"<dlm.{type(self).__name__} {name_text(self.name)!r} {self.mode.name} timeout={self.timeout}>"
+
+
+class BlockingLock(LockObject[T], Block[T]):
+    """The methods of a lock object for threads."""
+
+    if TYPE_CHECKING:
+
+        @overload
+        def acquire(self, blocking: Literal[True] = True, timeout: Timeout = ...) -> T: ...
+        @overload
+        def acquire(self, blocking: bool, timeout: Timeout = ...) -> T | None: ...
+        def acquire(self, blocking: bool = True, timeout: Timeout = ...) -> T | None: ...
+
+    else:
+        acquire = blocking_call(LockObject._acquire)
+
+    def release(self) -> None:
+        """Undo an ``acquire``. Raises ``NotHeld`` if there is none, and ``LockLost`` if it may have been lost."""
+        self._due().release()
+
+    def locked(self) -> bool:
+        """True if anybody in the cluster holds it."""
+        return run(self._locked())
+
+    def _enter(self, claims: Claims) -> T:
+        return run(self._take(claims, self.timeout))

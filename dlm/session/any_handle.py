@@ -1,0 +1,162 @@
+"""What everything that a program can hold has in common: a lock, a multi-lock, a permit, a term."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from dlm.errors import LockLost, NotConnected
+from dlm.session.deadline import Timeout
+from dlm.types.names import name_text
+from vsync.ipc.reply import Reply
+
+if TYPE_CHECKING:
+    from dlm.session.handle import LockHandle
+    from dlm.session.session import Session
+    from dlm.types.locks import Mode
+
+__all__ = ["AnyHandle", "LossBase", "Released", "Unlock", "add_loss"]
+
+Unlock = tuple[Reply, bool]  #: the reply to an unlock, and whether that writes a value block
+Released = tuple[LockLost | None, Sequence[Unlock]]  #: the loss, if there was one, and what to wait for
+
+
+class AnyHandle(ABC):
+    """It is held as long as all its parts are.
+
+    The methods build lists, not generators: Python ignores an interrupt that strikes while it ends a generator.
+    """
+
+    _session: Session
+
+    @property
+    @abstractmethod
+    def _parts(self) -> Sequence[LockHandle]:
+        """The locks that it consists of."""
+
+    @abstractmethod
+    def _release(self, wait: bool, invalidate: bool) -> Released:
+        """End it and send the unlocks. Raises ``NotHeld`` the second time."""
+
+    @abstractmethod
+    def abandon(self) -> None:
+        """Release it or withdraw its request, without an exception. Doing it twice is not an error."""
+
+    @property
+    def released(self) -> bool:
+        """True if it has been released."""
+        return False not in [part.released for part in self._parts]
+
+    @property
+    def valid(self) -> bool:
+        """True if it is certainly held at this moment."""
+        return False not in [part.valid for part in self._parts]
+
+    def check(self) -> None:
+        """Raise ``LockLost`` or ``NotHeld`` unless it is certainly held at this moment.
+
+        It is ``LockSuspended``, a kind of ``LockLost``, if only the lease has run out.
+        """
+        self._session.check_process()
+        lost = self.loss_error()
+        self._told(lost.reason if lost else None)
+        if lost is not None:
+            raise lost
+        for part in self._parts:
+            part._require_unreleased()
+
+    def loss_now(self) -> str | None:
+        """Return why it is not valid at this moment, although it was not released; else ``None``."""
+        return next(filter(None, [part.loss_now() for part in self._parts]), None)
+
+    def loss_error(self) -> LockLost | None:
+        """Return the exception for that loss."""
+        return next(filter(None, [part.loss_error() for part in self._parts]), None)
+
+    def lease_rest_s(self, at_most: float | None = None) -> float:
+        """Return the seconds until its lease runs out, at least a millisecond."""
+        return self._session.lease_rest_s(at_most)
+
+    def take_blocking(self) -> Mode | None:
+        """Return a mode that another client waits for because of it, once. Only single locks report that."""
+        return None
+
+    def _told(self, reason: str | None) -> str | None:
+        """Note what the program learns now: the reason of a loss, or that there is none. Return it."""
+        for part in self._parts:
+            part._told(reason)
+        return reason
+
+    def _begin_block(self) -> None:
+        """Note that the caller enters a ``with`` block for it. Raises ``NotHeld`` after its release."""
+        for part in self._parts:
+            part._require_unreleased()
+            part._rely(self._session.identity(None))
+
+    async def _wait_lost(self, timeout: Timeout) -> bool:
+        """Wait until it is lost (``True``), or until it is released or ``timeout`` seconds are over."""
+        for part in self._parts:
+            part.observed = True
+        reason: str | None = None
+
+        def over() -> bool:
+            nonlocal reason
+            return (reason := self.loss_now()) is not None or self.released
+
+        await self._session.wait(over, timeout, self.lease_rest_s)
+        return self._told(reason) is not None
+
+    def _send_unlock(self, verb: str, args: Mapping[str, Any], wait: bool) -> Sequence[Unlock]:
+        if not wait:
+            self._session.post(verb, args)
+            return ()
+        writes = [row for row in args.get("locks", (args,)) if "valblk" in row or "ivvalblk" in row]
+        return [(self._session.request(verb, args), bool(writes))]
+
+    async def _released_by(self, lost: LockLost | None, unlocks: Sequence[Unlock]) -> None:
+        """Wait for the replies. Whatever they are, this session does not hold the locks any more."""
+        for reply, writes in unlocks:
+            await self._session.driver.wait(reply.done, None, reply)
+            if writes and reply.error is not None and lost is None:
+                name = name_text(self._parts[0].name)
+                text = f"lock {name!r} is released, but whether its value block was written is not known"
+                raise NotConnected(text) from reply.error
+        if lost is not None:
+            raise lost
+
+
+class LossBase:
+    """Is set when a handle is lost, and has the ``reason``.
+
+    It is also set while the lease has run out (reason ``lease``). That can pass: then the lock is valid again.
+    """
+
+    def __init__(self, held: AnyHandle) -> None:
+        self._held = held
+
+    @property
+    def reason(self) -> str | None:
+        """Why the lock is lost, a word of ``LockLost.reason``; ``None`` while it is not."""
+        return self._held._told(self._held.loss_now())
+
+    def is_set(self) -> bool:
+        """True if the lock is lost or its lease has run out. A lock that was released before is not lost."""
+        return self.reason is not None
+
+    __bool__ = is_set
+
+    async def _wait(self, timeout: Timeout = None) -> bool:
+        """Wait until it is set (``True``), or until the lock is released or ``timeout`` seconds are over."""
+        return await self._held._wait_lost(timeout) or self.is_set()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.reason or 'not lost'}>"
+
+
+def add_loss(error: BaseException | None, lost: BaseException) -> None:
+    """Add a loss as a note to the exception of a ``with`` block. If there is none raise the loss."""
+    if error is None:
+        raise lost
+    if not isinstance(error, LockLost):
+        error.add_note(f"meanwhile: {lost}")

@@ -1,0 +1,136 @@
+"""``with`` blocks that give their locks back, whatever exception arrives at whatever point.
+
+A signal handler may raise at the first step of ``__exit__``, where no ``try`` can help. But ``with`` looks
+``__exit__`` up before it calls ``__enter__``. That look-up returns a new function, the *keeper*, which only the
+interpreter's stack holds. However the block ends, the keeper ends with it, and the janitor abandons what is left.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+from abc import ABC, abstractmethod
+from functools import partial
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from dlm.session.flows import Claims
+from dlm.session.janitor import Note, janitor
+
+__all__ = ["Block", "Entry", "pop_entry", "sweep_blocks"]
+
+T = TypeVar("T")
+
+
+class Entry(Claims):
+    """One pass through a block: its claims, what it has entered, and which thread or task is in it."""
+
+    in_block = True
+    value: Any = None
+    who: object = None
+
+    def __eq__(self, other: object) -> bool:
+        return self is other
+
+
+def pop_entry(entries: list[Entry], who: object) -> Entry:
+    """Remove and return the last entry of ``who``; else the last of all, as another thread or task may exit."""
+    entry = ([entry for entry in entries[:] if entry.who == who] or entries)[-1]
+    entries.remove(entry)
+    return entry
+
+
+class _Kept(Note):
+    """Refers to the keeper of a block."""
+
+    entry: Entry | None = None
+    open: set[_Kept]  #: the blocks of its thread
+    place: tuple[int, int]  #: the ids of the context manager, and of the frame that has looked ``__exit__`` up
+
+    def sweep(self) -> None:
+        if self.entry is not None:
+            self.entry.abandon()
+            self.open.discard(self)
+
+
+class _Thread(threading.local):
+    def __init__(self) -> None:
+        self.fresh: _Kept | None = None  #: of the block that is about to be entered
+        self.open: set[_Kept] = set()
+
+
+_thread = _Thread()
+
+
+def sweep_blocks() -> None:
+    """Abandon what interrupted blocks of this thread have left. Its next request may be before the janitor."""
+    for kept in _thread.open.copy():
+        if kept() is None:
+            kept.sweep()
+
+
+class _Exit:
+    """The ``__exit__`` of a block. ``ExitStack`` looks it up in the class, and gets a plain function."""
+
+    def __get__(self, block: Block[Any] | None, owner: Any = None) -> Any:
+        if block is None:
+            return owner._exit_by_hand
+        notes: list[_Kept] = []
+        keeper = partial(block._exit_kept, notes)
+        kept = _Kept(keeper, janitor.later)
+        kept.place = id(block), id(sys._getframe(1))
+        notes.append(kept)
+        _thread.fresh = kept
+        return keeper
+
+
+class Block(ABC, Generic[T]):
+    """A context manager for threads. Several of them may be in it at once."""
+
+    @abstractmethod
+    def _enter(self, claims: Claims) -> T:
+        """Take what the block needs, and return it."""
+
+    def _exit(self, value: T, error: BaseException | None) -> None:
+        """Give it back. ``error`` is what the block has raised."""
+        value._exit(value, error)  # type: ignore[attr-defined]
+
+    def __enter__(self) -> T:
+        entry, kept = Entry(), _thread.fresh
+        _thread.fresh = None
+        try:
+            if kept is not None and kept.place == (id(self), id(sys._getframe(1))) and kept() is not None:
+                kept.open = _thread.open
+                kept.entry = entry
+                kept.open.add(kept)
+                value = entry.value = self._enter(entry)
+            else:  # the program, or ``ExitStack``, calls the two methods itself
+                value = entry.value = self._enter(entry)
+                entry.who = threading.get_ident()
+                vars(self).setdefault("_entries", []).append(entry)
+            return value
+        except BaseException:
+            entry.abandon()
+            raise
+
+    if TYPE_CHECKING:
+
+        def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None: ...
+
+    else:
+        __exit__ = _Exit()
+
+    def _exit_kept(self, notes: list[_Kept], kind: object, error: BaseException | None, trace: object) -> None:
+        kept = notes.pop() if notes else None
+        if kept is None or kept.entry is None:
+            self._exit_by_hand(kind, error, trace)
+        else:
+            self._exit(kept.entry.value, error)
+            kept.open.discard(kept)  # the note ends before the keeper, so the janitor sleeps on
+
+    def _exit_by_hand(self, kind: object, error: BaseException | None, trace: object) -> None:
+        entry = pop_entry(vars(self).get("_entries", []), threading.get_ident())
+        try:
+            self._exit(entry.value, error)
+        except BaseException:
+            entry.abandon()
+            raise

@@ -1,0 +1,139 @@
+"""Flows: the logic of a session is written once, as coroutines that a thread or an event loop drives.
+
+A flow waits only through its ``Driver``. That of an event loop suspends the task. That of threads blocks and never
+suspends, so ``run`` takes a flow to its end in one step.
+
+A flow has no clean-up code of its own. It adds what it is about to request to the ``Claims`` of the program's call.
+If the call fails, at whatever point, its outermost function abandons them all.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Callable, Coroutine
+from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
+
+from vsync.ipc.reply import Signal
+
+__all__ = ["Claim", "Claims", "Driver", "Flow", "Owner", "async_call", "blocking", "blocking_call", "run"]
+
+P = ParamSpec("P")
+R = TypeVar("R")
+S = TypeVar("S")
+Flow = Coroutine[Any, Any, R]
+
+
+class Claim(Protocol):
+    """A lock, a request, or something else that must not be left behind."""
+
+    def abandon(self) -> None:
+        """Give it back without waiting. Any thread may call this at any moment, and again after an interrupt."""
+
+
+class Claims(list[Claim]):
+    """What one call or one ``with`` block has requested."""
+
+    in_block = False  #: only the thread or task in the block relies on these locks
+
+    def abandon(self) -> None:
+        """Give all back, the newest first."""
+        for claim in self[::-1]:
+            claim.abandon()
+        self.clear()
+
+
+class Owner:
+    """A thread or task, as one client knows it. Deadlock detection goes by its ``number``."""
+
+    def __init__(self, number: int) -> None:
+        self.number = number
+        self.holds: dict[tuple[str, bytes], Any] = {}  #: its reentrant locks, by lockspace and name
+        self.failed: object = None  #: the lock object whose ``acquire`` has failed last
+
+
+class Driver(Protocol):
+    """How the flows of one client wait, and what runs beside them: threads, or an event loop."""
+
+    #: Calls a function soon, one after the other. For threads it is written in C, so no interrupt strikes in it.
+    later: Callable[[Any], object]
+
+    async def wait(self, ready: Callable[[], object], timeout: float | None, *signals: Signal) -> bool:
+        """Wait until ``ready()``, which is checked after each signal. Return ``False`` after ``timeout`` s."""
+
+    def owner(self) -> Owner:
+        """Return the calling thread or task."""
+
+    def usable(self) -> bool:
+        """Called before each request. False if the client needs a new driver, as its event loop has ended."""
+
+    def spawn(self, flow: Callable[[], Flow[None]]) -> None:
+        """Run a flow beside the program, where no interrupt or cancellation of the caller reaches it."""
+
+    def worker(self, name: str, step: Callable[[], float | None]) -> Callable[[], None]:
+        """Return a function that lets ``step`` run beside the program, and again after the seconds it returns."""
+
+    def call_back(self, callback: Callable[[], object]) -> None:
+        """Call a function of the program."""
+
+
+def run(flow: Flow[R]) -> R:
+    """Drive a flow in the calling thread, and return its result."""
+    try:
+        flow.send(None)
+    except StopIteration as end:
+        result: R = end.value
+        return result
+    raise RuntimeError("a flow of an event loop cannot run in a thread")
+
+
+def blocking(flow: Callable[P, Flow[R]]) -> Callable[P, R]:
+    """Return a flow as a method for threads."""
+
+    @functools.wraps(flow)
+    def method(*args: P.args, **kwargs: P.kwargs) -> R:
+        return run(flow(*args, **kwargs))
+
+    return method
+
+
+def blocking_call(flow: Callable[Concatenate[S, Claims, P], Flow[R]]) -> Callable[Concatenate[S, P], R]:
+    """Return a flow that makes claims as a method for threads."""
+
+    def method(self: S, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        claims = Claims()
+        try:
+            try:
+                return run(flow(self, claims, *args, **kwargs))
+            except BaseException:
+                claims.abandon()
+                raise
+        except BaseException:  # an interrupt may have struck the clean-up after a time-out
+            claims.abandon()
+            raise
+
+    _describe(method, flow)
+    return method
+
+
+def async_call(flow: Callable[Concatenate[S, Claims, P], Flow[R]]) -> Callable[Concatenate[S, P], Flow[R]]:
+    """Return a flow that makes claims as a method for tasks."""
+
+    async def method(self: S, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        claims = Claims()
+        try:
+            return await flow(self, claims, *args, **kwargs)
+        except BaseException:
+            claims.abandon()
+            raise
+
+    _describe(method, flow)
+    return method
+
+
+def _describe(method: Any, flow: Callable[..., Any]) -> None:
+    """Give a method the help of its flow, and its signature without the claims."""
+    functools.update_wrapper(method, flow)
+    signature = inspect.signature(flow)
+    first, _, *rest = signature.parameters.values()
+    method.__signature__ = signature.replace(parameters=[first, *rest])

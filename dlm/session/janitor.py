@@ -1,0 +1,61 @@
+"""The janitor: one thread of the process that finishes what threads of the program must not or cannot do.
+
+No signal handler runs in it. ``later`` is written in C, so a weak reference can call it without running Python
+code, in which an exception of a signal handler would be lost.
+"""
+
+from __future__ import annotations
+
+import _thread
+import logging
+import os
+import threading
+import weakref
+from collections.abc import Callable
+from queue import SimpleQueue
+from typing import Any
+
+__all__ = ["Note", "do", "janitor"]
+
+_log = logging.getLogger("dlm")
+
+
+class Note(weakref.ref[Any]):
+    """A weak reference that is a chore when its object has ended."""
+
+    def sweep(self) -> None:
+        """Clean up after the object."""
+
+
+def do(chore: Note | Callable[[], object]) -> None:
+    """Do one chore. If it fails the next one is still done."""
+    try:
+        chore.sweep() if isinstance(chore, Note) else chore()
+    except Exception:  # noqa: BLE001 - nobody could catch it
+        _log.exception("the clean-up of a lock failed")
+
+
+class Janitor:
+    """Does chores in the order in which ``later`` got them."""
+
+    def __init__(self) -> None:
+        self._reset()
+        os.register_at_fork(after_in_child=self._reset)
+
+    def start(self) -> None:
+        """Start the thread, if this process has none."""
+        if not self._running.locked():
+            _thread.start_new_thread(self._run, ())  # ``Thread.start`` takes a mutex
+
+    def _reset(self) -> None:
+        self._chores: SimpleQueue[Any] = SimpleQueue()
+        self._running = threading.Lock()
+        self.later: Callable[[Any], object] = self._chores.put
+
+    def _run(self) -> None:
+        if self._running.acquire(blocking=False):
+            while True:
+                do(self._chores.get())
+
+
+janitor = Janitor()

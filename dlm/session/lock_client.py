@@ -1,0 +1,279 @@
+"""What ``dlm.Client`` and ``dlm.AsyncClient`` have in common, and what locks and recipes need of them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Generic, Self, TypeVar
+
+from dlm.errors import LockLost, LockTimeout, NoQuorum, NotConnected, SessionLost
+from dlm.session import replies
+from dlm.session.callbacks import OnBlocking, OnLost
+from dlm.session.connection import Connection, OnState
+from dlm.session.deadline import FOREVER, GRACE_S, Deadline, Timeout
+from dlm.session.flows import Claims, Flow
+from dlm.session.handle import H
+from dlm.session.requests import LockRequest, WhenNoQuorum
+from dlm.session.session import Registration, Session
+from dlm.session.transaction import Transaction
+from dlm.types.locks import NO_FLAGS, Flag, Mode
+from dlm.types.names import name_bytes, name_text
+from vsync.ipc.channel import Channel
+
+__all__ = ["LockClient"]
+
+R = TypeVar("R")
+
+RETRY_S = 0.05  #: between attempts to reach a daemon that is away
+
+
+class LockClient(Generic[H]):
+    """A connection and a lockspace. ``H`` is the class of its lock handles."""
+
+    handle_class: type[H]
+    _root = True  #: closing it ends the connection; that is not so for a client that ``space`` returned
+
+    def __init__(self, connection: Connection, space: str, create: bool) -> None:
+        self.connection = connection
+        self._space = space
+        self._create = create
+        self._session: Session | None = None  #: the latest one, as a view for the lockspace
+
+    def _use(self, channel: Channel, clock_us: Callable[[], int]) -> Self:
+        """Let ``channel`` be the one session of this client, and return the client."""
+
+        async def given() -> Channel:
+            return channel
+
+        self.connection.new_channel, self.connection.clock_us, self.connection.reconnect = given, clock_us, False
+        return self
+
+    @property
+    def space_name(self) -> str:
+        """The name of the lockspace in which this client locks names."""
+        return self._space
+
+    @property
+    def session(self) -> Session:
+        """The latest session; for the other parts of this package. Raises ``NotConnected`` before the first."""
+        if self._session is None:
+            raise NotConnected("this client is not open yet: call its open()")
+        return self._session
+
+    @property
+    def state(self) -> str:
+        """``offline``: no session. ``open``. ``suspended``: a session, but no lease. ``closed``: by the program."""
+        return self.connection.state()[0]
+
+    @property
+    def closed(self) -> bool:
+        """True after ``close``, and from the end of the daemon until there is a new session."""
+        return self.connection.state()[1] in ("session_closed", "daemon_gone")
+
+    def on_state(self, callback: OnState) -> OnState:
+        """Call ``callback(state, reason)`` whenever ``state`` has changed, after the ``on_lost`` of all locks.
+
+        From now on the client looks for a restarted daemon even if the program makes no call.
+        """
+        self.connection.on_state.append(callback)
+        self.connection.notice()
+        return callback
+
+    def transaction(self, xid: int | None = None) -> Transaction:
+        """Return a transaction, to be entered by ``with client.transaction() as tx:``.
+
+        Locks that this thread or task asks for in the block belong to one owner, ``tx.xid``. That is a random
+        number of 63 bits, or ``xid``, so that other threads, processes and nodes can take part. Tasks that are
+        started in the block take part as well.
+        """
+        return Transaction(self.connection, xid)
+
+    # -- flows for the other parts of this package
+
+    async def attempt(
+        self,
+        step: Callable[[Session], Flow[R]],
+        claims: Claims | None = None,
+        deadline: Deadline = FOREVER,
+        name: bytes = b"",
+        repeat: bool = True,
+    ) -> R:
+        """Run ``step`` in a session. While the daemon is away wait, as long as patience and deadline allow.
+
+        With ``claims`` the step takes locks. If the session ends under it, which withdraws its requests, it begins
+        again; not without ``repeat``, for steps that may have changed something.
+        """
+        connection, patience = self.connection, None
+        while True:
+            begun = False
+            try:
+                session = self._session
+                if session is None or session.closed or not session.driver.usable():
+                    session = await self._new_session(deadline)
+                    patience = None
+                if claims is not None and connection.former:
+                    await self._require_told(session, deadline)
+                begun = True
+                return await step(session)
+            except LockTimeout as late:
+                if claims is not None:
+                    claims.abandon()
+                raise await self._explained(late) from None
+            except (NotConnected, LockLost) as error:
+                patience = patience or Deadline(connection.patience)
+                if patience.over or not self._may_pass(error) or (begun and not repeat):
+                    raise
+                if deadline.timeout and deadline.over:
+                    raise replies.no_daemon(name, deadline.timeout, str(error)) from error
+            if claims is not None:
+                claims.abandon()
+            await connection.driver().wait(lambda: False, RETRY_S)
+
+    async def call(self, verb: str, args: Mapping[str, Any], name: bytes = b"", repeat: bool = True) -> Any:
+        """Send a request, by default about this lockspace, and return its result; see ``attempt``."""
+        args = {"space": self._space, **args}
+        return await self.attempt(lambda session: session.call(verb, args, name), repeat=repeat)
+
+    async def _new_session(self, deadline: Deadline) -> Session:
+        root = await self.connection.open(deadline)
+        waits = "wait" if self._create and deadline.timeout != 0 else "fail"
+        self._session = await root.open_space(self._space, self._create, waits, deadline)
+        return self._session
+
+    def _may_pass(self, error: Exception) -> bool:
+        """True if the call has failed only because the daemon is away."""
+        if self.connection.closed or (self._session is not None and not self.connection.reconnect):
+            return False
+        if isinstance(error, LockLost):
+            return error.reason in ("daemon_gone", "leaving")
+        return not isinstance(error, NoQuorum | SessionLost)
+
+    async def _require_told(self, session: Session, deadline: Deadline) -> None:
+        """Raise ``SessionLost`` if the caller may believe that it holds a lock of a former session."""
+        watch, who = session.watch, session.identity(None)
+        if self.connection.untold(*who):
+            await session.driver.wait(watch.caught_up, deadline.patient().rest(), watch.called)
+        if handles := tuple(note() or self._stand_in(note) for note in self.connection.untold(*who)):
+            names = ", ".join(repr(name_text(handle.name)) for handle in handles)
+            text = f"the daemon has restarted, and {names} was lost: leave its block or release its handle first"
+            raise SessionLost(text, handles=handles)
+
+    def _stand_in(self, note: Registration) -> H:
+        """Return a new handle for a lost lock whose handle the program has dropped."""
+        held = self.handle_class(note.session, note.name, Mode.NL, note.serial)
+        held.mark_granted({"fence": 0, "generation": 0})
+        held._rely(None)
+        return held
+
+    async def _explained(self, late: LockTimeout) -> LockTimeout:
+        """Return the exception with the node's own reason, if other holders are not the only one."""
+        session = self.connection.session
+        if session is None or not late.timeout or late.reason != "held":
+            return late
+        probe = session.within(self._space).probe()
+        await session.driver.wait(probe.done, GRACE_S, probe)
+        return replies.explained(late, probe)
+
+    # -- flows of public methods
+
+    async def _acquire(
+        self,
+        claims: Claims,
+        name: str | bytes,
+        mode: Mode | str = Mode.EX,
+        timeout: Timeout = None,
+        *,
+        no_quorum: WhenNoQuorum = "wait",
+        on_lost: OnLost | None = None,
+        on_blocking: OnBlocking | None = None,
+        flags: Flag = NO_FLAGS,
+        xid: int | None = None,
+        cache: bool | None = None,
+    ) -> H:
+        """Acquire a lock on ``name`` and return its handle. Requests are served in one order for the whole cluster.
+
+        ``timeout`` is in seconds. ``None`` waits without limit; 0 does not wait for other holders. If the call
+        fails, by a time-out or by an exception such as ``KeyboardInterrupt``, its request is withdrawn.
+
+        With ``no_quorum="fail"`` the call raises ``NoQuorum`` instead of waiting for the primary component. With
+        ``timeout=0`` it always does.
+
+        ``on_lost(held, reason)`` is called once when the lock is lost or its lease runs out. ``on_blocking(held,
+        mode)`` is called when another client asks for ``mode`` and has to wait for this lock; several such requests
+        may lead to one call. A thread of this client makes both calls, or its event loop: there they may be
+        coroutine functions.
+
+        ``flags`` are explained in docs/locks.md.
+
+        For deadlock detection the lock belongs to the calling thread or task, or to the transaction ``xid``. The
+        default is the ``transaction`` that the thread or task is in; 0 stands for none.
+
+        With ``cache=True`` the client keeps the lock after its release until somebody else wants it, or for some
+        seconds. Meanwhile the same thread can take it again without a message to the daemon (docs/locks.md). That
+        needs PR, PW or EX, and no flags. ``None`` caches only names that no other node uses, and only if the node
+        runs in this process and the client is for threads.
+
+        Raises ``LockTimeout``, ``NoQuorum``, ``NotConnected``, ``Deadlock``, ``InvalidRequest``, ``SessionLost``,
+        and ``LockLost`` if the lock was lost before the call could return.
+        """
+        key, wanted, deadline = name_bytes(name), Mode.of(mode), FOREVER if timeout is None else Deadline(timeout)
+
+        def request(session: Session) -> Flow[H]:
+            held = self.handle_class(session, key, wanted)
+            held.tells = on_blocking is not None
+            return LockRequest(claims, held, deadline, flags, no_quorum=no_quorum, xid=xid, cache=cache).granted(
+                True
+            )
+
+        if flags is not NO_FLAGS:
+            replies.check_friendly(flags)
+            # The end of a session does not withdraw a persistent lock: it may have left an orphan.
+            held = await self.attempt(request, claims, deadline, key, not flags & (Flag.PERSISTENT | Flag.ORPHAN))
+        elif xid is None and (cached := self._cached(claims, key, wanted, cache)):
+            held = cached
+        else:
+            held = await self.attempt(request, claims, deadline, key)
+        if on_lost is not None or on_blocking is not None:
+            held.tells = on_blocking is not None
+            held._session.watch.add(held, on_lost, on_blocking)
+        return held
+
+    def _cached(self, claims: Claims, name: bytes, mode: Mode, cache: bool | None) -> H | None:
+        session = self._session
+        if session is None or not (cache or (cache is None and session.cache.private)):
+            return None
+        return session.cache.reuse(claims, self.handle_class, session, name, mode)
+
+    async def _open(self) -> Self:
+        async def nothing(_: Session) -> Self:
+            return self
+
+        return await self.attempt(nothing)
+
+    async def _open_or_close(self) -> Self:
+        try:
+            return await self._open()
+        except BaseException:
+            await self.connection.close()
+            raise
+
+    async def _close(self) -> None:
+        """End the session. Locks that are still held are released, and their handles count as lost.
+
+        The ``reason`` of that loss is ``session_closed``. A client that ``space`` returned releases only the locks
+        of its lockspace (``space_closed``). Closing twice is not an error. A forked child closes only its own.
+        """
+        if self._root:
+            await self.connection.close()
+        elif self._session is not None and not self._session.closed:
+            self._session.close_space()
+
+    def __repr__(self) -> str:
+        session, kind = self.connection.session, type(self).__name__
+        if session is None:
+            return f"<dlm.{kind} not open>"
+        welcome = session.channel.welcome
+        node = welcome.get("node", {}).get("name", "?")
+        where = "" if self._space == "default" else f" in lockspace {self._space!r}"
+        return (
+            f"<dlm.{kind} session {welcome.get('session', '?')} at node {node}{where}, {session.closed or 'open'}>"
+        )

@@ -1,0 +1,80 @@
+"""The driver of flows for programs with threads; see ``dlm.session.flows``."""
+
+from __future__ import annotations
+
+import _thread
+import itertools
+import threading
+from collections.abc import Callable
+
+from dlm.session.blocks import sweep_blocks
+from dlm.session.flows import Flow, Owner, run
+from dlm.session.janitor import janitor
+from vsync.ipc.reply import Signal, ring, wait_until
+
+__all__ = ["ThreadDriver"]
+
+
+class ThreadDriver:
+    """A ``Driver`` that blocks the calling thread."""
+
+    def __init__(self) -> None:
+        janitor.start()
+        self.later = janitor.later
+        self._numbers = itertools.count(1)
+        self._thread = threading.local()
+
+    async def wait(self, ready: Callable[[], object], timeout: float | None, *signals: Signal) -> bool:
+        return wait_until(ready, timeout, *signals)
+
+    def owner(self) -> Owner:
+        owner: Owner | None = getattr(self._thread, "owner", None)
+        if owner is None:
+            owner = self._thread.owner = Owner(next(self._numbers))
+        return owner
+
+    def usable(self) -> bool:
+        sweep_blocks()
+        return True
+
+    def spawn(self, flow: Callable[[], Flow[None]]) -> None:
+        _thread.start_new_thread(lambda: run(flow()), ())
+
+    def worker(self, name: str, step: Callable[[], float | None]) -> Callable[[], None]:
+        return _Worker(name, step).wake
+
+    def call_back(self, callback: Callable[[], object]) -> None:
+        callback()
+
+
+class _Worker:
+    """A thread that exists while ``step`` has work. The janitor starts it, as that takes mutexes."""
+
+    def __init__(self, name: str, step: Callable[[], float | None]) -> None:
+        self._name = name
+        self._step = step
+        self._later = janitor.later
+        self._bell = threading.Lock()  #: free if ``step`` has to run
+        self._running = False
+
+    def wake(self) -> None:
+        ring(self._bell)
+        if not self._running:
+            self._later(self._start)
+
+    def _start(self) -> None:
+        if not self._running and self._bell.acquire(blocking=False):
+            self._running = True
+            try:
+                threading.Thread(target=self._run, name=self._name, daemon=True).start()
+            except RuntimeError:  # the process may have no more threads: the next ``wake`` tries again
+                self._running = False
+                raise
+
+    def _run(self) -> None:
+        try:
+            while (rest := self._step()) is not None:
+                self._bell.acquire(timeout=rest)
+        finally:
+            self._running = False
+            self._later(self._start)  # if it was woken meanwhile
