@@ -21,7 +21,7 @@ from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import node_list_of
 from vsync.quorum.policy import MemberFlags, cluster_id_of, voter_set_of
 from vsync.ring import Configuration, Deliver, Engine, Install, LogEvent, Persist, Send, State, Stopped
-from vsync.ring.outputs import SendOnce, StoreLease, UpdatePeers
+from vsync.ring.outputs import Outdated, SendOnce, StoreLease, UpdatePeers
 from vsync.ring.state_record import PendingView
 from vsync.service import Credentials, Kill, Service, Spawn, complete
 from vsync.services.groups import GroupService
@@ -29,9 +29,10 @@ from vsync.services.nodes import NodesService
 from vsync.services.status import StatusService
 from vsync.types import ClusterConfig, Member, View, position
 
-__all__ = ["Core", "CoreOutput", "Push", "Reply", "WriteRecording"]
+__all__ = ["Core", "CoreOutput", "Push", "Reply", "StoreIncarnation", "WriteRecording"]
 
 LEAVE_PATIENCE = 2_000_000  #: µs that services have for their last messages
+NEW_INCARNATIONS = 3  #: that one process takes at most, or two with one node id could outbid each other for ever
 
 
 @dataclass(slots=True)
@@ -62,8 +63,15 @@ class WriteRecording:
     rid: int
 
 
+@dataclass(slots=True)
+class StoreIncarnation:
+    """Store that the next start of this node needs a higher incarnation than this."""
+
+    incarnation: int
+
+
 CoreOutput = (
-    Send | SendOnce | UpdatePeers | Persist | StoreLease | LogEvent | Stopped
+    Send | SendOnce | UpdatePeers | Persist | StoreLease | StoreIncarnation | LogEvent | Stopped
     | Reply | Push | Spawn | Kill | WriteRecording
 )  # fmt: skip
 
@@ -71,7 +79,7 @@ CoreOutput = (
 class Core:
     """A node of the cluster. It is the ``Host`` of its services.
 
-    ``incarnation`` must be higher than in any earlier run of this node; ``stored`` is the last ``Persist`` record;
+    ``incarnation`` is to be higher than in any earlier run of this node; ``stored`` is the last ``Persist`` record;
     ``recorder`` records what the engine is given; ``owner`` is the user id, beside root's, that may administer;
     ``check`` raises ``ConfigError`` for nodes that this one could not talk to.
     Raises ``ValueError`` when the record is unreadable or two services share a name or tag.
@@ -112,6 +120,9 @@ class Core:
         self._tokens = 0
         self._leave_by: int | None = None
         self._waiting = True  # not in a primary view since the start (wait_for_all)
+        self._outdated: Outdated | None = None  # what the frame that is being handled has said
+        self._stored_incarnation = incarnation
+        self._incarnations_left = NEW_INCARNATIONS
         self.bootstrap: frozenset[Member] = frozenset()
         self.override = False
         self.io_status: Callable[[], dict[str, Any]] = dict
@@ -132,6 +143,9 @@ class Core:
         self.now = now
         self.engine.receive(frame, now)
         self._drain(now)
+        if self._outdated is not None:
+            outdated, self._outdated = self._outdated, None
+            self._on_outdated(outdated, now)
 
     def fire(self, now: int) -> None:
         """Time has passed."""
@@ -321,6 +335,8 @@ class Core:
                 self._deliver(output, now)
             elif type(output) is Install:
                 self._install(output.configuration, now)
+            elif type(output) is Outdated:
+                self._outdated = output
             else:
                 self._out.append(output)
 
@@ -351,6 +367,38 @@ class Core:
             self._log_alone()
         for service in self.by_name.values():
             service.view(view, now)
+
+    def _on_outdated(self, outdated: Outdated, now: int) -> None:
+        """Take a higher incarnation, or leave that to the next start.
+
+        A process that has been in a primary view keeps its own: the state of its services names that member.
+        """
+        if outdated.incarnation <= self._stored_incarnation:
+            return
+        self._stored_incarnation = outdated.incarnation
+        self._out.append(StoreIncarnation(outdated.incarnation))
+        if self._may_take_incarnation():
+            self.engine.isolate(now)
+            self._drain(now)  # may install a pending view, which is primary
+        if self._may_take_incarnation() and self.engine.isolated:
+            self._take_incarnation(outdated, now)
+        else:
+            remedy = f"if another process runs as node {self.me.node}, stop it; then restart this one"
+            self.event("incarnation_too_low", told_by=outdated.told_by, remedy=remedy)
+
+    def _may_take_incarnation(self) -> bool:
+        return self._waiting and self._incarnations_left > 0
+
+    def _take_incarnation(self, outdated: Outdated, now: int) -> None:
+        """Look for the other nodes again, as another member. Sessions and their requests stay."""
+        self._incarnations_left -= 1
+        self.engine.take_incarnation(outdated.incarnation)
+        old, self.me = self.me.incarnation, self.engine.me
+        self.groups.rename(self.me)
+        why = "the clock was ahead at an earlier start and no state directory knows of it, or the id is used twice"
+        self.event("incarnation_raised", old=old, new=self.me.incarnation, told_by=outdated.told_by, why=why)
+        self.engine.start(now)
+        self._drain(now)
 
     def _store_record(self) -> None:
         """Have the ring's record on disk before anything behind it leaves this node."""

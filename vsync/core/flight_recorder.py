@@ -56,13 +56,14 @@ OUT = 11  #: (kind, number of outputs taken, their digest)
 NOTE = 12  #: (kind, now, name, fields): what a layer above told operators; not replayed
 CHECKPOINT = 13  #: (kind, state)
 END = 14
-RELEASE_TOKEN = 15  #: an input
+RELEASE_TOKEN, ISOLATE = 15, 16  #: inputs
 
 #: Inputs by name, as ``Engine`` has them. (Every public method of Engine that takes ``now`` must be here: a test.)
 INPUTS = {
     "receive": RECEIVE, "fire": FIRE, "submit": SUBMIT, "start": START, "peer_gone": PEER_GONE, "leave": LEAVE,
     "start_membership_change": MEMBERSHIP_CHANGE, "primary_installed": PRIMARY,
     "non_primary_installed": NON_PRIMARY, "apply_node_list": NODE_LIST, "release_token": RELEASE_TOKEN,
+    "isolate": ISOLATE,
 }  # fmt: skip
 
 
@@ -92,6 +93,10 @@ class RecordedEngine(Engine):
     def submit(self, payload: bytes, now: int, urgent: bool = False, safe: bool = False) -> None:
         self.recorder.input(self, (SUBMIT, now, payload, urgent, safe), len(payload))
         super().submit(payload, now, urgent, safe)
+
+    def take_incarnation(self, incarnation: int) -> None:
+        super().take_incarnation(incarnation)
+        self.recorder.begin(self)  # a recording is that of one member
 
     def take_outputs(self) -> list[Output]:
         out, self._out = self._out, []  # not by way of ``super``: several times a frame
@@ -141,9 +146,10 @@ class Recorder:
     # -- fed by the engine and the core
 
     def begin(self, engine: Engine) -> None:
-        """The engine has been made: the first checkpoint."""
+        """Begin with a first checkpoint, and forget what was before."""
         self._engine = engine
-        self.checkpoint(engine)
+        self._segments.clear()
+        self._add_segment(engine, snapshot.held_bytes(engine))
 
     def input(self, engine: Engine, record: tuple[Any, ...], size: int = 0) -> None:
         """An input is about to be handled."""
@@ -166,7 +172,10 @@ class Recorder:
         if held > self.full and self.used < self.limit:
             self.postponed += 1
             self.full = min(self.limit, self.used + self.limit // SEGMENTS // 4)
-            return
+        else:
+            self._add_segment(engine, held)
+
+    def _add_segment(self, engine: Engine, held: int) -> None:
         self.full = self.limit // SEGMENTS
         if self._segments:
             self._segments[-1].used = self.used

@@ -21,12 +21,12 @@ from typing import Any
 
 from vsync.errors import Backpressure, FrameError, MessageTooLarge
 from vsync.node_list import NodeList
-from vsync.ring.engine_state import DELIVERIES, NOTE_EVERY, EngineState
-from vsync.ring.membership import admission, commit, gather, merge_detect, node_lists
+from vsync.ring.engine_state import DELIVERIES, NOTE_EVERY, EngineState, Gathering
+from vsync.ring.membership import admission, commit, gather, merge_detect, node_lists, outdated
 from vsync.ring.ordering import delivery, token_hold, token_visit
 from vsync.ring.outputs import Output, Stopped
 from vsync.ring.states import Reason, State, Timer
-from vsync.types import MAX_MESSAGE, RingId, VoterSet, VoterSets
+from vsync.types import MAX_MESSAGE, Member, RingId, VoterSet, VoterSets
 from vsync.wire.frames import (
     FrameType,
     PacketFlag,
@@ -35,6 +35,7 @@ from vsync.wire.frames import (
     decode_header,
     decode_hold_cancel,
     decode_token,
+    encode_header,
 )
 from vsync.wire.membership_frames import decode_commit, decode_join, decode_merge_detect, decode_node_list
 
@@ -125,6 +126,29 @@ class Engine(EngineState):
         if self.state is State.OPERATIONAL:
             gather.enter(self, Reason.ASKED, now, why=reason)
             self._run(now)
+
+    @property
+    def isolated(self) -> bool:
+        """True if this node shares no ring with another: none that is installed, being formed or recovered."""
+        return self.state in (State.GATHER, State.OPERATIONAL) and self.ring.alone and not self.recovered
+
+    def isolate(self, now: int) -> None:
+        """Form a ring of this node alone, unless it is isolated already."""
+        self._at(now)
+        if not self.isolated and self.state is not State.STOPPED:
+            self.gathering = Gathering({self.me})
+            gather.enter(self, Reason.ASKED, now, why="this node needs a higher incarnation")
+            self._run(now)
+
+    def take_incarnation(self, incarnation: int) -> None:
+        """Become another member; ``start`` follows. To other nodes this is a restart."""
+        assert self.isolated
+        self.me = Member(self.me.node, incarnation)
+        self.headers = {kind: encode_header(kind, self._tag, self.me) for kind in FrameType}
+        self.ring.rename(self.me)
+        self.gathering = Gathering({self.me})
+        self.backoff.clear()
+        self._complained.clear()
 
     def primary_installed(
         self, view: RingId, cluster_id: int, voters: VoterSet, node_list: NodeList | None, now: int
@@ -250,7 +274,7 @@ class Engine(EngineState):
                 self.counters["memb_join_rx"] += 1
                 join = decode_join(frame)
                 if admission.acceptable(self, sender, join.info, join.ring_seq):
-                    admission.refuse_younger_self(self, sender, join)
+                    outdated.refuse_younger_self(self, sender, join)
                     gather.on_join(self, sender, join, now)
             elif kind is FrameType.NODE_LIST:
                 node_lists.on_node_list(self, sender, decode_node_list(frame))

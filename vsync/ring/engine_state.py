@@ -48,7 +48,7 @@ class Gathering:
     rejected_by: dict[Member, int] = field(default_factory=dict)
     rows: dict[Member, Row] = field(default_factory=dict)  #: who receives from whom: the newest row of each member
     intervals: int = 0  #: join intervals since this node's sets last changed
-    informed: dict[int, int] = field(default_factory=dict)  #: by node: when a new node was last sent a MERGE_DETECT
+    informed: dict[int, int] = field(default_factory=dict)  #: by node: when one outside the ring was last answered
 
     def candidates(self) -> set[Member]:
         """Return the members that the next ring would have."""
@@ -232,6 +232,14 @@ class EngineState:
         """Send to all of them."""
         if others := self.others():
             self._out.append(Send(others, frame))
+
+    def may_inform(self, node: int) -> bool:
+        """True if a node outside the ring gets an answer now. Not every frame does: many may be gathering."""
+        told = self.gathering.informed.get(node)
+        if told is not None and self.now - told < self.timing.join // 2:
+            return False
+        self.gathering.informed[node] = self.now
+        return True
 
     def persist(self, record: bytes) -> None:
         """Have ``record`` on disk before any later output leaves this node."""

@@ -14,8 +14,8 @@ from typing import Any
 from vsync.types import Entry, Member, Peer, RingId
 
 __all__ = [
-    "Configuration", "Deliver", "Install", "LogEvent", "Output", "Persist", "Send", "SendOnce", "Stopped",
-    "StoreLease", "UpdatePeers",
+    "Configuration", "Deliver", "Install", "LogEvent", "Outdated", "Output", "Persist", "Send", "SendOnce",
+    "Stopped", "StoreLease", "UpdatePeers",
 ]  # fmt: skip
 
 
@@ -55,6 +55,14 @@ class StoreLease:
     """Store that locks may be valid for this long, in µs, for the time after a restart."""
 
     lease: int
+
+
+@dataclass(slots=True)
+class Outdated:
+    """Node ``told_by`` remembers a higher incarnation of this node. It would accept ``incarnation``."""
+
+    told_by: int
+    incarnation: int
 
 
 @dataclass(slots=True)
@@ -107,4 +115,4 @@ class Stopped:
     reason: str
 
 
-Output = Send | Persist | StoreLease | Deliver | Install | LogEvent | Stopped | UpdatePeers | SendOnce
+Output = Send | Persist | StoreLease | Deliver | Install | LogEvent | Stopped | UpdatePeers | SendOnce | Outdated

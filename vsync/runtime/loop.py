@@ -27,7 +27,7 @@ from typing import Any
 import zmq
 
 from vsync.clock import boot_us
-from vsync.core.core import Core, Push, Reply, WriteRecording
+from vsync.core.core import Core, Push, Reply, StoreIncarnation, WriteRecording
 from vsync.errors import NotConnected, VsyncError
 from vsync.ipc.server import Server
 from vsync.ipc.sessions import Session
@@ -250,6 +250,8 @@ class Loop:
                     self._recordings.start(output.name)
             elif isinstance(output, StoreLease):
                 self._storage.former_lease(output.lease)
+            elif isinstance(output, StoreIncarnation):
+                self._storage.store_incarnation(output.incarnation)
             elif isinstance(output, UpdatePeers):
                 self._transport.update_peers(output.peers)
             elif isinstance(output, SendOnce):

@@ -55,6 +55,9 @@ class MemoryStorage:
         """Nothing is known of former incarnations."""
         return 0
 
+    def store_incarnation(self, number: int) -> None:
+        """Nothing is kept for the next start."""
+
     def close(self) -> None:
         """Nothing to release."""
 
@@ -109,6 +112,10 @@ class StateDirectory:
             self._store("leases", msgpack.packb(leases))
         return max((former for former, _ in leases[:-1]), default=0)
 
+    def store_incarnation(self, number: int) -> None:
+        """Have the next start take a higher incarnation than this. Raises ``StateDirectoryError``."""
+        self._store("incarnation", number.to_bytes(8, "big"))
+
     def close(self) -> None:
         """Release the lock. Idempotent."""
         if self._record_file is not None:
@@ -159,7 +166,7 @@ class StateDirectory:
         last = int.from_bytes(stored, "big") if stored else 0
         # The wall clock makes the number new after the disk was lost; the stored one, after the clock was set back.
         number = max(last + 1, wall_us())
-        self._store("incarnation", number.to_bytes(8, "big"))
+        self.store_incarnation(number)
         return number
 
     def _load(self, name: str) -> bytes | None:

@@ -113,6 +113,11 @@ class GroupService(Service):
         if len({entry.old_ring for entry in view.entries.values()}) > 1 and self._had_any:
             self.host.submit(self._encode(LIST, "", 0, self._local()), urgent=True)
 
+    def rename(self, me: Member) -> None:
+        """This node is alone and has taken another incarnation. Its processes stay in their groups."""
+        for group, members in self.groups.items():
+            self.groups[group] = {(me, p.session): p._replace(incarnation=me.incarnation) for p in members.values()}
+
     # ------------------------------------------------------------ local sessions
 
     def open(self, session: int, who: Credentials, now: int) -> None:

@@ -22,7 +22,10 @@ class StatusService(Service):
 
     name = "node"
     tag = 0
-    warnings = frozenset({"bootstrap", "bootstrapped", "quorum_override", "quorum_overridden"})
+    warnings = frozenset({
+        "bootstrap", "bootstrapped", "incarnation_raised", "incarnation_too_low", "quorum_override",
+        "quorum_overridden",
+    })  # fmt: skip
     host: NodeHost
 
     def __init__(self) -> None:

@@ -17,6 +17,7 @@ import errno
 import ipaddress
 import select
 import socket
+import struct
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -41,7 +42,7 @@ from vsync.transport.udp_encryption import (
     new_salt,
 )
 from vsync.types import ClusterConfig, Peer
-from vsync.wire.frames import FrameType
+from vsync.wire.frames import MAX_U64, FrameType
 
 __all__ = ["ENCAPSULATION", "UdpTransport"]
 
@@ -62,6 +63,9 @@ _TOKENS = (bytes([FrameType.TOKEN]), bytes([FrameType.COMMIT]))
 _LOCAL = (errno.EAGAIN, errno.ENOBUFS, errno.EMSGSIZE)  # says nothing about the way to the peer
 _AGAIN_US = 1_000_000  # between two attempts to reach a peer
 _EVIDENCE = "port unreachable, twice"
+_OUTDATED = struct.Struct("!2sQ")  # magic, incarnation; a release that does not know it drops it for its size
+_TELL_US = 20_000  # between two of these
+_RAISES = 3  # of the own incarnation, or two processes with one id could outbid each other for ever
 
 _log = get_logger("vsync.transport")
 
@@ -103,7 +107,9 @@ class UdpTransport(RedundantLinks):
         super().__init__(config, ("frames_repeated", "auth_failures", "frames_duplicate"), timing)
         self._options = options
         self._life = config.node, incarnation, new_salt()
-        #: Never removed: a new one for the same node would use nonces again, as its counter begins at 0.
+        self._raises_left = _RAISES
+        self._told_at = 0
+        #: Kept as long as ``_life``: a new one for the same node would use nonces again.
         self._encryptors: dict[int, Encryptor] = {}
         self._decryptor = Decryptor(options.key, config.node, frozenset(self._peers))
         self._buffer = bytearray(1 << 16)
@@ -248,16 +254,36 @@ class UdpTransport(RedundantLinks):
                 continue
             if opened is None:
                 self.counters["frames_duplicate"] += 1
+                self._tell_outdated()
                 continue
             node, frame = opened
             if (node, endpoint.link) in self._out:
                 path = self._out[node, endpoint.link][0].path
                 path.heard = True
                 path.refused = 0
-            if frame[:2] == LINK_MAGIC:
-                self._link_frame(frame)
-            else:
+            if frame[:2] != LINK_MAGIC:
                 frames.append(frame)
+            elif len(frame) == _OUTDATED.size:
+                self._raise_incarnation(_OUTDATED.unpack(frame)[1])
+            else:
+                self._link_frame(frame)
+
+    def _tell_outdated(self) -> None:
+        """Tell the nodes whose datagrams are dropped for their incarnation which one is remembered here."""
+        outdated = self._decryptor.outdated
+        if outdated and boot_us() - self._told_at >= _TELL_US:
+            self._told_at = boot_us()
+            for node, incarnation in outdated.items():
+                self.send((node,), _OUTDATED.pack(LINK_MAGIC, incarnation))
+            outdated.clear()
+
+    def _raise_incarnation(self, remembered: int) -> None:
+        """Send datagrams that the peer accepts. The ring then settles its own incarnation."""
+        node, incarnation, _ = self._life
+        if incarnation < remembered < MAX_U64 and self._raises_left:
+            self._raises_left -= 1
+            self._life = node, remembered + 1, new_salt()
+            self._encryptors.clear()  # the new ones have other keys, so their counters may begin again
 
     # ------------------------------------------------------------ sockets
 

@@ -117,6 +117,8 @@ class Decryptor:
         self._senders = senders
         self._lives: dict[bytes, _Sender] = {}
         self._by_node: dict[int, _Sender] = {}
+        #: by node: its youngest incarnation, if a datagram of an older one has come. The caller takes them out
+        self.outdated: dict[int, int] = {}
 
     def admit(self, senders: frozenset[int]) -> None:
         """From now on these are the nodes of the cluster."""
@@ -160,6 +162,7 @@ class Decryptor:
             raise AuthenticationFailed(f"it says that it is node {node}, which is not configured here")
         known = self._by_node.get(node)
         if known is not None and incarnation < known.incarnation:
+            self.outdated[node] = known.incarnation
             return None
         return _Sender(prefix, _aead(self._key, prefix, self._me) if self._key is not None else None)
 

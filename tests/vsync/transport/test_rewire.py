@@ -136,3 +136,13 @@ def test_closed_in_the_middle(net: Net) -> None:
         a.fire(boot_us())
         a.receive()
     a.close()
+
+
+def test_a_node_comes_back_with_a_lower_incarnation(net: Net) -> None:
+    """Its frames must reach the ring, which tells it to take a higher one."""
+    peers = tuple(net.peer(node, port) for node, port in enumerate(free_ports(2), 1))
+    a, ahead = net.start(1, peers), net.start(2, peers, incarnation=1000)
+    assert net.comes(a, b"ahead", lambda: ahead.send((1,), b"ahead"))
+    net.open.pop().close()
+    behind = net.start(2, peers, incarnation=5)
+    assert net.comes(a, b"behind", lambda: behind.send((1,), b"behind"))

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from vsync.errors import FrameError
 from vsync.ring.engine_state import EngineState
-from vsync.ring.membership import node_lists
+from vsync.ring.membership import node_lists, outdated
 from vsync.types import Member
 from vsync.wire.frames import MAX_RING_SEQ
-from vsync.wire.membership_frames import Join, NodeInfo
+from vsync.wire.membership_frames import NodeInfo
 
-__all__ = ["acceptable", "refuse_younger_self"]
+__all__ = ["acceptable"]
 
 
 def acceptable(e: EngineState, sender: Member, info: NodeInfo, ring_seq: int) -> bool:
@@ -55,19 +55,8 @@ def acceptable(e: EngineState, sender: Member, info: NodeInfo, ring_seq: int) ->
     node_lists.send_if_newer(e, sender, info)
     if sender.incarnation < e.youngest.get(sender.node, 0):
         e.counters["rx_old_incarnation"] += 1
+        outdated.tell(e, sender.node)
         return False
     e.youngest[sender.node] = sender.incarnation
     e.highest_ring_seq = max(e.highest_ring_seq, ring_seq)
     return True
-
-
-def refuse_younger_self(e: EngineState, sender: Member, join: Join) -> None:
-    """Refuse a node that knows a younger incarnation of this one.
-
-    The two can never agree, as the sender holds this incarnation for dead.
-    """
-    if any(m.node == e.me.node and m.incarnation > e.me.incarnation for m in join.proc | join.failed):
-        raise FrameError(
-            f"node {sender.node} at {join.info.address} knows a younger incarnation of node id {e.me.node}: "
-            "the id is used twice, or this node's clock was set back and its state directory lost"
-        )

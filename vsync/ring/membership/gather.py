@@ -100,7 +100,7 @@ def on_join(e: EngineState, sender: Member, join: Join, now: int) -> None:
         _on_join_in_gather(e, sender, join, now)
     elif e.state is State.OPERATIONAL and _concerns_operational(e, sender, join):
         returned = sender not in e.ring.member_set and sender.node in e.ring.others
-        if not returned and _newcomer_not_ready(e, sender, join, now):
+        if not returned and _newcomer_not_ready(e, sender, join):
             return
         _learn(e, sender, join)
         reason = Reason.RESTARTED if returned else Reason.JOIN
@@ -169,7 +169,7 @@ def _concerns_operational(e: EngineState, sender: Member, join: Join) -> bool:
     return sender in e.ring.member_set or e.me not in join.failed  # that ring will send MERGE_DETECT
 
 
-def _newcomer_not_ready(e: EngineState, sender: Member, join: Join, now: int) -> bool:
+def _newcomer_not_ready(e: EngineState, sender: Member, join: Join) -> bool:
     """True while a new node does not receive from every member yet.
 
     The ring keeps working, and this node sends the new one a MERGE_DETECT frame. A node that has just started often
@@ -180,9 +180,7 @@ def _newcomer_not_ready(e: EngineState, sender: Member, join: Join, now: int) ->
     wanted = e.ring.member_set - e.peers.removed(e.ring.members)  # a new node may refuse those
     if sender in e.ring.member_set or join.proc >= wanted:
         return False
-    told = e.gathering.informed.get(sender.node)
-    if told is None or now - told >= e.timing.join // 2:  # not for each JOIN: many nodes may be gathering
-        e.gathering.informed[sender.node] = now
+    if e.may_inform(sender.node):
         e.counters["memb_merge_detect_tx"] += 1
         e.send(sender.node, encode_merge_detect(e.headers[FrameType.MERGE_DETECT], MergeDetect(e.info, e.ring.id)))
     return True

@@ -90,6 +90,11 @@ class RingWindow:
         """True for a ring of one member. Its token goes nowhere."""
         return len(self.members) == 1
 
+    def rename(self, me: Member) -> None:
+        """The only member has taken another incarnation."""
+        self.members, self.member_set, self.by_node = (me,), frozenset({me}), {me.node: me}
+        self.successor = self.predecessor = me
+
     def add(self, packet: Packet) -> bool:
         """Keep a packet. False if it was here already or is no longer needed."""
         seq = packet.seq
