@@ -7,22 +7,25 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from weakref import WeakMethod
+from types import MethodType
+from weakref import WeakKeyDictionary
 
 __all__ = ["close_in_child"]
 
-_methods: set[WeakMethod[Callable[[], None]]] = set()
+#: Names by object. A ``WeakMethod`` prints a traceback if object and class end together, as at a program's end.
+_methods: WeakKeyDictionary[object, list[str]] = WeakKeyDictionary()
 
 
 def close_in_child(method: Callable[[], None]) -> None:
     """Let every child that is forked from now on call ``method``, as long as its object exists."""
-    _methods.add(WeakMethod(method, _methods.discard))
+    assert isinstance(method, MethodType)
+    _methods.setdefault(method.__self__, []).append(method.__name__)
 
 
 def _forked() -> None:
-    for reference in list(_methods):
-        if (method := reference()) is not None:
-            method()
+    for owner, names in list(_methods.items()):
+        for name in names:
+            getattr(owner, name)()
 
 
 os.register_at_fork(after_in_child=_forked)

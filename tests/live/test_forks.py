@@ -55,3 +55,20 @@ def test_a_child_does_not_keep_the_dead_alive(kind, tmp_path):
                 assert next(view for view in again.views() if len(view.members) == 2)
         finally:
             os.kill(heir, signal.SIGKILL)
+
+
+LEFT_OPEN = """
+from vsync import forked
+
+class Owner:
+    def close(self):
+        pass
+
+owner = Owner()
+forked.close_in_child(owner.close)
+"""
+
+
+def test_a_program_that_leaves_something_open_ends_without_a_traceback():
+    ended = subprocess.run([sys.executable, "-c", LEFT_OPEN], capture_output=True, text=True, check=True)
+    assert not ended.stderr
