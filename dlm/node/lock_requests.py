@@ -189,7 +189,7 @@ def _cancel(service: LockNode, session: int, rid: int, args: Args) -> None:
 
 
 def _purge(service: LockNode, session: int, rid: int, args: Args) -> None:
-    """P4: the orphans of a process of a node (0: of all), or all locks of the caller itself.
+    """Purge the orphans of a process of a node (0: of all), or all locks of the caller itself.
 
     Only the node that an orphan is of knows whose it was. So a purge of another node is for those who may drop
     everybody's; the answer says only that it has its place in the order.

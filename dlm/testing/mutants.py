@@ -136,7 +136,7 @@ keeping_late = _clients(interval=10_000, caching=1.0, idle=2_000_000, late=500_0
 _mutant = partial(Mutant, plugins=_clients())
 
 MUTANTS = (
-    _mutant("a node that comes from a primary view goes on with its own state", "K1, C6",
+    _mutant("a node that comes from a primary view goes on with its own state", "K1",
         (LockNode.enter_primary, "if me in decision.full:", """if old and old.primary and replica.complete:
         decision = ViewDecision(decision.full | {me}, decision.lagging - {me}, decision.source)
     if me in decision.full:"""), stress=AWAY),
@@ -149,7 +149,7 @@ MUTANTS = (
         seed=243, stress=CALM, plugins=unheard_at_rest),
     _mutant("the shortest prefix goes on", "K4, C1",
         (surviving_state.decide_view, "max(summary.applied", "min(summary.applied"), stress=PARTS),
-    _mutant("who is behind begins anew", "K4, C12",
+    _mutant("who is behind begins anew", "K4",
         (surviving_state.decide_view, "full, behind, lender if behind else 0", "full"), stress=PARTS),
     _mutant("the last of what others miss is not kept", "K4",
         (ReplayLog.since, "[applied - self.base :]", "[applied - self.base : -1]"), stress=PARTS),
@@ -192,11 +192,11 @@ MUTANTS = (
         (Lease.left_primary, FIRST, "applied = 1 << 60"), seed=7, stress=CALM, plugins=claiming),
     _mutant("the horizon does not mind drifting clocks", "K10, D3",
         (lease.stretched, FIRST, "return lease"), seed=11, stress=DRIFT, plugins=holding),
-    _mutant("a lease in a minority's ring", "K10, D5",
+    _mutant("a lease in a minority's ring", "K10",
         (Lease.installed, "view.primary and current", "True"), stress=CUT_OFF, plugins=holding),
     _mutant("a new life has the old generation", "D9",
         (Lease.new_generation, "self.generation += 1", "pass"), stress=AWAY, plugins=reading_late),
-    _mutant("the goodbye comes before the handles end", "K11, D10",
+    _mutant("the goodbye comes before the handles end", "K11",
         (DlmService.leaving, "self.fencing.leaving()", "return"), stress=LEAVES),
     _mutant("a purge takes what is held, at its delivery", "K11, D7",
         (Table._on_purge, FIRST, """
@@ -221,7 +221,7 @@ MUTANTS = (
     _mutant("a name is given back whoever owns it by then", "A2",
         (Table._on_give_back, "self._owned(sender, key, epoch) is not None", "key in self.names"),
         seed=4, stress=PAUSES, plugins=claiming),
-    _mutant("a name has its own fence counter", "K14, B1",
+    _mutant("a name has its own fence counter", "K14",
         (Table.reserve_fences, FIRST, "self.last_fence = 0"), stress=CALM, plugins=visiting),
     _mutant("a node has its own range of fences", "K14, B2",
         (Table.make_private, "= FenceReserve()",
@@ -238,11 +238,11 @@ MUTANTS = (
         stress=DEATHS, plugins=elsewhere),
     _mutant("a kept lock that is called back may still be taken", "K11",
         (CachedLocks.call, "self._give_up([entry])", "pass"), stress=CALM, plugins=keeping),
-    _mutant("a joiner works with a table that is not whole", "K15, C13",
+    _mutant("a joiner works with a table that is not whole", "K15",
         (LockNode._begin_anew, FIRST, "full = frozenset()"), stress=DEATHS),
     _mutant("an agent whose result is unknown has fenced the node", "FENCED",
         (Fencing.spawned, "code == 0", "not code"), stress=AWAY, plugins=fencing),
-    _mutant("losses are not told", "C12",
+    _mutant("losses are not told", "reported losses",
         (Replies.lose, "self._host.push(", "False and self._host.push("), stress=AWAY, plugins=holding),
 )  # fmt: skip
 

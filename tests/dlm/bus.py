@@ -464,7 +464,7 @@ class Bus:
         return {n.me: n for n in (request[0] for request in self.requests.values())}
 
     def check_exclusion(self) -> None:
-        """No two valid handles are incompatible (design §5.4)."""
+        """No two valid handles are incompatible."""
         by_name: dict[bytes, list[tuple[Any, Held]]] = {}
         for who, held in self.valid_handles():
             by_name.setdefault(held.key, []).append((who, held))

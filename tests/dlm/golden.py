@@ -1,4 +1,4 @@
-"""The golden scenarios (locks.md §1.18, Q14), event for event, for every level that can run them.
+"""The golden scenarios, event for event, for every level that can run them.
 
 A script is steps with ``;`` between them, each ``step = effects`` in their exact order; nothing after ``=``
 means queued (or ignored) silently. Steps: ``a+PR`` new request, ``a>EX`` conversion, ``a-`` unlock, ``a!`` cancel,

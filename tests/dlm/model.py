@@ -1,4 +1,4 @@
-"""One lockable name, written from the rules of locks.md §1 alone, and as dumb as possible.
+"""One lockable name, written from the rules of the lock model alone, and as dumb as possible.
 
 Plain lists, looked through from the start each time; nothing is counted, cached or shared with ``dlm``.
 Modes and flags are the words of the rules. Where the rules leave a choice, docs/locks.md says which one was
@@ -18,7 +18,7 @@ from typing import Any
 __all__ = ["MODES", "QUECVT_TO", "Entry", "Model", "conflict", "rank"]
 
 MODES = ["NL", "CR", "CW", "PR", "PW", "EX"]
-FITS = {  # §1.1
+FITS = {
     "NL": ["NL", "CR", "CW", "PR", "PW", "EX"],
     "CR": ["NL", "CR", "CW", "PR", "PW"],
     "CW": ["NL", "CR", "CW"],
@@ -26,7 +26,7 @@ FITS = {  # §1.1
     "PW": ["NL", "CR"],
     "EX": ["NL"],
 }
-QUECVT_TO = {  # §1.5
+QUECVT_TO = {
     "NL": ["CR", "CW", "PR", "PW", "EX"],
     "CR": ["CW", "PR", "PW", "EX"],
     "CW": ["PR", "PW", "EX"],
@@ -34,7 +34,7 @@ QUECVT_TO = {  # §1.5
     "PW": ["EX"],
     "EX": [],
 }
-VALUE = {  # §1.9, columns as MODES; "" is a new request
+VALUE = {  # columns as MODES; "" is a new request
     "": "RRRRRR",
     "NL": "RRRRRR",
     "CR": ".RRRRR",

@@ -1,6 +1,6 @@
 """Random streams of operations with all flags: one name against the dumb model, every effect in order.
 
-After every event the invariants at the end of locks.md §1.18 are checked on what the resource says of itself,
+After every event the invariants are checked on what the resource says of itself,
 and it is encoded and decoded: what is needed to go on must be in its state.
 """
 
@@ -55,7 +55,7 @@ STEPS = st.builds(
 
 
 def lawful(flags: frozenset[str], held: str, asked: str) -> frozenset[str]:
-    """Without what §1.7 would refuse (E4, E5, E9)."""
+    """Without what the checks of arguments would refuse (E4, E5, E9)."""
     drop = set() if held else {"QUECVT", "CONVDEADLK"}
     if held or asked != "NL" or "NOQUEUE" in flags:
         drop |= {"EXPEDITE"}
@@ -156,7 +156,6 @@ class Pair:
                 self.pending.remove(effect.key)  # an adoption that finds nothing
 
     def _invariants(self) -> None:
-        """§1.18, at its end."""
         real, model = state(self.resource), self.model.state()
         assert real == model
         granted, converting, waiting = real[:3]

@@ -1,4 +1,4 @@
-"""The matrix of the seed scenario (locks.md §2.6) on the bus: B goes away around each step of A's operation.
+"""The matrix of the seed scenario on the bus: B goes away around each step of A's operation.
 
 Whatever happens: the caller is answered exactly once (a second answer is an error in the bus), all survivors have
 one table, nobody holds what another holds validly, and in the end the name can be locked again. Once B owns the

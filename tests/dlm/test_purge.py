@@ -1,4 +1,4 @@
-"""What a view does to names that nobody waits for, now or later: there is no difference (design §2, §5.2)."""
+"""What a view does to names that nobody waits for, now or later: there is no difference."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Golden scripts of one resource (locks.md §1.18, Q14); ``test_model.py`` compares it with the dumb model."""
+"""Golden scripts of one resource; ``test_model.py`` compares it with the dumb model."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def test_u8_a_conversion_says_anew_whether_the_lock_wants_to_be_told() -> None:
 
 
 def test_outcome_flags_end_with_their_operation() -> None:
-    """§1.2: DEMOTED, VALNOTVALID and ALTMODE are cleared at the start of each operation."""
+    """DEMOTED, VALNOTVALID and ALTMODE are cleared at the start of each operation."""
     script = Script()
     for step in ("k+NL", "a+PR", "b+EX ALTPR VALBLK"):
         script.step(step)

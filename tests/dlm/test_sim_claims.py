@@ -1,4 +1,4 @@
-"""What the kernel's lock manager cannot do: a failure costs no message and changes no order (locks.md §8, 1)."""
+"""What the kernel's lock manager cannot do: a failure costs no message and changes no order."""
 
 from __future__ import annotations
 

@@ -183,7 +183,7 @@ def test_the_host_is_off_before_others_get_its_lock() -> None:
 
 @pytest.mark.parametrize("fencing", [True, False])
 def test_a_clock_that_stands_still(fencing: bool) -> None:
-    """A virtual machine is paused with its clock: its lease does not run out. Only this helps (design §5.4)."""
+    """A virtual machine is paused with its clock: its lease does not run out. Only this helps."""
     scene = Scene(fencing=fencing)
     scene.cluster[3].pause(frozen=True)
     if not fencing:

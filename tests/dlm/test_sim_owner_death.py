@@ -1,4 +1,4 @@
-"""The seed scenario (locks.md §2.6): A asks about a resource, and B drops out, and A does not know yet.
+"""The seed scenario: A asks about a resource, and B drops out, and A does not know yet.
 
 Once B owns the name and is in A's way; once A owns it, and B has asked for it at the same moment as A.
 

@@ -1,4 +1,4 @@
-"""Lockspaces: registry, permissions, value limits, and the release in two steps (locks.md §1.13, E11)."""
+"""Lockspaces: registry, permissions, value limits, and the release in two steps."""
 
 from __future__ import annotations
 

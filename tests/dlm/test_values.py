@@ -1,4 +1,4 @@
-"""Value blocks through the service, by rule (locks.md §1.9): the whole table with all flags, and L1 to L10.
+"""Value blocks through the service, by rule: the whole table with all flags, and L1 to L10.
 
 Each once with the name private to one node, where nothing is sent, and once shared by three.
 """
@@ -15,7 +15,7 @@ from tests.dlm.bus import CLIENT, LEASE, Bus
 KEEPER = 9
 WHERE = {"private": (1, 1), "shared": (1, 2)}  #: nodes of the lock that is tested, and of the others
 
-#: §1.9; rows: from, columns: to.
+#: Rows: from, columns: to.
 TABLE = {NL: "RRRRRR", CR: ".RRRRR", CW: "..RRRR", PR: "...RRR", PW: "WWWWWR", EX: "WWWWWW"}
 CELLS = [(old, new, row[new]) for old, row in TABLE.items() for new in MODES]
 

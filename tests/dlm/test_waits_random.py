@@ -1,4 +1,4 @@
-"""Deadlocks over several names against a brute-force search: none missed, none invented (locks.md §5.2, D2–D6).
+"""Deadlocks over several names against a brute-force search: none missed, none invented.
 
 The search here knows nothing of graphs. It plays the dumb models of all names to their end: every owner who waits
 for nothing gives up all that it has, and what can be granted then is; whoever still waits in the end is in a

@@ -1,4 +1,4 @@
-"""Taking locks in an event loop: enter held or raise, and leave nothing behind however a task ends (API-R8)."""
+"""Taking locks in an event loop: enter held or raise, and leave nothing behind however a task ends."""
 
 from __future__ import annotations
 
@@ -439,7 +439,7 @@ async def test_a_part_that_converts_is_released_after_its_conversion() -> None:
 
 @in_loop
 async def test_every_task_has_a_number_of_its_own() -> None:
-    """API-R7: for the search of deadlocks the owner is the task, not the loop's one thread."""
+    """For the search of deadlocks the owner is the task, not the loop's one thread."""
     async with opened() as (channel, locks):
 
         async def twice(name: str) -> set[int]:

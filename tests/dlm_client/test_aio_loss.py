@@ -1,4 +1,4 @@
-"""Losing locks in an event loop: told at once, by push, by the end of the channel, or by the clock (API-R5)."""
+"""Losing locks in an event loop: told at once, by push, by the end of the channel, or by the clock."""
 
 from __future__ import annotations
 

@@ -71,7 +71,7 @@ async def test_a_node_that_does_not_run() -> None:
 
 @in_loop
 async def test_tasks_that_wait_for_each_other_are_found(node: vsync.Node) -> None:
-    """API-R7: the owner is the task. With the loop's thread as owner there would be no circle, or one at once."""
+    """The owner is the task. With the loop's thread as owner there would be no circle, or one at once."""
     async with dlm.AsyncClient(node) as locks:
         inside = [asyncio.Event(), asyncio.Event()]
         refused: list[dlm.Deadlock] = []
@@ -129,7 +129,7 @@ async def test_a_transaction_makes_tasks_one_owner(node: vsync.Node) -> None:
 @pytest.mark.parametrize("seed", range(4))
 @in_loop
 async def test_a_storm_of_cancellations_leaves_nothing(node: vsync.Node, seed: int) -> None:
-    """API-R8: whatever a task was doing – asking, converting, holding, giving back – nothing of it stays."""
+    """Whatever a task was doing – asking, converting, holding, giving back – nothing of it stays."""
     rng = random.Random(seed)
     async with dlm.AsyncClient(node) as one, dlm.AsyncClient(node) as two:
         writing: set[str] = set()

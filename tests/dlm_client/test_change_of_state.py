@@ -1,7 +1,7 @@
 """What clients see of a cluster that falls apart and comes together: suspended, resumed or lost, answered once.
 
 Three nodes in this process. A node that is cut off alone misses a primary view, so its locks are lost; nodes that
-are all cut off from each other miss none, so theirs resume (design §5.2).
+are all cut off from each other miss none, so theirs resume.
 """
 
 from __future__ import annotations

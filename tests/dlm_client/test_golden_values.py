@@ -1,4 +1,4 @@
-"""The golden scenarios of the value block (locks.md §1.18, G31 to G33) through the client."""
+"""The golden scenarios of the value block through the client."""
 
 from __future__ import annotations
 

@@ -473,7 +473,7 @@ def test_deadlock_cancel(space: Lockspace, other: Lockspace, name: bytes) -> Non
 
 
 def test_every_waiter_has_a_future_of_its_own(space: Lockspace, other: Lockspace, name: bytes) -> None:
-    """§1.7, last lines: nobody can take the completion from those who wait for it."""
+    """Nobody can take the completion from those who wait for it."""
     granted(other, Mode.EX, name)
     waiting = [space.lock(Mode.EX, name)]
     caller = threading.Thread(target=lambda: waiting.append(space.lock_wait(Mode.PR, name)))

@@ -311,7 +311,6 @@ def test_one_cancel_at_a_time(channel: Any, space: Lockspace) -> None:
 def test_an_interrupted_wait_leaves_nothing_behind(
     channel: Any, space: Lockspace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """API-R8."""
 
     def interrupted(self: Lksb, timeout: float | None = None) -> Status:
         raise KeyboardInterrupt

@@ -15,7 +15,7 @@ from dlm.plugin import service
 from tests.vsync.support import ALONE
 from vsync.transport.memory import MemoryHub
 
-#: §1.9; rows: from, columns: to. R resource -> caller, W caller -> resource.
+#: Rows: from, columns: to. R resource -> caller, W caller -> resource.
 DIRECTIONS = {
     "NL": "RRRRRR",
     "CR": ".RRRRR",

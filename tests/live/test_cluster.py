@@ -184,7 +184,7 @@ def test_a_group_sees_each_end_once_and_everything_in_one_order(cluster: LocalCl
 
 
 def test_a_stopped_daemon(cluster: LocalCluster) -> None:
-    """Its clients' handles end by themselves, before anybody else gets the locks (design §5.4)."""
+    """Its clients' handles end by themselves, before anybody else gets the locks."""
     with dlm.connect(cluster["c"].url) as there, dlm.connect(cluster["a"].url) as here:
         told: list[str] = []
         held = there.acquire("n", on_lost=lambda _, reason: told.append(reason))
