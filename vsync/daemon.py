@@ -29,6 +29,7 @@ from vsync.runtime.node import Node
 from vsync.runtime.process_setup import set_up_process
 from vsync.service import complete
 from vsync.text import one_line
+from vsync.transport.config import name_warnings
 
 __all__ = ["main"]
 
@@ -90,7 +91,7 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def _check(file: str, settings: Settings) -> int:
-    """Check everything that can be known without opening anything."""
+    """Check everything that can be known without opening anything. Host names are looked up."""
     cluster, daemon = settings.cluster, settings.daemon
     services = [complete(service) for service in load_services(cluster)]
     names = ", ".join(service.name for service in services) or "none"
@@ -100,7 +101,8 @@ def _check(file: str, settings: Settings) -> int:
         f"transport {settings.transport.kind}, key {key.fingerprint if key else 'none'}, "
         f"socket {daemon.socket}, state {daemon.state_dir}, services: {names}"
     )
-    for advice in (text for service in services for text in service.advice()):
+    of_services = [text for service in services for text in service.advice()]
+    for advice in name_warnings(cluster, settings.transport) + of_services:
         print(one_line(f"{file}: {advice}"))
     return 0
 

@@ -36,6 +36,10 @@ def status(answer: Mapping[str, Any]) -> None:
             say(f"{name:<7} {notice}")
     for row in ring["refused"]:
         say(f"Refused node {row['node']}: {row['why']}")
+    for row in answer.get("transport", {}).get("refused", ()):
+        say(f"Refused {row['source']}: {row['why']}")
+    for warning in answer.get("transport", {}).get("warnings", ()):
+        say(f"Network {warning}")
     say(f"Ring    {ring['state']}  delivered {ring['delivered']}  waiting {ring['queue']}")
     say("")
     members(answer["nodes"])

@@ -47,7 +47,7 @@ class Transport(Protocol):
     def update_peers(self, peers: Sequence[Peer]) -> None:
         """Talk to these nodes from now on, this one included: open links to new ones, and close the others.
 
-        Frames that other nodes send are still received.
+        This node's own links may change, too. Frames that other nodes send are still received.
         """
         ...
 

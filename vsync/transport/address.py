@@ -1,24 +1,23 @@
-"""Addresses of nodes: where a host name leads, and which addresses stay on this machine."""
+"""Addresses of nodes: their forms, and which of them stay on this machine."""
 
 from __future__ import annotations
 
 import errno
 import ipaddress
 import socket
-import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any
 
-from vsync.errors import ConfigError, TransportError
+from vsync.errors import ConfigError
 from vsync.node_list import parse_address
 from vsync.types import Peer
 
-__all__ = ["Target", "check_loopback", "not_bound", "resolve", "resolve_aside"]
+__all__ = ["Target", "check_loopback", "ip_version", "is_loopback", "join_address", "not_bound", "target_of"]
 
 Target = tuple[socket.AddressFamily, tuple[Any, ...]]  #: what ``socket.connect`` wants
 
 
-def _is_loopback(host: str) -> bool:
+def is_loopback(host: str) -> bool:
     """True if ``host`` is certain to stay on this machine."""
     if host == "localhost":
         return True
@@ -28,36 +27,35 @@ def _is_loopback(host: str) -> bool:
         return False
 
 
-def resolve(address: str, kind: socket.SocketKind) -> Target | None:
-    """Return where ``address`` is now; ``None`` if its host name is unknown. Blocks while the name is looked up."""
-    host, port = parse_address(address)
+def ip_version(host: str) -> int:
+    """Return 4 or 6 for an IP address, and 0 for a name."""
     try:
-        family, _, _, _, target = socket.getaddrinfo(host, port, type=kind)[0]
-    except OSError:
-        return None
+        return ipaddress.ip_address(host).version
+    except ValueError:
+        return 0
+
+
+def join_address(host: str, port: int) -> str:
+    """The inverse of ``parse_address``."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def target_of(address: str) -> Target:
+    """Return an address with an IP address as sockets want it. Nothing is looked up. Raises ``OSError``."""
+    host, port = parse_address(address)
+    family, _, _, _, target = socket.getaddrinfo(host.encode(), port, flags=socket.AI_NUMERICHOST)[0]
     return family, target
 
 
-def resolve_aside(address: str, kind: socket.SocketKind, done: Callable[[Target | None], None]) -> None:
-    """Call ``done`` with what ``resolve`` returns, without blocking: a thread looks a host name up."""
-    host, _ = parse_address(address)
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        threading.Thread(target=lambda: done(resolve(address, kind)), name="vsync-resolve", daemon=True).start()
-    else:
-        done(resolve(address, kind))
-
-
-def not_bound(address: str, error: Any, command: str) -> TransportError:
+def not_bound(address: str, error: Any, command: str) -> OSError:
     """Return the exception for an own address that cannot be bound, with the remedy. ``error``: of the system or of
     libzmq. ``command`` lists who listens.
     """
     if error.errno == errno.EADDRINUSE:
         remedy = f"is already in use; stop who listens there ({command}) or change the node's address"
     else:
-        remedy = f"cannot be bound ({error.strerror}); change the node's address to one of this machine"
-    return TransportError(f"the node's own address {address} {remedy}")
+        remedy = f"cannot be bound ({error.strerror}); give it to this machine, or change the node's address"
+    return OSError(error.errno, f"the node's own address {address} {remedy}")
 
 
 def check_loopback(peers: Iterable[Peer]) -> None:
@@ -67,7 +65,7 @@ def check_loopback(peers: Iterable[Peer]) -> None:
     """
     for peer in peers:
         for address in peer.addresses:
-            if not _is_loopback(parse_address(address)[0]):
+            if not is_loopback(parse_address(address)[0]):
                 raise ConfigError(
                     f"node {peer.name!r}: address {address} is not a loopback address; without a key only "
                     "loopback addresses are accepted, because frames are not authenticated: make a key with "

@@ -7,11 +7,12 @@ from dataclasses import dataclass
 from vsync.errors import ConfigError
 from vsync.node_list import MAX_LINKS, parse_address
 from vsync.transport import Transport
-from vsync.transport.address import check_loopback
+from vsync.transport.address import check_loopback, ip_version
 from vsync.transport.cluster_key import ClusterKey
+from vsync.transport.host_names import HostNames
 from vsync.types import ClusterConfig
 
-__all__ = ["TRANSPORTS", "TransportConfig", "check_addresses", "open_transport"]
+__all__ = ["TRANSPORTS", "TransportConfig", "check_addresses", "name_warnings", "open_transport"]
 
 TRANSPORTS = ("zmq", "udp")
 
@@ -53,6 +54,8 @@ def check_addresses(config: ClusterConfig, options: TransportConfig) -> None:
         )
     if options.listen and len(options.listen) not in counts:
         raise ConfigError(f"listen: {len(options.listen)} addresses for {max(counts)} links; give one for each")
+    if options.kind == "udp":
+        _check_ip_versions(config)
     used: dict[tuple[str, int], str] = {}
     for peer in config.peers:
         for address in peer.addresses:
@@ -65,3 +68,22 @@ def check_addresses(config: ClusterConfig, options: TransportConfig) -> None:
                         + (f" beside {other}" if other != address else "")
                         + (": udp takes this port and the next one" if options.kind == "udp" else "")
                     )
+
+
+def _check_ip_versions(config: ClusterConfig) -> None:
+    """A datagram leaves from the node's own address, so it reaches only addresses of the same kind."""
+    for link in zip(*(peer.addresses for peer in config.peers), strict=True):
+        by_version = {ip_version(parse_address(address)[0]): address for address in link}
+        if 4 in by_version and 6 in by_version:
+            raise ConfigError(
+                f"{by_version[6]} is an IPv6 address and {by_version[4]} an IPv4 address: with transport udp all "
+                "addresses of a link must be of one kind"
+            )
+
+
+def name_warnings(config: ClusterConfig, options: TransportConfig) -> list[str]:
+    """Look up the host names of the nodes, and return what is wrong with them. Blocks for a moment."""
+    rows = [peer.addresses for peer in config.peers if not (options.listen and peer.node == config.node)]
+    names = HostNames()
+    names.wait(address for row in rows for address in row)
+    return list(dict.fromkeys(why for link in zip(*rows, strict=True) for _, _, why in names.warnings(link)))

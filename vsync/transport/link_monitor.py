@@ -190,6 +190,11 @@ class PeerLinks:
         """True if any link works."""
         return any(link.state is not LinkState.DOWN for link in self.links)
 
+    def keep(self, link: Link) -> None:
+        """Go on with what is known of a link from before the peer's addresses changed."""
+        link.timing = self.timing
+        self.links[link.index] = link
+
     def busy(self, now: int) -> None:
         """Something is being sent to the peer. One call after each ``tick`` is enough."""
         self._busy_until = now + BUSY_US

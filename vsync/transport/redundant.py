@@ -2,7 +2,8 @@
 
 A subclass sends bytes over one link to one peer (``_put``) and hands in the pings that it received
 (``_link_frame``). This module decides which link to use, measures the links by pings, and repeats what a broken
-link may have lost. Its frames begin with ``VL``, those of the ring with ``VS``.
+link may have lost. Its frames begin with ``VL``, those of the ring with ``VS``. ``Routes`` tells the subclass
+which sockets to open.
 """
 
 from __future__ import annotations
@@ -11,13 +12,15 @@ import struct
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Iterable, Sequence
-from typing import Any
+from typing import Any, ClassVar
 
 from vsync.clock import boot_us
 from vsync.errors import ConfigError
 from vsync.logs import get_logger
 from vsync.transport import new_counters
 from vsync.transport.link_monitor import NEVER, LinkState, LinkTiming, PeerLinks
+from vsync.transport.refusals import Refusals
+from vsync.transport.routes import Routes, Sockets
 from vsync.types import ClusterConfig, Peer
 from vsync.wire.frames import cluster_tag
 
@@ -27,8 +30,6 @@ BATCH = 32  #: the most frames that one ``receive`` returns
 LINK_MAGIC = b"VL"
 RECENT = 64  #: frames that are kept in case their link turns out to be broken
 RECENT_BYTES = 4 << 20
-WARN_EVERY_US = 10_000_000  #: after this time the same warning about the same stranger is logged again
-WARNINGS = 20  #: in that time, so that strangers cannot fill the log
 
 _PING, _PONG, _TOUCH, _TROUBLE = 1, 2, 3, 4  # no reply to a touch; trouble: that link fails to another node
 _FRAME = struct.Struct("!2sBBQIBI")  # magic, version, kind, cluster tag, sender, link, number
@@ -56,25 +57,25 @@ class RemotePeer:
             self.recent_bytes -= len(self.recent.popleft()[1])
 
 
-class RedundantLinks(ABC):
+class RedundantLinks(Sockets, ABC):
     """Base of ``ZmqTransport`` and ``UdpTransport``. One thread uses it at a time."""
 
-    def __init__(self, config: ClusterConfig, counters: Iterable[str], timing: LinkTiming) -> None:
+    SINGLE: ClassVar[LinkTiming]  #: for a peer with one link
+    REDUNDANT: ClassVar[LinkTiming]
+
+    def __init__(self, config: ClusterConfig, listen: Sequence[str], counters: Iterable[str]) -> None:
         me = config.peer(config.node)
         if me is None:
             raise ConfigError(f"node {config.node} is not among the configured nodes")
         self.me = me
         self.counters = new_counters(*counters)
-        self._timing = timing
-        self._warned: set[tuple[str, str]] = set()
-        self._warned_since = 0
+        self._listen_at = listen
+        self._refusals = Refusals()
+        self._routes = Routes(self)
         self._tag = cluster_tag(config.cluster)
         now = boot_us()
-        self._peers = {
-            peer.node: RemotePeer(peer, min(len(peer.addresses), len(me.addresses)), now, timing)
-            for peer in config.peers
-            if peer.node != config.node
-        }
+        self._peers: dict[int, RemotePeer] = {}
+        self._peers = {peer.node: self._remote(peer, now) for peer in config.peers if peer.node != me.node}
         self._deadline = now if self._peers else NEVER
         self._gone: list[tuple[int, str]] = []
         self._said: dict[tuple[int, int], LinkState] = {}  # states that were logged
@@ -82,23 +83,15 @@ class RedundantLinks(ABC):
     # ------------------------------------------------------------ for the loop
 
     def update_peers(self, peers: Sequence[Peer]) -> None:
-        """See ``Transport.update_peers``. Nodes whose addresses stay keep their links."""
-        wanted = {peer.node: peer for peer in peers if peer.node != self.me.node}
-        for node, remote in list(self._peers.items()):
-            peer = wanted.get(node)
-            if peer is not None and peer.addresses == remote.peer.addresses:
-                remote.peer = peer
-                continue
-            self._close_links(node)
-            del self._peers[node]
-            for link in remote.links.links:
-                self._said.pop((node, link.index), None)
-        now = boot_us()
-        for node, peer in sorted(wanted.items()):
-            if node not in self._peers:
-                count = min(len(peer.addresses), len(self.me.addresses))
-                self._peers[node] = RemotePeer(peer, count, now, self._timing)
-                self._open_links(node)
+        """See ``Transport.update_peers``. A link whose addresses stay is not interrupted."""
+        now, before = boot_us(), self._peer_addresses()
+        self.me = next((peer for peer in peers if peer.node == self.me.node), self.me)
+        self._peers = {peer.node: self._remote(peer, now) for peer in peers if peer.node != self.me.node}
+        after = self._peer_addresses()
+        for (node, link), _ in before.items() - after.items():
+            self._said.pop((node, link), None)
+            self._refusals.forget(node)
+        self._routes.update(self._own_addresses(), after, now)
         self._plan()
 
     def send(self, to: Sequence[int], frame: bytes) -> None:
@@ -130,11 +123,14 @@ class RedundantLinks(ABC):
         return gone
 
     def next_deadline(self) -> int | None:
-        """Return when the next ping has to be sent or is overdue."""
-        return self._deadline if self._deadline < NEVER else None
+        """Return when the next ping has to be sent or is overdue, or when to try again what does not work."""
+        deadline = min(self._deadline, self._routes.deadline)
+        return deadline if deadline < NEVER else None
 
     def fire(self, now: int) -> None:
         """Send the pings that are due, and judge the links by the replies that are missing."""
+        if now >= self._routes.deadline:
+            self._routes.check(now)
         if now < self._deadline:
             return
         for remote in self._peers.values():
@@ -142,13 +138,14 @@ class RedundantLinks(ABC):
                 self._tick(remote, now)
         self._plan()
 
-    def link_rows(self) -> list[dict[str, Any]]:
-        """Return one row for each peer and link, for the status."""
-        return [
+    def link_status(self) -> dict[str, Any]:
+        """Return one row for each peer and link, who is refused, and what is wrong with addresses."""
+        links = [
             {"node": remote.node, "name": remote.peer.name, "address": remote.peer.addresses[row["link"]], **row}
             for remote in self._peers.values()
             for row in remote.links.rows()
         ]
+        return {"links": links, "refused": self._refusals.rows(boot_us()), "warnings": self._routes.warnings}
 
     # ------------------------------------------------------------ for the subclass
 
@@ -156,13 +153,17 @@ class RedundantLinks(ABC):
         """Return ``frame`` as it travels to ``node``, over whichever link."""
         return frame
 
-    @abstractmethod
-    def _open_links(self, node: int) -> None:
-        """Open the links to a new node. Must not block."""
+    def _start(self) -> None:
+        """Open what can be opened now. Raises ``TransportError``."""
+        self._routes.start(self._own_addresses(), self._peer_addresses(), boot_us())
 
-    @abstractmethod
-    def _close_links(self, node: int) -> None:
-        """Close the links to a node that was removed or has moved."""
+    def _numeric(self, address: str) -> list[str]:
+        """Return where a stranger's address leads. A name is looked up for the next time."""
+        try:
+            self._routes.names.ask(address)
+        except ConfigError:
+            return []
+        return self._routes.names.numeric(address)
 
     @abstractmethod
     def _put(self, node: int, link: int, wire: bytes) -> bool:
@@ -181,7 +182,10 @@ class RedundantLinks(ABC):
         elif kind == _TROUBLE:
             self._suspect(link)
         elif kind == _PONG:
-            remote.links.pong(link, number, boot_us())
+            now = boot_us()
+            self._refusals.forget(node)
+            self._routes.answered(node, link, now)
+            remote.links.pong(link, number, now)
             self._moved(remote)
             self._plan()
 
@@ -203,18 +207,40 @@ class RedundantLinks(ABC):
         """Send an extra ping now. No timeout depends on its reply."""
         self._put_link_frame(node, link, _PING)
 
-    def _refuse(self, event: str, source: str, why: str) -> None:
-        """Count a stranger that was refused, and log it, unless there are too many warnings."""
+    def _refuse(self, event: str, source: str, why: str, node: int = 0) -> None:
+        """Count and report who was refused. ``node``: the peer that has the address ``source``, if one does."""
         self.counters["auth_failures"] += 1
-        now = boot_us()
-        if now - self._warned_since >= WARN_EVERY_US:
-            self._warned_since = now
-            self._warned.clear()
-        if (event, source) not in self._warned and len(self._warned) < WARNINGS:
-            self._warned.add((event, source))
-            _log.warning(event, source=source, why=why)
+        if node:
+            source = f"node {node} at {source}"
+        self._refusals.add(event, node, source, why, boot_us())
 
     # ------------------------------------------------------------ details
+
+    def _remote(self, peer: Peer, now: int) -> RemotePeer:
+        """Return the links to ``peer``, with what is known of those that it had before."""
+        count = min(len(peer.addresses), len(self.me.addresses))
+        old = self._peers.get(peer.node)
+        if old is not None and old.peer.addresses == peer.addresses and len(old.links.links) == count:
+            old.peer = peer
+            return old
+        new = RemotePeer(peer, count, now, self.REDUNDANT if count > 1 else self.SINGLE)
+        if old is not None:
+            for link in old.links.links[:count]:
+                if old.peer.addresses[link.index] == peer.addresses[link.index]:
+                    new.links.keep(link)
+        return new
+
+    def _own_addresses(self) -> list[str]:
+        """Return where to listen. The cluster may have more or fewer links than ``listen`` has addresses."""
+        own = self.me.addresses
+        return [*self._listen_at[: len(own)], *own[len(self._listen_at) :]]
+
+    def _peer_addresses(self) -> dict[tuple[int, int], str]:
+        return {
+            (node, link.index): remote.peer.addresses[link.index]
+            for node, remote in self._peers.items()
+            for link in remote.links.links
+        }
 
     def _put_link_frame(self, node: int, link: int, kind: int, number: int = 0, about: int | None = None) -> bool:
         """Send a frame of this module. ``about``: the link that it is about, by default the one that it takes."""
@@ -268,6 +294,8 @@ class RedundantLinks(ABC):
             if link.state is LinkState.SUSPECT or self._said.get(key, LinkState.DOWN) is link.state:
                 continue
             self._said[key] = link.state
+            if link.state is LinkState.DOWN:
+                self._routes.broke(*key, boot_us())
             _log.info(
                 f"link_{link.state.value}",
                 node=remote.node,

@@ -14,25 +14,23 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import ipaddress
 import select
 import socket
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from functools import partial
 from operator import attrgetter
 from typing import Any
 
 from vsync.clock import boot_us
-from vsync.errors import ConfigError, TransportError
 from vsync.forked import close_in_child
 from vsync.logs import get_logger
 from vsync.node_list import parse_address
-from vsync.transport.address import Target, not_bound, resolve, resolve_aside
+from vsync.transport.address import Target, join_address, not_bound, target_of
 from vsync.transport.config import TransportConfig
 from vsync.transport.link_monitor import LinkTiming
 from vsync.transport.redundant import BATCH, LINK_MAGIC, RedundantLinks
+from vsync.transport.refusals import USES_UDP, USES_ZMQ, other_transport, transport_notice
 from vsync.transport.udp_encryption import (
     CHANNEL_AT,
     OVERHEAD,
@@ -61,7 +59,6 @@ _CHANNELS = (0, 1)
 _KIND_AT = 3  # in frames of the ring
 _TOKENS = (bytes([FrameType.TOKEN]), bytes([FrameType.COMMIT]))
 _LOCAL = (errno.EAGAIN, errno.ENOBUFS, errno.EMSGSIZE)  # says nothing about the way to the peer
-_AGAIN_US = 1_000_000  # between two attempts to reach a peer
 _EVIDENCE = "port unreachable, twice"
 _OUTDATED = struct.Struct("!2sQ")  # magic, incarnation; a release that does not know it drops it for its size
 _TELL_US = 20_000  # between two of these
@@ -82,14 +79,12 @@ class _Path:
 class _Endpoint:
     """One socket, for data or for tokens: to one peer, or for what comes from any address."""
 
+    socket: socket.socket
     channel: int
     link: int
     address: str  #: the peer's, or the own one
     node: int = 0  #: 0: any
     path: _Path = field(default_factory=_Path)
-    socket: socket.socket | None = None  #: ``None``: the peer cannot be reached yet
-    target: Target | None = None
-    tried: int = 0  #: when a way was last looked for
 
 
 _BY_CHANNEL = attrgetter("channel")
@@ -98,13 +93,14 @@ _BY_CHANNEL = attrgetter("channel")
 class UdpTransport(RedundantLinks):
     """The links of node ``config.node`` in this ``incarnation``. One thread uses it at a time.
 
-    Raises ``TransportError`` if an own address cannot be bound or a peer's host name is unknown.
+    Raises ``TransportError`` if an own port is taken or forbidden.
     """
 
+    SINGLE = LinkTiming(busy=1_000_000, touch=TOUCH_US)
+    REDUNDANT = LinkTiming(touch=TOUCH_US)
+
     def __init__(self, config: ClusterConfig, options: TransportConfig, incarnation: int) -> None:
-        redundant = any(len(peer.addresses) > 1 for peer in config.peers)
-        timing = LinkTiming(touch=TOUCH_US) if redundant else LinkTiming(busy=1_000_000, touch=TOUCH_US)
-        super().__init__(config, ("frames_repeated", "auth_failures", "frames_duplicate"), timing)
+        super().__init__(config, options.listen, ("frames_repeated", "auth_failures", "frames_duplicate"))
         self._options = options
         self._life = config.node, incarnation, new_salt()
         self._raises_left = _RAISES
@@ -115,21 +111,12 @@ class UdpTransport(RedundantLinks):
         self._buffer = bytearray(1 << 16)
         self._view = memoryview(self._buffer)
         self._endpoints: dict[int, _Endpoint] = {}  # by descriptor
-        self._out: dict[tuple[int, int], tuple[_Endpoint, _Endpoint]] = {}  # (node, link): data, token
+        self._out: dict[tuple[int, int], list[_Endpoint]] = {}  # (node, link): data, token
         self._poll = select.epoll()
-        self._room = MAX_DATAGRAM
-        self._own: list[Target] = []  # where this node listens, by link
+        self._own: dict[tuple[int, str], list[_Endpoint]] = {}  # (link, where it listens): data, token
         try:
-            for link, address in enumerate(options.listen or self.me.addresses):
-                for channel in _CHANNELS:
-                    self._listen(_Endpoint(channel, link, address))
-            for node, remote in self._peers.items():
-                for link in range(len(remote.links.links)):
-                    address = remote.peer.addresses[link]
-                    target = resolve(address, socket.SOCK_DGRAM)
-                    if target is None:
-                        raise TransportError(f"node {node} at {address}: its host name is unknown; correct it")
-                    self._connect(self._endpoint_pair(node, link, address), target)
+            self._start()
+            self._room = min([MAX_DATAGRAM, *map(self._measure, self._peer_addresses())])
         except BaseException:
             self.close()
             raise
@@ -147,17 +134,10 @@ class UdpTransport(RedundantLinks):
 
     def send_once(self, node: int, address: str, frame: bytes) -> None:
         """Send it from the own port."""
-        listeners = (each.socket for each in self._endpoints.values() if not each.node and not each.channel)
-        listener = next(listeners, None)
-        try:
-            host, _ = parse_address(address)
-            ipaddress.ip_address(host)
-            target = resolve(address, socket.SOCK_DGRAM)
-        except (ConfigError, ValueError):
-            return  # to look up a host name would block
-        if listener is not None and target is not None:
+        for at in self._numeric(address):
             with contextlib.suppress(OSError):
-                listener.sendto(self._wrap(node, frame), target[1])
+                target = target_of(at)
+                self._listener_for(0, target).sendto(self._wrap(node, frame), target[1])
 
     def receive(self) -> list[bytes]:
         """Return up to 32 frames, the oldest first for each peer and link, tokens after all data."""
@@ -168,7 +148,8 @@ class UdpTransport(RedundantLinks):
         for endpoint in endpoints:
             if len(frames) >= BATCH:
                 break
-            self._drain(endpoint, frames)
+            if endpoint.socket.fileno() >= 0:  # a datagram before may have moved its link
+                self._drain(endpoint, frames)
         self.counters["frames_received"] += len(frames)
         self.counters["bytes_received"] += sum(map(len, frames))
         return frames
@@ -176,13 +157,12 @@ class UdpTransport(RedundantLinks):
     def status(self) -> dict[str, Any]:
         """Return name, key, size of packets and links."""
         key = self._options.key.fingerprint if self._options.key is not None else None
-        return {"name": "udp", "key": key, "packet_bytes": self.packet_bytes, "links": self.link_rows()}
+        return {"name": "udp", "key": key, "packet_bytes": self.packet_bytes, **self.link_status()}
 
     def close(self) -> None:
         """Close every socket. Idempotent."""
         for endpoint in self._endpoints.values():
-            if endpoint.socket is not None:
-                endpoint.socket.close()
+            endpoint.socket.close()
         self._poll.close()
 
     # ------------------------------------------------------------ sending
@@ -194,10 +174,10 @@ class UdpTransport(RedundantLinks):
         return self._encryptors[node].seal(frame, channel)
 
     def _put(self, node: int, link: int, wire: bytes) -> bool:
-        endpoint = self._out[node, link][wire[CHANNEL_AT]]
-        if endpoint.socket is None and not self._reach(endpoint):
+        endpoints = self._out.get((node, link))
+        if endpoints is None:
             return False
-        assert endpoint.socket is not None
+        endpoint = endpoints[wire[CHANNEL_AT]]
         for _ in range(2):
             try:
                 endpoint.socket.send(wire)
@@ -228,14 +208,14 @@ class UdpTransport(RedundantLinks):
         if path.refused == 2:
             self._link_broke(endpoint.node, endpoint.link, boot_us())
         if not links.alive and path.heard:
-            for link in links.links:
-                self._out[endpoint.node, link.index][0].path.heard = False  # reported once
+            for each in self._endpoints.values():
+                if each.node == endpoint.node:
+                    each.path.heard = False  # reported once
             self._gone.append((endpoint.node, f"{_EVIDENCE} ({endpoint.address})"))
 
     # ------------------------------------------------------------ receiving
 
     def _drain(self, endpoint: _Endpoint, frames: list[bytes]) -> None:
-        assert endpoint.socket is not None
         receive, buffer, view, decryptor = endpoint.socket.recvfrom_into, self._buffer, self._view, self._decryptor
         while len(frames) < BATCH:
             try:
@@ -250,13 +230,15 @@ class UdpTransport(RedundantLinks):
             try:
                 opened = decryptor.open(view[:size])
             except AuthenticationFailed as e:
-                self._refuse("datagram_refused", f"{source[0]}:{source[1]}", str(e))
+                self._stranger(endpoint, view[:size], source, str(e))
                 continue
             if opened is None:
                 self.counters["frames_duplicate"] += 1
                 self._tell_outdated()
                 continue
             node, frame = opened
+            if not endpoint.node and not endpoint.channel:
+                self._routes.heard(node, endpoint.link, join_address(*source[:2]), boot_us())
             if (node, endpoint.link) in self._out:
                 path = self._out[node, endpoint.link][0].path
                 path.heard = True
@@ -285,104 +267,108 @@ class UdpTransport(RedundantLinks):
             self._life = node, remembered + 1, new_salt()
             self._encryptors.clear()  # the new ones have other keys, so their counters may begin again
 
-    # ------------------------------------------------------------ sockets
+    def _stranger(self, endpoint: _Endpoint, datagram: memoryview, source: tuple[Any, ...], why: str) -> None:
+        """Refuse a datagram that is not authentic. A peer that uses zmq is told that this node does not."""
+        node, address = endpoint.node, endpoint.address if endpoint.node else join_address(*source[:2])
+        for remote in self._peers.values():
+            if not remote.links.alive and datagram == transport_notice(USES_ZMQ, self._tag, remote.node):
+                node, address, why = remote.node, remote.peer.addresses[0], other_transport("zmq", "udp")
+                with contextlib.suppress(OSError):
+                    endpoint.socket.sendto(transport_notice(USES_UDP, self._tag, self.me.node), source)
+        self._refuse("datagram_refused", address, why, node)
 
-    def _listen(self, endpoint: _Endpoint) -> None:
-        """Bind the node's own port: for datagrams from other addresses, and so that no other program can have it.
-        """
-        host, port = parse_address(endpoint.address)
-        target = resolve(endpoint.address, socket.SOCK_DGRAM)
-        if target is None:
-            raise TransportError(f"the node's own address {endpoint.address}: host name {host!r} is unknown")
-        if endpoint.channel == 0:
-            self._own.append(target)
-        own = _socket(target[0], endpoint.channel)
-        try:
-            own.bind(_channel(target, endpoint.channel))
-        except OSError as e:
-            own.close()
-            raise not_bound(f"{endpoint.address} (port {port + endpoint.channel})", e, "ss -lunp") from e
-        # From now on the port can be shared, but only with sockets that ask for it, such as those to the peers.
-        own.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        granted = own.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF)
-        if endpoint.channel == endpoint.link == 0 and granted < 2 * ENOUGH:  # the kernel reports twice the size
+    # ------------------------------------------------------------ sockets, for the routes
+
+    def binds_by_name(self, address: str) -> bool:
+        return False
+
+    def bind(self, link: int, at: str) -> None:
+        """Bind the node's own ports: for datagrams from other addresses, and so that no other program has them."""
+        with contextlib.ExitStack() as opened:
+            pair = [_Endpoint(_listener(at, channel, opened), channel, link, at) for channel in _CHANNELS]
+            opened.pop_all()
+        granted = pair[0].socket.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF)
+        if not self._own and granted < 2 * ENOUGH:  # the kernel reports twice the size
             _log.warning("udp_buffer_small", bytes=granted // 2, remedy=f"sysctl net.core.rmem_max={BUFFER}")
-        self._adopt(endpoint, own)
+        self._own[link, at] = self._adopt(pair)
 
-    def _open_links(self, node: int) -> None:
-        for link in range(len(self._peers[node].links.links)):
-            address = self._peers[node].peer.addresses[link]
-            endpoints = self._endpoint_pair(node, link, address)
-            resolve_aside(address, socket.SOCK_DGRAM, partial(_set_target, endpoints))
+    def unbind(self, link: int, at: str) -> None:
+        self._discard(self._own.pop((link, at)))
 
-    def _close_links(self, node: int) -> None:
-        for key in [key for key in self._out if key[0] == node]:
-            for endpoint in self._out.pop(key):
-                if endpoint.socket is not None:
-                    del self._endpoints[endpoint.socket.fileno()]
-                    self._poll.unregister(endpoint.socket)  # closing is not enough while a forked child has it
-                    endpoint.socket.close()
+    def connect(self, node: int, link: int, at: str) -> None:
+        target = target_of(at)
+        own = target[0], self._listener_for(link, target).getsockname()
+        address, path, pair = self._peers[node].peer.addresses[link], _Path(), []
+        with contextlib.ExitStack() as opened:
+            for channel in _CHANNELS:
+                sock = opened.enter_context(_socket(target[0], channel))
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                sock.bind(_channel(own, channel))
+                sock.connect(_channel(target, channel))
+                pair.append(_Endpoint(sock, channel, link, address, node, path))
+            opened.pop_all()
+        self._out[node, link] = self._adopt(pair)
+        self._link_made(node, link, boot_us())
 
-    def _endpoint_pair(self, node: int, link: int, address: str) -> tuple[_Endpoint, _Endpoint]:
-        path = _Path()
-        endpoints = (_Endpoint(0, link, address, node, path), _Endpoint(1, link, address, node, path))
-        self._out[node, link] = endpoints
-        return endpoints
+    def disconnect(self, node: int, link: int) -> None:
+        self._discard(self._out.pop((node, link)))
 
-    def _connect(self, endpoints: tuple[_Endpoint, _Endpoint], target: Target) -> None:
-        _set_target(endpoints, target)
-        for endpoint in endpoints:
-            if self._reach(endpoint):
-                self._measure(endpoint)
-            else:
-                _log.warning("no_route", node=endpoint.node, link=endpoint.link, address=endpoint.address)
-                self._room = min(self._room, DEFAULT_MTU - _HEADERS[socket.AF_INET6])
+    def reached(self, node: int, link: int) -> bool:
+        return self._link_up(node, link)
 
-    def _reach(self, endpoint: _Endpoint) -> bool:
-        """Open the socket of ``endpoint``, if there is a way to the peer."""
-        now = boot_us()
-        own, target = self._own[endpoint.link], endpoint.target
-        if target is None or (endpoint.tried and now - endpoint.tried < _AGAIN_US):
-            return False
-        endpoint.tried = now
-        try:
-            sock = _socket(own[0], endpoint.channel)
-        except OSError:  # no descriptor is free
-            return False
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            sock.bind(_channel(own, endpoint.channel))
-            sock.connect(_channel(target, endpoint.channel))
-        except OSError:
-            sock.close()
-            return False
-        self._adopt(endpoint, sock)
-        return True
+    def accepted(self, node: int, link: int) -> bool:
+        return False  # there is no handshake
 
-    def _measure(self, endpoint: _Endpoint) -> None:
-        """Find out how much one packet of this path carries."""
-        assert endpoint.socket is not None
-        family = endpoint.socket.family
-        try:
-            mtu = endpoint.socket.getsockopt(*_MTU_OPTION[family])
-        except OSError:
-            mtu = DEFAULT_MTU
-        if self._options.mtu:
-            mtu = min(mtu, self._options.mtu)
-        self._room = min(self._room, mtu - _HEADERS[family])
+    def unanswered(self, node: int, link: int) -> None:
+        """Nothing is to do: a peer that uses zmq says so by itself."""
 
-    def _adopt(self, endpoint: _Endpoint, sock: socket.socket) -> None:
-        endpoint.socket = sock
-        self._endpoints[sock.fileno()] = endpoint
-        self._poll.register(sock.fileno(), select.EPOLLIN)
+    # ------------------------------------------------------------ details
+
+    def _listener_for(self, link: int, target: Target) -> socket.socket:
+        """Return the own socket from whose address ``target`` can be reached. Raises ``OSError``."""
+        family, address = target
+        own = [data.socket for data, _ in self._own.values() if data.link == link and data.socket.family == family]
+        if not own:
+            raise OSError(errno.EAFNOSUPPORT, "with transport udp a link is IPv4 or IPv6 at both ends")
+        if len(own) > 1:
+            with socket.socket(family, socket.SOCK_DGRAM) as probe:
+                probe.connect(address)  # the kernel chooses a source; nothing is sent
+                own.sort(key=lambda sock: sock.getsockname()[0] != probe.getsockname()[0])
+        return own[0]
+
+    def _measure(self, key: tuple[int, int]) -> int:
+        """Return how much one packet to this node over this link carries. An unknown path counts as Ethernet."""
+        mtu, family = DEFAULT_MTU, socket.AF_INET6
+        if key in self._out:
+            sock = self._out[key][0].socket
+            family = sock.family
+            with contextlib.suppress(OSError):
+                mtu = sock.getsockopt(*_MTU_OPTION[family])
+        return min(mtu, self._options.mtu or mtu) - _HEADERS[family]
+
+    def _adopt(self, pair: list[_Endpoint]) -> list[_Endpoint]:
+        for endpoint in pair:
+            self._endpoints[endpoint.socket.fileno()] = endpoint
+            self._poll.register(endpoint.socket, select.EPOLLIN)
+        return pair
+
+    def _discard(self, pair: list[_Endpoint]) -> None:
+        for endpoint in pair:
+            del self._endpoints[endpoint.socket.fileno()]
+            self._poll.unregister(endpoint.socket)  # closing is not enough while a forked child has it
+            endpoint.socket.close()
 
 
-def _set_target(endpoints: tuple[_Endpoint, _Endpoint], target: Target | None) -> None:
-    """The host name has been looked up, perhaps by another thread."""
-    for endpoint in endpoints:
-        endpoint.target = target
-    if target is None:
-        _log.warning("host_unknown", node=endpoints[0].node, address=endpoints[0].address, remedy="correct it")
+def _listener(at: str, channel: int, opened: contextlib.ExitStack) -> socket.socket:
+    try:
+        target = target_of(at)
+        sock = opened.enter_context(_socket(target[0], channel))
+        sock.bind(_channel(target, channel))
+    except OSError as e:
+        raise not_bound(f"{at} (port {parse_address(at)[1] + channel})", e, "ss -lunp") from e
+    # From now on the port can be shared, but only with sockets that ask for it, such as those to the peers.
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    return sock
 
 
 def _channel(target: Target, channel: int) -> tuple[Any, ...]:

@@ -6,6 +6,8 @@ none: queues are short, nothing is queued for an absent peer (IMMEDIATE), and no
 frames of an old connection by ring id and incarnation. A silent connection is closed after a while (heartbeats,
 TCP_MAXRT), so that TCP's growing pauses do not delay a healed network.
 
+libzmq is given IP addresses only. It would look a name up in the one thread that carries all frames.
+
 With a key both ends of every connection prove that they know it (CURVE); see ``docs/transports.md``.
 
 Everything is polled by the node's loop: sockets, monitors, the handler of authentication and probes.
@@ -17,21 +19,21 @@ from __future__ import annotations
 import contextlib
 import os
 import select
-from collections.abc import Callable, Sequence
-from socket import AF_INET, AF_INET6, SOCK_STREAM, socket
+from collections.abc import Callable
+from socket import AF_INET, AF_INET6, SOCK_STREAM, if_nametoindex, socket
 from typing import Any
 
 import zmq
 
 from vsync.clock import boot_us
-from vsync.errors import ConfigError
 from vsync.forked import close_in_child
 from vsync.node_list import parse_address
 from vsync.transport import MAX_FRAME
-from vsync.transport.address import not_bound, resolve_aside
+from vsync.transport.address import ip_version, not_bound
 from vsync.transport.config import TransportConfig
 from vsync.transport.link_monitor import NEVER, LinkTiming
 from vsync.transport.redundant import BATCH, LINK_MAGIC, RedundantLinks
+from vsync.transport.refusals import USES_UDP, USES_ZMQ, other_transport, transport_notice
 from vsync.transport.zmq_auth import FAILURES, Curve, reason
 from vsync.transport.zmq_connection import EVENTS, Connection, read_events
 from vsync.types import ClusterConfig
@@ -49,33 +51,40 @@ _EVIDENCE = "connection reset, then refused"
 class ZmqTransport(RedundantLinks):
     """The links of node ``config.node``. One thread uses it at a time.
 
-    Raises ``TransportError`` if an own address cannot be bound.
+    Raises ``TransportError`` if an own port is taken or forbidden.
     """
 
+    SINGLE = LinkTiming(busy=2_000_000)  # pinged for the status alone: TCP itself tells when it breaks
+    REDUNDANT = LinkTiming()
+
     def __init__(self, config: ClusterConfig, options: TransportConfig) -> None:
-        redundant = any(len(peer.addresses) > 1 for peer in config.peers)
-        # A single link is pinged for the status alone: TCP itself tells when it breaks.
-        timing = LinkTiming() if redundant else LinkTiming(busy=2_000_000)
-        super().__init__(config, ("frames_repeated", "auth_failures"), timing)
+        super().__init__(config, options.listen, ("frames_repeated", "auth_failures"))
         self.packet_bytes = MAX_FRAME  #: TCP has no packets
         self._handlers: dict[int, Callable[[], None]] = {}
         self._retry = NEVER  # when a connection has to be probed
-        self._connections: dict[int, list[Connection]] = {}
+        self._connections: dict[tuple[int, int], Connection] = {}  # by node and link
+        self._bound: dict[str, str] = {}  # where this node listens, and libzmq's name for that
         self._dead: set[int] = set()  # reported as dead, and not connected since
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context(io_threads=1)
         self._curve = Curve(options.key) if options.key is not None else None
         self._epoll = select.epoll()
         try:
-            addresses = options.listen or self.me.addresses
-            self._ports = {parse_address(address)[1] for address in addresses}
-            self._pull = self._listen(addresses)
+            self._pull = self._receiver()
             self.pollables = (self._pull, self._epoll.fileno())
-            for node in self._peers:
-                self._open_links(node)
+            self._start()
         except BaseException:
             self.close()
             raise
         close_in_child(self._drop_in_child)
+
+    def send_once(self, node: int, address: str, frame: bytes) -> None:
+        """Send it over a connection of its own, which is closed after a moment."""
+        for at in self._numeric(address):
+            with contextlib.suppress(zmq.ZMQError), self._sender() as push:
+                push.setsockopt(zmq.IMMEDIATE, 0)
+                push.setsockopt(zmq.LINGER, _ONCE_MS)
+                push.connect(f"tcp://{at}")
+                push.send(frame, zmq.DONTWAIT)
 
     def receive(self) -> list[bytes]:
         """Return up to 32 frames, the oldest first for each peer and link."""
@@ -99,29 +108,27 @@ class ZmqTransport(RedundantLinks):
 
     def next_deadline(self) -> int | None:
         """Return when a ping is due, or when to look again whether a port refuses."""
-        deadline = min(self._deadline, self._retry)
+        deadline = min(self._deadline, self._routes.deadline, self._retry)
         return deadline if deadline < NEVER else None
 
     def fire(self, now: int) -> None:
         super().fire(now)
         if now >= self._retry:
-            for connections in self._connections.values():
-                for connection in connections:
-                    if connection.probe_at <= now:
-                        self._probe(connection)
-                    connection.reconnect(_url(connection.address), now)
+            for connection in self._connections.values():
+                if connection.probe_at <= now:
+                    self._probe(connection)
+                connection.reconnect(now)
             self._plan_retry()
 
     def status(self) -> dict[str, Any]:
         """Return name, key and links."""
         key = self._curve.fingerprint if self._curve is not None else None
-        return {"name": "zmq", "key": key, "links": self.link_rows()}
+        return {"name": "zmq", "key": key, **self.link_status()}
 
     def close(self) -> None:
         """Close every socket. Queued frames have a moment to leave. Idempotent."""
-        for connections in self._connections.values():
-            for connection in connections:
-                connection.close()
+        for connection in self._connections.values():
+            connection.close()
         self._context.destroy(linger=_LINGER_MS)
         self._epoll.close()
 
@@ -130,89 +137,108 @@ class ZmqTransport(RedundantLinks):
 
         The thread of libzmq that would do it does not exist in a forked child.
         """
+        ports = {parse_address(at)[1] for at in self._bound}
         for fd in map(int, os.listdir("/proc/self/fd")):
             with contextlib.suppress(OSError):  # it is no socket
                 sock = socket(fileno=fd)
                 tcp = sock.type == SOCK_STREAM and sock.family in (AF_INET, AF_INET6)
-                own = tcp and sock.getsockname()[1] in self._ports
+                own = tcp and sock.getsockname()[1] in ports
                 sock.detach()
                 if own:
                     os.close(fd)
+
+    # ------------------------------------------------------------ sockets, for the routes
+
+    def binds_by_name(self, address: str) -> bool:
+        """libzmq takes ``*`` and the name of an interface."""
+        host, _ = parse_address(address)
+        try:
+            return host == "*" or (not ip_version(host) and if_nametoindex(host) > 0)
+        except (OSError, ValueError):
+            return False
+
+    def bind(self, link: int, at: str) -> None:
+        try:
+            self._pull.bind(f"tcp://{at}")
+        except zmq.ZMQError as e:
+            raise not_bound(at, e, "ss -ltnp") from e
+        self._bound[at] = self._pull.getsockopt_string(zmq.LAST_ENDPOINT)
+
+    def unbind(self, link: int, at: str) -> None:
+        with contextlib.suppress(zmq.ZMQError):
+            self._pull.unbind(self._bound.pop(at))
+
+    def connect(self, node: int, link: int, at: str) -> None:
+        try:
+            with contextlib.ExitStack() as opened:
+                push = opened.enter_context(self._sender())
+                connection = Connection(node, link, self._peers[node].peer.addresses[link], at, push)
+                opened.enter_context(connection.monitor)
+                opened.callback(push.disable_monitor)
+                read_events(connection.monitor)  # a zmq descriptor is not readable before it was once found empty
+                push.connect(connection.url)
+                opened.pop_all()
+        except zmq.ZMQError as e:
+            raise OSError(e.errno, e.strerror) from e
+        self._connections[node, link] = connection
+        self._watch(_descriptor(connection.monitor), lambda: self._monitored(connection))
+
+    def disconnect(self, node: int, link: int) -> None:
+        connection = self._connections.pop((node, link))
+        for fd in (_descriptor(connection.monitor), connection.probing):
+            if fd is not None:
+                self._epoll.unregister(fd)
+                del self._handlers[fd]
+        connection.close()
+        connection.push.disable_monitor()
+        connection.monitor.close()
+        connection.push.close(linger=_LINGER_MS)
+        self._plan_retry()
+
+    def reached(self, node: int, link: int) -> bool:
+        return self.accepted(node, link) and self._link_up(node, link)
+
+    def accepted(self, node: int, link: int) -> bool:
+        return self._connections[node, link].connected
+
+    def unanswered(self, node: int, link: int) -> None:
+        """Ask whether the peer uses udp."""
+        connection = self._connections[node, link]
+        answer = connection.ask_by_udp(transport_notice(USES_ZMQ, self._tag, self.me.node))
+        if answer == transport_notice(USES_UDP, self._tag, node):
+            self._refuse("peer_refused", connection.address, other_transport("udp", "zmq"), node)
 
     # ------------------------------------------------------------ details
 
     def _put(self, node: int, link: int, wire: bytes) -> bool:
         try:
-            self._connections[node][link].push.send(wire, zmq.DONTWAIT)
-        except zmq.Again:
+            self._connections[node, link].push.send(wire, zmq.DONTWAIT)
+        except (KeyError, zmq.Again):
             return False
         return True
 
-    def _listen(self, addresses: Sequence[str]) -> zmq.Socket[bytes]:
+    def _receiver(self) -> zmq.Socket[bytes]:
         pull = self._socket(zmq.PULL)
         if self._curve is not None:
             door, answer = self._curve.guard(self._context, pull), self._curve.answer
             self._watch(_descriptor(door), lambda: answer(door))
             answer(door)
         monitor: zmq.Socket[bytes] = pull.get_monitor_socket(EVENTS)
-        self._watch(_descriptor(monitor), lambda: self._refused_clients(monitor, addresses))
-        self._refused_clients(monitor, addresses)
-        for address in addresses:
-            _bind(pull, address)
+        self._watch(_descriptor(monitor), lambda: self._refused_clients(monitor))
+        self._refused_clients(monitor)
         return pull
 
-    def _refused_clients(self, monitor: zmq.Socket[bytes], addresses: Sequence[str]) -> None:
-        """A node connected and was refused."""
+    def _refused_clients(self, monitor: zmq.Socket[bytes]) -> None:
+        """A host connected and was refused. libzmq does not say which; the connection to a peer names that one."""
         for kind, value in read_events(monitor):
             if kind in FAILURES and kind != zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL:
-                self._refuse("peer_refused", f"somebody at {addresses[0]}", reason(kind, value, self._curve))
+                self._refuse("peer_refused", "a host that connected to this node", reason(kind, value, self._curve))
 
-    def send_once(self, node: int, address: str, frame: bytes) -> None:
-        """Send it over a connection of its own, which is closed after a moment."""
-        try:
-            url = _url(address)
-        except ConfigError:
-            return
-        push = self._socket(zmq.PUSH)
-        push.setsockopt(zmq.IMMEDIATE, 0)
-        if self._curve is not None:
-            self._curve.present(push)
-        with contextlib.suppress(zmq.ZMQError):
-            push.connect(url)
-            push.send(frame, zmq.DONTWAIT)
-        push.close(linger=_ONCE_MS)
-
-    def _open_links(self, node: int) -> None:
-        remote = self._peers[node]
-        self._connections[node] = []
-        for link in range(len(remote.links.links)):
-            connection = self._connection_to(node, link)
-            self._connections[node].append(connection)
-            resolve_aside(connection.address, SOCK_STREAM, connection.set_target)
-
-    def _close_links(self, node: int) -> None:
-        for connection in self._connections.pop(node):
-            for fd in (_descriptor(connection.monitor), connection.probing):
-                if fd is not None:
-                    self._epoll.unregister(fd)
-                    del self._handlers[fd]
-            connection.close()
-            connection.push.disable_monitor()
-            connection.monitor.close()
-            connection.push.close(linger=_LINGER_MS)
-        self._dead.discard(node)
-        self._plan_retry()
-
-    def _connection_to(self, node: int, link: int) -> Connection:
-        address = self._peers[node].peer.addresses[link]
+    def _sender(self) -> zmq.Socket[bytes]:
         push = self._socket(zmq.PUSH)
         if self._curve is not None:
             self._curve.present(push)
-        connection = Connection(node, link, address, push)
-        self._watch(_descriptor(connection.monitor), lambda: self._monitored(connection))
-        self._monitored(connection)  # a zmq descriptor does not become readable before it was once found empty
-        push.connect(_url(address))
-        return connection
+        return push
 
     def _watch(self, fd: int, handler: Callable[[], None], events: int = select.EPOLLIN) -> None:
         self._handlers[fd] = handler
@@ -221,17 +247,22 @@ class ZmqTransport(RedundantLinks):
     def _monitored(self, connection: Connection) -> None:
         now = boot_us()
         for kind, value in read_events(connection.monitor):
-            if kind == zmq.EVENT_HANDSHAKE_SUCCEEDED:
+            if kind == zmq.EVENT_CONNECTED:
+                connection.accepted_at = now
+            elif kind == zmq.EVENT_HANDSHAKE_SUCCEEDED:
                 connection.made()
                 self._dead.discard(connection.node)
+                self._refusals.forget(connection.node)
                 self._link_made(connection.node, connection.link, now)
             elif kind == zmq.EVENT_DISCONNECTED and connection.broke(now):
+                self._routes.broke(connection.node, connection.link, now)
                 self._link_broke(connection.node, connection.link, now)
                 self._probe(connection)
             elif kind in FAILURES and (self._curve is not None or kind != zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL):
                 connection.failed(now)
-                source = f"node {connection.node} at {connection.address}"
-                self._refuse("peer_refused", source, reason(kind, value, self._curve))
+                if kind != zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL or connection.hung_up(now):
+                    why = reason(kind, value, self._curve)
+                    self._refuse("peer_refused", connection.address, why, connection.node)
         self._plan_retry()
 
     def _probe(self, connection: Connection) -> None:
@@ -250,13 +281,12 @@ class ZmqTransport(RedundantLinks):
         node = connection.node
         if not connection.refused or node in self._dead:
             return
-        if not any(d.connected and self._link_up(node, d.link) for d in self._connections[node]):
+        if not any(self.reached(*key) for key in self._connections if key[0] == node):
             self._dead.add(node)
             self._gone.append((node, f"{_EVIDENCE} ({connection.address})"))
 
     def _plan_retry(self) -> None:
-        deadlines = (each.deadline for connections in self._connections.values() for each in connections)
-        self._retry = min(deadlines, default=NEVER)
+        self._retry = min((each.deadline for each in self._connections.values()), default=NEVER)
 
     def _socket(self, kind: int) -> zmq.Socket[bytes]:
         socket = self._context.socket(kind)
@@ -284,15 +314,3 @@ def _descriptor(socket: zmq.Socket[bytes]) -> int:
     fd = socket.getsockopt(zmq.FD)
     assert isinstance(fd, int)
     return fd
-
-
-def _url(address: str) -> str:
-    host, port = parse_address(address)
-    return f"tcp://[{host}]:{port}" if ":" in host else f"tcp://{host}:{port}"
-
-
-def _bind(socket: zmq.Socket[bytes], address: str) -> None:
-    try:
-        socket.bind(_url(address))
-    except zmq.ZMQError as e:
-        raise not_bound(address, e, "ss -ltnp") from e

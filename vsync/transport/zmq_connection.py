@@ -15,19 +15,21 @@ import contextlib
 import errno
 import struct
 from collections.abc import Callable
-from socket import SO_ERROR, SOCK_CLOEXEC, SOCK_NONBLOCK, SOCK_STREAM, SOL_SOCKET, socket
+from socket import SO_ERROR, SOCK_CLOEXEC, SOCK_DGRAM, SOCK_NONBLOCK, SOCK_STREAM, SOL_SOCKET, socket
 
 import zmq
 
-from vsync.transport.address import Target
+from vsync.transport.address import target_of
 from vsync.transport.link_monitor import NEVER
 
 __all__ = ["EVENTS", "Connection", "read_events"]
 
 RECONNECT_US = 1_000_000  #: after a handshake that failed
+SILENT_US = 1_000_000  #: a handshake that ends after this time was not answered
 TRIES_US = (0, 5_000, 15_000, 40_000, 100_000)  #: after the break
 EVENTS = (
-    zmq.EVENT_HANDSHAKE_SUCCEEDED
+    zmq.EVENT_CONNECTED
+    | zmq.EVENT_HANDSHAKE_SUCCEEDED
     | zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL
     | zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL
     | zmq.EVENT_HANDSHAKE_FAILED_AUTH
@@ -50,17 +52,21 @@ def read_events(monitor: zmq.Socket[bytes]) -> list[tuple[int, int]]:
 
 
 class Connection:
-    """A PUSH socket to ``address`` of ``node``. The port can be probed after ``set_target``."""
+    """A PUSH socket to ``address`` of ``node``, which leads to ``at``. Raises ``OSError``."""
 
-    def __init__(self, node: int, link: int, address: str, push: zmq.Socket[bytes]) -> None:
+    def __init__(self, node: int, link: int, address: str, at: str, push: zmq.Socket[bytes]) -> None:
         self.node = node
         self.link = link
         self.address = address
+        self.url = f"tcp://{at}"
+        self._target = target_of(at)
         self.push = push
         self.monitor: zmq.Socket[bytes] = push.get_monitor_socket(EVENTS)
         self.connected = False
         self.refused = False  #: it broke, and the port refuses
-        self._target: Target | None = None
+        self.accepted_at = 0  #: when the last handshake began
+        self._hang_ups = 0  # handshakes in a row that the peer has ended
+        self._udp: socket | None = None
         self._probe: socket | None = None
         self._broke = 0
         self._tries = len(TRIES_US)  # made since it broke
@@ -69,6 +75,8 @@ class Connection:
     def made(self) -> None:
         """libzmq has connected, and the handshake has succeeded."""
         self.connected, self.refused = True, False
+        self._hang_ups = 0
+        self._close_udp()
         self._reconnect_at = None
         self._tries = len(TRIES_US)
 
@@ -89,13 +97,33 @@ class Connection:
         if self._reconnect_at is None:
             self._reconnect_at = now + RECONNECT_US
 
-    def reconnect(self, url: str, now: int) -> None:
+    def hung_up(self, now: int) -> bool:
+        """A handshake has ended without a reason. True if the peer refuses this node.
+
+        A process that stands still lets the time run out, and one that dies hangs up only once.
+        """
+        self._hang_ups = self._hang_ups + 1 if now - self.accepted_at < SILENT_US else 0
+        return self._hang_ups > 1
+
+    def ask_by_udp(self, question: bytes) -> bytes:
+        """Send a datagram to the peer's port. Return the answer to the one before, if there is one."""
+        answer = b""
+        if self._udp is not None:
+            with contextlib.suppress(OSError):
+                answer = self._udp.recv(len(question) + 1)
+        self._close_udp()
+        with contextlib.suppress(OSError):
+            self._udp = socket(self._target[0], SOCK_DGRAM | SOCK_NONBLOCK | SOCK_CLOEXEC)
+            self._udp.sendto(question, self._target[1])
+        return answer
+
+    def reconnect(self, now: int) -> None:
         """Connect again, if it is time to."""
         if self._reconnect_at is not None and self._reconnect_at <= now:
             self._reconnect_at = None
             with contextlib.suppress(zmq.ZMQError):  # it may have given up, or not
-                self.push.disconnect(url)
-            self.push.connect(url)
+                self.push.disconnect(self.url)
+            self.push.connect(self.url)
 
     @property
     def deadline(self) -> int:
@@ -105,13 +133,12 @@ class Connection:
     @property
     def probe_at(self) -> int:
         """When to ``probe``; far away if never."""
-        if self._target is None or self._probe is not None or self._tries >= len(TRIES_US):
+        if self._probe is not None or self._tries >= len(TRIES_US):
             return NEVER
         return self._broke + TRIES_US[self._tries]
 
     def probe(self, watch: Callable[[int], None]) -> None:
         """Try to connect; ``watch`` is called with a descriptor that becomes writable with the result."""
-        assert self._target is not None
         self._tries += 1
         family, address = self._target
         try:
@@ -134,20 +161,22 @@ class Connection:
         self._probe = None
         self._judge(error)
 
-    def set_target(self, target: Target | None) -> None:
-        """The host name has been looked up. May be called by another thread."""
-        self._target = target
-
     @property
     def probing(self) -> int | None:
         """The descriptor that is being watched, if there is one."""
         return self._probe.fileno() if self._probe is not None else None
 
     def close(self) -> None:
-        """Close the probe."""
+        """Close the probes."""
+        self._close_udp()
         if self._probe is not None:
             self._probe.close()
             self._probe = None
+
+    def _close_udp(self) -> None:
+        if self._udp is not None:
+            self._udp.close()
+            self._udp = None
 
     def _judge(self, error: int) -> None:
         if error == errno.ECONNREFUSED and not self.connected:

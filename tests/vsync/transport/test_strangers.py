@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import select
 import socket
 
 import pytest
@@ -13,6 +14,7 @@ from vsync.errors import TransportError
 from vsync.transport import Transport
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig, open_transport
+from vsync.transport.refusals import SHOWN_US, Refusals
 from vsync.transport.udp import ENCAPSULATION
 from vsync.transport.udp_encryption import OVERHEAD, Encryptor
 from vsync.types import ClusterConfig, Peer
@@ -126,7 +128,43 @@ def test_a_second_process_cannot_have_the_same_port() -> None:
             opened("udp", 1, KEY, ports)
 
 
-def test_an_unknown_host_name_is_named() -> None:
-    peers = (Peer(1, "a", ("127.0.0.1:7000",)), Peer(2, "b", ("no-such-host.invalid:7000",)))
-    with pytest.raises(TransportError, match=r"node 2 at no-such-host\.invalid:7000: its host name is unknown"):
-        open_transport(ClusterConfig("test", 1, peers), TransportConfig("udp", KEY), 1)
+def refused(transport: Transport, node: int) -> str:
+    return "".join(f"{row['source']}: {row['why']}" for row in transport.status()["refused"] if row["node"] == node)
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("hurry")
+@pytest.mark.parametrize("wrong", ["key", "transport"])
+@pytest.mark.parametrize(("kind", "other"), [("zmq", "udp"), ("udp", "zmq")])
+def test_both_sides_name_the_other_until_it_is_corrected(kind, other, wrong, caplog):
+    ports = free_ports(2)
+    a = opened(kind, 1, KEY, ports)
+    b = opened(kind, 2, OTHER, ports) if wrong == "key" else opened(other, 2, KEY, ports)
+    with closing(a):
+        with closing(b):
+            until(lambda: a.send((2,), b"VSx") or (wrong in refused(a, 2) and wrong in refused(b, 1)), a, b)
+            assert refused(a, 2).startswith(f"node 2 at 127.0.0.1:{ports[1]}: ")
+            assert len(a.status()["refused"]) == 1
+        for node, port in enumerate(ports, 1):
+            assert caplog.text.count(f".1:{port}") == caplog.text.count(f"node {node} at 127.0.0.1:{port}") > 0
+        with closing(b := opened(kind, 2, KEY, ports)):
+            until(lambda: a.send((2,), b"VSx") or connected(a), a, b)
+            assert a.status()["refused"] == []
+
+
+@pytest.mark.long
+def test_a_node_that_stands_still_is_not_said_to_have_another_key():
+    ports, accepted = free_ports(2), []
+    with socket.create_server(("127.0.0.1", ports[1])) as still, closing(a := opened("zmq", 1, KEY, ports)):
+        for _ in range(3):
+            until(lambda: select.select([still], [], [], 0)[0], a)
+            accepted.append(still.accept()[0])
+        with closing(*accepted):
+            assert a.status()["refused"] == []
+
+
+def test_a_refusal_is_shown_only_while_it_recurs():
+    refusals = Refusals()
+    refusals.add("datagram_refused", 0, "127.0.0.1:9", "why", now=0)
+    assert refusals.rows(1) == [{"node": None, "source": "127.0.0.1:9", "why": "why"}]
+    assert refusals.rows(SHOWN_US) == []

@@ -158,12 +158,6 @@ def test_a_port_in_use_is_named_with_a_remedy() -> None:
             open_transport(config, TransportConfig(), 1)
 
 
-def test_an_address_of_another_machine_cannot_be_bound() -> None:
-    config = ClusterConfig("test", 1, (Peer(1, "a", ("[::1%nosuchlink]:7000",)),))
-    with pytest.raises((TransportError, ConfigError)):
-        open_transport(config, TransportConfig(), 1)
-
-
 @pytest.mark.parametrize("host", ["10.1.2.3", "0.0.0.0", "example.org"])
 def test_without_a_key_only_loopback(host: str) -> None:
     with pytest.raises(ConfigError, match="without a key only loopback addresses are accepted"):

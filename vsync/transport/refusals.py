@@ -1,0 +1,65 @@
+"""Whom a transport has refused, for the log and the status; and how nodes with different transports find that out.
+
+TCP and UDP never meet. So a ``zmq`` node sends a datagram to a peer that it cannot reach, and a ``udp`` node
+answers it. These two datagrams are not authenticated; they cause nothing but a warning.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Any
+
+from vsync.logs import get_logger
+
+__all__ = ["USES_UDP", "USES_ZMQ", "Refusals", "other_transport", "transport_notice"]
+
+WARN_EVERY_US = 10_000_000  #: after this time the same warning about the same stranger is logged again
+WARNINGS = 20  #: in that time, so that strangers cannot fill the log
+SHOWN_US = 10_000_000  #: the status has a refusal for this time
+USES_ZMQ, USES_UDP = b"v?", b"v!"
+_NOTICE = struct.Struct("!2sQI")  # which transport, cluster tag, sender
+
+_log = get_logger("vsync.transport")
+
+
+def transport_notice(uses: bytes, tag: int, node: int) -> bytes:
+    """Return the datagram by which ``node`` says which transport it uses."""
+    return _NOTICE.pack(uses, tag, node)
+
+
+def other_transport(theirs: str, ours: str) -> str:
+    """Return why a node with another transport is refused."""
+    return f"it uses transport {theirs}, this node {ours}: set the same [cluster] transport on all nodes"
+
+
+class Refusals:
+    """The last refusal of each node. Node 0 stands for all senders that are not known to be a node."""
+
+    def __init__(self) -> None:
+        self._last: dict[int, tuple[int, str, str]] = {}  # when, source, why
+        self._warned: set[tuple[str, str]] = set()
+        self._warned_since = 0
+
+    def add(self, event: str, node: int, source: str, why: str, now: int) -> None:
+        """Keep a refusal, and log it unless there are too many warnings."""
+        self._last[node] = now, source, why
+        if now - self._warned_since >= WARN_EVERY_US:
+            self._warned_since = now
+            self._warned.clear()
+        if (event, source) not in self._warned and len(self._warned) < WARNINGS:
+            self._warned.add((event, source))
+            _log.warning(event, source=source, why=why)
+
+    def forget(self, node: int) -> None:
+        """The node answers, or was removed. It was probably the unknown sender, too."""
+        if self._last.pop(node, None) is not None:
+            self._last.pop(0, None)
+
+    def rows(self, now: int) -> list[dict[str, Any]]:
+        """Return the recent refusals. An unknown sender is left out beside nodes, as it is probably one of them."""
+        rows = [
+            {"node": node or None, "source": source, "why": why}
+            for node, (at, source, why) in sorted(self._last.items())
+            if now - at < SHOWN_US
+        ]
+        return [row for row in rows if row["node"]] or rows
