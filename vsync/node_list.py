@@ -19,7 +19,8 @@ from vsync.errors import ConfigError
 from vsync.settings import Settings
 
 __all__ = [
-    "MAX_BYTES", "MAX_LINKS", "MAX_NODE", "MAX_VOTES", "NAME", "NodeList", "Peer", "differences", "parse_address",
+    "MAX_BYTES", "MAX_LINKS", "MAX_NODE", "MAX_VOTES", "NAME", "NodeList", "Peer", "differences", "own_addresses",
+    "parse_address",
 ]  # fmt: skip
 
 MAX_NODE = 2**32 - 1
@@ -140,6 +141,13 @@ def differences(mine: NodeList, other: NodeList) -> list[str]:
             if one != two:
                 said.append(f"node {node} {what} {one}, not {two}")
     return said
+
+
+def own_addresses(file: tuple[str, ...], listed: tuple[str, ...]) -> tuple[str, ...]:
+    """Return where a node is. The node list says how many links there are, and the file may move each of them."""
+    if len(file) != len(listed) and set(file) <= set(listed):
+        return listed
+    return (*file[: len(listed)], *listed[len(file) :])
 
 
 def parse_address(text: str) -> tuple[str, int]:

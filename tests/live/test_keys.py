@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.live.helpers import log_lines, run, status, until, works
+from tests.live.test_networks import vsync
 from vsync.testing.local_cluster import KEY_FILE, LocalCluster
 from vsync.transport.cluster_key import create_key_file
 
@@ -26,6 +27,9 @@ def test_a_node_with_another_key_stays_outside_until_it_has_the_right_one(kind: 
         cluster.restart("c")
         for name in "abc":
             until(lambda name=name: log_lines(cluster[name], "_refused"), f"{name} says why")
+        for name, other in (("a", c), ("c", cluster["a"])):
+            said = f"Refused node {other.id} at {other.address}: "
+            until(lambda said=said, name=name: said in vsync(cluster, name, "status").stdout, f"{name} says who")
         view = until(lambda: status(cluster, "c")["view"], "c is in a ring of its own")
         assert [member["name"] for member in view["members"]] == ["c"]
         assert not view["primary"]

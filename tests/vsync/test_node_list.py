@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from vsync.errors import RequestFailed
-from vsync.node_list import NodeList, differences
+from vsync.node_list import NodeList, differences, own_addresses
 from vsync.quorum.counted_node_list import assign_votes, node_list_of
 from vsync.quorum.node_changes import RULES, Change, Situation, changed, overlap
 from vsync.quorum.policy import REMOVED, MemberFlags, evaluate
@@ -90,6 +90,11 @@ REFUSED = [
         Situation(present=(1,)),
         "only while all nodes are members",
     ),
+    (AGREED, change("add_link", 0, addresses=("a:1",)), Situation(), "one address for each node"),
+    (AGREED, change("add_link", 0, addresses=("a:1", "b")), Situation(), "an address is host:port"),
+    (AGREED, change("add_link", 0, addresses=("a:1", "10.0.0.1:7410")), Situation(), "would be used twice"),
+    (AGREED, change("remove_link", 0), Situation(), "a cluster has 1 to 8 links"),
+    (LINKS, change("add_link", 0, addresses=("a:1", "b:1")), Situation(), "run a release that can do this"),
     (LARGE, add(999, name="x" * 63, addresses=("y" * 6000 + ":1",)), Situation(), "there is no room"),
 ]
 
@@ -98,6 +103,17 @@ class TestChanges:
     def test_add(self) -> None:
         after = changed(node_list(1, 1), add(5, votes=2), Situation())
         assert after == NodeList(4, (peer(1), peer(2), peer(5, 2)), (1, 1, 4))
+
+    def test_a_link_is_added_to_all_nodes_and_removed(self) -> None:
+        after = changed(AGREED, change("add_link", 0, addresses=("a:1", "b:1")), Situation())
+        assert [p.addresses for p in after.peers] == [("10.0.0.1:7410", "a:1"), ("10.0.0.2:7410", "b:1")]
+        assert changed(after, change("remove_link", 0), Situation()) == replace(AGREED, version=5)
+
+    @pytest.mark.parametrize(
+        ("file", "listed", "own"), [("a", "ab", "ab"), ("b", "ab", "ab"), ("ab", "a", "a"), ("ax", "ab", "ax")]
+    )
+    def test_the_list_says_how_many_links_a_node_has(self, file: str, listed: str, own: str) -> None:
+        assert own_addresses(tuple(file), tuple(listed)) == tuple(own)
 
     def test_a_new_node_has_a_vote(self) -> None:
         assert changed(node_list(1, 1), add(3), Situation()).votes == {1: 1, 2: 1, 3: 1}

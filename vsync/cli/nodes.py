@@ -9,7 +9,8 @@ from typing import Any, Literal
 import click
 
 from vsync.cli.options import EXIT_ERROR, daemon_options, print_json
-from vsync.client.client import connect
+from vsync.client.client import Client, connect
+from vsync.errors import RequestFailed
 from vsync.node_list import MAX_VOTES
 from vsync.text_table import say, show
 
@@ -28,7 +29,7 @@ class _Group(click.Group):
 
 @click.group(cls=_Group)
 def nodes() -> None:
-    """List, add, remove and replace nodes. Without a command: list them.
+    """List, add, remove and replace nodes; add and remove links. Without a command: list them.
 
     A change is made in a primary view, one at a time, and is in force when the command returns. The [[nodes]]
     tables of configuration files are the cluster's beginning only; `vsync nodes export` prints what to paste there.
@@ -98,6 +99,37 @@ def set_(url: str | None, as_json: bool, node: str, **what: Any) -> int:
     return _change(url, as_json, "set", node, **what)
 
 
+@nodes.command("add-link")
+@daemon_options
+@click.argument("pairs", nargs=-1, required=True, metavar="NODE=ADDRESS...")
+def add_link(url: str | None, as_json: bool, pairs: tuple[str, ...]) -> int:
+    """Add a network: one more ADDRESS (host:port) for every NODE (name or id). No node has to restart."""
+    addresses = {node: address for node, _, address in (pair.partition("=") for pair in pairs)}
+    if len(addresses) < len(pairs) or not all(addresses.values()):
+        raise click.UsageError("name each node once, as in a=10.1.0.1:7410 b=10.1.0.2:7410")
+    return _run(url, as_json, lambda client: client.add_link(addresses))
+
+
+@nodes.command("remove-link")
+@daemon_options
+def remove_link(url: str | None, as_json: bool) -> int:
+    """Take the last address from every node. It is refused if this node reaches another by that link alone."""
+
+    def command(client: Client) -> Mapping[str, Any]:
+        if names := _need_last_link(client.status()["transport"].get("links", [])):
+            raise RequestFailed("invalid", f"only the last link reaches {', '.join(names)}: repair another first")
+        return client.remove_link()
+
+    return _run(url, as_json, command)
+
+
+def _need_last_link(links: list[dict[str, Any]]) -> list[str]:
+    """Return the nodes to which only the last of several links works."""
+    last = max((row["link"] for row in links), default=0)
+    up = [row for row in links if last and row["state"] != "down"]
+    return sorted({row["name"] for row in up} - {row["name"] for row in up if row["link"] < last})
+
+
 @nodes.command()
 @daemon_options
 def export(url: str | None, as_json: bool) -> int:
@@ -123,9 +155,13 @@ def _tables(answer: Mapping[str, Any]) -> list[str]:
 
 
 def _change(url: str | None, as_json: bool, kind: _Kind, node: str | int | None, **what: Any) -> int:
+    return _run(url, as_json, lambda client: client.change_nodes(kind, node, **what))
+
+
+def _run(url: str | None, as_json: bool, command: Callable[[Client], Mapping[str, Any]]) -> int:
     with connect(url, "vsync") as client:
         try:
-            answer = client.change_nodes(kind, node, **what)
+            answer = command(client)
         except TimeoutError:
             click.echo(
                 "vsync: the change is not in force yet, and may still come or not: look at vsync nodes", err=True

@@ -125,6 +125,16 @@ class Client:
         listing: dict[str, Any] = self.channel.call("nodes", kind, args, timeout)
         return listing
 
+    def add_link(self, addresses: Mapping[str, str], timeout: float = _CALL_S) -> dict[str, Any]:
+        """Give every node one more address; ``addresses`` has them by name. Otherwise as ``change_nodes``."""
+        listing: dict[str, Any] = self.channel.call("nodes", "add_link", {"addresses": dict(addresses)}, timeout)
+        return listing
+
+    def remove_link(self, timeout: float = _CALL_S) -> dict[str, Any]:
+        """Take the last address from every node, even if no other link works. Otherwise as ``change_nodes``."""
+        listing: dict[str, Any] = self.channel.call("nodes", "remove_link", {}, timeout)
+        return listing
+
     def settings(self) -> dict[str, Any]:
         """Return the settings that all nodes have alike.
 

@@ -7,6 +7,9 @@ ordered in a primary view (``vsync.services.nodes``).
 Settings that all nodes need alike go with the list, and change in the same way (kind ``configure``). A change of
 the quorum policy needs all nodes as members: nobody can then go on elsewhere by the former policy.
 
+A link is added to all nodes at once, behind the others, and only the last one can be removed. So the first link
+stays, and a node that has missed the change still reaches the others.
+
 At most one change is made in each primary view. The next view is counted with the change if a member that is
 present knows of it, and without it otherwise. ``overlap`` makes sure that any majority before the change shares a
 node with any majority after it. So of the next views with and without the change only one can be primary. Once one
@@ -36,7 +39,8 @@ NOT_AGREED = (
 )
 REMEMBERED = 64  #: removed ids, so that their nodes can be told why they are refused
 NODE_KINDS = ("add", "remove", "replace", "set")
-KINDS = (*NODE_KINDS, "configure")
+LINK_KINDS = ("add_link", "remove_link")
+KINDS = (*NODE_KINDS, "configure", *LINK_KINDS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +50,7 @@ class Change:
     kind: str
     node: int
     name: str = ""
-    addresses: tuple[str, ...] = ()
+    addresses: tuple[str, ...] = ()  #: one for each link; for ``add_link`` one for each node, ascending by id
     votes: int | None = None
     settings: Mapping[str, Any] = field(default_factory=dict)  #: new values by key, for ``configure``
 
@@ -64,7 +68,9 @@ class Change:
             case ["configure", dict(settings)] if settings and all(type(key) is str for key in settings):
                 return cls("configure", 0, settings=settings)
             case [str(kind), int(node), str(name), list(addresses), None | int() as votes] if (
-                kind in NODE_KINDS and all(type(text) is str for text in addresses) and type(votes) is not bool
+                kind in NODE_KINDS + LINK_KINDS
+                and all(type(text) is str for text in addresses)
+                and type(votes) is not bool
             ):
                 return cls(kind, node, name, tuple(addresses), votes)
         return None
@@ -73,6 +79,8 @@ class Change:
         """For people: ``add node 4 (n4) at 10.0.0.4:7410 with 1 votes``."""
         if self.kind == "configure":
             return f"set {', '.join(f'{key} = {value}' for key, value in self.settings.items())}"
+        if self.kind in LINK_KINDS:
+            return f"add a link at {', '.join(self.addresses)}" if self.addresses else "remove the last link"
         words = [self.kind, f"node {self.node}"]
         words += [f"({self.name})"] if self.name else []
         words += ["at", ", ".join(self.addresses)] if self.addresses else []
@@ -129,6 +137,11 @@ def _same_links(c: _Case) -> bool:
     return len({len(peer.addresses) for peer in c.after.peers}) == 1 and 0 < len(c.new.addresses) <= MAX_LINKS
 
 
+def _all_differ(c: _Case) -> bool:
+    addresses = [parse_address(text) for peer in c.after.peers for text in peer.addresses]
+    return len(set(addresses)) == len(addresses)
+
+
 def _may_split(node_list: NodeList) -> bool:
     return node_list.settings is not None and node_list.settings.quorum.policy in ("two_node", "none")
 
@@ -151,7 +164,7 @@ RULES: tuple[tuple[tuple[str, ...], Callable[[_Case], object], str], ...] = (
      "there is no node {node}: vsync nodes lists them"),
     (("add", "replace", "set"), lambda c: 0 < c.new.node <= MAX_NODE and NAME.fullmatch(c.new.name),
      "node {node} needs an id up to 4294967295 and a name: up to 63 letters, digits and . _ -"),
-    (("add", "replace", "set"), lambda c: all(map(_is_address, c.new.addresses)),
+    (("add", "replace", "set", "add_link"), lambda c: all(map(_is_address, c.change.addresses)),
      "an address is host:port, as in 10.0.0.4:7410 or [fd00::4]:7410"),
     (("add", "replace", "set"), lambda c: not c.clash(lambda peer: [peer.name]),
      "the name {name} is another node's; each needs its own"),
@@ -162,6 +175,10 @@ RULES: tuple[tuple[tuple[str, ...], Callable[[_Case], object], str], ...] = (
     (("add", "replace", "set"), _same_links,
      "every node needs the same number of addresses, in the same order of links: here {links}"),
     (("add", "replace", "set"), lambda c: 0 <= c.new.votes <= MAX_VOTES, "votes are 0 to 1000"),
+    (("add_link",), _all_differ, "an address would be used twice; each node needs its own on each link"),
+    (LINK_KINDS, lambda c: all(0 < len(peer.addresses) <= MAX_LINKS for peer in c.after.peers),
+     "a cluster has 1 to 8 links"),
+    (LINK_KINDS, lambda c: c.node_list.settings is not None, NOT_AGREED),  # an older release would ignore it
     (("set",), lambda c: c.new != c.old, "node {node} is so already"),
     (("configure",), lambda c: c.after.settings != c.node_list.settings, "it is so already"),
     (("configure",), lambda c: _may_split(c.node_list) == _may_split(c.after),
@@ -215,6 +232,8 @@ def _next(node_list: NodeList, change: Change) -> NodeList:
         if node_list.settings is None:
             raise RequestFailed("invalid", NOT_AGREED)
         return replace(node_list, version=version, settings=node_list.settings.changed(change.settings))
+    if change.kind in LINK_KINDS:
+        return replace(node_list, version=version, peers=_with_links(node_list.peers, change))
     rows = {peer.node: (peer, added) for peer, added in zip(node_list.peers, node_list.added, strict=True)}
     removed_ids = tuple(node for node in node_list.removed_ids if node != change.node)
     old, added = rows.pop(change.node, (Peer(change.node, "", ()), version))
@@ -227,6 +246,15 @@ def _next(node_list: NodeList, change: Change) -> NodeList:
     ordered = [rows[node] for node in sorted(rows)]
     peers, added_in = tuple(peer for peer, _ in ordered), tuple(added for _, added in ordered)
     return replace(node_list, version=version, peers=peers, added=added_in, removed_ids=removed_ids)
+
+
+def _with_links(peers: tuple[Peer, ...], change: Change) -> tuple[Peer, ...]:
+    if change.kind == "remove_link":
+        return tuple(replace(peer, addresses=peer.addresses[:-1]) for peer in peers)
+    if len(change.addresses) != len(peers):
+        raise RequestFailed("invalid", "a new link needs one address for each node")
+    pairs = zip(peers, change.addresses, strict=True)
+    return tuple(replace(peer, addresses=(*peer.addresses, address)) for peer, address in pairs)
 
 
 def overlap(before: NodeList, after: NodeList, lone: bool = False) -> bool:

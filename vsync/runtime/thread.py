@@ -147,7 +147,7 @@ class NodeThread:
 
     def _check(self, config: ClusterConfig) -> None:
         if isinstance(self._settings.transport, TransportConfig):
-            check_addresses(config, self._settings.transport)
+            check_addresses(config, replace(self._settings.transport, listen=()))  # links may have been added
 
     def _open_storage(self) -> Storage:
         if self._settings.state_dir is None:

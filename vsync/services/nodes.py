@@ -84,7 +84,7 @@ class NodesService(Service):
     # ------------------------------------------------------------ commands
 
     def request(self, session: int, rid: int, verb: str, args: Mapping[str, Any], now: int) -> None:
-        """``ls``, ``settings``, and the changes ``add``, ``remove``, ``replace``, ``set``, ``configure``."""
+        """``ls``, ``settings``, and the changes of ``KINDS``."""
         if verb == "ls":
             self.host.reply(session, rid, self.listing())
         elif verb == "settings":
@@ -101,6 +101,10 @@ class NodesService(Service):
             if change is None:
                 raise RequestFailed("invalid", "settings are values by key, as in {'timing.lease_ms': 2000}")
             return change
+        if verb == "add_link":
+            return Change(verb, 0, addresses=_link_addresses(self.host.node_list, args.get("addresses")))
+        if verb == "remove_link":
+            return Change(verb, 0)
         node_list, named = self.host.node_list, args.get("node")
         if verb == "add" and named is None:
             named = max((*node_list.nodes, *node_list.removed_ids)) + 1
@@ -125,7 +129,7 @@ class NodesService(Service):
         if change.kind == "remove" and change.node == self.host.me.node:
             raise RequestFailed("invalid", OWN_REMOVAL)
         after = changed(node_list, change, self._situation(view))
-        if self._check is not None:
+        if self._check is not None and change.addresses:  # a node with an unusable address can be removed
             try:
                 self._check(replace(self.host.config, peers=after.peers))
             except ConfigError as error:
@@ -262,17 +266,31 @@ class NodesService(Service):
         return settings_listing(host.config.settings, host.view, host.node_list, host.config.name)
 
     def _differs(self) -> list[str]:
-        """Return how this node's file differs from the node list. Only the file counts for the node's own address.
-        """
+        """Return how this node's file differs from the node list. The file counts for the node's first address."""
         node_list, file, me = self.host.node_list, self.host.engine.peers.file, self.host.me.node
         own = file.peer(me)
 
         def as_here(peer: Peer) -> Peer:
-            return replace(peer, addresses=own.addresses) if own is not None and peer.node == me else peer
+            if own is None or peer.node != me or own.addresses[0] in peer.addresses:
+                return peer
+            return replace(peer, addresses=(own.addresses[0], *peer.addresses[1:]))
 
         if node_list.peer(me) is None:
             return []
+        here, there = len(file.peers[0].addresses), len(node_list.peers[0].addresses)
+        if here != there:
+            return [f"has {here} {'link' if here == 1 else 'links'}, not {there}"]
         return differences(file, replace(node_list, peers=tuple(map(as_here, node_list.peers))))
+
+
+def _link_addresses(node_list: NodeList, given: object) -> tuple[str, ...]:
+    """Return the addresses of a new link in the order of the nodes. ``given`` has them by name or id."""
+    if isinstance(given, Mapping) and len(given) == len(node_list.peers):
+        found = [given.get(peer.name, given.get(str(peer.node))) for peer in node_list.peers]
+        if all(type(address) is str for address in found):
+            return tuple(found)
+    wanted = " ".join(f"{peer.name}=HOST:PORT" for peer in node_list.peers)
+    raise RequestFailed("invalid", f"a new link needs one address for each node: {wanted}")
 
 
 def _stays(view: View, after: NodeList) -> bool:

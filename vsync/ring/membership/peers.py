@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 
-from vsync.node_list import NodeList, Peer
+from vsync.node_list import NodeList, Peer, own_addresses
 from vsync.ring.state_record import StateRecord
 from vsync.types import Member, RingId
 from vsync.wire.membership_frames import NodeListFrame
@@ -62,7 +62,8 @@ class Peers:
         """
         me = self.own.node
         peers = {peer.node: peer for peer in (*voting.peers, *self.newest.peers)}
-        peers[me] = replace(peers.get(me) or replace(self.own, votes=0), addresses=self.own.addresses)
+        listed = peers.get(me) or replace(self.own, votes=0)
+        peers[me] = replace(listed, addresses=own_addresses(self.own.addresses, listed.addresses))
         before, self.known = self.known, tuple(peers[node] for node in sorted(peers))
         return self.known != before
 
