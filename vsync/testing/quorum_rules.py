@@ -17,6 +17,7 @@ from dataclasses import dataclass, replace
 from itertools import combinations, pairwise
 
 from vsync.node_list import NodeList
+from vsync.quorum.counted_node_list import file_settings
 from vsync.quorum.policy import MemberFlags
 from vsync.testing.trace import Viewed
 from vsync.testing.violation import Violation
@@ -82,14 +83,14 @@ class QuorumRules:
 
     def _check(self, view: View) -> _Primary | None:
         node_list = self._node_list(view)
-        counted, said = self._count(view, node_list)
+        counts = [self._count(view, node_list, quorum) for quorum in self._quorums(view, node_list)]
+        counted, said = min(counts)
         all_present = set(node_list.nodes) <= set(view.nodes)
-        certain = [entry for entry in view.entries.values() if not entry.flags & MemberFlags.UNSURE]
-        clusters = {entry.cluster_id for entry in certain} - {0}
+        clusters = _clusters(view)
         if len(clusters) > 1:
             if view.primary:
                 raise Violation("CHAIN-C7", f"primary view {view.id} has nodes of lineages {sorted(clusters)}")
-        elif any(entry.differs for entry in view.entries.values()) or not set(node_list.nodes) & set(view.nodes):
+        elif _files_differ(view, node_list) or not set(node_list.nodes) & set(view.nodes):
             if view.primary:
                 raise Violation("CHAIN-C8", f"primary view {view.id} of strangers, or of nodes whose files differ")
         elif (counted or all_present) != view.primary:
@@ -105,6 +106,8 @@ class QuorumRules:
         node_list = next((node_list for node_list in node_lists if node_list), self._file)
         names = {view.entries[node].names[-1] for node in self._voters(view) if view.entries[node].names}
         newest = {digest for last_primary, digest in names if last_primary == max(names)[0] and last_primary.seq}
+        if len(_clusters(view)) > 1:
+            newest = set()  # views of two clusters have no order, and CHAIN-C7 forbids that this one is primary
         also = {other.digest for entry in view.entries.values() for other in (node_list, *entry.also)}
         if set(node_list.nodes) <= set(view.nodes):  # such a view may take the settings from the files
             also |= {digest for digest, known in self._known.items() if _nodes_of(known) == _nodes_of(node_list)}
@@ -113,7 +116,14 @@ class QuorumRules:
             raise Violation("CHAIN-C8", f"view {view.id} of {view.nodes} is not counted by its newest node list")
         return node_list
 
-    def _count(self, view: View, node_list: NodeList) -> tuple[bool, str]:
+    def _quorums(self, view: View, node_list: NodeList) -> list[QuorumConfig]:
+        """Return the rules that the view must satisfy: those of each node list that may count."""
+        entry = view.entries[view.nodes[0]]
+        own = node_list.settings or file_settings(view.entries)[view.nodes[0]]
+        others = [other.settings.quorum for other in entry.also if other.settings is not None]
+        return [own.quorum if own is not None else self._quorum, *others]
+
+    def _count(self, view: View, node_list: NodeList, quorum: QuorumConfig) -> tuple[bool, str]:
         """True if the members that may vote have the votes that it takes."""
         entries = view.entries
         if any(entries[node].flags & MemberFlags.OVERRIDE for node in view.nodes):
@@ -123,10 +133,10 @@ class QuorumRules:
         if not voters and any(entries[node].flags & MemberFlags.BOOTSTRAP for node in view.nodes):
             voters = list(view.nodes)
         enough, said = True, "votes"
-        for votes in self._required_majorities(known, node_list):
+        for votes in self._required_majorities(known, node_list, quorum):
             have, of = sum(votes.get(node, 0) for node in voters), sum(votes.values())
-            enough, said = enough and self._enough(votes, voters), f"{said}, {have} of {of}"
-        if self._quorum.wait_for_all and all(entries[node].flags & MemberFlags.WAITING for node in voters):
+            enough, said = enough and _enough(votes, voters, quorum), f"{said}, {have} of {of}"
+        if quorum.wait_for_all and all(entries[node].flags & MemberFlags.WAITING for node in voters):
             return False, f"{said}, of nodes that have just started"
         return enough, said
 
@@ -137,8 +147,10 @@ class QuorumRules:
         best = max(eligible.values(), key=certain, default=None)
         return [node for node, entry in eligible.items() if best and entry.cluster_id == best.cluster_id]
 
-    def _required_majorities(self, known: Sequence[Entry], node_list: NodeList) -> list[dict[int, int]]:
-        if self._quorum.policy != "last_man_standing" or not any(entry.voter_sets for entry in known):
+    def _required_majorities(
+        self, known: Sequence[Entry], node_list: NodeList, quorum: QuorumConfig
+    ) -> list[dict[int, int]]:
+        if quorum.policy != "last_man_standing" or not any(entry.voter_sets for entry in known):
             return [node_list.votes, *(other.votes for other in known[0].also)]
         sure = max(entry.voter_sets[-1][0] for entry in known if entry.voter_sets)
         return [dict(base) for entry in known for ring, base in entry.voter_sets if ring >= sure]
@@ -174,6 +186,7 @@ class QuorumRules:
             return
         if after.version != before.version + 1:
             raise Violation("CHAIN-C8", f"between {between} the node list goes from {before} to {after}")
+        quorum = before.settings.quorum if before.settings is not None else self._quorum
         old, new = before.votes, after.votes
         nodes = sorted({*old, *new})
         # A new node has no vote at first.
@@ -183,13 +196,26 @@ class QuorumRules:
         for size in range(len(nodes) + 1):
             for some in combinations(nodes, size):
                 rest = voting - set(some)
-                if self._enough(old, set(some)) and self._enough(new, rest):
+                if _enough(old, set(some), quorum) and _enough(new, rest, quorum):
                     raise Violation("CHAIN-C8", f"between {between}: {some} of {old} and {rest} of {new}")
 
-    def _enough(self, votes: dict[int, int], nodes: Collection[int]) -> bool:
-        have, of = sum(votes.get(node, 0) for node in nodes), sum(votes.values())
-        breaker = min((node for node in votes if votes[node]), default=0)
-        return 2 * have > of or (2 * have == of and self._quorum.auto_tie_breaker and breaker in nodes)
+
+def _enough(votes: dict[int, int], nodes: Collection[int], quorum: QuorumConfig) -> bool:
+    have, of = sum(votes.get(node, 0) for node in nodes), sum(votes.values())
+    breaker = min((node for node in votes if votes[node]), default=0)
+    return 2 * have > of or (2 * have == of and quorum.auto_tie_breaker and breaker in nodes)
+
+
+def _clusters(view: View) -> set[int]:
+    """Return the ids of the clusters that members have certainly been in."""
+    return {entry.cluster_id for entry in view.entries.values() if not entry.flags & MemberFlags.UNSURE} - {0}
+
+
+def _files_differ(view: View, node_list: NodeList) -> bool:
+    """True if the members go by their files, and these have other nodes or another ``[quorum]``."""
+    entries = view.entries.values()
+    policies = {entry.policy for entry in entries} if node_list.settings is None else ()
+    return len(policies) > 1 or any(entry.differs for entry in entries)
 
 
 def _nodes_of(node_list: NodeList) -> NodeList:

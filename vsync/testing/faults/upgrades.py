@@ -10,7 +10,6 @@ from dataclasses import replace
 from random import Random
 
 from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SimNode
 from vsync.testing.simulator.plugin import Plugin
 
 __all__ = ["Upgrades"]
@@ -43,15 +42,5 @@ class Upgrades(Plugin):
         node = self._rng.choice(former)
         node.former = False
         node.config = replace(node.config, timing=replace(node.config.timing, lease=self._lease))
-        if self._rng.random() < 0.8:
-            node.leave()
-        else:
-            node.crash()
-        self.cluster.scheduler.after(self.cluster.options.timing.join, self._start, node)
+        node.restart(cleanly=self._rng.random() < 0.8, wanted=lambda: self._active)
         self.cluster.scheduler.sometime(self._rng, self._interval, self._upgrade)
-
-    def _start(self, node: SimNode) -> None:
-        if node.leaving:
-            self.cluster.scheduler.after(self.cluster.options.timing.join, self._start, node)
-        elif self._active:
-            node.start()

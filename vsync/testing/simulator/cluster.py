@@ -185,7 +185,7 @@ class SimCluster:
     @property
     def patience(self) -> int:
         """The time in µs until all must be calm (EVS-E26), with what plug-ins need for their own workload."""
-        lease = max(self.options.timing.lease, *self.options.leases, 0)
+        lease = self.options.longest_lease
         more = max((plugin.patience(self) for plugin in self.plugins), default=0)
         return convergence(self.options) + (2 * lease if self.plugins else 0) + more
 

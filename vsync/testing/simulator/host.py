@@ -187,6 +187,20 @@ class SimNode:
             self.leaving = True
             self._do(self.core.leave)
 
+    def restart(self, cleanly: bool, wanted: Callable[[], bool]) -> None:
+        """End the process, and start the next one a moment after its end if that is still ``wanted()``."""
+        if cleanly:
+            self.leave()
+        else:
+            self.crash()
+        self.cluster.scheduler.after(self.config.timing.join, self._start_again, wanted)
+
+    def _start_again(self, wanted: Callable[[], bool]) -> None:
+        if self.leaving:
+            self.cluster.scheduler.after(self.config.timing.join, self._start_again, wanted)
+        elif wanted():
+            self.start()
+
     def pause(self, frozen: bool = False) -> None:
         """Stop the process (SIGSTOP): frames queue up, no timer fires. ``frozen``: its clock stands still, too."""
         self.cluster.disturbed()

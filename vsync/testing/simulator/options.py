@@ -12,7 +12,7 @@ from random import Random
 from vsync.timing import Timing
 from vsync.types import QuorumConfig
 
-__all__ = ["LinkOptions", "Options", "draw", "quiet", "scaled"]
+__all__ = ["LinkOptions", "Options", "draw", "other_leases", "quiet", "scaled"]
 
 SECOND = 1_000_000
 
@@ -71,6 +71,13 @@ class Options:
     group_interval: int = 0  #: mean time between two actions of the members of process groups; 0: there are none
     nodes_interval: int = 0  #: mean time between two changes of the node list; 0: it stays as it is
     upgrade: int = 0  #: mean time between two upgrades from a former release; 0: all nodes run the present one
+    settings_interval: int = 0  #: mean time between two changes of the settings; 0: they stay as they are
+
+    @property
+    def longest_lease(self) -> int:
+        """The longest lease that a node may have in this run, in µs."""
+        changes = self.settings_interval or self.upgrade
+        return max((self.timing.lease, *self.leases, *(other_leases(self.timing) if changes else ())))
 
     def lines(self) -> list[str]:
         """The options for people, one ``name=value`` each; defaults are printed too."""
@@ -86,6 +93,11 @@ def scaled(factor: float) -> Timing:
     base = Timing()
     names = [name for name in Timing.__dataclass_fields__ if isinstance(getattr(base, name), int)]
     return Timing(**{name: int(getattr(base, name) * factor) for name in names})
+
+
+def other_leases(timing: Timing) -> tuple[int, ...]:
+    """The leases that operators choose from, in µs: the shortest one that fits, the usual one, and a long one."""
+    return timing.least_lease + 1, timing.lease, 4 * timing.lease
 
 
 def quiet(seed: int = 0, nodes: int = 5, timing: Timing | None = None) -> Options:
@@ -120,12 +132,13 @@ def draw(seed: int, nodes: int, chaos: int | None = None) -> Options:
     drawn = int(rng.choice([2, 4, 6]) * SECOND * max(factor, 0.25) * 2)
     quorum, votes, bootstrap = _quorum(seed, nodes)
     lingers, chat = _lingering(seed, nodes, int(Timing().hold * factor))
+    upgrade = _upgrades(seed, nodes, drawn)
     return Options(
         seed=seed,
         nodes=nodes,
         chaos=chaos if chaos is not None else drawn,
         timing=replace(scaled(factor), linger=lingers),
-        leases=(),
+        leases=() if upgrade else _leases(seed, nodes, scaled(factor)),
         links=links,
         drift_ppm=rng.choice([0, 0, 100, 10_000]),
         fault_interval=int(rng.choice([0.15, 0.4, 1.0, 2.0]) * SECOND * factor),
@@ -152,7 +165,8 @@ def draw(seed: int, nodes: int, chaos: int | None = None) -> Options:
         bootstrap=bootstrap,
         foreign=0 if (changes := _changes(seed, nodes)) else _foreign(seed, nodes),
         nodes_interval=int(changes * SECOND * factor),
-        upgrade=_upgrades(seed, nodes, drawn),
+        upgrade=upgrade,
+        settings_interval=int(_setting_changes(seed, nodes) * SECOND * factor),
         **weights,
     )
 
@@ -173,6 +187,18 @@ def _upgrades(seed: int, nodes: int, chaos: int) -> int:
     """Return how often a node is upgraded: at times not all of them before the faults end."""
     rng = Random(f"options/upgrade/{seed}/{nodes}")
     return chaos // rng.choice([nodes, 2 * nodes, 4 * nodes]) if rng.random() < 0.15 else 0
+
+
+def _leases(seed: int, nodes: int, timing: Timing) -> tuple[int, ...]:
+    """Return the leases in the files at the first start. Nodes of a former release need them alike."""
+    rng = Random(f"options/leases/{seed}/{nodes}")
+    return tuple(rng.choice(other_leases(timing)) for _ in range(nodes)) if rng.random() < 0.15 else ()
+
+
+def _setting_changes(seed: int, nodes: int) -> float:
+    """Return how often the settings change, in token timeouts."""
+    rng = Random(f"options/settings/{seed}/{nodes}")
+    return rng.choice([0.3, 1.0, 3.0]) if rng.random() < 0.25 else 0.0
 
 
 def _foreign(seed: int, nodes: int) -> int:

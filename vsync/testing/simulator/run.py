@@ -15,6 +15,7 @@ from vsync.testing.bounds import check_installed, delivery, idle, idle_safe, vie
 from vsync.testing.faults.group_workload import GroupPlugin
 from vsync.testing.faults.nemesis import Nemesis, Traffic
 from vsync.testing.faults.node_changes import NodeChanges
+from vsync.testing.faults.setting_changes import SettingChanges
 from vsync.testing.faults.upgrades import Upgrades
 from vsync.testing.frame_faults import Cell
 from vsync.testing.simulator.cluster import SimCluster
@@ -85,6 +86,8 @@ def _run(options: Options, plugins: Sequence[Plugin], keep_events: int | None) -
         plugins = (*plugins, GroupPlugin(options.seed, options.group_interval))
     if options.nodes_interval:
         plugins = (*plugins, NodeChanges(options.seed, options.nodes_interval))
+    if options.settings_interval:
+        plugins = (*plugins, SettingChanges(options.seed, options.settings_interval))
     if options.upgrade:
         plugins = (Upgrades(options.seed, options.upgrade), *plugins)
     cluster = SimCluster(options=options, plugins=plugins, keep_events=keep_events)

@@ -22,7 +22,7 @@ TRIES = 6  #: seeds for each step
 _OFF = (
     *("herd", "slow", "nested", "rumour", "mtu", "one_way", "pause", "leave", "partition", "crash", "lost_disk"),
     *("frozen", "evidence", "group_interval", "big", "safe", "chat", "accelerated", "drift_ppm", "start_spread"),
-    *("fast_restart", "bootstrap", "foreign", "nodes_interval", "upgrade"),
+    *("fast_restart", "bootstrap", "foreign", "nodes_interval", "upgrade", "settings_interval"),
 )
 _LINGER = "timing.linger"  #: the one timer that is drawn by itself
 _NESTED = ("links", "quorum")  #: options that have fields of their own
@@ -70,7 +70,9 @@ def _steps(result: Result) -> Iterator[tuple[str, Options]]:
     if o.chaos > 200_000:
         yield "half the time", replace(o, chaos=o.chaos // 2)
     if o.nodes > 2:
-        yield "one node less", replace(o, nodes=o.nodes - 1, votes=o.votes[:-1])
+        yield "one node less", replace(o, nodes=o.nodes - 1, votes=o.votes[:-1], leases=o.leases[:-1])
+    if o.leases:
+        yield "the same lease in all files", replace(o, leases=())
     if o.votes != (1,) * len(o.votes):
         yield "a vote each", replace(o, votes=())
     for name in ("policy", "wait_for_all", "auto_tie_breaker"):
