@@ -13,7 +13,7 @@ from typing import Any
 
 import msgpack
 
-from vsync.timing import Timing
+from vsync.timing import Timing, limits_ms
 
 __all__ = ["POLICIES", "QuorumConfig", "Settings"]
 
@@ -66,6 +66,9 @@ class Settings:
             kind, wanted = _kind(key, known[key])
             if type(value) not in kind:
                 raise ValueError(f"{key} must be {wanted}, not {value!r}")
+            low, high = limits_ms(key.removeprefix("timing."))
+            if key.startswith("timing.") and not low <= value <= high:
+                raise ValueError(f"{key} must be between {low} and {high}, not {value!r}")
         known.update(values)
         timers = {name: round(known[f"timing.{name}_ms"] * 1000) for name in _TIMERS}
         return Settings(Timing(**timers), QuorumConfig(**{name: known[f"quorum.{name}"] for name in _RULES}))

@@ -4,7 +4,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-__all__ = ["Timing"]
+__all__ = ["Timing", "limits_ms"]
+
+
+def limits_ms(key: str) -> tuple[int, int]:
+    """Return the lowest and the highest value that people may give a timer such as ``lease_ms``."""
+    return (0 if key == "linger_ms" else 1), 3_600_000
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,7 @@ from vsync.config.table import Section, meant
 from vsync.errors import ConfigError
 from vsync.node_list import MAX_NODE, MAX_VOTES, parse_address
 from vsync.plugins import service_names
-from vsync.timing import Timing
+from vsync.timing import Timing, limits_ms
 from vsync.transport.cluster_key import ClusterKey, load_key
 from vsync.transport.config import TRANSPORTS, TransportConfig, check_addresses
 from vsync.types import POLICIES, ClusterConfig, Peer, QuorumConfig
@@ -32,7 +32,6 @@ _LOG_LEVELS = ("debug", "info", "warning", "error")
 _LOG_FORMATS = ("auto", "json", "text")
 _MAX_RECORDER_MB = 4096
 _MAX_HISTORY = 10_000_000
-_MAX_TIMER_MS = 3_600_000
 # sockaddr_un holds 108 bytes with the final zero; the kernel's own message does not say so.
 _MAX_SOCKET_PATH = 107
 _TOO_LONG = f"is longer than the {_MAX_SOCKET_PATH} bytes that a Unix socket's path may have; choose a shorter one"
@@ -176,9 +175,8 @@ def _timing(table: Section) -> Timing:
     default = Timing()
     chosen = {}
     for name in (timer.name for timer in fields(Timing)):
-        least = 0 if name == "linger" else 1  # 0 turns it off
         usual = getattr(default, name) / 1000
-        chosen[name] = round(1000 * table.number(f"{name}_ms", least, _MAX_TIMER_MS, usual))
+        chosen[name] = round(1000 * table.number(f"{name}_ms", *limits_ms(f"{name}_ms"), usual))
     table.end()
     try:
         return Timing(**chosen)
