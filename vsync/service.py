@@ -88,6 +88,9 @@ class Host(Protocol):
         Call this when something waits for ``stable`` or the lease to advance.
         """
 
+    def store_lease(self, lease: int) -> None:
+        """Store that locks may be valid for this long, in µs. See ``ClusterConfig.former_lease``."""
+
     def spawn(self, service: str, ticket: int, argv: Sequence[str], stdin: bytes, timeout_us: int) -> None:
         """Run a program, without a shell: ``argv[0]`` is a path, or a name that is looked for.
 

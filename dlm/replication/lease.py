@@ -5,16 +5,17 @@
   leases for locks that nobody else knows of. Until they have certainly expired, requests are granted but not
   answered. Time never changes the table.
 
-``[timing] lease_ms`` may differ between nodes. So each member reports two numbers in its entry of the commit token
-(``LeaseReport``), and all have them with the view. Two rules prevent that a lock has two valid holders:
+The lease may change, and it may differ between nodes until they have agreed on their settings. So each member
+reports two numbers in its entry of the commit token (``LeaseReport``), and all have them with the view. Three rules
+prevent that a lock has two valid holders:
 
-* **No node gives a longer lease than the shortest one in its view.** So whoever was in a ring with a vanished node
-  only waits for its own lease: no lock of that ring is valid for longer. This includes a node that has restarted:
-  it does not remember the ring, but its configuration has the lease, or its state directory if the configuration
-  had a longer one before.
+* **A node gives the agreed lease, or else the shortest one in its view.** So whoever was in a ring with a vanished
+  node only waits for its own lease: no lock of that ring is valid for longer.
 * **Locks from before the view are waited for by the longest lease that any member knows.** A node may come from a
   ring whose members all had longer leases, and hang before it learns of the shorter one. The wait begins when the
   view is installed, because all have left the earlier rings by then. Afterwards the longer lease is forgotten.
+* **A node stores the longest lease that it knows.** After a restart it does not remember the ring, but it still
+  reports that lease.
 
 The reports have a key of their own (``ASIDE``), beside the ``StateSummary``. An older release ignores that key and
 reports nothing: it is *silent*. Its lease can be anything that a configuration allows, so other nodes assume the
@@ -103,7 +104,11 @@ class Leases(NamedTuple):
 def leases_of(entries: Iterable[Entry]) -> Leases:
     """Return the leases in the entries of a view. A node that does not run the service has no locks and waits for
     nobody.
+
+    The lease that is agreed in this view is known, too. No member reports it in the first view that has it.
     """
+    entries = list(entries)
+    agreed = [entry.node_list.settings for entry in entries if entry.node_list is not None]
     found = {
         entry.member.node: LeaseReport.decode(entry.announcements.get(ASIDE, b""))
         for entry in entries
@@ -112,6 +117,7 @@ def leases_of(entries: Iterable[Entry]) -> Leases:
     reports = {node: report for node, report in sorted(found.items()) if report is not None}
     silent = len(reports) < len(found)
     known = max((report.known for report in reports.values()), default=0)
+    known = max([known, *(settings.timing.lease for settings in agreed if settings is not None)])
     return Leases(
         {node: report.lease for node, report in reports.items()}, silent, max(known, SILENT if silent else 0)
     )
@@ -122,7 +128,7 @@ class Lease:
 
     def __init__(self, lease: int, least: int = 0, former: int = 0, now: int = 0) -> None:
         """``lease``: from the configuration. ``least``: the shortest one that the other timers allow. ``former``:
-        what the configuration said before a restart, if that was longer and may still matter.
+        what this node stored before a restart, if that was longer and may still matter.
         """
         self._own = lease
         self._least = least or lease
@@ -130,6 +136,7 @@ class Lease:
         self._theirs = lease  #: the longest that another member of it may give
         self._known = former  #: the longest that was given in earlier rings
         self._older = now + stretched(former)  #: until then leases of earlier rings may be valid
+        self._stored = lease  #: what the state directory has
         self.generation = 1  #: a handle is valid only while this is the same as at its grant
         self.deadline = 0  #: this node has a lease until then, and may decide alone
         self.grace_until = 0  #: an absent node may have valid leases until then, so grants are not answered yet
@@ -150,8 +157,12 @@ class Lease:
 
     def report(self, attempts: Sequence[View], now: int) -> LeaseReport:
         """Return what this node reports about leases, as if it had also installed these pending views."""
-        known = max(self._theirs, self._known if now < self._older else 0)
+        known = self._longest(now)
         return LeaseReport(self._own, max(known, *(leases_of(view.entries.values()).known for view in attempts), 0))
+
+    def _longest(self, now: int) -> int:
+        """Return the longest lease that a lock may still have, as far as this node knows."""
+        return max(self._theirs, self._known) if now < self._older else self._theirs
 
     def on_token(self, host: Host, now: int) -> None:
         """The node accepted a token. Tokens of a ring that is being formed do not count for the one that was left.
@@ -161,7 +172,12 @@ class Lease:
         self.renew(host, now)
 
     def renew(self, host: Host, now: int) -> None:
-        """Extend the lease if that is allowed. A ring of one node needs nobody's confirmation."""
+        """Store the longest lease, and extend this node's if that is allowed. A ring of one node needs nobody's
+        confirmation.
+        """
+        if (longest := self._longest(now)) != self._stored:
+            self._stored = longest
+            host.store_lease(longest)
         if not self.running:
             return
         if self._alone and self._forming:

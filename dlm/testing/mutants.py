@@ -86,6 +86,8 @@ DRIFT = _stress(
 )  # fmt: skip
 #: Nodes of a former release are upgraded one after another, some to another lease.
 UPGRADES = _stress(pause=1, crash=1, evidence=1.0, fault_interval=300_000, chaos=2_000_000, upgrade=300_000)
+#: An operator changes the settings, and daemons crash while clients still rely on their leases.
+CONFIGURED = _stress(crash=1, evidence=1.0, fault_interval=500_000, chaos=3_000_000, settings_interval=300_000)
 #: Few faults besides those that come with the clients (``unheard``, ``claiming``).
 CALM = _stress(partition=1, fault_interval=3_000_000)
 CALM_5 = replace(CALM, nodes=5)
@@ -177,10 +179,19 @@ MUTANTS = (
         (Lease.renew, "else host.lease_basis", "else host.lease_basis and now"),
         seed=17, stress=SLOW_TOKEN, plugins=holding),
     _mutant("each gives out the lease that its own file says", "K10, D1",
-        (Leases.given, FIRST, "return own"), seed=17, stress=UNEQUAL, plugins=holding),
+        (Leases.given, FIRST, "return own"), (Lease.installed, "node_list_of(view.entries)", "None"),
+        seed=17, stress=UNEQUAL, plugins=holding),
     _mutant("a former release has the same lease as this node", "K10, D1",
         (Lease.installed, "max(self._own, SILENT) if leases.silent else self._own", "self._own"),
         seed=4, stress=UPGRADES, plugins=holding),
+    _mutant("a lease that has shrunk ends the wait for the longer one", "K10, D1",
+        (Lease.installed, "self._lease = self._theirs = self._own", """self._lease = self._theirs = self._own
+        self.grace_until = min(self.grace_until, now + stretched(self._own))"""),
+        seed=4, stress=CONFIGURED, plugins=holding),
+    _mutant("a lease that has grown is waited for as before", "K10, D1",
+        (Lease.__init__, FIRST, "self.first = lease"),
+        (Lease.left_primary, "self._wait(until,", "self._wait(min(until, now + stretched(self.first)),"),
+        seed=4, stress=CONFIGURED, plugins=holding),
     _mutant("nobody waits for leases of those who have vanished", "K10, D1",
         (Lease._wait, FIRST, "return"), stress=DEATHS, plugins=holding),
     _mutant("the horizon is forgotten at the next view", "K10, D3",

@@ -196,7 +196,7 @@ class LockPlugin(ClientRequests, Plugin):
         """
         assert self.options is not None
         startup = 2 * STARTUP_US if cluster.options.nodes_interval and self.options.space.fencing else 0
-        return startup + (2 * lease.SILENT if any(node.former for node in cluster.nodes.values()) else 0)
+        return startup + (2 * lease.SILENT if cluster.options.upgrade else 0)
 
     def close(self) -> None:
         """Leave the module as it was."""

@@ -60,6 +60,9 @@ class FakeHost:
     def hurry(self) -> None:
         """The bus has no token."""
 
+    def store_lease(self, lease: int) -> None:
+        """The bus has no disk."""
+
     def reform(self, reason: str) -> None:
         self.reformed.append(reason)
 

@@ -22,7 +22,7 @@ def view(ring: RingId, *members: Member, old: dict[int, RingId] | None = None, p
 
 
 def host(basis: int | None, token: int) -> Any:
-    return SimpleNamespace(lease_basis=basis, last_token=token)
+    return SimpleNamespace(lease_basis=basis, last_token=token, store_lease=lambda lease: None)
 
 
 def running(now: int = 100) -> Lease:

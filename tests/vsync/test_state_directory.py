@@ -185,3 +185,14 @@ def test_a_longer_lease_outlasts_short_lives(tmp_path: Path, monkeypatch: pytest
     settled = (tmp_path / "leases").stat().st_ino
     assert life(20) == 0
     assert (tmp_path / "leases").stat().st_ino == settled != written
+
+
+def test_only_a_longer_lease_must_be_stored(tmp_path: Path) -> None:
+    """A full disk does not end a node whose lease has become shorter."""
+    directory = StateDirectory(tmp_path, "c", 1)
+    directory.former_lease(50)
+    (tmp_path / "leases.new").mkdir()
+    assert directory.former_lease(20) == 50
+    with pytest.raises(StateDirectoryError, match="leases cannot be written"):
+        directory.former_lease(80)
+    directory.close()

@@ -276,6 +276,9 @@ class Core:
     def hurry(self) -> None:
         self.engine.release_token(self.now)
 
+    def store_lease(self, lease: int) -> None:
+        self._out.append(StoreLease(lease))
+
     def spawn(self, service: str, ticket: int, argv: Sequence[str], stdin: bytes, timeout_us: int) -> None:
         self._out.append(Spawn(service, ticket, tuple(argv), stdin, timeout_us))
 

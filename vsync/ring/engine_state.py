@@ -15,7 +15,7 @@ from vsync.node_list import NodeList
 from vsync.ring.membership.peers import Peers
 from vsync.ring.membership.view_change import ViewChangeLog
 from vsync.ring.ordering.window import RingWindow
-from vsync.ring.outputs import LogEvent, Output, Persist, Send, StoreLease, UpdatePeers
+from vsync.ring.outputs import LogEvent, Output, Persist, Send, UpdatePeers
 from vsync.ring.state_record import StateRecord
 from vsync.ring.states import TIMERS, TRANSITIONS, Reason, State, Timer
 from vsync.types import NO_RING, ClusterConfig, Member, RingId
@@ -160,7 +160,6 @@ class EngineState:
         if settings is not None and settings != self.config.settings:
             self.config = replace(self.config, timing=settings.timing, quorum=settings.quorum)
             self.timing = settings.timing
-            self.output(StoreLease(settings.timing.lease))
 
     def introduce(self) -> None:
         """Tell other nodes in JOIN and MERGE_DETECT which node list this node has."""

@@ -115,4 +115,4 @@ class Stopped:
     reason: str
 
 
-Output = Send | Persist | StoreLease | Deliver | Install | LogEvent | Stopped | UpdatePeers | SendOnce | Outdated
+Output = Send | Persist | Deliver | Install | LogEvent | Stopped | UpdatePeers | SendOnce | Outdated

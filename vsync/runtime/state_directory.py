@@ -109,7 +109,11 @@ class StateDirectory:
         known: list[list[int]] = msgpack.unpackb(stored) if stored else []
         leases = remembered_leases(known, lease, wall_us())
         if known != leases:
-            self._store("leases", msgpack.packb(leases))
+            try:
+                self._store("leases", msgpack.packb(leases))
+            except StateDirectoryError:
+                if not known or known[-1][0] < lease:  # otherwise the file only makes the next start wait longer
+                    raise
         return max((former for former, _ in leases[:-1]), default=0)
 
     def store_incarnation(self, number: int) -> None:

@@ -188,6 +188,7 @@ NODES_HURRY = replace(
 )  # fmt: skip
 FOREIGN = Options(nodes=3, timing=scaled(0.2), partition=2, foreign=2)
 UPGRADES = Options(nodes=3, timing=scaled(0.2), chaos=2_000_000, upgrade=300_000)
+CONFIGURED = Options(nodes=3, timing=scaled(0.2), chaos=2_000_000, partition=1, settings_interval=100_000)
 
 MUTANTS = (
     Mutant("a duplicate token counts as a visit", "corosync 79c60fd0",
@@ -278,6 +279,10 @@ MUTANTS = (
         seed=38, stress=NODES_HURRY),
     Mutant("nodes agree on settings that a former release cannot read", "",
         (counted_node_list._with_settings, "len(files) < len(reports)", "not files"), stress=UPGRADES),
+    Mutant("who missed a change of the quorum counts by the former one", "QUO-Q1",
+        (counted_node_list.assign_votes, "if node_list.settings else", "if False else"), stress=CONFIGURED),
+    Mutant("who missed a change of the timers keeps the former ones", "SETTINGS",
+        (Engine.primary_installed, "self.update_settings()", "pass"), seed=2, stress=CONFIGURED),
 )  # fmt: skip
 
 

@@ -13,6 +13,7 @@ from dlm.replication import lease
 from dlm.replication.lease import Leases
 from dlm.testing.workload import LockPlugin
 from tests.dlm.test_sim import Stage
+from vsync.quorum import counted_node_list
 from vsync.testing import draw, run
 from vsync.testing.simulator.options import Options, scaled
 from vsync.testing.violation import Violation
@@ -20,6 +21,13 @@ from vsync.testing.violation import Violation
 SHORT = scaled(0.2).lease
 LONG = 5 * SHORT
 SHORT_S, LONG_S = SHORT / 1e6, LONG / 1e6
+
+
+@contextmanager
+def not_agreed() -> Iterator[None]:
+    """The nodes do not agree on settings, as in a cluster of which one node has never come."""
+    with patch.object(counted_node_list, "_with_settings", lambda node_list, entries: node_list):
+        yield
 
 
 @contextmanager
@@ -96,13 +104,15 @@ SCENARIOS = (stands_still, all_others_restart, comes_from_longer_leases)
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_one_valid_holder(scenario: object) -> None:
-    for seed in range(16):
-        scenario(seed)  # type: ignore[operator]
+    scenario(0)  # type: ignore[operator]
+    with not_agreed():
+        for seed in range(16):
+            scenario(seed)  # type: ignore[operator]
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_the_checker_finds_two_if_each_goes_by_its_own_lease(scenario: object) -> None:
     """The same runs, by nodes that pay no heed to what others say."""
-    with all_alike(), pytest.raises(Violation, match="GRANT-Q2"):
+    with not_agreed(), all_alike(), pytest.raises(Violation, match="GRANT-Q2"):
         for seed in range(16):
             scenario(seed)  # type: ignore[operator]

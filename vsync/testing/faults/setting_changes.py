@@ -12,6 +12,7 @@ from typing import Any
 
 from vsync.settings import Settings
 from vsync.testing.simulator.cluster import SimCluster
+from vsync.testing.simulator.former_release import FormerCore
 from vsync.testing.simulator.host import SESSION, SimNode
 from vsync.testing.simulator.options import other_leases
 from vsync.testing.simulator.plugin import Plugin
@@ -80,16 +81,20 @@ class SettingChanges(Plugin):
     def _edit(self, nodes: list[SimNode], settings: Settings) -> None:
         """Write the settings into the files of these nodes, and restart one after another.
 
-        Files of a former release stay as they are. So does ``[quorum]`` at a node that knows no agreed settings: it
-        would count votes by a rule of its own (``docs/configuration.md``).
+        The files stay as they are during an upgrade (``docs/failures.md``). So does ``[quorum]`` at a node that
+        knows no agreed settings: it would count votes by a rule of its own (``docs/configuration.md``).
         """
-        if not self._active or not nodes:
+        if not self._active or not nodes or any(map(_is_former, self.cluster.nodes.values())):
             return
         node, *rest = nodes
-        if not node.former and node.incarnation:
+        if node.incarnation:
             agreed = node.core.node_list.settings is not None
             quorum = settings.quorum if agreed else node.config.quorum
             node.config = replace(node.config, timing=settings.timing, quorum=quorum)
             node.restart(cleanly=self._rng.random() < 0.5, wanted=lambda: self._active)
         pause = self.cluster.options.timing.consensus
         self.cluster.scheduler.sometime(self._rng, pause, self._edit, rest, settings)
+
+
+def _is_former(node: SimNode) -> bool:
+    return node.former or (node.up and isinstance(node.core, FormerCore))

@@ -141,6 +141,10 @@ class SimNode:
         self.leases = remembered_leases(self.leases, lease, self.cluster.scheduler.now)
         return max((former for former, _ in self.leases[:-1]), default=0)
 
+    def _longest_stored(self) -> int:
+        now = self.cluster.scheduler.now
+        return max((lease for lease, until in self.leases if not until or until > now), default=0)
+
     def wall_clock(self) -> int:
         """Return where ring ids start without a record, as in production: above all that were used before."""
         return _START_SEQ + self.cluster.scheduler.now // _TICK
@@ -156,8 +160,14 @@ class SimNode:
         If no node in the file knows the cluster, the file is updated first, as ``docs/nodes.md`` demands. With a
         file from before the others were added, these nodes would be all nodes. They would begin another cluster
         while the others continue, and no quorum can tell that from a new one.
+
+        Nobody can know a lease whose last disk is lost, so ``docs/failures.md`` demands that the operator waits for
+        its end. The host keeps such a lease here, and its next process waits instead.
         """
-        self.disk, self.leases = None, []
+        others = [host._longest_stored() for host in self.cluster.nodes.values() if host is not self]
+        if self._longest_stored() <= max(others, default=0):
+            self.leases = []
+        self.disk = None
         node_list, hosts = self.cluster.checkers.quorum.node_list, self.cluster.nodes
         remembered = any(hosts[peer.node].may_be_primary for peer in self.config.peers if peer.node in hosts)
         if node_list is not None and node_list.peer(self.id) is not None and not remembered:
