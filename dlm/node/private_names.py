@@ -140,12 +140,12 @@ class OwnedNames:
         elif not entry.resource.locks:
             self.unused.pop(key, None)
             self.unused[key] = replica.now  # at the end: oldest first
-        lately = replica.table.recently_used
-        if lately.last != key:
-            lately.used(key)
         if entry.fences.is_low and not entry.fences.refill_requested:
             entry.fences.refill_requested = True
             replica.send(Kind.REFILL, (key, entry.epoch))  # it may be overtaken: it changes no lock
+        lately = replica.table.recently_used
+        if lately.last != key:
+            lately.used(key)  # last, as it packs names
 
     def look(self, look: ReviewName) -> None:
         """A multi-lock has changed a private name, or needs it to be shared."""
