@@ -93,6 +93,17 @@ def test_a_join_outside_gather_is_a_goodbye() -> None:
             check_sent(plain, "operational", 1)
 
 
+def test_a_ring_may_tell_one_node_which_incarnation_it_remembers() -> None:
+    with SimCluster(n=3) as cluster:
+        engine, remembered = cluster[1].core.engine, frozenset({Member(2, 7)})
+        join = Join(engine.info, 1, remembered | {engine.me}, remembered, False)
+        frame = encode_join(engine.headers[FrameType.JOIN], join)
+    check_sent(frame, "operational", 1, (2,))
+    for state, to in (("operational", (3,)), ("operational", (2, 3)), ("recovery", (2,))):
+        with pytest.raises(Violation, match="STEP"):
+            check_sent(frame, state, 1, to)
+
+
 def test_an_engine_that_takes_a_wrong_step_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node that sends its last token again although it has given up the ring."""
     from vsync.ring.engine import Engine

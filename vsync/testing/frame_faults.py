@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from random import Random
 
 from vsync.testing.violation import Violation
-from vsync.wire.membership_frames import decode_join
+from vsync.wire.membership_frames import Join, decode_join
 
 __all__ = [
     "ACTIONS", "CELLS", "NEVER_SENT", "POINTLESS", "SIDES", "STATES", "TYPES", "TYPE_AT", "Cell", "Rule",
@@ -78,14 +78,19 @@ _JOIN = TYPES.index("JOIN") + 1
 _FORBIDDEN = {(TYPES.index(kind) + 1, state): why for (kind, state), why in NEVER_SENT.items()}
 
 
-def check_sent(frame: bytes, state: str, node: int) -> None:
-    """STEP: check that a node may send this frame in this state."""
+def check_sent(frame: bytes, state: str, node: int, to: tuple[int, ...] = ()) -> None:
+    """STEP: check that a node may send this frame in this state, ``to`` these nodes."""
     kind = frame[TYPE_AT]
     why = _FORBIDDEN.get((kind, state))
-    if kind == _JOIN and state != "gather" and not decode_join(frame).leaving:
+    if kind == _JOIN and state != "gather" and not _needs_no_gather(decode_join(frame), state, to):
         why = _GOODBYE
     if why is not None:
         raise Violation("STEP", f"node {node} sent {TYPES[kind - 1]} in {state}, but {why}")
+
+
+def _needs_no_gather(join: Join, state: str, to: tuple[int, ...]) -> bool:
+    """True for a goodbye, and for the JOIN that tells one node which of its incarnations is remembered."""
+    return join.leaving or (state == "operational" and len(to) == 1 and tuple(m.node for m in join.failed) == to)
 
 
 @dataclass(slots=True)

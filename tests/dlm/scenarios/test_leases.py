@@ -91,7 +91,7 @@ def unequal(seed: int) -> Options:
     lease = options.timing.lease
     leases = [lease] * 3
     leases[seed % 3] *= 4
-    return replace(options, leases=tuple(leases))
+    return replace(options, leases=tuple(leases), upgrade=0)
 
 
 @pytest.mark.parametrize("seed", range(1, 7))

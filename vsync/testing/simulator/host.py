@@ -383,7 +383,7 @@ class SimNode:
         cluster = self.cluster
         cluster.trace.add(Frame(self.me, to, frame), cluster.scheduler.now)
         if self.phase:  # else it is a core without an engine
-            check_sent(frame, self.phase, self.id)
+            check_sent(frame, self.phase, self.id, to)
         for node in to:
             if not cluster.rules or not cluster.broken(self, "sent", node, frame):
                 cluster.network.send(self.id, node, frame)
