@@ -141,6 +141,10 @@ class SimNode:
         self.leases = remembered_leases(self.leases, lease, self.cluster.scheduler.now)
         return max((former for former, _ in self.leases[:-1]), default=0)
 
+    def _longest_stored(self) -> int:
+        now = self.cluster.scheduler.now
+        return max((lease for lease, until in self.leases if not until or until > now), default=0)
+
     def wall_clock(self) -> int:
         """Return where ring ids start without a record, as in production: above all that were used before."""
         return _START_SEQ + self.cluster.scheduler.now // _TICK
@@ -156,8 +160,14 @@ class SimNode:
         If no node in the file knows the cluster, the file is updated first, as ``docs/nodes.md`` demands. With a
         file from before the others were added, these nodes would be all nodes. They would begin another cluster
         while the others continue, and no quorum can tell that from a new one.
+
+        Nobody can know a lease whose last disk is lost, so ``docs/failures.md`` demands that the operator waits for
+        its end. The host keeps such a lease here, and its next process waits instead.
         """
-        self.disk, self.leases = None, []
+        others = [host._longest_stored() for host in self.cluster.nodes.values() if host is not self]
+        if self._longest_stored() <= max(others, default=0):
+            self.leases = []
+        self.disk = None
         node_list, hosts = self.cluster.checkers.quorum.node_list, self.cluster.nodes
         remembered = any(hosts[peer.node].may_be_primary for peer in self.config.peers if peer.node in hosts)
         if node_list is not None and node_list.peer(self.id) is not None and not remembered:
@@ -186,6 +196,20 @@ class SimNode:
             self.cluster.disturbed()
             self.leaving = True
             self._do(self.core.leave)
+
+    def restart(self, cleanly: bool, wanted: Callable[[], bool]) -> None:
+        """End the process, and start the next one a moment after its end if that is still ``wanted()``."""
+        if cleanly:
+            self.leave()
+        else:
+            self.crash()
+        self.cluster.scheduler.after(self.config.timing.join, self._start_again, wanted)
+
+    def _start_again(self, wanted: Callable[[], bool]) -> None:
+        if self.leaving:
+            self.cluster.scheduler.after(self.config.timing.join, self._start_again, wanted)
+        elif wanted():
+            self.start()
 
     def pause(self, frozen: bool = False) -> None:
         """Stop the process (SIGSTOP): frames queue up, no timer fires. ``frozen``: its clock stands still, too."""
@@ -359,7 +383,7 @@ class SimNode:
         cluster = self.cluster
         cluster.trace.add(Frame(self.me, to, frame), cluster.scheduler.now)
         if self.phase:  # else it is a core without an engine
-            check_sent(frame, self.phase, self.id)
+            check_sent(frame, self.phase, self.id, to)
         for node in to:
             if not cluster.rules or not cluster.broken(self, "sent", node, frame):
                 cluster.network.send(self.id, node, frame)
