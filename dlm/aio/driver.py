@@ -91,11 +91,14 @@ class LoopDriver:
 
         return wake
 
-    def call_back(self, callback: Callable[[], object]) -> None:
+    def call_back(self, callback: Callable[[], object], then: Callable[[], object] = bool) -> None:
         if inspect.isawaitable(result := callback()):
             task = asyncio.ensure_future(result, loop=self._loop)
             self._running.add(task)
             task.add_done_callback(self._finished)
+            task.add_done_callback(lambda _: then())
+        else:
+            then()
 
     def _finished(self, task: asyncio.Future[Any]) -> None:
         self._running.discard(task)

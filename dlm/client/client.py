@@ -23,7 +23,6 @@ from dlm.client.lock import Lock, LockAll
 from dlm.recipes import Recipes, ReentrantLock
 from dlm.recipes.lock_object import refuse_plain_number
 from dlm.session import inspection, replies
-from dlm.session.callbacks import HandleWatch
 from dlm.session.connection import Connection, Dropped
 from dlm.session.deadline import Timeout
 from dlm.session.flows import blocking, blocking_call, run
@@ -212,18 +211,6 @@ class Client(ClientBase[Held, HeldAll], Recipes):
     def open(self) -> Self:
         """Open a session now, if there is none, and return the client. Raises what ``connect`` raises."""
         return run(self._open())
-
-    @property
-    def watch(self) -> HandleWatch:
-        """Makes the callbacks; for the other parts of this package."""
-        return self.connection.watch
-
-    def fileno(self) -> int:
-        """Return the file descriptor of the connection to the daemon, or -1. Do not read from it.
-
-        The session lasts as long as any process has it open.
-        """
-        return -1 if self.connection.session is None else self.connection.session.channel.fileno()
 
     def __enter__(self) -> Self:
         return self

@@ -9,8 +9,8 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable
+from contextvars import ContextVar, copy_context
 from dataclasses import dataclass
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from vsync.ipc.reply import Signal
@@ -18,7 +18,7 @@ from vsync.ipc.reply import Signal
 if TYPE_CHECKING:
     from dlm.session.any_handle import AnyHandle
     from dlm.session.connection import Connection
-    from dlm.session.flows import Driver, Owner
+    from dlm.session.flows import Driver
     from dlm.types.locks import Mode
 
 __all__ = ["HandleWatch", "OnBlocking", "OnLost", "Subscription"]
@@ -28,6 +28,8 @@ OnBlocking = Callable[[Any, "Mode"], object]  #: with the handle and the mode th
 
 STATE_POLL_S = 0.1  #: no push tells of a lease that is back, or of a daemon that is
 
+#: True in a callback, and in the tasks that it starts.
+_in_callback = ContextVar("dlm-in-callback", default=False)
 _log = logging.getLogger("dlm")
 
 
@@ -50,7 +52,7 @@ class HandleWatch:
         self._connection = connection
         self._entries: dict[Subscription, None] = {}
         self._reported = "offline"
-        self._caller: Owner | None = None
+        self._telling: set[AnyHandle] = set()  #: handles whose ``on_lost`` runs
         self._wake = driver.worker("dlm-on-lost", self._look)
 
     def add(self, held: AnyHandle, on_lost: OnLost | None, on_blocking: OnBlocking | None = None) -> Subscription:
@@ -71,13 +73,19 @@ class HandleWatch:
         if self._entries or self._connection.on_state:
             self._wake()
 
+    def excused(self) -> list[AnyHandle]:
+        """Return the locks whose ``on_lost`` the caller cannot wait for, as it is a callback itself."""
+        return [part for held in self._due() for part in held._parts] if _in_callback.get() else []
+
+    def _due(self) -> list[AnyHandle]:
+        return [e.held for e in self._entries.copy() if e.on_lost and e.held.loss_now()] + list(self._telling)
+
     def caught_up(self) -> bool:
-        """True if no ``on_lost`` is due, or if the caller is a callback, which cannot wait for the others."""
-        due = any(entry.on_lost is not None and entry.held.loss_now() for entry in self._entries.copy())
-        return not due or self._caller is self.driver.owner()
+        """True if no ``on_lost`` is due or runs that the caller can wait for."""
+        return _in_callback.get() or not self._due()
 
     def _look(self) -> float | None:
-        self._caller, connection = self.driver.owner(), self._connection
+        connection = self._connection
         states = [self.states.popleft() for _ in range(len(self.states))] + [connection.state()]
         for entry in self._entries.copy():
             self._check(entry)
@@ -96,18 +104,26 @@ class HandleWatch:
         held = entry.held
         reason = held.loss_now()
         if reason is not None and entry.on_lost is not None:
-            self._call(entry.on_lost, held, reason)
-            held._told(reason)
+            self._telling.add(held)
+            self._call(entry.on_lost, held, reason, then=lambda: self._told(entry, reason))
             entry.on_lost = None
-            self.called.notify()
         elif reason is None and entry.on_blocking is not None and (mode := held.take_blocking()) is not None:
             self._call(entry.on_blocking, held, mode)
         # After the lease has run out it may be valid again, and block others.
         if held.released or (reason is not None and (reason != "lease" or entry.on_blocking is None)):
             self.remove(entry)
 
-    def _call(self, callback: Callable[..., object], *args: object) -> None:
+    def _told(self, entry: Subscription, reason: str) -> None:
+        entry.held._told(reason)
+        entry.on_lost = None
+        self._telling.discard(entry.held)
+        self.called.notify()
+
+    def _call(self, callback: Callable[..., object], *args: object, then: Callable[[], object] = bool) -> None:
+        context = copy_context()
+        context.run(_in_callback.set, True)
         try:
-            self.driver.call_back(partial(callback, *args))
+            context.run(self.driver.call_back, lambda: callback(*args), then)
         except Exception:  # noqa: BLE001 - code of the program; the next callback must still run
             _log.exception("a callback of %r failed", args[0])
+            then()

@@ -73,8 +73,8 @@ class Driver(Protocol):
     def worker(self, name: str, step: Callable[[], float | None]) -> Callable[[], None]:
         """Return a function that lets ``step`` run beside the program, and again after the seconds it returns."""
 
-    def call_back(self, callback: Callable[[], object]) -> None:
-        """Call a function of the program."""
+    def call_back(self, callback: Callable[[], object], then: Callable[[], object]) -> None:
+        """Call a function of the program, and ``then`` when it has returned or its coroutine has ended."""
 
 
 def run(flow: Flow[R]) -> R:

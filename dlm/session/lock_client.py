@@ -7,7 +7,7 @@ from typing import Any, Generic, Self, TypeVar
 
 from dlm.errors import LockLost, LockTimeout, NoQuorum, NotConnected, SessionLost
 from dlm.session import replies
-from dlm.session.callbacks import OnBlocking, OnLost
+from dlm.session.callbacks import HandleWatch, OnBlocking, OnLost
 from dlm.session.connection import Connection, OnState
 from dlm.session.deadline import FOREVER, GRACE_S, Deadline, Timeout
 from dlm.session.flows import Claims, Flow
@@ -69,6 +69,18 @@ class LockClient(Generic[H]):
         """True after ``close``, and from the end of the daemon until there is a new session."""
         return self.connection.state()[1] in ("session_closed", "daemon_gone")
 
+    @property
+    def watch(self) -> HandleWatch:
+        """Makes the callbacks; for the other parts of this package."""
+        return self.connection.watch
+
+    def fileno(self) -> int:
+        """Return the file descriptor of the connection to the daemon, or -1. Do not read from it.
+
+        The session lasts as long as any process has it open.
+        """
+        return -1 if self.connection.session is None else self.connection.session.channel.fileno()
+
     def on_state(self, callback: OnState) -> OnState:
         """Call ``callback(state, reason)`` whenever ``state`` has changed, after the ``on_lost`` of all locks.
 
@@ -102,7 +114,7 @@ class LockClient(Generic[H]):
         With ``claims`` the step takes locks. If the session ends under it, which withdraws its requests, it begins
         again; not without ``repeat``, for steps that may have changed something.
         """
-        connection, patience = self.connection, None
+        connection, patience, first = self.connection, None, self._session
         while True:
             begun = False
             try:
@@ -120,7 +132,9 @@ class LockClient(Generic[H]):
                 raise await self._explained(late) from None
             except (NotConnected, LockLost) as error:
                 patience = patience or Deadline(connection.patience)
-                if patience.over or not self._may_pass(error) or (begun and not repeat):
+                if not self._may_pass(error) or (begun and not repeat):
+                    raise
+                if patience.over and not (begun and session is first and await self._is_back(deadline)):
                     raise
                 if deadline.timeout and deadline.over:
                     raise replies.no_daemon(name, deadline.timeout, str(error)) from error
@@ -139,20 +153,30 @@ class LockClient(Generic[H]):
         self._session = await root.open_space(self._space, self._create, waits, deadline)
         return self._session
 
+    async def _is_back(self, deadline: Deadline) -> bool:
+        """True if there is a new daemon. An event loop that did not run learns of a restart only by a request."""
+        try:
+            return await self.connection.open(deadline) is not self.session.root
+        except NotConnected:
+            return False
+
     def _may_pass(self, error: Exception) -> bool:
         """True if the call has failed only because the daemon is away."""
         if self.connection.closed or (self._session is not None and not self.connection.reconnect):
             return False
         if isinstance(error, LockLost):
             return error.reason in ("daemon_gone", "leaving")
-        return not isinstance(error, NoQuorum | SessionLost)
+        url = getattr(error, "url", None) or ""
+        wrong_url = "://" in url and not url.startswith("unix:///")
+        return not wrong_url and not isinstance(error, NoQuorum | SessionLost)
 
     async def _require_told(self, session: Session, deadline: Deadline) -> None:
         """Raise ``SessionLost`` if the caller may believe that it holds a lock of a former session."""
         watch, who = session.watch, session.identity(None)
         if self.connection.untold(*who):
             await session.driver.wait(watch.caught_up, deadline.patient().rest(), watch.called)
-        if handles := tuple(note() or self._stand_in(note) for note in self.connection.untold(*who)):
+        untold = [note for note in self.connection.untold(*who) if note() not in watch.excused()]
+        if handles := tuple([note() or self._stand_in(note) for note in untold]):
             names = ", ".join(repr(name_text(handle.name)) for handle in handles)
             text = f"the daemon has restarted, and {names} was lost: leave its block or release its handle first"
             raise SessionLost(text, handles=handles)

@@ -43,8 +43,12 @@ class ThreadDriver:
     def worker(self, name: str, step: Callable[[], float | None]) -> Callable[[], None]:
         return _Worker(name, step).wake
 
-    def call_back(self, callback: Callable[[], object]) -> None:
-        callback()
+    def call_back(self, callback: Callable[[], object], then: Callable[[], object]) -> None:
+        try:
+            callback()
+        except SystemExit as error:  # it would end this thread, and the other callbacks with it
+            raise RuntimeError("sys.exit() ends no program from a callback's thread; use os._exit()") from error
+        then()
 
 
 class _Worker:
