@@ -70,7 +70,6 @@ class CallbackLock(LockHandle):
         self.cancel: object | None = None  #: stands for the cancel in progress
         self.deadlocked = False  #: report the cancel as a deadlock
         self.persistent = False
-        self.attached = True  #: the handler for the reply to the operation in progress is in place
         self._callbacks = callbacks
         self._on_lost = on_lost
         self._ast: Ast | None = None
@@ -78,7 +77,6 @@ class CallbackLock(LockHandle):
         self._astarg: Any = None
         self.reported_mode: Mode | None = None  #: in the last completion callback; ``None`` if the lock has ended
         self._callback: BlockingCallback | None = None  #: queued, and no completion was queued after it
-        self._early: list[int] = []  #: blocking callbacks that must not overtake a completion
 
     @property
     def over(self) -> bool:
@@ -90,7 +88,6 @@ class CallbackLock(LockHandle):
     def begin(self, lksb: Lksb, flags: Flag) -> None:
         """Note that an operation begins."""
         self.operation = self.last = lksb
-        self.attached = False
         self.persistent = self.persistent or bool(flags & (Flag.PERSISTENT | Flag.ORPHAN))
 
     def call(self, ast: Ast | Unchanged | None, bast: Bast | Unchanged | None, astarg: Any) -> None:
@@ -108,14 +105,6 @@ class CallbackLock(LockHandle):
         """Undo a conversion that could not be sent. There is no callback, as the caller got no status block."""
         if lksb is self.operation:
             self.operation, self._mode = None, old
-            self.attach()
-
-    def attach(self) -> None:
-        """Note that the handler for the reply is in place: blocking callbacks cannot overtake it any more."""
-        self.attached = True
-        early, self._early = self._early, []
-        for mode in early:
-            self.note_blocking(mode)
 
     def granted(self, lksb: Lksb, result: Mapping[str, Any]) -> list[Lksb]:
         """Complete a request or conversion that was granted."""
@@ -184,9 +173,7 @@ class CallbackLock(LockHandle):
             self._queue_blocking(mode)
 
     def _queue_blocking(self, mode: int) -> None:
-        if not self.attached:
-            self._early.append(mode)
-        elif self._bast is not None and not self._stale(mode):
+        if self._bast is not None and not self._stale(mode):
             if self._callback is None:
                 arg = self.last if self._astarg is None else self._astarg
                 self._callback = BlockingCallback(self, mode, self._bast, arg)

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from concurrent.futures import Future
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from dlm import arguments
@@ -35,6 +35,7 @@ from dlm.session.session import SERVICE
 from dlm.session.transaction import checked_xid
 from dlm.types.locks import NO_FLAGS, Flag, Holder, LockInfo, Mode
 from dlm.types.names import name_bytes
+from vsync.ipc.channel import OnReply
 
 if TYPE_CHECKING:
     from typing import Self
@@ -134,8 +135,7 @@ class Lockspace:
             self._locks[lock.serial] = lock
         args |= {"h": lock.serial, "blocking": lock.tells, "no_quorum": "wait"}
         try:
-            future = self._start("lock", args)
-            self._attach(lock, future, lambda done: self._answered(lock, lksb, None, done))
+            self._request("lock", args, partial(self._answered, lock, lksb, None))
         except BaseException:
             with self._guard:
                 self._locks.pop(lock.serial, None)
@@ -181,8 +181,7 @@ class Lockspace:
             lock.begin(lksb, given)
             args |= {"h": lkid, "blocking": lock.tells}
         try:
-            future = self._start("convert", args)
-            self._attach(lock, future, lambda done: self._answered(lock, lksb, old, done))
+            self._request("convert", args, partial(self._answered, lock, lksb, old))
         except BaseException:
             with self._guard:
                 lock.not_begun(lksb, old)
@@ -223,14 +222,12 @@ class Lockspace:
             lock.unlocking = lock.last = lksb
             lock.mark_withdrawn()
         try:
-            future = self._start("unlock", args)
+            self._request("unlock", args, lambda *_: self._unlocked(lock, lksb))
         except BaseException as error:
             self._session.post("unlock", args)
             self._unlocked(lock, lksb)
             if not isinstance(error, NotConnected):  # the end of the session has released everything
                 raise
-        else:
-            future.add_done_callback(lambda _: self._unlocked(lock, lksb))
         return lksb
 
     def cancel(self, lkid: int) -> Lksb:
@@ -260,15 +257,15 @@ class Lockspace:
                 return lock.last
             lock.cancel, lock.deadlocked = token, deadlocked
 
-        def answered(_: object) -> None:
+        def answered(*_: object) -> None:
             with self._guard:
                 if lock.cancel is token:
                     lock.cancel = None
 
         try:
-            self._start("cancel", {"h": lkid}).add_done_callback(answered)
+            self._request("cancel", {"h": lkid}, answered)
         except BaseException:
-            answered(None)
+            answered()
             raise
         return lksb
 
@@ -391,9 +388,10 @@ class Lockspace:
 
     # -- inside
 
-    def _start(self, verb: str, args: dict[str, Any]) -> Future[Any]:
+    def _request(self, verb: str, args: dict[str, Any], on_reply: OnReply) -> None:
+        """Send a request. The reader thread takes in replies and pushes, so callbacks keep the node's order."""
         with replies.connecting():
-            return self._session.channel.start(SERVICE, verb, args)
+            self._session.channel.request(SERVICE, verb, args, on_reply, quick=False)
 
     def _arguments(
         self, mode: int, flags: int, timeout: float | None, parent: object, extent: object
@@ -417,16 +415,17 @@ class Lockspace:
             raise InvalidRequest("VALBLK writes the value block here, and there is none", rule="E7")
         return {"value": bytes(value)}
 
-    def _answered(self, lock: CallbackLock, lksb: Lksb, old: Mode | None, done: Future[Any]) -> None:
+    def _answered(
+        self, lock: CallbackLock, lksb: Lksb, old: Mode | None, result: Any, failure: Exception | None
+    ) -> None:
         """Take in the reply to a request (``old`` is ``None``) or to a conversion."""
-        failure = done.exception()
         if failure is None:
-            self._end(lambda: lock.granted(lksb, done.result()), lock)
+            self._end(lambda: lock.granted(lksb, result), lock)
         else:
             self._end(lambda: lock.refused(lksb, failure, old), lock)
 
     def _unlocked(self, lock: CallbackLock, lksb: Lksb) -> None:
-        self._end(lambda: lock.gone(lksb), lock)
+        self._end(lambda: [] if lksb.done else lock.gone(lksb), lock)
 
     def _end(self, outcome: Callable[[], list[Lksb]], lock: CallbackLock) -> None:
         with self._guard:
@@ -435,11 +434,6 @@ class Lockspace:
                 self._locks.pop(lock.serial, None)
         for block in blocks:
             block.announce()
-
-    def _attach(self, lock: CallbackLock, future: Future[Any], answered: Callable[[Future[Any]], None]) -> None:
-        future.add_done_callback(answered)
-        with self._guard:
-            lock.attach()
 
     def _find(self, lkid: int, rule: str) -> CallbackLock:
         if lkid == 0 and rule == "E8":

@@ -235,5 +235,6 @@ class Session:
 
     def _forked(self) -> None:
         self._closed = "forked"
+        self.cache.locks.closed = True
         self.cache.locks.idle.clear()
         self.changed.listeners.clear()

@@ -52,27 +52,28 @@ class FakeChannel:
     def call(self, service: str, verb: str, args: Mapping[str, Any], timeout: float | None = None) -> Any:
         return self.start(service, verb, args).result(timeout)
 
-    def start(self, service: str, verb: str, args: Mapping[str, Any]) -> Future[Any]:
+    def start(self, service: str, verb: str, args: Mapping[str, Any], answered: Any = id) -> Future[Any]:
         assert service == "dlm"
         if self.closed:
             raise NotConnected("the channel is closed")
         future: Future[Any] = Future()
+        future.add_done_callback(answered)  # before the test can answer
         result = self.script.get(verb, _nothing)(dict(args))
         if result is PENDING:
-            self.waiting[args["h"]] = future
+            self.waiting[args.get("h", 0)] = future
         else:
             self._finish(future, result)
         self._record(verb, args)
         return future
 
-    def request(self, service: str, verb: str, args: Mapping[str, Any], on_reply: Any) -> None:
+    def request(self, service: str, verb: str, args: Mapping[str, Any], on_reply: Any, quick: bool = True) -> None:
         def answered(done: Future[Any]) -> None:
             on_reply(None if done.exception() else done.result(), done.exception())
 
         if verb == "waiting" and verb not in self.script:  # asked after each time-out; not worth a record
             on_reply([], None)
         else:
-            self.start(service, verb, args).add_done_callback(answered)
+            self.start(service, verb, args, answered)
 
     async def flushed(self, timeout: float) -> bool:
         return True
@@ -183,6 +184,14 @@ def locks(channel: FakeChannel) -> Iterator[dlm.Client]:
     client = dlm.Client.over(channel, clock_us=lambda: channel.now)
     yield client
     client.close()
+
+
+@pytest.fixture
+def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The client gives up soon on a reply or a lease that does not come."""
+    for module in ("session", "deadline"):
+        monkeypatch.setattr(f"dlm.session.{module}.GRACE_S", 0.01)
+        monkeypatch.setattr(f"dlm.session.{module}.TRY_PATIENCE_S", 0.05)
 
 
 @pytest.fixture

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 import dlm
-from dlm.session import session as session_module
 from vsync.errors import RequestFailed
 
 
@@ -149,51 +148,27 @@ def test_refusals_are_typed(channel: Any, locks: dlm.Client, code: str, kind: ty
             locks.try_lock("x")
 
 
-def test_a_time_out_cancels_and_waits_for_the_outcome(channel: Any, locks: dlm.Client, in_thread: Any) -> None:
-    channel.script["lock"] = lambda args: channel.PENDING
-    thread = in_thread(lambda: locks.acquire("x", timeout=0.01))
-    channel.wait_sent("cancel")
-    h = channel.last("lock")["h"]
-    assert channel.last("cancel") == {"h": h}
-    channel.answer(h, RequestFailed("canceled", "withdrawn"))
-    with pytest.raises(dlm.LockTimeout) as caught:
-        thread.outcome()
-    assert caught.value.timeout == 0.01
-    assert channel.verbs() == ["lock", "cancel"]
-
-
-def test_a_grant_that_overtakes_the_cancel_is_released(channel: Any, locks: dlm.Client, in_thread: Any) -> None:
-    channel.script["lock"] = lambda args: channel.PENDING
-    thread = in_thread(lambda: locks.acquire("x", timeout=0.01))
-    channel.wait_sent("cancel")
-    channel.answer(channel.last("lock")["h"], channel.grant({"mode": 5}))
-    with pytest.raises(dlm.LockTimeout):
-        thread.outcome()
-    assert channel.verbs() == ["lock", "cancel", "unlock"]
-
-
-def test_a_cancel_without_outcome_is_left_behind_and_its_grant_released(
-    channel: Any, locks: dlm.Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(session_module, "CANCEL_GRACE_S", 0.01)
+@pytest.mark.usefixtures("impatient")
+def test_a_request_without_outcome_is_withdrawn_and_a_late_grant_ignored(channel: Any, locks: dlm.Client) -> None:
     channel.script["lock"] = lambda args: channel.PENDING
     with pytest.raises(dlm.LockTimeout):
         locks.acquire("x", timeout=0.01)
-    assert "unlock" not in channel.verbs()
-    channel.answer(channel.last("lock")["h"], channel.grant({"mode": 5}))
+    h = channel.last("lock")["h"]
+    assert channel.sent[-1] == ("unlock", {"h": h})
+    channel.answer(h, channel.grant({"mode": 5}))
+    assert channel.verbs() == ["lock", "unlock"]
+    assert not locks.session.handles()
+
+
+@pytest.mark.usefixtures("impatient")
+def test_a_try_at_a_silent_daemon_does_not_say_taken(channel: Any, locks: dlm.Client) -> None:
+    channel.script["lock"] = channel.script["waiting"] = lambda args: channel.PENDING
+    with pytest.raises(dlm.NotConnected, match="does not answer"):
+        locks.try_lock("x")
     assert channel.verbs()[-1] == "unlock"
 
 
-def test_a_daemon_that_does_not_answer_a_try_counts_as_no(
-    channel: Any, locks: dlm.Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(session_module, "TRY_PATIENCE_S", 0.01)
-    monkeypatch.setattr(session_module, "CANCEL_GRACE_S", 0.01)
-    channel.script["lock"] = lambda args: channel.PENDING
-    assert locks.try_lock("x") is None
-
-
-@pytest.mark.parametrize("timeout", [-1, float("nan"), float("inf")])
+@pytest.mark.parametrize("timeout", [-1, float("nan"), float("-inf")])
 def test_nonsense_time_outs_are_refused(channel: Any, locks: dlm.Client, timeout: float) -> None:
     with pytest.raises(ValueError, match="timeout"):
         locks.acquire("x", timeout=timeout)
@@ -213,10 +188,6 @@ def test_an_interrupted_wait_is_withdrawn(channel: Any, locks: dlm.Client, inter
             locks.acquire("x")
         finally:
             interrupts.end()
-    assert "cancel" in channel.verbs()
-    h = channel.last("cancel")["h"]
-    if h in channel.waiting:  # else it was interrupted before it could wait, and has sent an unlock as well
-        channel.answer(h, channel.grant({"mode": 5}))
     assert channel.verbs()[-1] == "unlock"
 
 
@@ -235,20 +206,15 @@ def test_waiting_ends_when_the_daemon_goes(channel: Any, locks: dlm.Client, in_t
 # -- fork
 
 
-def test_nothing_works_in_a_forked_child(channel: Any, locks: dlm.Client) -> None:
+def test_a_forked_child_cannot_use_the_locks_of_its_parent(channel: Any, locks: dlm.Client) -> None:
     held = locks.acquire("x")
     reader, writer = os.pipe()
     child = os.fork()
     if child == 0:
         told = b"?"
         try:
-            uses: list[Any] = [
-                held.check,
-                held.release,
-                lambda: held.valid,
-                lambda: held.lost.is_set(),
-                locks.close,
-            ]
+            assert (held.valid, held.lost.reason) == (False, "forked")
+            uses: list[Any] = [held.check, held.release]
             uses += [lambda: locks.acquire("y"), lambda: held.convert(dlm.Mode.PR), locks.ls]
             told = bytes(48 + _raises_forked(use) for use in uses)
         finally:
@@ -256,7 +222,7 @@ def test_nothing_works_in_a_forked_child(channel: Any, locks: dlm.Client) -> Non
             os._exit(0)
     os.close(writer)
     with open(reader, "rb") as pipe:
-        assert pipe.read() == b"11111111"
+        assert pipe.read() == b"11111"
     assert os.waitpid(child, 0)[1] == 0
     assert held.valid
     held.release()

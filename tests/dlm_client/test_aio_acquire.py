@@ -10,9 +10,8 @@ from typing import Any
 import pytest
 
 import dlm
-from dlm.aio import session as session_module
 from tests.dlm_client.loop_fake import LoopFake, opened
-from tests.in_loop import in_loop, turns
+from tests.in_loop import in_loop, soon, turns
 from vsync.errors import RequestFailed
 
 
@@ -27,7 +26,7 @@ async def test_async_with_gives_the_handle_and_releases_it() -> None:
         assert not held.valid
         assert channel.verbs() == ["lock", "unlock"]
         asked = channel.last("lock")
-        assert (asked["name"], asked["timeout_us"]) == (b"reports/nightly", 10_000_000)
+        assert asked["name"] == b"reports/nightly"
         assert not asked.get("noqueue")
         async with locks.shared("x") as reader, locks.exclusive("y") as writer:
             assert (reader.mode, writer.mode) == (dlm.Mode.PR, dlm.Mode.EX)
@@ -93,51 +92,38 @@ async def test_tries_and_refusals() -> None:
 
 
 @in_loop
-async def test_a_time_out_cancels_and_waits_for_the_outcome() -> None:
+async def test_the_node_counts_the_time_out() -> None:
     async with opened() as (channel, locks):
-        channel.script["lock"] = lambda args: channel.PENDING
-        task = asyncio.create_task(locks.acquire("x", timeout=0.01))
-        h = (await channel.sent_once("cancel"))["h"]
-        channel.answer(h, RequestFailed("canceled", "withdrawn"))
+        channel.script["lock"] = lambda args: RequestFailed("timeout", "too late")
         with pytest.raises(dlm.LockTimeout) as caught:
-            await task
-        assert caught.value.timeout == 0.01
-        assert channel.verbs() == ["lock", "cancel"]
+            await locks.acquire("x", timeout=100)
+        assert (caught.value.timeout, caught.value.reason) == (100, "held")
+        assert 50_000_000 < channel.last("lock")["timeout_us"] <= 100_000_000
+        assert channel.verbs() == ["lock"]
 
 
+@pytest.mark.usefixtures("impatient")
 @in_loop
-async def test_a_grant_that_overtakes_the_cancel_is_released() -> None:
-    async with opened() as (channel, locks):
-        channel.script["lock"] = lambda args: channel.PENDING
-        task = asyncio.create_task(locks.acquire("x", timeout=0.01))
-        h = (await channel.sent_once("cancel"))["h"]
-        channel.answer(h, channel.grant({"mode": 5}))
-        with pytest.raises(dlm.LockTimeout):
-            await task
-        assert channel.verbs() == ["lock", "cancel", "unlock"]
-
-
-@in_loop
-async def test_a_cancel_without_outcome_is_left_behind_and_its_grant_released(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(session_module, "CANCEL_GRACE_S", 0.01)
+async def test_a_request_without_outcome_is_withdrawn_and_a_late_grant_ignored() -> None:
     async with opened() as (channel, locks):
         channel.script["lock"] = lambda args: channel.PENDING
         with pytest.raises(dlm.LockTimeout):
             await locks.acquire("x", timeout=0.01)
-        assert "unlock" not in channel.verbs()
-        channel.answer(channel.last("lock")["h"], channel.grant({"mode": 5}))
-        assert channel.verbs()[-1] == "unlock"
+        h = channel.last("lock")["h"]
+        assert channel.sent[-1] == ("unlock", {"h": h})
+        channel.answer(h, channel.grant({"mode": 5}))
+        assert channel.verbs() == ["lock", "unlock"]
+        assert not locks.session.handles()
 
 
+@pytest.mark.usefixtures("impatient")
 @in_loop
-async def test_a_daemon_that_does_not_answer_a_try_counts_as_no(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(session_module, "TRY_PATIENCE_S", 0.01)
-    monkeypatch.setattr(session_module, "CANCEL_GRACE_S", 0.01)
+async def test_a_try_at_a_silent_daemon_does_not_say_taken() -> None:
     async with opened() as (channel, locks):
-        channel.script["lock"] = lambda args: channel.PENDING
-        assert await locks.try_lock("x") is None
+        channel.script["lock"] = channel.script["waiting"] = lambda args: channel.PENDING
+        with pytest.raises(dlm.NotConnected, match="does not answer"):
+            await locks.try_lock("x")
+        assert channel.verbs()[-1] == "unlock"
 
 
 # -- cancelled tasks
@@ -156,9 +142,9 @@ async def test_a_cancelled_wait_is_withdrawn() -> None:
         task = asyncio.create_task(locks.acquire("x"))
         h = (await channel.sent_once("lock"))["h"]
         await cancelled(task)
-        assert channel.sent[-1] == ("cancel", {"h": h})
+        assert channel.sent[-1] == ("unlock", {"h": h})
         channel.answer(h, RequestFailed("canceled", "withdrawn"))
-        assert channel.verbs() == ["lock", "cancel"]
+        assert channel.verbs() == ["lock", "unlock"]
 
 
 @in_loop
@@ -207,9 +193,9 @@ async def test_the_time_outs_of_asyncio(how: str) -> None:
                 async with asyncio.timeout(0.01):
                     await locks.acquire("x")
         assert not isinstance(caught.value, dlm.DLMError)
-        assert channel.verbs() == ["lock", "cancel"]
+        assert channel.verbs() == ["lock", "unlock"]
         channel.answer(channel.last("lock")["h"], channel.grant({"mode": 5}))
-        assert channel.verbs() == ["lock", "cancel", "unlock"]
+        assert channel.verbs() == ["lock", "unlock"]
 
 
 @in_loop
@@ -226,7 +212,7 @@ async def test_a_group_of_tasks_that_fails_leaves_no_contender() -> None:
                 for name in "abc":
                     group.create_task(locks.acquire(name))
                 group.create_task(fails())
-        assert channel.verbs() == ["lock"] * 3 + ["cancel"] * 3
+        assert channel.verbs() == ["lock"] * 3 + ["unlock"] * 3
 
 
 # -- releasing
@@ -292,20 +278,19 @@ async def test_a_cancelled_body_releases() -> None:
 @pytest.mark.parametrize("wait", [False, True])
 @in_loop
 async def test_a_release_while_another_task_converts(wait: bool) -> None:
-    """The node refuses an unlock while it converts: the conversion is withdrawn first."""
+    """The unlock ends the conversion as well."""
     async with opened() as (channel, locks):
         held = await locks.acquire("x", dlm.Mode.PR)
         channel.script["convert"] = lambda args: channel.PENDING
         converting = asyncio.create_task(held.convert(dlm.Mode.EX))
         await channel.sent_once("convert")
         releasing = asyncio.create_task(held.release(wait))
-        await channel.sent_once("cancel")
-        assert releasing.done() is False
+        await channel.sent_once("unlock")
         channel.answer(held.serial, RequestFailed("canceled", "withdrawn"))
         with pytest.raises(dlm.LockCancelled):
             await converting
         await releasing
-        assert channel.verbs() == ["lock", "convert", "cancel", "unlock"]
+        assert channel.verbs() == ["lock", "convert", "unlock"]
 
 
 # -- converting
@@ -400,11 +385,12 @@ async def test_a_cancelled_wait_for_several_is_withdrawn_as_a_whole() -> None:
         task = asyncio.create_task(locks.acquire_all("a", "b"))
         asked = await channel.sent_once("lock_all")
         await cancelled(task)
-        assert channel.last("cancel") == {"h": asked["h"]}
+        assert channel.verbs() == ["lock_all", "unlock_all"]
         channel.answer(asked["h"], grant_all(channel, asked))
         assert channel.last("unlock_all") == {"locks": [{"h": asked["h"]}, {"h": asked["h"] + 1}]}
 
 
+@pytest.mark.usefixtures("impatient")
 @in_loop
 async def test_several_without_a_lease_are_given_back() -> None:
     async with opened() as (channel, locks):
@@ -418,7 +404,7 @@ async def test_several_without_a_lease_are_given_back() -> None:
 
 
 @in_loop
-async def test_a_part_that_converts_is_released_after_its_conversion() -> None:
+async def test_a_part_that_converts_is_released_with_the_others() -> None:
     async with opened() as (channel, locks):
         channel.script["lock_all"] = lambda args: grant_all(channel, args)
         held = await locks.acquire_all("a", "b")
@@ -427,11 +413,11 @@ async def test_a_part_that_converts_is_released_after_its_conversion() -> None:
         await channel.sent_once("convert")
         await held.release()
         assert held.released
-        assert channel.last("unlock_all") == {"locks": [{"h": held["a"].serial}]}
+        assert channel.last("unlock_all") == {"locks": [{"h": held["a"].serial}, {"h": held["b"].serial}]}
         channel.answer(held["b"].serial, RequestFailed("canceled", "withdrawn"))
         with pytest.raises(dlm.LockCancelled):
             await task
-        assert channel.sent[-1] == ("unlock", {"h": held["b"].serial})
+        assert channel.verbs() == ["lock_all", "convert", "unlock_all"]
 
 
 # -- whose it is
@@ -472,13 +458,13 @@ async def test_a_transaction_is_that_of_the_task_and_its_children() -> None:
 
 
 @in_loop
-async def test_a_client_that_is_not_open_says_so() -> None:
-    locks = dlm.AsyncClient()
+async def test_a_client_that_is_not_open_says_so(tmp_path: Any) -> None:
+    locks = dlm.AsyncClient(tmp_path / "nobody.sock")
     assert repr(locks) == "<dlm.AsyncClient not open>"
-    with pytest.raises(dlm.NotConnected, match=r"async with dlm\.AsyncClient"):
+    with pytest.raises(dlm.NotConnected, match="start vsyncd"):
         await locks.acquire("x")
-    await locks.close()
     assert not locks.closed
+    await locks.close()
 
 
 @in_loop
@@ -508,7 +494,7 @@ async def test_handles_are_marked_lost_before_the_channel_is_closed() -> None:
     assert locks.closed
     with pytest.raises(dlm.NotConnected):
         await locks.acquire("x")
-    with pytest.raises(RuntimeError, match="was opened before"):
+    with pytest.raises(dlm.NotConnected):  # it has only this channel
         await locks.open()
 
 
@@ -539,7 +525,7 @@ async def test_a_client_of_another_loop() -> None:
 
 
 @in_loop
-async def test_nothing_works_in_a_forked_child() -> None:
+async def test_a_forked_child_cannot_use_the_locks_of_its_parent() -> None:
     async with opened() as (_, locks):
         held = await locks.acquire("x")
         reader, writer = os.pipe()
@@ -547,15 +533,15 @@ async def test_nothing_works_in_a_forked_child() -> None:
         if child == 0:
             told = b"?"
             try:
-                uses: list[Any] = [held.check, held.release, lambda: held.valid, lambda: held.lost.is_set()]
-                uses += [lambda: locks.acquire("y").send(None), lambda: locks.close().send(None)]
+                assert (held.valid, held.lost.reason) == (False, "forked")
+                uses: list[Any] = [held.check, held.release, lambda: asyncio.run(locks.acquire("y"))]
                 told = bytes(48 + _raises_forked(use) for use in uses)
             finally:
                 os.write(writer, told)
                 os._exit(0)
         os.close(writer)
         with open(reader, "rb") as pipe:
-            assert pipe.read() == b"111111"
+            assert pipe.read() == b"111"
         assert os.waitpid(child, 0)[1] == 0
         await held.release()
 
@@ -569,12 +555,11 @@ def _raises_forked(use: Any) -> bool:
 
 
 @in_loop
-async def test_a_handle_that_nobody_can_release_any_more_says_so() -> None:
-    async with opened() as (_, locks):
-        held = await locks.acquire("x")
-        with pytest.warns(ResourceWarning, match="nobody can release <AsyncHeld 'x'"):  # noqa: PT031
-            del held
-            gc.collect()
+async def test_a_handle_that_nobody_can_release_any_more_says_so(caplog: pytest.LogCaptureFixture) -> None:
+    async with opened() as (channel, locks):
+        await locks.acquire("dropped")
+        await soon(lambda: "lock 'dropped' stays held" in caplog.text)
+        assert channel.verbs() == ["lock"]
 
 
 @in_loop

@@ -316,7 +316,7 @@ async def test_a_request_in_the_body_is_withdrawn() -> None:
                 asyncio.get_running_loop().call_later(0.01, lose, channel, held)
                 await locks.acquire("y")
         assert caught.value.name == b"x"
-        assert channel.verbs() == ["lock", "lock", "cancel", "unlock"]
+        assert channel.verbs() == ["lock", "lock", "unlock", "unlock"]
 
 
 @in_loop

@@ -96,7 +96,7 @@ async def test_lost_wait_gives_up_in_time_and_leaves_nothing() -> None:
         with pytest.raises(asyncio.CancelledError):
             await task
         assert not locks.session.watch._entries
-        assert locks.session.watch._timer is None
+        assert locks.session.changed.listeners == {locks.session.watch.notice}
         await held.release()
 
 
@@ -127,7 +127,7 @@ async def test_a_lease_that_is_renewed_is_watched_on() -> None:
             looks += 1
             return page()
 
-        channel.lease_deadline = look  # type: ignore[method-assign]
+        locks.session.lease = look
         await soon(lambda: looks > 4, "more looks: the deadline as it was has passed in real time")
         assert not task.done()
         channel.now += 5_000

@@ -266,30 +266,19 @@ def test_a_lockspace_that_is_closed_keeps_nothing(channel: Any, locks: dlm.Clien
     assert [entry.key[0] for entry in locks.session.cache.locks.entries.values()] == ["default"]
 
 
-def test_a_child_of_the_process_has_nothing_of_it(locks: dlm.Client, in_thread: Any) -> None:
-    """Although another thread of the parent is in the middle of something at the fork."""
+def test_a_child_of_the_process_has_nothing_of_it(locks: dlm.Client) -> None:
+    locks.acquire("idle", cache=True).release()
     locks.acquire("x", cache=True).release()
     held = locks.acquire("x", cache=True)
-    inside, leave = threading.Event(), threading.Event()
-
-    def busy() -> None:
-        with locks.session.cache._guard:
-            inside.set()
-            leave.wait(20)
-
-    thread = in_thread(busy)
-    assert inside.wait(20)
     child = os.fork()
     if not child:
         refused = 0
-        for call in (held.release, lambda: held.convert(Mode.PR), lambda: locks.acquire("x", cache=True)):
+        for call in (held.release, lambda: held.convert(Mode.PR), lambda: locks.acquire("idle", cache=True)):
             try:
                 call()
             except dlm.ForkedProcess:
                 refused += 1
         os._exit(refused)
-    leave.set()
-    thread.outcome()
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 3
     held.release()
 
@@ -299,10 +288,14 @@ def test_what_is_idle_for_long_is_given_back_and_then_no_thread_is_left(
 ) -> None:
     kept: LockCache = locks.session.cache
     monkeypatch.setattr(kept.locks, "patience", 20_000)
+    before = set(threading.enumerate())
+
+    def workers() -> list[threading.Thread]:
+        return [t for t in set(threading.enumerate()) - before if t.name == "dlm-cache" and t.is_alive()]
+
     held = locks.acquire("x", cache=True)
     held.release()
-    thread = kept._thread
-    assert thread is not None
+    thread = until(workers)[0]
     channel.now += 19_999
     thread.join(0.1)
     assert channel.verbs() == ["lock"]
@@ -311,7 +304,7 @@ def test_what_is_idle_for_long_is_given_back_and_then_no_thread_is_left(
     thread.join(20)
     assert not thread.is_alive()
     locks.acquire("x", cache=True).release()
-    assert kept._thread not in (None, thread)
+    until(workers)
 
 
 def test_there_is_a_limit_of_idle_locks(channel: Any, locks: dlm.Client, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -348,7 +341,7 @@ def test_an_interrupt_leaves_no_lock_behind(
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-        patch.setattr(dlm.Held, "again", interrupted)
+        patch.setattr(locks.session, "register", interrupted)
         locks.acquire("x", cache=True)
     assert channel.verbs() == ["lock", "unlock"]
     again = locks.acquire("x", cache=True)
@@ -367,9 +360,13 @@ def test_only_plain_locks_are_kept(locks: dlm.Client, wrong: dict[str, Any]) -> 
         locks.acquire("x", cache=True, **wrong)
 
 
-def test_a_reentrant_lock_is_not_kept(locks: dlm.Client) -> None:
-    with pytest.raises(dlm.InvalidRequest):
-        locks.lock("x", reentrant=True, cache=True)  # type: ignore[call-overload]
+def test_a_reentrant_lock_can_be_kept(channel: Any, locks: dlm.Client) -> None:
+    lock = locks.lock("x", reentrant=True, cache=True)
+    for _ in range(2):
+        with lock as outer, lock as inner:
+            assert inner is outer
+        assert outer.released
+    assert channel.verbs() == ["lock"]
 
 
 def test_a_try_has_more_patience_than_the_daemon_with_a_silent_holder() -> None:

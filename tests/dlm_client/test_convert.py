@@ -95,30 +95,28 @@ def test_a_conversion_that_times_out(channel: Any, locks: dlm.Client, in_thread:
         held.convert(Mode.EX)
 
 
-def test_a_conversion_granted_before_its_cancel_is_granted(channel: Any, locks: dlm.Client, in_thread: Any) -> None:
+@pytest.mark.usefixtures("impatient")
+def test_a_conversion_granted_before_its_cancel_changes_the_mode(channel: Any, locks: dlm.Client) -> None:
     channel.script["convert"] = lambda args: channel.PENDING
     with locks.shared("x") as held:
-        thread = in_thread(lambda: held.convert(Mode.EX, timeout=0.01))
+        with pytest.raises(dlm.LockTimeout):  # the node has not kept the time-out
+            held.convert(Mode.EX, timeout=0.01)
         channel.wait_sent("cancel")
         channel.answer(held.serial, channel.grant({"mode": 5}))
-        thread.outcome()
         assert held.mode is Mode.EX
 
 
-def test_release_during_a_conversion_unlocks_when_that_is_over(
-    channel: Any, locks: dlm.Client, in_thread: Any
-) -> None:
+def test_release_during_a_conversion_ends_both(channel: Any, locks: dlm.Client, in_thread: Any) -> None:
     channel.script["convert"] = lambda args: channel.PENDING
     held = locks.acquire("x", Mode.PR)
     thread = in_thread(lambda: held.convert(Mode.EX))
     channel.wait_sent("convert")
     held.release()
-    assert channel.verbs() == ["lock", "convert", "cancel"]
+    assert channel.verbs() == ["lock", "convert", "unlock"]
     assert not held.valid
     channel.answer(held.serial, RequestFailed("canceled", "withdrawn"))
     with pytest.raises(dlm.LockCancelled):
         thread.outcome()
-    channel.wait_sent("unlock")
 
 
 def test_a_lock_lost_during_its_conversion(channel: Any, locks: dlm.Client) -> None:

@@ -23,6 +23,7 @@ SAMPLES = [
     (dlm.LockCancelled("withdrawn", name=b"x"), dlm.LockError),
     (dlm.ForkedProcess("fork"), RuntimeError),
     (dlm.NotConnected("nobody", url="unix:///nowhere"), ConnectionError),
+    (dlm.SessionLost("restarted"), dlm.NotConnected),
     (dlm.NoQuorum("alone"), dlm.NotConnected),
     (dlm.InvalidRequest("name too long", code="name", rule="E2"), ValueError),
     (dlm.NotSupported("no ranges", code="not_supported", rule="E13"), dlm.InvalidRequest),

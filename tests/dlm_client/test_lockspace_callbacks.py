@@ -38,11 +38,13 @@ def notes(seen: Seen) -> dict[str, Callable[..., None]]:
 def test_the_completion_comes_before_the_advice_for_its_grant(channel: Any, space: Lockspace) -> None:
     """A1, B7: also when both arrive before the request has been sent out to its end."""
 
-    def grant_and_advise(args: dict[str, Any]) -> Any:
-        channel.push("blocking", h=args["h"], mode=3)
-        return channel.grant(args)
+    request = channel.request
 
-    channel.script["lock"] = grant_and_advise
+    def grant_and_advise(service: str, verb: str, args: dict[str, Any], on_reply: Any, quick: bool) -> None:
+        request(service, verb, args, on_reply, quick)
+        channel.push("blocking", h=args["h"], mode=3)
+
+    channel.request = grant_and_advise
     seen: Seen = []
     space.lock(Mode.EX, "x", astarg="a", **notes(seen))
     assert seen == []  # nothing runs before dispatch
@@ -208,18 +210,28 @@ def test_nothing_is_called_after_close(channel: Any, space: Lockspace, lost: See
 
 
 def test_owner_transaction_and_time_out_are_sent(channel: Any, locks: dlm.Client, space: Lockspace) -> None:
-    space.lock(Mode.PR, "x", Flag.HEADQUE | Flag.TIMEOUT, timeout=1.5)
+    space.lock(Mode.PR, "x", Flag.HEADQUE | Flag.TIMEOUT, timeout=1500)
     args = channel.last("lock")
-    assert (args["xid"], args["owner"], args["timeout_us"], args["headque"]) == (0, 0, 1_500_000, True)
+    assert (args["xid"], args["owner"], args["timeout_us"], args["headque"]) == (
+        0,
+        0,
+        pytest.approx(1.5e9, rel=0.02),
+        True,
+    )
     assert "timeout" not in args
     with locks.transaction():
         lkid = space.lock(Mode.PR, "x", xid=77, timeout=0).lkid
     args = channel.last("lock")
     assert (args["xid"], args["noqueue"]) == (77, True)
     assert "timeout_us" not in args
-    space.convert(lkid, Mode.EX, Flag.QUECVT, timeout=2)
+    space.convert(lkid, Mode.EX, Flag.QUECVT, timeout=2000)
     args = channel.last("convert")
-    assert (args["h"], args["mode"], args["timeout_us"], args["quecvt"]) == (lkid, 5, 2_000_000, True)
+    assert (args["h"], args["mode"], args["timeout_us"], args["quecvt"]) == (
+        lkid,
+        5,
+        pytest.approx(2e9, rel=0.02),
+        True,
+    )
     for wrong in (-1, float("nan")):
         with pytest.raises(ValueError, match="timeout"):
             space.lock(Mode.PR, "x", timeout=wrong)

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 import dlm
+from tests.vsync.support import until
 
 
 def test_a_push_ends_the_handle_and_leaving_the_body_raises(channel: Any, locks: dlm.Client) -> None:
@@ -143,7 +144,7 @@ def test_a_grant_that_is_ahead_of_the_page_waits_for_it(channel: Any, locks: dlm
         page: tuple[int, int] = channel.page
         return page
 
-    channel.lease_deadline = look
+    locks.session.lease = look
     thread = in_thread(lambda: locks.acquire("x"))
     assert looked.wait(20)
     assert thread.is_alive()
@@ -321,8 +322,6 @@ def test_a_watched_handle_need_not_be_kept(channel: Any, locks: dlm.Client) -> N
     assert called.wait(20)
 
 
-def test_a_handle_that_nobody_can_release_any_more_says_so(locks: dlm.Client) -> None:
-    held = locks.acquire("x")
-    with pytest.warns(ResourceWarning, match="nobody can release"):  # noqa: PT031 - both lines are the act
-        del held
-        gc.collect()
+def test_a_handle_that_nobody_can_release_any_more_says_so(locks: dlm.Client, caplog: Any) -> None:
+    locks.acquire("dropped")
+    until(lambda: "lock 'dropped' stays held" in caplog.text)

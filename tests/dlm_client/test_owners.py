@@ -85,9 +85,9 @@ def test_nonsense_is_no_transaction(locks: dlm.Client) -> None:
 def test_the_node_counts_time_outs(channel: Any, locks: dlm.Client, refused: type[RequestFailed]) -> None:
     channel.script["lock"] = lambda args: refused("timeout", "too long")
     with pytest.raises(dlm.LockTimeout) as caught:
-        locks.acquire("x", timeout=2.5)
-    assert caught.value.timeout == 2.5
-    assert channel.last("lock")["timeout_us"] == 2_500_000
+        locks.acquire("x", timeout=2500)
+    assert caught.value.timeout == 2500
+    assert channel.last("lock")["timeout_us"] == pytest.approx(2.5e9, rel=0.02)
     assert channel.verbs() == ["lock"]
     channel.script["lock"] = channel.grant
     held = locks.acquire("x")
@@ -100,9 +100,7 @@ def test_the_node_counts_time_outs(channel: Any, locks: dlm.Client, refused: typ
 
 
 @pytest.mark.parametrize("flag", [Flag.CANCEL, Flag.CONVERT, Flag.VALBLK, Flag.IVVALBLK, Flag.FORCEUNLOCK])
-def test_flags_of_the_low_level_are_not_for_the_friendly_one(
-    channel: Any, locks: dlm.Client, flag: Flag
-) -> None:
+def test_flags_of_the_low_level_are_not_for_the_friendly_one(channel: Any, locks: dlm.Client, flag: Flag) -> None:
     with pytest.raises(dlm.InvalidRequest, match="Lockspace"):
         locks.acquire("x", flags=flag)
     with locks.acquire("x") as held, pytest.raises(dlm.InvalidRequest, match="Lockspace"):

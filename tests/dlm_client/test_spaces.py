@@ -12,6 +12,7 @@ import dlm
 import vsync
 from dlm import Mode
 from dlm.plugin import service
+from dlm.session.flows import run
 from tests.vsync.support import ALONE
 from vsync.transport.memory import MemoryHub
 
@@ -83,7 +84,7 @@ def test_a_transaction_covers_all_spaces_of_the_session(node: vsync.Node) -> Non
     with dlm.Client(node) as locks:
         web = locks.space("web")
         with web.transaction() as tx:
-            assert web.session.identity(None)["xid"] == locks.session.identity(None)["xid"] == tx.xid
+            assert web.session.identity(None)[0] == locks.session.identity(None)[0] == tx.xid
 
 
 def test_exclusive_creation(node: vsync.Node) -> None:
@@ -196,9 +197,8 @@ def test_the_node_counts_the_time_out(node: vsync.Node) -> None:
     """And withdraws the request by itself, also if the client stands still."""
     with dlm.Client(node) as one, dlm.Client(node) as two, one.acquire("x"):
         request = {"h": 900, "name": b"x", "mode": 5, "timeout_us": 50_000, "owner": 1}
-        future = two.session.start("lock", request)
         with pytest.raises(dlm.LockTimeout):
-            two.session.result(future, b"x", 0.05)
+            run(two.session.call("lock", request))
         info = one.show("x")
         assert info is not None
         assert info.waiters == ()

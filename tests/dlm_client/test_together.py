@@ -15,7 +15,6 @@ from dlm import Mode
 from dlm.plugin import service
 from tests.dlm_client.conftest import FakeChannel, InThread
 from tests.vsync.support import ALONE
-from vsync.errors import RequestFailed
 from vsync.transport.memory import MemoryHub
 
 
@@ -146,9 +145,7 @@ def test_opposite_orders_do_not_block_each_other(one: dlm.Client, two: dlm.Clien
                     counts[name] += 1
 
     orders = [names, names[::-1], names[:2], names[1:], names[1::-1]]
-    threads = [
-        threading.Thread(target=work, args=(client, order)) for client in (one, two) for order in orders
-    ]
+    threads = [threading.Thread(target=work, args=(client, order)) for client in (one, two) for order in orders]
     for thread in threads:
         thread.start()
     for thread in threads:
@@ -230,10 +227,10 @@ def grant_all(channel: FakeChannel) -> Callable[[dict[str, Any]], Any]:
 
 def test_one_request_and_one_message_back(channel: FakeChannel, locks: dlm.Client) -> None:
     channel.script["lock_all"] = grant_all(channel)
-    with locks.all("b", "a", timeout=2) as held:
+    with locks.all("b", "a", timeout=2000) as held:
         args = channel.last("lock_all")
         assert args["locks"] == [(b"a", 5), (b"b", 5)]  # sorted: the handles follow the names
-        assert args["timeout_us"] == 2_000_000
+        assert args["timeout_us"] == pytest.approx(2e9, rel=0.02)
         assert held[1].serial == args["h"]
         assert held[0].serial == args["h"] + 1
     assert channel.verbs()[-2:] == ["lock_all", "unlock_all"]
@@ -260,18 +257,19 @@ def test_handles_follow_each_other_whoever_else_asks(channel: FakeChannel, locks
     assert len({serial for three in serials for serial in three}) == 3 * 800
 
 
+@pytest.mark.usefixtures("impatient")
 def test_giving_up_withdraws_all(channel: FakeChannel, locks: dlm.Client) -> None:
     channel.script["lock_all"] = lambda args: FakeChannel.PENDING
-    channel.script["cancel"] = lambda args: channel.answer(args["h"], RequestFailed("canceled", "so it is")) or {}
     with pytest.raises(dlm.LockTimeout):
         locks.acquire_all("a", "b", timeout=0.01)
-    assert "unlock_all" not in channel.verbs()
+    h = channel.last("lock_all")["h"]
+    assert channel.last("unlock_all") == {"locks": [{"h": h}, {"h": h + 1}]}
 
 
 def test_a_late_grant_is_given_back_as_a_whole(channel: FakeChannel, locks: dlm.Client) -> None:
     channel.script["lock_all"] = lambda args: FakeChannel.PENDING
-    channel.script["cancel"] = (
-        lambda args: channel.answer(args["h"], grant_all(channel)(channel.last("lock_all"))) or {}
+    channel.script["cancel"] = lambda args: (
+        channel.answer(args["h"], grant_all(channel)(channel.last("lock_all"))) or {}
     )
     with pytest.raises(dlm.LockTimeout):
         locks.acquire_all("a", "b", timeout=0.01)

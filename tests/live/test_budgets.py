@@ -12,7 +12,6 @@ import itertools
 import sys
 from collections import deque
 from collections.abc import Callable
-from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
 from types import FrameType
@@ -220,7 +219,7 @@ def test_steps_of_a_pair_of_a_lock_that_is_kept() -> None:
 
 def test_steps_of_a_message_in_the_program() -> None:
     """Sent among many, and taken among many."""
-    out = SendBuffer(lambda batch, order: Future())
+    out = SendBuffer(lambda batch, order, on_reply: None)
 
     def send() -> None:
         for _ in range(500):

@@ -1,4 +1,4 @@
-"""Events of a group, taken by the thread that iterates: who reads them, and that each comes once and in order."""
+"""Events of a group, taken by the thread that iterates: each comes once and in order."""
 
 from __future__ import annotations
 
@@ -11,18 +11,16 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-import msgpack
 import pytest
 
 from tests.vsync.served import Served
 from tests.vsync.support import until
-from tests.vsync.test_turns import NEVER_S, Counting
 from vsync.client.client import Client
 from vsync.client.events import Message
 from vsync.client.group import Group
 from vsync.core.core import Push, Reply
 from vsync.errors import NotConnected
-from vsync.ipc import reader as shared_reader
+from vsync.ipc.socket_channel import SocketChannel
 
 ME = {"node": 1, "session": 1, "name": "me", "pid": 1}
 
@@ -48,12 +46,8 @@ def served(tmp_path: Path) -> Iterator[Served]:
 
 
 @pytest.fixture
-def client(served: Served, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
-    """Its reader thread rests, and does not look by itself."""
-    with contextlib.closing(Client(Counting(str(served.path)))) as client:
-        monkeypatch.setattr(shared_reader, "ASIDE_S", NEVER_S)
-        for _ in range(3 * shared_reader.RUN):
-            client.channel.call("fake", "echo", {}, 20)
+def client(served: Served) -> Iterator[Client]:
+    with contextlib.closing(Client(SocketChannel(str(served.path)))) as client:
         yield client
 
 
@@ -63,18 +57,7 @@ def body(group: Group) -> bytes:
     return event.data
 
 
-def test_a_message_is_one_system_call_each_way_and_wakes_no_other_thread(client: Client) -> None:
-    group = client.join("g")
-    assert isinstance(client.channel, Counting)
-    client.channel.read_by.clear()
-    for n in range(100):
-        group.send(b"%d" % n)
-        assert body(group) == b"%d" % n
-    assert set(client.channel.read_by) == {"MainThread"}
-    assert len(client.channel.read_by) <= 200  # answer and message may come apart
-
-
-def test_threads_that_iterate_read_for_each_other(client: Client) -> None:
+def test_threads_iterate_side_by_side(client: Client) -> None:
     groups = [client.join(f"g{n}") for n in range(4)]
 
     def work(group: Group) -> None:
@@ -98,7 +81,7 @@ def test_the_end_of_the_session_ends_the_iteration(client: Client) -> None:
     group = client.join("g")
     with ThreadPoolExecutor(1) as pool:
         waiting = pool.submit(next, group)
-        until(lambda: client.channel.shared_reader is not None and client.channel.shared_reader._seat)
+        until(waiting.running)
         client.close()
         with pytest.raises(NotConnected):
             waiting.result(20)
@@ -110,8 +93,8 @@ class Interrupted(BaseException):
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # in a weak reference's callback
 @pytest.mark.timeout(120, method="thread")  # SIGALRM, by which others are bounded, is its own
-def test_an_interrupted_reader_neither_loses_nor_doubles_an_event(client: Client) -> None:
-    """This thread reads for another one, who counts, and is interrupted anywhere."""
+def test_an_interrupted_caller_neither_loses_nor_doubles_an_event(client: Client) -> None:
+    """This thread is interrupted anywhere, while another one counts."""
     counted, own = client.join("counted"), client.channel
     stop, got, armed = threading.Event(), list[bytes](), list[int]()
 
@@ -148,13 +131,3 @@ def test_an_interrupted_reader_neither_loses_nor_doubles_an_event(client: Client
     assert not thread.is_alive()
     assert len(got) > 100
     assert got == [b"%d" % n for n in range(len(got))]
-
-
-def test_an_event_that_came_twice_counts_once(client: Client) -> None:
-    """The frame was dealt with, and before it was taken from the inbox its reader was interrupted."""
-    group = client.join("g")
-    data = {"group": "g", "sender": ME, "seq": "1:1", "batch": msgpack.packb([b"once"])}
-    for _ in range(2):
-        group.on_push("messages", data)
-    group.send(b"next")
-    assert [body(group), body(group)] == [b"once", b"next"]

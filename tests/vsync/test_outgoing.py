@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import threading
-from concurrent.futures import Future
-from typing import Any
 
 import msgpack
 import pytest
@@ -12,6 +10,7 @@ import pytest
 from vsync.client import send_buffer as outgoing
 from vsync.client.send_buffer import SendBuffer
 from vsync.errors import Backpressure, MessageTooLarge, NotConnected, NotMember, RequestFailed
+from vsync.ipc.channel import OnReply
 from vsync.types import MAX_MESSAGE
 
 
@@ -19,23 +18,21 @@ class Wire:
     """Requests as they leave, answered by hand."""
 
     def __init__(self) -> None:
-        self.requests: list[tuple[list[bytes], str, Future[Any]]] = []
+        self.requests: list[tuple[list[bytes], str, OnReply]] = []
         self.over = False
         self.out = SendBuffer(self.transmit)
 
-    def transmit(self, batch: bytes, order: str) -> Future[Any]:
+    def transmit(self, batch: bytes, order: str, on_reply: OnReply) -> None:
         if self.over:
             raise NotConnected("the daemon has gone")
-        future: Future[Any] = Future()
-        self.requests.append((msgpack.unpackb(batch), order, future))
-        return future
+        self.requests.append((msgpack.unpackb(batch), order, on_reply))
 
     def send(self, *texts: bytes, order: str = "agreed") -> None:
         for text in texts:
             self.out.add(text, order, None)
 
     def accept(self) -> None:
-        self.requests[-1][2].set_result({})
+        self.requests[-1][2]({}, None)
 
     @property
     def batches(self) -> list[list[bytes]]:
@@ -121,7 +118,7 @@ def test_flush_waits_until_all_is_accepted(wire: Wire) -> None:
 )  # fmt: skip
 def test_what_became_of_an_earlier_message_is_raised_later(wire: Wire, error: Exception, kind: type) -> None:
     wire.send(b"one", b"two")
-    wire.requests[-1][2].set_exception(error)
+    wire.requests[-1][2](None, error)
     with pytest.raises(kind):
         wire.send(b"three")
     with pytest.raises(kind):

@@ -9,11 +9,10 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
-from dlm.aio.notifier import notifiers_of
 
 import dlm
 from dlm.recipes import Leader
-from tests.in_loop import in_loop, turns
+from tests.in_loop import in_loop, soon, turns
 
 LONG_S = 20.0
 Check = Callable[[dlm.Client, str], None]
@@ -192,8 +191,7 @@ async def _candidate_gives_up(three: Any, name: str) -> None:
             with pytest.raises(dlm.LockCancelled, match="resigned"):
                 await task
             await waiting(a, name, 0)
-        await turns()
-        assert not notifiers_of(b.session)._notifiers
+        await soon(lambda: not b.session.shared["group"].memberships, "leaving the group")
 
 
 def test_a_candidate_that_gives_up(three: Any, name: str, nothing_left: Check) -> None:

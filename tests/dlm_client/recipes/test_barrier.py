@@ -11,8 +11,9 @@ import pytest
 
 import dlm
 from dlm.recipes.barrier import _MAGIC, _STATE
-from dlm.recipes.notifier import group_of, notifiers_of
+from dlm.recipes.notifier import Notifier
 from dlm.session.deadline import Deadline
+from dlm.session.flows import Claims, run
 from tests.vsync.support import until
 
 InThread = Callable[[Callable[[], Any]], Any]
@@ -110,7 +111,7 @@ def test_an_interrupted_party_leaves_nothing(
         raise KeyboardInterrupt
 
     locks = three.client("a")
-    for place in ("dlm.recipes.notifier.Notifier.wait", "dlm.recipes.barrier.wait_any"):
+    for place in ("dlm.recipes.notifier.Notifier.wait", "dlm.session.requests.LockRequest.if_free"):
         with monkeypatch.context() as patch:
             patch.setattr(place, interrupted)
             with pytest.raises(KeyboardInterrupt):
@@ -139,7 +140,8 @@ def test_whoever_opens_it_and_dies_over_it(
     waits = in_thread(lambda: three.client("a").barrier(name, 2).wait(LONG_S))
     arrived(three.client("a"), name, 1, "the first party")
     last = three.client("c")
-    monkeypatch.setattr("dlm.recipes.notifier.Notifier.notify", lambda self: last.close())
+    abandon = Notifier.abandon  # which rings
+    monkeypatch.setattr(Notifier, "abandon", lambda self: last.close() if self.farewell else abandon(self))
     try:
         last.barrier(name, 2).wait(LONG_S)
     except dlm.DLMError:
@@ -173,7 +175,7 @@ def test_news_of_a_death_may_come_before_what_the_dead_did(three: Any, name: str
     waits = in_thread(lambda: locks.barrier(name, 2).wait(3 * LONG_S))
     arrived(locks, name, 1, "the first party")
     gate = opens.acquire(f"{name}/barrier", dlm.Mode.EX, LONG_S)
-    notifiers_of(dies.session).open(group_of("default", "barrier", name.encode()), Deadline(LONG_S))
+    run(Notifier.open(Claims(), dies.session, "barrier", name.encode(), Deadline(LONG_S)))
     dies.close()
     until(lambda: (info := opens.show(f"{name}/barrier")) and info.converting, "the party comes to look")
     gate.convert(dlm.Mode.NL, value=_STATE.pack(_MAGIC, 2, 1))
@@ -186,13 +188,18 @@ def test_who_looks_for_a_seat_has_none(three: Any, name: str, in_thread: InThrea
     locks, stray = three.client("a"), three.client("b")
     seats = [b"%s/barrier/0/%d" % (name.encode(), number) for number in range(3)]
     looks = [stray.acquire(seat, dlm.Mode.CR, LONG_S) for seat in seats]
-    assert locks.barrier(name, 3)._free(seats, Deadline(LONG_S)) == [0, 1, 2]  # nor do others who look
     waits = [in_thread(lambda node=node: three.client(node).barrier(name, 3).wait(LONG_S)) for node in "abc"]
     until(lambda: (info := stray.show(seats[0])) and info.waiters, "a party waits for a seat")
     for look in looks:
         look.release()
     assert sorted(thread.outcome() for thread in waits) == [0, 1, 2]
     nothing_left(locks, name)
+
+
+def test_seats_that_others_look_at_are_free(three: Any, name: str) -> None:
+    locks, stray = three.client("a"), three.client("b")
+    with stray.lock(f"{name}/barrier/0/1", dlm.Mode.CR, LONG_S), pytest.raises(dlm.LockTimeout):
+        locks.barrier(name, 2).wait(0.2)
 
 
 def test_another_number_of_parties_is_refused(three: Any, name: str, in_thread: InThread) -> None:

@@ -12,7 +12,7 @@ import pytest
 import dlm
 from dlm.recipes import Election, Leader, Term
 from dlm.recipes.election import _HEAD
-from dlm.recipes.notifier import notifiers_of
+from dlm.recipes.notifier import Notifier
 from tests.vsync.support import until
 
 InThread = Callable[[Callable[[], Any]], Any]
@@ -60,7 +60,7 @@ class Observer:
 
 
 def session(election: Election) -> int:
-    number: int = election._session.channel.welcome["session"]
+    number: int = election._client.session.channel.welcome["session"]
     return number
 
 
@@ -223,16 +223,15 @@ def test_observers_believe_only_who_is_there(three: Any, name: str, in_thread: I
         assert Observer(locks.election(name), in_thread).next() is None
 
 
-def test_a_resignation_that_meets_the_election(three: Any, name: str, nothing_left: Check) -> None:
+def test_a_resignation_that_meets_the_election(
+    three: Any, name: str, nothing_left: Check, monkeypatch: pytest.MonkeyPatch
+) -> None:
     election = three.client("a").election(name)
-    notifiers = notifiers_of(election._client.session)
-    send = notifiers.send
 
-    def resigned_meanwhile(group: str, wait: bool) -> None:
+    def resigned_meanwhile(_: Notifier) -> None:
         election._resigned += 1  # by a thread that does not see the term yet
-        send(group, wait)
 
-    notifiers.send = resigned_meanwhile  # type: ignore[method-assign]
+    monkeypatch.setattr(Notifier, "notify", resigned_meanwhile)
     with pytest.raises(dlm.LockCancelled):
         election.campaign(LONG_S)
     nothing_left(three.client("a"), name)
@@ -265,7 +264,7 @@ def test_observing_is_silent_while_nothing_changes(three: Any, name: str, in_thr
     assert watcher.next() is None
     asked = []
     look = election._look
-    election._look = lambda: asked.append(1) or look()  # type: ignore[method-assign]
+    election._look = lambda *args: asked.append(1) or look(*args)  # type: ignore[method-assign]
     for node in "bc":
         other = Observer(three.client(node).election(name), in_thread)
         assert other.next() is None

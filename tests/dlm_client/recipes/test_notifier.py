@@ -4,20 +4,21 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Mapping
-from concurrent.futures import Future
 from typing import Any
 
 import pytest
 
 import dlm
-from dlm.recipes.notifier import Notifiers, group_of
+from dlm.recipes.notifier import Notifier, group_of
 from dlm.session.deadline import Deadline
+from dlm.session.flows import Claims, run
 from dlm.session.session import Session
-from vsync.errors import NotConnected, RequestFailed
+from vsync.errors import RequestFailed
+from vsync.ipc.channel import OnReply
 
 InThread = Callable[[Callable[[], Any]], Any]
 NOW = Deadline(0)
-LONG = Deadline(1000)
+GROUP = group_of("default", "barrier", b"g")
 
 
 class Groups:
@@ -29,25 +30,24 @@ class Groups:
         self.welcome: Mapping[str, Any] = {"session": 7, "node": {"id": 1}}
         self.sent: list[str] = []
         self.answers: list[Exception | None] = []
-        self.pending: list[Future[Any]] = []
+        self.pending: list[OnReply] = []
         self.arrived = threading.Condition()
         self._handlers: dict[str, Callable[[str, Any], None]] = {}
         self.end: Callable[[str], None] = lambda reason: None
 
-    def start(self, service: str, verb: str, args: Mapping[str, Any]) -> Future[Any]:
+    def request(self, service: str, verb: str, args: Mapping[str, Any], on_reply: OnReply) -> None:
         assert service == "group"
-        future: Future[Any] = Future()
         answer = self.answers.pop(0) if self.answers else {}
-        if isinstance(answer, Exception):
-            future.set_exception(answer)
-        elif answer is None:
-            self.pending.append(future)
-        else:
-            future.set_result(answer)
+        if answer is None:
+            self.pending.append(on_reply)
         with self.arrived:
             self.sent.append(verb)
             self.arrived.notify_all()
-        return future
+        if answer is not None:
+            on_reply({}, answer or None)
+
+    def lease_deadline(self) -> tuple[int, int]:
+        return 1, 1
 
     def wait_sent(self, *verbs: str) -> None:
         with self.arrived:
@@ -59,7 +59,7 @@ class Groups:
     def on_close(self, handler: Callable[[str], None]) -> None:
         self.end = handler
 
-    def push(self, kind: str, group: str = "g", **data: Any) -> None:
+    def push(self, kind: str, group: str = GROUP, **data: Any) -> None:
         self._handlers["group"](kind, {"group": group, **data})
 
     def view(self, joined: str = "", left: str = "", primary: bool = True) -> None:
@@ -81,16 +81,20 @@ def groups() -> Groups:
 
 
 @pytest.fixture
-def notifiers(groups: Groups) -> Notifiers:
-    return Notifiers(Session(groups, "default", lambda: 0))  # type: ignore[arg-type]
+def session(groups: Groups) -> Session:
+    return dlm.Client.over(groups, clock_us=lambda: 0).session
 
 
-def test_what_counts_and_what_does_not(groups: Groups, notifiers: Notifiers) -> None:
-    notifier = notifiers.open("g", LONG)
+def opened(session: Session) -> Notifier:
+    return run(Notifier.open(Claims(), session, "barrier", b"g", Deadline(20)))
+
+
+def test_what_counts_and_what_does_not(groups: Groups, session: Session) -> None:
+    notifier = opened(session)
     for view in ({"joined": "join"}, {"left": "leave"}):
         groups.view(**view)
-        assert not notifier.wait(0, NOW), f"{view} is no news"
-    assert notifier.deaths == 0
+        assert not run(notifier.wait(0, NOW)), f"{view} is no news"
+    assert notifier.heard.deaths == 0
     news: list[dict[str, Any]] = [
         {"left": "procdown"},
         {"left": "nodedown"},
@@ -99,90 +103,73 @@ def test_what_counts_and_what_does_not(groups: Groups, notifiers: Notifiers) -> 
     ]
     for count, view in enumerate(news):
         groups.view(**view)
-        assert notifier.wait(count, NOW), f"{view} is news"
-    assert notifier.deaths == 2
-    assert not notifier.primary
+        assert run(notifier.wait(count, NOW)), f"{view} is news"
+    assert notifier.heard.deaths == 2
+    assert not notifier.heard.primary
     groups.push("message", data=b"")
     groups.push("message", group="another", data=b"")
-    assert notifier.notifications == 5
+    assert notifier.heard.notifications == 5
     groups.view(joined="join")
-    assert notifier.members == {(1, 7), (2, 9)}
+    assert notifier.heard.members == {(1, 7), (2, 9)}
 
 
-def test_users_share_and_the_last_one_leaves(groups: Groups, notifiers: Notifiers) -> None:
-    with notifiers.open("g", LONG) as one:
-        with notifiers.open("g", LONG) as two:
-            assert one is two
-        assert groups.sent == ["join"]
-    assert groups.sent == ["join", "leave"]
-    with notifiers.open("g", LONG) as later:
-        assert later is not one
-    assert groups.sent == ["join", "leave"] * 2
+def test_users_share_and_the_last_one_leaves(groups: Groups, session: Session) -> None:
+    one, two = opened(session), opened(session)
+    assert one.heard is two.heard
+    two.abandon()
+    one.notify()
+    groups.wait_sent("join", "send")
+    one.abandon()
+    groups.wait_sent("join", "send", "leave")
+    assert opened(session).heard is not one.heard
 
 
-def test_a_join_waits_for_the_leave_before(groups: Groups, notifiers: Notifiers, in_thread: InThread) -> None:
+def test_a_join_waits_for_the_leave_before(groups: Groups, session: Session, in_thread: InThread) -> None:
     groups.answers = [{}, None]  # type: ignore[list-item]
-    notifiers.open("g", LONG).close()
-    again = in_thread(lambda: notifiers.open("g", LONG))
+    opened(session).abandon()
+    groups.wait_sent("join", "leave")
+    again = in_thread(lambda: opened(session))
     assert groups.sent == ["join", "leave"]
-    groups.pending.pop().set_result({})
+    groups.pending.pop()({}, None)
     again.outcome()
     assert groups.sent == ["join", "leave", "join"]
 
 
-def test_a_leave_waits_for_a_join_that_was_interrupted(
-    groups: Groups, notifiers: Notifiers, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def interrupted(*_: Any) -> None:
-        raise KeyboardInterrupt
-
-    groups.answers = [None]
-    with monkeypatch.context() as patch:
-        patch.setattr(Notifiers, "_answer", interrupted)
-        with pytest.raises(KeyboardInterrupt):
-            notifiers.open("g", LONG)
-    assert groups.sent == ["join"]
-    groups.pending.pop().set_result({})
-    assert groups.sent == ["join", "leave"]
+@pytest.mark.usefixtures("impatient")
+def test_a_leave_waits_for_a_join_that_was_given_up(groups: Groups, session: Session) -> None:
+    groups.answers, claims = [None], Claims()
+    with pytest.raises(dlm.LockTimeout, match="in time"):
+        run(Notifier.open(claims, session, "barrier", b"g", Deadline(0.01)))
+    groups.wait_sent("join")
+    claims.abandon()
+    groups.pending.pop()({}, None)
+    groups.wait_sent("join", "leave")
 
 
-def test_a_join_that_takes_too_long(groups: Groups, notifiers: Notifiers) -> None:
-    groups.answers = [None]
-    with pytest.raises(dlm.LockTimeout, match=r"within 0\.0[01]\d* s"):
-        notifiers.open("g", Deadline(0.01))
-    groups.pending.pop().set_result({})
-    assert groups.sent == ["join", "leave"]
-
-
-def test_a_refused_join_is_told(groups: Groups, notifiers: Notifiers) -> None:
+def test_a_refused_join_is_told(groups: Groups, session: Session) -> None:
     groups.answers = [RequestFailed("too_many", "the processes of this node are in too many groups")]
     with pytest.raises(dlm.DLMError, match="too many groups"):
-        notifiers.open("g", LONG)
-    notifiers.open("g", LONG).close()
+        opened(session)
+    opened(session).abandon()
 
 
-def test_a_full_queue_is_waited_for(groups: Groups, notifiers: Notifiers) -> None:
-    notifier = notifiers.open("g", LONG)
+def test_a_full_queue_is_waited_for(groups: Groups, session: Session) -> None:
+    notifier = opened(session)
     groups.answers = [RequestFailed("backpressure", "full"), RequestFailed("backpressure", "full")]
     notifier.notify()
-    assert groups.sent == ["join", "send", "send", "send"]
-    groups.answers = [RequestFailed("not_member", "what?")]
-    with pytest.raises(dlm.DLMError, match="cannot notify"):
-        notifier.notify()
-    groups.answers = [RequestFailed("backpressure", "full")]
-    notifier.notify(wait=False)
+    notifier.abandon()
+    groups.wait_sent("join", "send", "send", "send", "leave")
 
 
-def test_the_end_of_the_session_ends_all_waits(groups: Groups, notifiers: Notifiers, in_thread: InThread) -> None:
-    notifier = notifiers.open("g", LONG)
-    waits = in_thread(lambda: notifier.wait(0, Deadline(None)))
-    groups.answers = [NotConnected("gone")] * 2
+def test_the_end_of_the_session_ends_all_waits(groups: Groups, session: Session, in_thread: InThread) -> None:
+    notifier = opened(session)
+    waits = in_thread(lambda: run(notifier.wait(0, Deadline(None))))
     groups.end("gone")
     with pytest.raises(dlm.NotConnected):
         waits.outcome()
     with pytest.raises(dlm.NotConnected):
-        notifier.notify()
-    notifier.close()
+        opened(session)
+    notifier.abandon()
 
 
 def test_names_are_short_and_differ() -> None:

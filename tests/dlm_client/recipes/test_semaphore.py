@@ -162,7 +162,11 @@ def test_what_this_node_knows_is_a_hint(three: Any, name: str, monkeypatch: pyte
     with locks.acquire("other", dlm.Mode.EX):
         info = locks.show("other")
     semaphore = locks.semaphore(name, 2)
-    monkeypatch.setattr(semaphore, "_look", lambda: [info, info])
+
+    async def all_taken(*_: Any) -> Any:
+        return {0: info, 1: info}
+
+    monkeypatch.setattr(semaphore, "_taken", all_taken)
     permits = [semaphore.acquire(0), semaphore.acquire(LONG_S)]
     assert semaphore.try_acquire() is None
     permits[0].release(wait=True)  # not the one had last
@@ -181,7 +185,7 @@ def test_an_interrupted_wait_leaves_nothing(
     def interrupted(*_: Any) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("dlm.recipes.semaphore.wait_any", interrupted)
+    monkeypatch.setattr("dlm.recipes.semaphore.first_answered", interrupted)
     with pytest.raises(KeyboardInterrupt):
         locks.semaphore(name, 2).acquire(LONG_S)
     for permit in held:
