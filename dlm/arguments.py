@@ -38,12 +38,16 @@ from dlm.modes import (
 )
 
 __all__ = [
-    "FLAGS", "MAX_NAME", "MAX_VALUE_LIMIT", "PERMISSIONS", "VALUE_LIMIT", "BadArgument", "cached", "check_convert",
-    "check_lock", "check_together", "check_unlock", "deadline", "fails", "fences", "flags", "locks", "mode", "name",
-    "number", "permissions", "prefix", "space", "split_by_size", "value", "value_limit",
+    "FLAGS", "MAX_NAME", "MAX_RECIPE_NAME", "MAX_SPACE_NAME", "MAX_VALUE_LIMIT", "PERMISSIONS", "VALUE_LIMIT",
+    "BadArgument", "cached", "check_convert", "check_lock", "check_together", "check_unlock", "deadline", "fails",
+    "fences", "flags", "locks", "mode", "name", "number", "permissions", "prefix", "space", "split_by_size",
+    "value", "value_limit",
 ]  # fmt: skip
 
-MAX_NAME = 64  #: bytes
+#: Bytes. Nodes of release 78ab309 keep any name, but their reply to ``ls`` has no room for much longer ones.
+MAX_NAME = 300
+MAX_RECIPE_NAME = 255  #: bytes; a recipe appends to it for the names of its locks
+MAX_SPACE_NAME = 64  #: bytes
 PERMISSIONS = 0o660  #: the default of a lockspace
 VALUE_LIMIT = 1024  #: the default of a lockspace, in bytes
 MAX_VALUE_LIMIT = 1 << 16
@@ -183,12 +187,15 @@ def mode(args: Mapping[str, Any]) -> int:
     return found
 
 
-def name(args: Mapping[str, Any]) -> bytes:
+def name(args: Mapping[str, Any], most: int = MAX_NAME) -> bytes:
     """Read the name of a resource: any bytes, but not empty."""
     found = args.get("name")
     found = found.encode() if isinstance(found, str) else found
-    if not isinstance(found, bytes) or not 1 <= len(found) <= MAX_NAME:
-        raise BadArgument(f"name must be 1..{MAX_NAME} bytes", "E2")
+    if not isinstance(found, bytes) or not found:
+        raise BadArgument(f"a name has 1..{most} bytes", "E2")
+    if len(found) > most:
+        remedy = "shorten it, for example to its SHA-256 digest"
+        raise BadArgument(f"the name has {len(found)} bytes, and the limit is {most}: {remedy}", "E2")
     return found
 
 
@@ -204,8 +211,8 @@ def prefix(args: Mapping[str, Any], key: str = "prefix") -> bytes:
 def space(args: Mapping[str, Any]) -> str:
     """Read the lockspace; ``default`` if it is missing."""
     found = args.get("space", "default")
-    if not isinstance(found, str) or not 1 <= len(found.encode()) <= MAX_NAME or "\0" in found:
-        raise BadArgument(f"space must be 1..{MAX_NAME} bytes of text", "E11")
+    if not isinstance(found, str) or not 1 <= len(found.encode()) <= MAX_SPACE_NAME or "\0" in found:
+        raise BadArgument(f"space must be 1..{MAX_SPACE_NAME} bytes of text", "E11")
     return found
 
 

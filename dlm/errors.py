@@ -95,9 +95,7 @@ class LockLost(LockError):
     lock was held), ``broken``; docs/locks.md has the others. ``fence`` is the fencing token of the lost lock.
     """
 
-    def __init__(
-        self, message: str = "", *, name: bytes = b"", fence: int = 0, reason: str = "broken"
-    ) -> None:
+    def __init__(self, message: str = "", *, name: bytes = b"", fence: int = 0, reason: str = "broken") -> None:
         super().__init__(message, name=name)
         self.fence = fence
         self.reason = reason
@@ -206,7 +204,7 @@ class SpaceBusy(_SpaceError):
 
 
 class NotSupported(InvalidRequest):
-    """Locks have no parents and no ranges here."""
+    """Locks have no parents and no ranges here; or the daemon is too old for the request."""
 
 
 class StaleFence(DLMError):

@@ -26,6 +26,10 @@ __all__ = ["main"]
 
 NO_QUORUM = 3
 
+fresh_option = click.option(
+    "--fresh", is_flag=True, help="Include all that was granted before; exit code 3 without a majority."
+)
+
 
 def main(arguments: Sequence[str]) -> int:
     """Run one command and return its exit code."""
@@ -74,12 +78,13 @@ for _command in (
 @program.command("ls")
 @click.argument("prefix", default="")
 @in_space
+@fresh_option
 @json_option
 @click.pass_obj
-def ls(url: str | None, prefix: str, space_name: str, as_json: bool) -> None:
+def ls(url: str | None, prefix: str, space_name: str, fresh: bool, as_json: bool) -> None:
     """List the names that have locks and begin with PREFIX."""
     with dlm.connect(url, space=space_name, create=False) as locks:
-        rows, waiting = locks.ls(prefix), locks.waiting()
+        rows, waiting = locks.ls(prefix, fresh=fresh), locks.waiting()
     if as_json:
         print_json(locks=[row.to_json() for row in rows], waiting=[each.to_json() for each in waiting])
     else:
@@ -92,15 +97,20 @@ def ls(url: str | None, prefix: str, space_name: str, as_json: bool) -> None:
 @click.argument("name")
 @in_space
 @click.option("--why", "explain", is_flag=True, help="Explain what each waiter waits for, step by step.")
+@fresh_option
 @json_option
 @click.pass_obj
-def show(url: str | None, name: str, space_name: str, explain: bool, as_json: bool) -> int:
+def show(url: str | None, name: str, space_name: str, explain: bool, fresh: bool, as_json: bool) -> int:
     """Show who holds NAME and who waits for it, in order. Exit code 1 if nobody does."""
     with dlm.connect(url, space=space_name, create=False) as locks:
-        if explain:
-            return _print_why(locks.why(name), as_json)
-        info = locks.show(name)
-    if as_json:
+        info = locks.show(name, fresh=fresh)
+        why = locks.why(name) if explain else None
+    if why is not None and as_json:
+        print_json(why=why.to_json())
+    elif why is not None and (why.known or why.withheld):
+        for line in why.lines():
+            say(line)
+    elif as_json:
         print_json(lock=None if info is None else info.to_json())
     elif info is None:
         say(f"dlm: nobody holds or waits for {name!r}", err=True)
@@ -118,12 +128,3 @@ def run(url: str | None, arguments: tuple[str, ...]) -> int:
     from dlm.cli.run import main as run_main
 
     return run_main(arguments, url)
-
-
-def _print_why(why: dlm.Why, as_json: bool) -> int:
-    if as_json:
-        print_json(why=why.to_json())
-    else:
-        for line in why.lines():
-            say(line)
-    return 1 if why.state == "free" else 0

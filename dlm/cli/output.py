@@ -21,7 +21,7 @@ from vsync.text_table import say
 __all__ = ["in_space", "json_option", "print_json", "print_lock", "print_locks", "print_table"]
 
 SCHEMA = 1  #: "v" in JSON
-LOCK_COLUMNS = ("RESOURCE", "MODE", "HOLDERS", "WAITERS", "FENCE", "VALUE", "STATE", "OWNER")
+LOCK_COLUMNS = ("RESOURCE", "MODE", "HOLDERS", "WAITERS", "FENCE", "VALUE", "STATE", "OWNER", "PROGRAMS")
 
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 in_space = click.option(
@@ -44,6 +44,8 @@ def print_lock(info: dlm.LockInfo) -> None:
     cells = dict(zip(LOCK_COLUMNS, _lock_cells(info), strict=True))
     for title in ("RESOURCE", "MODE", "FENCE", "VALUE", "STATE", "OWNER"):
         say(f"{title.lower() + ':':<10} {_text(cells[title])}")
+    if info.value:
+        say(f"contents:  {_text(name_text(info.value))}")
     if info.holders is None:
         click.echo(f"queues:    only node {info.owner} knows them")
         return
@@ -62,12 +64,14 @@ def _lock_cells(row: dlm.LockInfo) -> tuple[object, ...]:
     waiting = None if row.waiters is None else (row.converting or ()) + row.waiters
     value = None if row.value_valid is None else "valid" if row.value_valid else "invalid"
     queues = _queue(row.holders), _queue(waiting)
-    return name_text(row.name), row.mode, *queues, row.fence, value, row.state, row.owner
+    holding = (*(row.holders or ()), *(row.converting or ()))
+    programs = ",".join(dict.fromkeys(one.program for one in holding if one.program))
+    return name_text(row.name), row.mode, *queues, row.fence, value, row.state, row.owner, programs or None
 
 
 def _queue(queue: tuple[dlm.Holder, ...] | None) -> str:
     if queue is None:
-        return "?"  # only the owner of the name knows
+        return "?"  # the owner of the name could not be asked
     return " ".join(map(str, queue)) or "-"
 
 

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
 __all__ = ["Lockspace"]
 
 UNLOCK_FLAGS = CANCEL | VALBLK | IVVALBLK | FORCEUNLOCK
+RESNAME_MAXLEN = 64  #: bytes, as in libdlm
 SETTLE_S = 1.0  #: how long the page with the lease may lag behind a new grant
 
 
@@ -124,7 +125,8 @@ class Lockspace:
         args, given = self._arguments(mode, flags, timeout, parent, range)
         key = name_bytes(name)
         with replies.refusing(key):
-            args |= {"name": arguments.name({"name": key}), "space": self.name, "xid": checked_xid(xid), "owner": 0}
+            arguments.name({"name": key}, RESNAME_MAXLEN)
+            args |= {"name": key, "space": self.name, "xid": checked_xid(xid), "owner": 0}
             arguments.check_lock(args, args["mode"], arguments.flags(args))
         with self._guard:
             self._require_open()

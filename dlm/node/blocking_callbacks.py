@@ -7,7 +7,7 @@ primary view is gone.
 
 from __future__ import annotations
 
-from dlm.modes import COMPATIBLE, NONE, PR
+from dlm.modes import COMPATIBLE, NL, NONE, PR
 from dlm.node.handles import Handle
 from vsync.service import Host
 
@@ -28,6 +28,14 @@ class BlockingCallbacks:
         if not PR < handle.blocking >= mode:
             handle.blocking = mode
         self.waiting[handle.session, handle.h] = handle
+
+    def ask_if_used(self, handle: Handle, now: int) -> None:
+        """Make the client release a cached lock, or confirm that it is in use. Mode NL says that nobody waits."""
+        key = handle.session, handle.h
+        if handle.cached and not handle.ending and key not in self.unanswered:
+            handle.advised = NL
+            self.unanswered[key] = now, handle
+            self._host.push(handle.session, "dlm", "blocking", {"h": handle.h, "mode": NL})
 
     def forget(self, handle: Handle) -> None:
         """The handle has ended, or wants no callbacks any more."""

@@ -245,12 +245,13 @@ class HandleCounts:
 class Session:
     """A local client."""
 
-    __slots__ = ("handles", "spaces", "who")
+    __slots__ = ("caches_private", "handles", "spaces", "who")
 
     def __init__(self, number: int, who: Credentials) -> None:
         self.who = who
         self.spaces: dict[str, Space] = {DEFAULT.name: DEFAULT}  #: the lockspaces that it has open
         self.handles = Handles(number)
+        self.caches_private = False  #: it caches locks although its program has not asked for that
 
 
 class Orphan(NamedTuple):

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 from dlm import arguments
-from dlm.node import listing as queries
 from dlm.node import wait_reasons as waiting
 from dlm.node import why
 from dlm.node.node import LockNode
 from dlm.node.notices import notices
 from dlm.node.orphan_permissions import administers
+from dlm.node.questions import Question
 from dlm.table import past
 from dlm.table.directory import Placement
 from dlm.table.messages import key_of
@@ -57,19 +58,16 @@ def status(service: LockNode) -> dict[str, Any]:
     }
 
 
-def _ls(service: LockNode, session: int, rid: int, args: Args) -> None:
+def _ls(service: LockNode, session: int, rid: int, args: Args, fresh: bool = False) -> None:
     space, limit = service.lockspaces.seen(session, args), arguments.number(args, "limit", 0, 1000)
-    prefix, after = arguments.prefix(args), arguments.prefix(args, "after")
-    service.host.reply(session, rid, queries.listing(service.table, space, prefix, limit, after))
+    prefix, after = key_of(space, arguments.prefix(args)), key_of(space, arguments.prefix(args, "after"))
+    service.questions.ls(Question(session, rid, space, fresh), prefix, after, limit)
 
 
-def _show(service: LockNode, session: int, rid: int, args: Args) -> None:
-    key = key_of(service.lockspaces.seen(session, args), arguments.name(args))
-    entry = service.table.find(key)
-    if entry is None or key in service.table.vacant:
-        service.host.refuse(session, rid, "unknown", "no locks on this name")
-    else:
-        service.host.reply(session, rid, queries.row(key, entry))
+def _show(service: LockNode, session: int, rid: int, args: Args, fresh: bool = False) -> None:
+    space = service.lockspaces.seen(session, args)
+    show = service.questions.show_local if args.get("local") and not fresh else service.questions.show
+    show(Question(session, rid, space, fresh), key_of(space, arguments.name(args)))
 
 
 def _history(service: LockNode, session: int, rid: int, args: Args) -> None:
@@ -129,6 +127,8 @@ def _stats(service: LockNode, session: int, rid: int, args: Args) -> None:
 VERBS: dict[str, Callable[[LockNode, int, int, Args], None]] = {
     "ls": _ls,
     "show": _show,
+    "ls_fresh": partial(_ls, fresh=True),  # verbs of their own: an older daemon would pass over an argument
+    "show_fresh": partial(_show, fresh=True),
     "history": _history,
     "held_at": _held_at,
     "why": _why,

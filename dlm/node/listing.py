@@ -4,52 +4,54 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgpack
+
 from dlm.modes import NAMES, NONE
 from dlm.table.directory import DirectoryEntry, Placement
-from dlm.table.messages import key_of, split_key
+from dlm.table.messages import split_key
 from dlm.table.packing import contents
 from dlm.table.resource import Lock, Resource, State
 from dlm.table.table import Table
 
-__all__ = ["listing", "row"]
+__all__ = ["Row", "keys_after", "local_row", "look", "row", "size"]
 
-PAGE_BYTES = 1 << 20  #: of one answer: half of what a frame to a client may have
-ROW_BYTES, LOCK_BYTES = 320, 180  #: what a name and a lock take in it, with names that are not short
+Row = dict[str, Any]
 
 _FORMS = {Placement.PRIVATE: "private", Placement.SHARED: "shared", Placement.HANDOVER: "handover"}
 
 
-def listing(table: Table, space: str, prefix: bytes, limit: int, after: bytes = b"") -> list[dict[str, Any]]:
-    """The rows of the names in a lockspace that begin with ``prefix`` and come after ``after``, sorted.
-
-    At most ``limit``, and no more than fit into one answer: whoever wants the rest asks again, with the last name
-    as ``after``.
-    """
-    start, last = key_of(space, prefix), key_of(space, after)
-    keys = sorted(
+def keys_after(table: Table, prefix: bytes, after: bytes, count: int) -> list[bytes]:
+    """Return the first keys after ``after`` that begin with ``prefix`` and may have locks, sorted."""
+    return sorted(
         key
-        for key in table.names
-        if key.startswith(start) and (not after or key > last) and key not in table.vacant
-    )
-    rows: list[dict[str, Any]] = []
-    size = 0
-    for key in keys[:limit]:
-        entry = table.names[key]
-        size += ROW_BYTES
-        resource = contents(key, entry)
-        if resource is not None:
-            size += LOCK_BYTES * len(resource.locks)
-            size += sum(len(key) for lock in resource.waiting for key in lock.multilock)
-        if rows and size > PAGE_BYTES:
-            break
-        rows.append(row(key, entry, queues=False))
-    return rows
+        for key, entry in table.names.items()
+        if key.startswith(prefix) and key > after and (entry.resource is None or entry.resource.locks)
+    )[:count]
 
 
-def row(key: bytes, entry: DirectoryEntry, queues: bool = True) -> dict[str, Any]:
-    """One name. ``holders`` and queues are ``None`` if it is private to another node or in handover."""
+def look(table: Table, key: bytes) -> tuple[DirectoryEntry | None, Resource | None]:
+    """Return the entry of a name unless it is free, and its locks if this node knows them. It stays packed."""
+    entry = table.names.get(key)
+    if entry is not None and entry.change_number != table.change_number:
+        entry = table.find(key)
+    resource = None if entry is None else contents(key, entry)
+    return (entry, resource) if resource is None or resource.locks else (None, None)
+
+
+def local_row(table: Table, key: bytes) -> Row | None:
+    """Return what this table has about a name; ``None`` if it is free."""
+    entry, resource = look(table, key)
+    return None if entry is None else row(key, entry, resource)
+
+
+def size(data: object) -> int:
+    """Return how many bytes this takes in a message."""
+    return len(msgpack.packb(data))
+
+
+def row(key: bytes, entry: DirectoryEntry, resource: Resource | None) -> Row:
+    """One name. Without ``resource`` the queues are ``None``: only another node knows them."""
     space, plain = split_key(key)
-    resource = contents(key, entry)
     result: dict[str, Any] = {
         "name": plain,
         "space": space,
@@ -64,8 +66,6 @@ def row(key: bytes, entry: DirectoryEntry, queues: bool = True) -> dict[str, Any
     }
     if resource is not None:
         result.update(_contents(resource))
-    if queues and resource is not None:
-        result["value"] = resource.value
     return result
 
 
@@ -74,11 +74,12 @@ def _contents(resource: Resource) -> dict[str, Any]:
     top = resource.top_mode()
     return {
         "mode": NAMES[top] if top != NONE else None,
-        "holders": [_lock(lock) for lock in granted],
+        "holders": [_lock(lock) for lock in sorted(granted, key=lambda lock: lock.fence)],
         "converting": [_lock(lock) for lock in resource.converting],
         "waiters": [_lock(lock) for lock in resource.waiting],
         "fence": max((lock.fence for lock in resource.locks.values()), default=0),
         "value_valid": resource.valid,
+        "value": resource.value,
     }
 
 

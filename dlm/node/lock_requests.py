@@ -65,6 +65,7 @@ def _lock(service: LockNode, session: int, rid: int, args: Args) -> None:
     h, space = arguments.number(args, "h", 1), _entered(service, session, args)
     name = arguments.name(args)
     if args.get("cache") == "private":
+        service.sessions[session].caches_private = True
         args = arguments.cached(args, service.owned.local(space.prefix + name) is not None)
     mode, flags, fails = arguments.mode(args), arguments.flags(args), arguments.fails(args)
     arguments.check_lock(args, mode, flags)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from dlm.node.answers import Answers
 from dlm.node.failures import FailureRecovery
 from dlm.node.fence_agent_config import agents_of
 from dlm.node.fencing import Fencing
@@ -17,6 +18,7 @@ from dlm.node.notices import notices
 from dlm.node.operations import Operations
 from dlm.node.orphan_permissions import droppable
 from dlm.node.private_names import OwnedNames
+from dlm.node.questions import Questions
 from dlm.node.recording import Recorders
 from dlm.node.replies import Replies
 from dlm.replication.catch_up import MissedMessages
@@ -46,6 +48,7 @@ from vsync.types import NO_RING, ClusterConfig, Member, View
 __all__ = ["HeldBack", "LockNode"]
 
 TRANSFERS = 3  #: that may come damaged in a row; then the next view must bring a better one
+_QUESTIONS = frozenset({Kind.QUESTION, Kind.ANSWER})
 
 HeldBack = list[tuple[bool, Member, Message]]  #: (after the transitional view?, origin, message)
 
@@ -79,6 +82,8 @@ class LockNode:
         self.recovery = FailureRecovery(self.replica)
         self.fencing = Fencing(self.replica, self.agents)
         self.recorders = Recorders(self.replica, self.sessions)
+        answers = Answers(self.replica, self.sessions, self.replies.callbacks)
+        self.questions = Questions(self.replica, self.lockspaces, answers)
 
     @property
     def table(self) -> Table:
@@ -98,6 +103,8 @@ class LockNode:
             if replica.diverges(origin, message):
                 self._drop_copy("diverged")
                 self.host.reform("this node's lock table has diverged from the others'")
+        elif message.kind in _QUESTIONS:
+            self.questions.deliver(origin, message)
         elif not replica.postpones(origin, message, position) and replica.complete:
             self._apply(origin, message, position)
 
@@ -188,9 +195,7 @@ class LockNode:
         self._replies_are_due()
         replica.feed()
         going_on, behind = sorted(decision.continuing), sorted(decision.lagging)
-        self.host.event(
-            "dlm.view", ring=str(view.id), going_on=going_on, behind=behind, state=replica.state.value
-        )
+        self.host.event("dlm.view", ring=str(view.id), going_on=going_on, behind=behind, state=replica.state.value)
 
     def _carry(
         self, view: View, decision: ViewDecision, prefix: Sequence[HeldMessage], rest: Sequence[HeldMessage]

@@ -26,6 +26,7 @@ from dlm.node.inspection_requests import status
 from dlm.node.node import HeldBack, LockNode
 from dlm.node.notices import EVENTS, without_agent
 from dlm.node.private_names import OwnedNames
+from dlm.node.questions import Questions
 from dlm.node.request_timeouts import Timeouts
 from dlm.replication.lease import ASIDE
 from dlm.replication.state_transfer import Donor
@@ -37,9 +38,9 @@ from vsync.types import ClusterConfig, Member, View
 
 __all__ = ["DlmService"]
 
-MAX_PROGRAM = 40  #: characters of a client's name that are kept with its locks
+MAX_PROGRAM = 64  #: characters of a client's name that are kept with its locks
 
-_Timed = Timeouts | OwnedNames | FailureRecovery | Fencing | Donor
+_Timed = Timeouts | OwnedNames | FailureRecovery | Fencing | Donor | Questions
 
 
 class DlmService(LockNode, Service):
@@ -115,6 +116,7 @@ class DlmService(LockNode, Service):
         self.replica.end_transfers()
         enter = self.enter_primary if view.primary else self.enter_frozen
         enter(old, view, held, now)
+        self.questions.entered(view)
         self.log_notices()
 
     def token(self, now: int) -> None:
@@ -124,6 +126,8 @@ class DlmService(LockNode, Service):
         if self.replica.on_token():
             self.replies.retry_stable()
         self.retry(now)
+        if self.questions.unsent:
+            self.questions.flush()
 
     # -- clients ---------------------------------------------------------------------------------------------
 
@@ -136,6 +140,7 @@ class DlmService(LockNode, Service):
         """A local client has gone."""
         self._at(now)
         self.recorders.close(session)
+        self.questions.close(session)
         gone = self.sessions.pop(session, None)
         self.recovery.close(session)
         if gone is not None:
@@ -182,6 +187,8 @@ class DlmService(LockNode, Service):
             self.operations.run_timeouts()
         if replica.open and not replica.installing:
             self.owned.run(now)
+        if self.questions.waiting:
+            self.questions.run()
 
     def next_deadline(self) -> int | None:
         """When ``fire`` wants to be called."""
@@ -198,6 +205,8 @@ class DlmService(LockNode, Service):
                 timed = (*timed, self.recovery, self.fencing)
         if replica.donor is not None and replica.catch_up_sender is None and not replica.frozen:
             timed = (*timed, replica.donor)  # what lagging members have missed goes first
+        if self.questions.waiting:
+            timed = (*timed, self.questions)
         for each in timed:
             time = each.next_deadline()
             if time is not None and (first is None or time < first):

@@ -15,7 +15,6 @@ import struct
 from dataclasses import dataclass, field
 from typing import Any
 
-from dlm import arguments
 from dlm.errors import InvalidRequest, LockBusy, LockTimeout
 from dlm.recipes.notifier import Notifier
 from dlm.session.any_handle import add_loss
@@ -24,15 +23,15 @@ from dlm.session.deadline import GRACE_S, Deadline, Timeout, checked_timeout
 from dlm.session.flows import Claims, blocking_call, run
 from dlm.session.handle import LockHandle
 from dlm.session.lock_client import LockClient
+from dlm.session.replies import recipe_name
 from dlm.session.requests import LockRequest, first_answered
 from dlm.session.session import Session
 from dlm.types.locks import NO_FLAGS, Flag, Mode
-from dlm.types.names import name_bytes, name_text
+from dlm.types.names import name_text
 
 __all__ = ["MAX_PARTIES", "Barrier", "BarrierBase", "Passage"]
 
 MAX_PARTIES = 256
-MAX_NAME = arguments.MAX_NAME - len("/barrier/") - 16 - len("/255")  #: bytes
 _STATE = struct.Struct(">4sIQ")  #: the gate's value block: magic, parties, generation
 _MAGIC = b"bar1"
 
@@ -64,9 +63,7 @@ class BarrierBase:
 
     def __init__(self, client: LockClient[Any], name: str | bytes, parties: int, timeout: Timeout = None) -> None:
         """``timeout``, in seconds, is the default for all waits. Raises ``InvalidRequest``."""
-        self.name = name_bytes(name)
-        if not 1 <= len(self.name) <= MAX_NAME:
-            raise InvalidRequest(f"the name of a barrier is 1..{MAX_NAME} bytes", rule="E2")
+        self.name = recipe_name(name)
         if not 1 <= parties <= MAX_PARTIES:
             raise InvalidRequest(f"a barrier has 1..{MAX_PARTIES} parties, not {parties!r}")
         self.parties = parties

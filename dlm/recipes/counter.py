@@ -14,6 +14,7 @@ from dlm.session.deadline import FOREVER, Deadline, Timeout
 from dlm.session.flows import Claims, blocking_call, run
 from dlm.session.handle import LockHandle
 from dlm.session.lock_client import LockClient
+from dlm.session.replies import recipe_name
 from dlm.session.requests import LockRequest
 from dlm.session.session import Session
 from dlm.types.locks import NO_FLAGS, Flag, Mode
@@ -35,7 +36,7 @@ class CounterBase:
     """
 
     def __init__(self, client: LockClient[Any], name: str | bytes, start: int = 0) -> None:
-        self.name = name_bytes(name)
+        self.name = name_bytes(name) and recipe_name(name)  # it may be empty
         self.start = _whole(start)
         self._client = client
         self._key = self.name + b"/counter"

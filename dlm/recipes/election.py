@@ -15,7 +15,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
-from dlm import arguments
 from dlm.errors import InvalidRequest, LockCancelled, LockLost, LockTimeout, NotHeld
 from dlm.recipes.notifier import Notifier
 from dlm.session import inspection
@@ -26,16 +25,16 @@ from dlm.session.flows import Claims, Flow, blocking, blocking_call, run
 from dlm.session.handle import H, LockHandle
 from dlm.session.held import BlockingHandle, Held, Loss
 from dlm.session.lock_client import LockClient
+from dlm.session.replies import recipe_name
 from dlm.session.requests import LockRequest
 from dlm.session.session import Session
 from dlm.types.locks import Flag, Holder, Mode
-from dlm.types.names import name_bytes, name_text
+from dlm.types.names import name_text
 from vsync.forked import close_in_child
 from vsync.ipc.reply import Signal
 
 __all__ = ["Election", "ElectionBase", "Leader", "Observer", "Term", "TermBase", "TermEnd", "TermEndBase"]
 
-MAX_NAME = arguments.MAX_NAME - len("/leader")  #: bytes
 MAX_IDENTITY = 1000  #: bytes, of the 1024 that a value block has
 _HEAD = struct.Struct(">QIQ")  #: term, node, session; the identity follows
 
@@ -114,9 +113,7 @@ class ElectionBase(Generic[T]):
 
     def __init__(self, client: LockClient[Any], name: str | bytes, identity: str | None = None) -> None:
         """``identity`` is what others learn about this candidate; the default is host and process id."""
-        self.name = name_bytes(name)
-        if not 1 <= len(self.name) <= MAX_NAME:
-            raise InvalidRequest(f"the name of an election is 1..{MAX_NAME} bytes", rule="E2")
+        self.name = recipe_name(name)
         if identity is not None and len(identity.encode()) > MAX_IDENTITY:
             raise InvalidRequest(f"an identity is at most {MAX_IDENTITY} bytes")
         self.identity = identity or ""

@@ -157,13 +157,13 @@ class NamedLock(LockObject[T]):
     async def _locked(self) -> bool:
         return await inspection.locked(self._client, self.name)
 
-    async def _holders(self) -> tuple[Holder, ...] | None:
+    async def _holders(self, *, fresh: bool = False) -> tuple[Holder, ...] | None:
         """Return who holds the name; see ``Client.holders``."""
-        return await inspection.holders(self._client, self.name)
+        return await inspection.holders(self._client, self.name, fresh=fresh)
 
-    async def _contenders(self) -> tuple[Holder, ...] | None:
+    async def _contenders(self, *, fresh: bool = False) -> tuple[Holder, ...] | None:
         """Return who waits for the name; see ``Client.contenders``."""
-        return await inspection.contenders(self._client, self.name)
+        return await inspection.contenders(self._client, self.name, fresh=fresh)
 
     def __repr__(self) -> str:
         return f"<dlm.{type(self).__name__} {name_text(self.name)!r} {self.mode.name} timeout={self.timeout}>"

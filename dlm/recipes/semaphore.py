@@ -18,9 +18,9 @@ import struct
 from collections.abc import Sequence
 from typing import Any, Generic, TypeVar
 
-from dlm import arguments
 from dlm.errors import InvalidRequest, LockLost, LockTimeout, NotHeld
 from dlm.recipes.lock_object import none_if_taken
+from dlm.session import inspection
 from dlm.session.any_handle import AnyHandle, Released
 from dlm.session.blocks import Block
 from dlm.session.deadline import Deadline, Timeout, checked_timeout
@@ -28,15 +28,15 @@ from dlm.session.flows import Claims, blocking, blocking_call, run
 from dlm.session.handle import H, LockHandle
 from dlm.session.held import BlockingHandle, Held
 from dlm.session.lock_client import LockClient
+from dlm.session.replies import recipe_name
 from dlm.session.requests import LockRequest, first_answered
 from dlm.session.session import Session
 from dlm.types.locks import NO_FLAGS, Flag, LockInfo, Mode
-from dlm.types.names import name_bytes, name_text
+from dlm.types.names import name_text
 
 __all__ = ["MAX_PERMITS", "Permit", "PermitBase", "Semaphore", "SemaphoreBase"]
 
 MAX_PERMITS = 1024
-MAX_NAME = arguments.MAX_NAME - len("/permits/1023")  #: bytes
 _COUNT = struct.Struct(">4sI")  #: the gate's value block
 _MAGIC = b"sem1"
 
@@ -88,9 +88,7 @@ class SemaphoreBase(Generic[T]):
 
     def __init__(self, client: LockClient[Any], name: str | bytes, permits: int, timeout: Timeout = None) -> None:
         """``timeout`` is how long ``with`` waits, in seconds. Raises ``InvalidRequest``, ``ValueError``."""
-        self.name = name_bytes(name)
-        if not 1 <= len(self.name) <= MAX_NAME:
-            raise InvalidRequest(f"the name of a semaphore is 1..{MAX_NAME} bytes", rule="E2")
+        self.name = recipe_name(name)
         if not 1 <= permits <= MAX_PERMITS:
             raise InvalidRequest(f"a semaphore has 1..{MAX_PERMITS} permits, not {permits!r}")
         self.permits = permits
@@ -116,9 +114,10 @@ class SemaphoreBase(Generic[T]):
         """Acquire a permit if one is free, else return ``None``. Raises what ``acquire`` raises."""
         return await none_if_taken(self._acquire(claims, 0))
 
-    async def _holders(self) -> list[LockInfo]:
-        """Return the permits in use, as this node knows them. Each name ends with the number of the permit."""
-        return list((await self._client.attempt(self._taken)).values())
+    async def _holders(self, *, fresh: bool = False) -> list[LockInfo]:
+        """Return the permits in use; see ``Client.show``. Each name ends with the number of the permit."""
+        found = {info.name: info for info in await inspection.ls(self._client, self._gate + b"/", fresh=fresh)}
+        return [found[slot] for slot in self._slots if slot in found and found[slot].holders is not None]
 
     # -- finding a permit
 
@@ -187,17 +186,18 @@ class SemaphoreBase(Generic[T]):
         slot = self._client.handle_class(session, self._slots[number], Mode.EX)
         return LockRequest(claims, slot, deadline, flags, apart=True)
 
-    async def _taken(self, session: Session) -> dict[int, LockInfo]:
-        """Return the permits that somebody has or waits for. ``ls`` would go through all names of the lockspace."""
-        asked = [session.request("show", {"name": slot, "space": session.space}) for slot in self._slots]
-        found = {}
+    async def _taken(self, session: Session) -> set[int]:
+        """Return the permits that this node knows to be taken. ``ls`` would go through all names of the table."""
+        args = {"space": session.space, "local": True}
+        asked = [session.request("show", {"name": slot, **args}) for slot in self._slots]
+        found = set()
         for number, reply in enumerate(asked):
             try:
                 info = LockInfo.from_row(await session.answer(reply))
             except NotHeld:
                 continue
             if info.holders or info.converting or info.waiters:
-                found[number] = info
+                found.add(number)
         return found
 
     def _agree(self, gate: LockHandle) -> bool:

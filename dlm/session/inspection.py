@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
-from dlm.errors import NotHeld
+from dlm.errors import NotHeld, NotSupported
+from dlm.session.deadline import TRY_PATIENCE_S, Deadline
+from dlm.session.flows import Claims
+from dlm.session.handle import LockHandle
 from dlm.session.lock_client import LockClient
+from dlm.session.requests import LockRequest
+from dlm.session.session import Session
 from dlm.types.history import HeldAt, NameHistory
-from dlm.types.locks import Holder, LockInfo, Mode
+from dlm.types.locks import Flag, Holder, LockInfo, Mode
 from dlm.types.names import name_bytes
 from dlm.types.why import Why, Withheld
 
@@ -18,59 +24,99 @@ __all__ = [
 LS_LIMIT = 10_000  #: names
 
 
-async def show(self: LockClient[Any], name: str | bytes) -> LockInfo | None:
-    """Return who holds ``name`` and who waits for it, as this node knows it; ``None`` if nobody does."""
+async def show(self: LockClient[Any], name: str | bytes, *, fresh: bool = False) -> LockInfo | None:
+    """Return who holds ``name`` in the cluster and who waits for it; ``None`` if nobody does.
+
+    The answer may lack what has just happened at other nodes. Its queues are ``None`` if only a node knows them
+    that cannot be asked. With ``fresh=True`` it includes all that was granted before the call, and it always has
+    the queues; that raises ``NoQuorum`` outside the primary component.
+    """
     key = name_bytes(name)
-    if (session := self._session) is not None and session.cache.private:  # it did not ask for cached locks
-        session.cache.make_room(session.space, (key,))
     try:
-        return LockInfo.from_row(await self.call("show", {"name": key}, key))
+        info = LockInfo.from_row(await self.call("show_fresh" if fresh else "show", {"name": key}, key))
     except NotHeld:
         return None
+    except NotSupported:
+        return await _show_under_lock(self, key)
+    return await _completed(self, info, fresh)
 
 
-async def ls(self: LockClient[Any], prefix: str | bytes = b"", limit: int = LS_LIMIT) -> list[LockInfo]:
-    """Return the names that have locks and begin with ``prefix``, as this node knows them, sorted by name.
+async def ls(
+    self: LockClient[Any], prefix: str | bytes = b"", limit: int = LS_LIMIT, *, fresh: bool = False
+) -> list[LockInfo]:
+    """Return what ``show`` returns for each name that has locks and begins with ``prefix``, sorted by name.
 
-    The list ends after ``limit`` names.
+    The list ends after ``limit`` names. It does not show one moment: locks may change while it is made.
     """
-    if (session := self._session) is not None and session.cache.private:
-        session.cache.locks.clear(session.space)
-    found: dict[bytes, LockInfo] = {}
-    args = {"prefix": name_bytes(prefix), "limit": limit}
+    found: list[LockInfo] = []
+    args, after = {"prefix": name_bytes(prefix), "limit": limit}, b""
     while len(found) < limit:  # a long list comes in several replies
-        known = len(found)
-        page = [LockInfo.from_row(row) for row in await self.call("ls", args)]
-        found.update((row.name, row) for row in page)
-        if len(found) == known:
+        try:
+            rows = await self.call("ls_fresh" if fresh else "ls", args)
+        except NotSupported:
+            raise NotSupported("this host's daemon has no fresh lists: upgrade it", code="not_supported") from None
+        page = {info.name: info for info in map(LockInfo.from_row, rows) if info.name > after}
+        if not page:
             break
-        args = {**args, "after": max(found), "limit": limit - len(found)}
-    return [found[name] for name in sorted(found)]
+        found += [info for name in sorted(page) if (info := await _completed(self, page[name], fresh))]
+        after = max(page)
+        args = {**args, "after": after, "limit": limit - len(found)}
+    return found
 
 
-async def holders(self: LockClient[Any], name: str | bytes) -> tuple[Holder, ...] | None:
-    """Return the holders of ``name`` in the order of their grants; ``None`` if only another node knows them."""
-    info = await show(self, name)
+async def _completed(self: LockClient[Any], info: LockInfo, fresh: bool) -> LockInfo | None:
+    """Make up for nodes of release 78ab309: they answer no other node, and they list names without locks."""
+    if info.holders is None:
+        return await _show_under_lock(self, info.name) if fresh else info
+    return info if info.holders or info.converting or info.waiters else None
+
+
+async def _show_under_lock(self: LockClient[Any], name: bytes) -> LockInfo | None:
+    """Get a fresh answer by an NL lock: that excludes nobody, and its grant brings the queues to this node."""
+    claims = Claims()
+
+    async def look(session: Session) -> LockInfo | None:
+        own = LockHandle(session, name, Mode.NL)
+        await LockRequest(claims, own, Deadline(TRY_PATIENCE_S), Flag.EXPEDITE, no_quorum="fail").granted()
+        args = {"name": name, "space": session.space}
+        while (info := LockInfo.from_row(await session.call("show", args, name))).holders is None:
+            await own._convert(Mode.NL, TRY_PATIENCE_S)  # it is granted at the end of the handover
+        others = tuple(one for one in info.holders if one.fence != own.fence)
+        fences = [one.fence for one in (*others, *(info.converting or ()), *(info.waiters or ()))]
+        return replace(info, holders=others, fence=max(fences)) if fences else None
+
+    try:
+        return await self.attempt(look)
+    finally:
+        claims.abandon()
+
+
+async def holders(self: LockClient[Any], name: str | bytes, *, fresh: bool = False) -> tuple[Holder, ...] | None:
+    """Return the holders of ``name`` in the order of their grants. ``show`` explains ``fresh`` and ``None``.
+
+    A holder that waits for a conversion is among the ``contenders``.
+    """
+    info = await show(self, name, fresh=fresh)
     return () if info is None else info.holders
 
 
-async def contenders(self: LockClient[Any], name: str | bytes) -> tuple[Holder, ...] | None:
-    """Return who waits for ``name``, in order, conversions first; ``None`` if only another node knows."""
-    info = await show(self, name)
+async def contenders(self: LockClient[Any], name: str | bytes, *, fresh: bool = False) -> tuple[Holder, ...] | None:
+    """Return who waits for ``name``, in order, conversions first. ``show`` explains ``fresh`` and ``None``."""
+    info = await show(self, name, fresh=fresh)
     if info is None:
         return ()
     return None if info.waiters is None else (info.converting or ()) + info.waiters
 
 
 async def locked(self: LockClient[Any], name: bytes) -> bool:
-    """True if anybody holds ``name`` in a mode other than NL."""
-    found = await holders(self, name)
-    return found is None or any(holder.mode is not Mode.NL for holder in found)
+    """True if anybody holds ``name`` in a mode other than NL. The answer is fresh."""
+    info = await show(self, name, fresh=True)
+    return info is not None and info.mode not in (None, Mode.NL)
 
 
-async def snapshot(self: LockClient[Any]) -> dict[bytes, LockInfo]:
+async def snapshot(self: LockClient[Any], *, fresh: bool = False) -> dict[bytes, LockInfo]:
     """Return everything that ``ls`` returns, in a dictionary by name."""
-    return {info.name: info for info in await ls(self)}
+    return {info.name: info for info in await ls(self, fresh=fresh)}
 
 
 async def history(

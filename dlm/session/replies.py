@@ -6,21 +6,23 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from dlm import errors
+from dlm import arguments, errors
 from dlm.arguments import BadArgument
 from dlm.types.deadlock import cycle_from, cycle_text
 from dlm.types.locks import LOW_LEVEL, Flag
-from dlm.types.names import name_text
+from dlm.types.names import name_bytes, name_text
 from vsync import errors as vsync_errors
 from vsync.errors import RequestFailed
 from vsync.ipc.reply import Reply
 
 __all__ = [
     "LOST_TEXT", "SILENT", "bad_argument", "check_friendly", "connecting", "explained", "lost", "no_daemon",
-    "refusal", "refusing", "result", "too_late",
+    "recipe_name", "refusal", "refusing", "result", "too_late",
 ]  # fmt: skip
 
 SILENT = "the daemon does not answer; is the process stopped or overloaded? (systemctl status vsyncd)"
+FORMER_LIMIT = "name must be 1..64 bytes"  #: the words of a daemon of release 78ab309
+UPGRADE = "this host's daemon takes names of up to 64 bytes: upgrade it, or shorten the name"
 
 #: reason of a loss -> its text in exceptions
 LOST_TEXT = {
@@ -80,8 +82,19 @@ def explained(late: errors.LockTimeout, probe: Reply) -> errors.LockTimeout:
 def bad_argument(bad: BadArgument, name: bytes = b"") -> errors.InvalidRequest:
     """Return the exception for a request that was refused before it was sent."""
     kind = errors.NotSupported if bad.code == "not_supported" else errors.InvalidRequest
-    about = f"lock {name_text(name)!r}: " if name else ""
-    return kind(f"{about}{bad}", code=bad.code, rule=bad.rule)
+    return kind(f"{_about(name, bad.rule)}{bad}", code=bad.code, rule=bad.rule)
+
+
+def _about(name: bytes, rule: str) -> str:
+    """Return the beginning of a message. A name that is refused as too long is cut."""
+    text = f"{name_text(name)[:32]}..." if rule == "E2" else name_text(name)
+    return f"lock {text!r}: " if name else ""
+
+
+def recipe_name(name: str | bytes) -> bytes:
+    """Return the name of a semaphore, election, barrier or counter in bytes. Raises ``InvalidRequest``."""
+    with refusing():
+        return arguments.name({"name": name_bytes(name)}, arguments.MAX_RECIPE_NAME)
 
 
 @contextmanager
@@ -115,8 +128,8 @@ def check_friendly(flags: Flag) -> None:
 
 def refusal(failed: RequestFailed, name: bytes, timeout: float | None = None) -> errors.DLMError:
     """Return the exception for a refused request about ``name``. Unknown codes become ``InvalidRequest``."""
-    text = f"lock {name_text(name)!r}: {failed}" if name else str(failed)
     rule = str(failed.more.get("rule", ""))
+    text = _about(name, rule) + (UPGRADE if name and str(failed) == FORMER_LIMIT else str(failed))
     match failed.code:
         case "again":
             return errors.LockTimeout(
@@ -148,7 +161,7 @@ def refusal(failed: RequestFailed, name: bytes, timeout: float | None = None) ->
             return errors.SpaceExists(str(failed), space=str(failed.more.get("space", "")))
         case "space_busy" | "closing":
             return errors.SpaceBusy(str(failed), space=str(failed.more.get("space", "")))
-        case "not_supported":
+        case "not_supported" | "unknown_verb":
             return errors.NotSupported(text, code=failed.code, rule=rule)
         case code:
             return errors.InvalidRequest(text, code=code, rule=rule)

@@ -109,8 +109,9 @@ class Lock:
     """One lock of one session. ``mode`` is what it holds (NONE while it waits), ``asked`` what it wants."""
 
     __slots__ = (
-        "asked", "cached", "fence", "flags", "granted_flags", "key", "mode", "multilock", "notified_mode", "notify",
-        "orphan", "persistent", "requester", "result", "since", "state", "value", "wait_position", "waiter",
+        "asked", "cached", "dated", "fence", "flags", "granted_flags", "key", "mode", "multilock", "notified_mode",
+        "notify", "orphan", "persistent", "requester", "result", "since", "state", "value", "wait_position",
+        "waiter",
     )  # fmt: skip
 
     def __init__(self, key: Key, asked: int, flags: int = 0, value: bytes | None = None,
@@ -125,6 +126,7 @@ class Lock:
         self.value = value  #: what the current operation writes to the value block, if it writes
         self.fence = 0
         self.since = since  #: local time when its wait began, for people; not replicated
+        self.dated = True  #: if false, ``since`` is only when this node learnt of the lock
         self.state = State.WAITING
         self.result = 0  #: flags for the outcome of the current operation
         self.notify = bool(flags & NOTIFY)  #: its client wants blocking callbacks
@@ -170,7 +172,7 @@ class Lock:
         """The inverse of ``encode``."""
         flags, changed = row[5] & (1 << _FORMER) - 1, row[5] >> _FORMER
         lock = cls((row[0], row[1], row[2]), row[4], flags, row[6], row[8], row[9], since, row[13], row[14])
-        lock.granted_flags = flags ^ changed
+        lock.granted_flags, lock.dated = flags ^ changed, False
         lock.mode, lock.fence, lock.state = row[3], row[7], state
         lock.notify, lock.persistent, lock.orphan = bool(row[10] & 1), bool(row[10] & 2), bool(row[10] & 4)
         lock.cached = bool(row[10] & 8)

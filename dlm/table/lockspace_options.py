@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
-from dlm.arguments import MAX_NAME, BadArgument
+from dlm.arguments import MAX_SPACE_NAME, BadArgument
 from vsync.config.table import Section
 from vsync.types import ClusterConfig
 
@@ -94,8 +94,8 @@ class Configured:
         self._by_name: dict[str, Options] = {}
         spaces = section.table("lockspace")
         for name, table in spaces.named():
-            if not 1 <= len(name.encode()) <= MAX_NAME or "\0" in name:
-                spaces.fail(name, f"a lockspace's name has 1..{MAX_NAME} bytes")
+            if not 1 <= len(name.encode()) <= MAX_SPACE_NAME or "\0" in name:
+                spaces.fail(name, f"a lockspace's name has 1..{MAX_SPACE_NAME} bytes")
             self._by_name[name] = _read(table)
         section.know("fencing")  # dlm.node.fencing reads it
         section.end()

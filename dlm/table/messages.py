@@ -2,7 +2,7 @@
 
 The array is ``(kind, ring seq, ring rep, serial, *body)``. The ring admitted the sender's membership, and serial
 numbers have no gaps: so messages of an earlier membership do not count, and repeated ones count once. CHUNK,
-CATCH_UP, CHECK and VOTE have neither, because they do not change the table themselves.
+CATCH_UP, CHECK, VOTE, QUESTION and ANSWER have neither, because they do not change the table themselves.
 
 | kind | body |
 |---|---|
@@ -31,6 +31,8 @@ CATCH_UP, CHECK and VOTE have neither, because they do not change the table them
 | LOOK | names – whose state goes into the rolling checksum (``dlm.table.checksum``) |
 | CHECK | view seq, view rep, position, mark – of the lowest full member (``dlm.table.checksum``) |
 | VOTE | view seq, view rep, position, mark or nil – of the sender |
+| QUESTION | ticket, fresh, its age, ((node, names), ..) – who holds these names? (``dlm.node.questions``) |
+| ANSWER | node that asked, its incarnation, ticket, the sender's time, ((name, row or nil, times), ..) |
 
 Names in messages are *keys*: the lockspace and the name in one byte string (``key_of``).
 """
@@ -80,6 +82,8 @@ class Kind(IntEnum):
     FENCE_TRIED = 24
     LOOK = 25
     IN_USE = 26
+    QUESTION = 27
+    ANSWER = 28
 
 
 class Message(NamedTuple):

@@ -12,7 +12,7 @@ in the order of its grant queue, this one does so in the order of their keys.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from dlm.modes import (
@@ -386,6 +386,13 @@ class Resource:
         granted = [lock for _, lock in sorted(self.locks.items()) if lock.state is State.GRANTED]
         queues = granted, self.converting, self.waiting
         return self.value, self.valid, *[tuple([lock.encode() for lock in queue]) for queue in queues]
+
+    def date(self, times: Iterable[tuple[Key, int]]) -> None:
+        """Set ``since`` of locks that ``decode`` has made."""
+        for key, since in times:
+            lock = self.locks.get(key)
+            if lock is not None and not lock.dated:
+                lock.since, lock.dated = since, True
 
     @classmethod
     def decode(cls, row: tuple[Any, ...], context: Context, now: int, name: bytes = b"") -> Resource:

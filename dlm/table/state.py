@@ -13,7 +13,7 @@ from dlm.table.failures import Failures
 from dlm.table.history import History
 from dlm.table.lockspaces import Spaces
 from dlm.table.members import Membership
-from dlm.table.resource import Context, Resource
+from dlm.table.resource import Context, Key, Resource
 from dlm.table.waits import WaitIndex
 from vsync.types import NO_RING, RingId
 
@@ -37,7 +37,8 @@ class TableState:
         self.members: dict[int, Membership] = {}
         self.names: dict[bytes, DirectoryEntry] = {}
         self.vacant: dict[bytes, None] = {}  #: shared names without locks, the longest unused first
-        self.handovers: dict[bytes, None] = {}  #: names in handover
+        #: Names in handover. The master keeps ``since`` of their locks here, as that is not sent.
+        self.handovers: dict[bytes, dict[Key, int] | None] = {}
         self.recently_used = packing.RecentlyUsed(self.names)  #: this node's private names that are not packed
         #: How many names have each placement, for people; deferred changes may be missing.
         self.placements = [0, 0, 0]
@@ -141,6 +142,7 @@ class TableState:
         self.history.placed(key, "handover", entry.owner, entry.resource)
         if entry.resource is not None:
             resource, entry.resource, entry.fences = entry.resource, None, None
+            self.handovers[key] = {who: lock.since for who, lock in resource.locks.items()}
             out.append(SendContents(key, entry.epoch, resource.encode()))
             if resource.queued_multilock:
                 wanted = {other for lock in resource.waiting for other in lock.multilock}
@@ -153,7 +155,7 @@ class TableState:
         self.history.placed(key, "shared", entry.owner, resource)
         self.placements[entry.placement] -= 1
         self.placements[Placement.SHARED] += 1
-        self.handovers.pop(key, None)
+        resource.date((self.handovers.pop(key, None) or {}).items())
         entry.placement, entry.owner, entry.resource, entry.fences = Placement.SHARED, 0, resource, None
 
     def remove(self, key: bytes) -> None:

@@ -89,8 +89,8 @@ class Holder(Row):
     """One lock on a name, held or requested, and whose it is.
 
     A holder has ``mode``, the mode that was granted. A waiter has ``asked``, the mode that it waits for; it has
-    ``mode`` as well if it waits for a conversion. ``since_us``: when, in microseconds on the clock of the node that
-    was asked; 0 if that is not known.
+    ``mode`` as well if it waits for a conversion. ``program`` is the ``name=`` of its client. ``since_us``: when it
+    was requested, in microseconds on the clock of the node that was asked; 0 if that is not known.
     """
 
     node: int
@@ -128,9 +128,9 @@ class Holder(Row):
 class LockInfo(Row):
     """One name, with its holders and waiters in the order in which they are served.
 
-    ``state``: ``shared`` (all nodes know the queues), ``private`` (only node ``owner`` knows them) or ``handover``
-    (the owner is about to share them). Where this node does not know the queues they are ``None``. ``fence`` is the
-    highest fencing token among the locks.
+    ``state``: ``shared`` (all nodes have the queues), ``private`` (node ``owner`` has them) or ``handover`` (the
+    owner is about to share them). If the owner could not be asked the queues are ``None``. ``fence`` is the highest
+    fencing token among the locks. ``value`` is the value block as it was last written.
     """
 
     name: bytes
@@ -142,6 +142,7 @@ class LockInfo(Row):
     waiters: tuple[Holder, ...] | None
     fence: int | None
     value_valid: bool | None
+    value: bytes | None = None
 
     @classmethod
     def from_row(cls, row: Mapping[str, Any]) -> LockInfo:

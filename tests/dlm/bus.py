@@ -37,7 +37,7 @@ class FakeHost:
         self.stable = 0
         self.reformed: list[str] = []
 
-    def submit(self, payload: bytes) -> None:
+    def submit(self, payload: bytes, safe: bool = False) -> None:
         self.node.queue.append(payload)
         self.node.bus.submitted += 1
 

@@ -12,7 +12,7 @@ from tests.dlm.bus import CLIENT, LEASE, MS, Bus
 BAD: list[tuple[str, str, dict[str, Any]]] = [
     ("E1", "lock", {"mode": 6}),
     ("E1", "lock", {"mode": -1}),
-    ("E2", "lock", {"name": b"x" * 65}),
+    ("E2", "lock", {"name": b"x" * 301}),
     ("E3", "lock", {"cancel": True}),
     ("E4", "lock", {"quecvt": True}),
     ("E4", "lock", {"convdeadlk": True}),

@@ -291,7 +291,7 @@ def test_what_waits_at_home_fits_into_one_publication(count: int, length: int) -
     batch = tuple(key_of(space, b"%0*d" % (length, i % 10 if length == 1 else i)) for i in range(count))
     resource = Resource(Context(lambda: 1))
     for h in range(LOCKS_PER_NAME // weight(batch)):
-        lock = Lock((1 << 31, 1 << 31, 1 << 31), EX, 1 << 20, None, 1 << 31, "p" * 40, 0, (1 << 63) - 1, 1 << 62)
+        lock = Lock((1 << 31, 1 << 31, 1 << 31), EX, 1 << 20, None, 1 << 31, "p" * 64, 0, (1 << 63) - 1, 1 << 62)
         lock.key, lock.multilock = (1 << 31, 1 << 31, (1 << 31) + h), batch
         resource.add(lock)
         resource.enqueue(lock, State.WAITING)
@@ -307,5 +307,5 @@ def test_show_says_what_else_is_waited_for() -> None:
     bus.lock_all(1, A, B)
     bus.run()
     key = key_of("default", A)
-    waiters = queries.row(key, bus[3].table.names[key])["waiters"]
+    waiters = queries.local_row(bus[3].table, key)["waiters"]
     assert [row["together"] for row in waiters] == [[A, B]]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from dlm.modes import EX, NL, PR
-from dlm.node import listing as queries
 from dlm.node.private_names import GIVE_BACK_AFTER_US, YIELD_AFTER_US
 from dlm.table.directory import Placement
 from dlm.table.messages import Kind, key_of
@@ -297,11 +296,13 @@ def test_forms_are_told_to_people() -> None:
     bus = Bus()
     bus.lock(1)
     bus.run()
-    rows = {node: bus.result(bus.call(node, "ls", space="default", limit=10)) for node in (1, 2)}
+    asked = {node: bus.call(node, "ls", space="default", limit=10) for node in (1, 2)}
+    bus.run()
+    rows = {node: bus.result(rid) for node, rid in asked.items()}
     assert rows[1][0]["state"] == rows[2][0]["state"] == Placement.PRIVATE.name.lower()
     assert rows[1][0]["owner"] == rows[2][0]["owner"] == 1
     assert rows[1][0]["holders"][0]["h"] == 1
-    assert rows[2][0]["holders"] is None
+    assert rows[2][0]["holders"][0]["h"] == 1
     assert bus.result(bus.call(2, "show", name=b"nothing")) == "unknown"
 
 
@@ -344,7 +345,7 @@ class TestTurns:
             bus.run()
             bus.call(node, "unlock", h=h)
             bus.run()
-        assert queries.listing(bus[3].table, "default", b"", 10) == []
+        assert bus.result(bus.call(3, "ls")) == []
 
     def test_the_eldest_goes(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr("dlm.table.state.VACANT_KEPT", 3)

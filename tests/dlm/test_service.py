@@ -25,7 +25,9 @@ def test_spaces_do_not_meet() -> None:
     bus.run()
     assert bus.granted(first)
     assert bus.granted(second)
-    rows = bus.result(bus.call(1, "ls", space="other"))
+    listed = bus.call(1, "ls", space="other")
+    bus.run()
+    rows = bus.result(listed)
     assert [(row["name"], row["space"], row["owner"]) for row in rows] == [(b"x", "other", 2)]
 
 
@@ -88,7 +90,7 @@ def test_copies_from_the_old_ring_count_once() -> None:
         ("lock", {"h": 0, "name": b"x", "mode": 5}, "invalid"),
         ("lock", {"h": True, "name": b"x", "mode": 5}, "invalid"),
         ("lock", {"h": 1, "name": b"", "mode": 5}, "invalid"),
-        ("lock", {"h": 1, "name": b"x" * 65, "mode": 5}, "invalid"),
+        ("lock", {"h": 1, "name": b"x" * 301, "mode": 5}, "invalid"),
         ("lock", {"h": 1, "name": 7, "mode": 5}, "invalid"),
         ("lock", {"h": 1, "name": b"x", "mode": 5, "no_quorum": "maybe"}, "invalid"),
         ("lock", {"h": 1, "name": b"x", "mode": 5, "value": b"v" * 2000}, "invalid"),

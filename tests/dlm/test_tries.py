@@ -372,7 +372,7 @@ def test_people_see_that_a_lock_is_cached_until_it_is_said_to_be_in_use() -> Non
     _, h = held(bus)
 
     def row() -> dict[str, Any]:
-        answer: Any = bus.result(bus.call(2, "show", name=b"R"))
+        answer: Any = bus.result(bus.call(2, "show", name=b"R", local=True))
         return next(each for each in answer["holders"] if each["mode"] == "EX")
 
     assert row()["cached"]

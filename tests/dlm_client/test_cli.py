@@ -44,9 +44,9 @@ PRIVATE = {
 
 
 TABLE = """\
-RESOURCE        MODE  HOLDERS        WAITERS              FENCE  VALUE  STATE    OWNER
-cache/\\xff\\x1b  -     ?              ?                    -      -      private  2
-job/1           PR    1/4001 1/4002  1/4003:EX 1/4004:EX  82     valid  shared   -
+RESOURCE        MODE  HOLDERS        WAITERS              FENCE  VALUE  STATE    OWNER  PROGRAMS
+cache/\\xff\\x1b  -     ?              ?                    -      -      private  2      -
+job/1           PR    1/4001 1/4002  1/4003:EX 1/4004:EX  82     valid  shared   -      backup
 """
 
 

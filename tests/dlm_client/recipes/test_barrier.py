@@ -307,6 +307,6 @@ def test_what_cannot_be_meant(three: Any, name: str) -> None:
         with pytest.raises(dlm.InvalidRequest, match="parties"):
             locks.barrier(name, parties)
     with pytest.raises(dlm.InvalidRequest, match="name"):
-        locks.barrier("x" * 36, 2)
-    locks.barrier("x" * 35, 1).wait(LONG_S)
+        locks.barrier("x" * 256, 2)
+    locks.barrier("x" * 255, 1).wait(LONG_S)
     assert repr(locks.barrier(name, 2)) == f"<dlm.Barrier {name!r} parties=2 timeout=None>"

@@ -321,7 +321,7 @@ def test_a_leader_that_is_cut_off(fragile: Any, name: str, in_thread: InThread) 
 def test_what_cannot_be_meant(three: Any) -> None:
     locks = three.client("a")
     with pytest.raises(dlm.InvalidRequest, match="name"):
-        locks.election("x" * 58)
+        locks.election("x" * 256)
     with pytest.raises(dlm.InvalidRequest, match="identity"):
         locks.election("x", "y" * 1001)
     election = locks.election("x" * 57, "y" * 1000)

@@ -240,9 +240,9 @@ def test_numbers_that_cannot_be_meant(three: Any, name: str, permits: int) -> No
 
 def test_names_that_cannot_be(three: Any) -> None:
     with pytest.raises(dlm.InvalidRequest) as caught:
-        three.client("a").semaphore("x" * 52, 1)
+        three.client("a").semaphore("x" * 256, 1)
     assert caught.value.rule == "E2"
-    longest = three.client("a").semaphore("x" * 51, 1024)
+    longest = three.client("a").semaphore("x" * 255, 1024)
     longest.acquire(LONG_S).release()
 
 

@@ -1,0 +1,68 @@
+"""Long names and questions in a cluster whose node a still runs a release without them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import dlm
+from tests.released.cluster import LIMIT_S, NAMES, Cluster, Package, until
+
+pytestmark = [pytest.mark.live, pytest.mark.long]
+
+LONG = "long/".ljust(299, "x")
+
+
+@pytest.fixture(scope="module")
+def mixed(release: Path, old: Package, today: Package) -> Iterator[Cluster]:
+    with Cluster(release, states=False) as cluster:
+        for node in NAMES:
+            cluster.start(node, old if node == "a" else today)
+        cluster.together()
+        yield cluster
+        cluster.together()
+        for log in cluster.folder.glob("*.log"):
+            assert not any(word in log.read_text() for word in ("Traceback", "diverged", "garbage", "damaged"))
+
+
+@pytest.mark.parametrize(("holder", "asker"), ["ab", "ba", "aa", "bc"])
+def test_fresh_answers_are_true_between_all_releases(mixed: Cluster, holder: str, asker: str) -> None:
+    name = holder + asker
+    with dlm.connect(mixed.url(holder), name="mine") as mine, dlm.connect(mixed.url(asker)) as other:
+        held = mine.acquire(name, timeout=LIMIT_S)
+        if asker == "a":
+            with pytest.raises(dlm.NotSupported, match="upgrade"):
+                other.ls(name, fresh=True)
+        else:
+            assert [info.fence for info in other.ls(name, fresh=True)] == [held.fence]
+        assert [one.program for one in other.holders(name, fresh=True)] == ["mine"]
+        assert other.lock(name).locked()
+        held.release(wait=True)
+        assert not other.lock(name).locked()
+        assert other.show(name, fresh=True) is None
+
+
+def test_an_old_node_carries_long_names(mixed: Cluster, old: Package, today: Package) -> None:
+    """It gets them by messages and by a state transfer, and it gives them to a node that joins."""
+    with dlm.connect(mixed.url("b")) as mine:
+        held = mine.acquire_all(LONG + "1", LONG + "2", timeout=LIMIT_S)
+        for node, package in (("a", old), ("c", today)):
+            assert (
+                today.run("dlm", "-u", mixed.url("c"), "run", "-n", "-E", "9", LONG + "1", "--", "true").returncode
+                == 9
+            )
+            mixed.leave(node)
+            mixed.start(node, package)
+            mixed.together()
+            until(lambda node=node: LONG + "2" in old.run("dlm", "-u", mixed.url(node), "ls").stdout, "the table")
+        with dlm.connect(mixed.url("a")) as at_old, dlm.connect(mixed.url("c")) as other:
+            with pytest.raises(dlm.InvalidRequest, match="upgrade it, or shorten"):
+                at_old.acquire(LONG + "1")
+            at_old.acquire(LONG[:64], timeout=LIMIT_S).release(wait=True)  # another name, private to the old node
+            assert other.try_lock(LONG + "1") is other.try_lock(LONG + "2") is None
+            other.acquire_all(LONG[:64], LONG + "3", timeout=LIMIT_S).release()
+            held.release()
+            with other.lock(LONG + "1", timeout=LIMIT_S) as after:
+                assert after.fence > held[LONG + "1"].fence
