@@ -20,7 +20,9 @@ import socket
 import time
 from pathlib import Path
 
-__all__ = ["Guard", "outlives"]
+from dlm.cli.processes import all_processes, close_all_but
+
+__all__ = ["FIRST_PAUSE_S", "LONGEST_PAUSE_S", "Guard", "outlives"]
 
 NAME = b"job-guard"  #: what ``ps`` shows
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.001, 0.1  #: between checks of a group that has to end
@@ -33,8 +35,8 @@ class Guard:
     def __init__(self) -> None:
         # Each message arrives as a whole. The socket closes when no process has our end open any more.
         self._line, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        self._pid = os.fork()
-        if self._pid == 0:
+        self.pid = os.fork()
+        if self.pid == 0:
             try:
                 _stand_by(theirs)
             finally:
@@ -46,7 +48,7 @@ class Guard:
         try:
             socket.send_fds(self._line, [b"0"], [connection] if connection >= 0 else [])
         except BrokenPipeError as error:
-            raise OSError(error.errno, f"not started, as its guard, process {self._pid}, has been killed") from None
+            raise OSError(error.errno, f"not started, as its guard, process {self.pid}, has been killed") from None
 
     def watch_me(self) -> None:
         """Name the calling process group as the one to end. The command calls this; hardly allocates."""
@@ -54,17 +56,17 @@ class Guard:
 
     def end(self) -> None:
         """End the guard. Processes that the command has left behind go on. Doing it twice is not an error."""
-        if self._pid:
-            os.kill(self._pid, signal.SIGKILL)
-            os.waitpid(self._pid, 0)
-            self._pid = 0
+        if self.pid:
+            os.kill(self.pid, signal.SIGKILL)
+            os.waitpid(self.pid, 0)
+            self.pid = 0
             self._line.close()
 
 
 def _stand_by(line: socket.socket) -> None:
     """Run the guard."""
     os.setsid()
-    _keep_only(line.fileno())
+    close_all_but(line.fileno())
     _rename()
     group = 0
     with contextlib.suppress(ConnectionError):
@@ -74,14 +76,6 @@ def _stand_by(line: socket.socket) -> None:
     while group and _signal(group, signal.SIGKILL):
         time.sleep(pause)
         pause = min(2 * pause, LONGEST_PAUSE_S)
-
-
-def _keep_only(descriptor: int) -> None:
-    """Close all other descriptors: a reader of the command's output waits until nobody has them open."""
-    for each in map(int, os.listdir("/proc/self/fd")):
-        if each != descriptor:
-            with contextlib.suppress(OSError):  # the one that listdir used is closed
-                os.close(each)
 
 
 def _rename() -> None:
@@ -114,10 +108,5 @@ def _signal(group: int, number: int) -> bool:
         return False
     except PermissionError:  # the remaining processes belong to another user
         pass
-    states = set()
-    for path in Path("/proc").glob("[0-9]*/stat"):
-        with contextlib.suppress(OSError):  # the process has just ended
-            state, _, its_group = path.read_text().rpartition(")")[2].split()[:3]
-            if int(its_group) == group:
-                states.add(state)
-    return not states or not states <= {"Z", "X"}
+    alive = [each.alive for each in all_processes() if each.group == group]
+    return not alive or any(alive)

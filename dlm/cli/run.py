@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 import argparse
-import math
 import os
+import threading
 from collections.abc import Sequence
 from functools import partial
 
 import dlm
 from dlm.cli.locked_command import LOCK_LOST, NOT_ACQUIRED, LockedCommand, Options
 from dlm.modes import NAMES
+from dlm.types.names import name_bytes, name_text
 
 __all__ = ["main", "parse"]
 
 EPILOG = """
 The command runs in a process group of its own. Its environment has DLM_LOCK, DLM_SPACE, DLM_MODE and DLM_FENCE (the
 fencing token). Signals are passed on to it. A signal that comes before the lock is granted ends dlm run.
+
+A dlm run inside another one inherits DLM_XIDS. It is refused at once if it would wait for ever: for the lock of
+the outer one, or in a deadlock with other scripts.
 
 If dlm run itself is killed (kill -9, out of memory), a second process, "job-guard", kills the command's process
 group. The lock is free when all processes of the group have ended. Processes that have left the group (setsid, or
@@ -40,8 +44,8 @@ def main(arguments: Sequence[str], url: str | None = None) -> int:
     options, own_url = parse(arguments)
 
     def connect() -> dlm.Client:
-        name = os.path.basename(options.command[0])
-        return dlm.connect(own_url or url, space=options.space, name=name)
+        name = name_text(name_bytes(os.path.basename(options.command[0])))
+        return dlm.Client(own_url or url, space=options.space, name=name, patience=options.wait_s or 0)
 
     return LockedCommand(options, connect).run()
 
@@ -51,10 +55,20 @@ def parse(arguments: Sequence[str]) -> tuple[Options, str | None]:
     parser = _parser()
     before, command = _split(list(arguments))
     found = vars(parser.parse_args(before))
+    script = found.pop("script")
+    del found["close"]
     if command is None:
         command = found["command"]
+        if command[:1] in (["-c"], ["--command"]) and script is None:  # after the name, as flock(1) has it
+            if len(command) != 2:
+                parser.error(f"{command[0]} takes exactly one argument: put the command in quotes")
+            script, command = command[1], []
     elif found["command"]:
         parser.error(f"give one lock name before --, not also {found['command'][0]!r}")
+    if script is not None:
+        if command:
+            parser.error("give -c STRING or a command, not both")
+        command = [os.environ.get("SHELL") or "/bin/sh", "-c", script]
     if not command:
         parser.error("no command: dlm run NAME -- CMD [ARGUMENT ...]")
     url = found.pop("url")
@@ -72,7 +86,7 @@ def _split(arguments: list[str]) -> tuple[list[str], list[str] | None]:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="dlm run",
-        usage="dlm run [options] NAME -- CMD [ARGUMENT ...]",
+        usage="dlm run [options] NAME -- CMD [ARGUMENT ...]\n       dlm run [options] NAME -c STRING",
         description="Run CMD while holding the lock NAME.",
         epilog=EPILOG,
         formatter_class=argparse.RawDescriptionHelpFormatter,
@@ -81,15 +95,20 @@ def _parser() -> argparse.ArgumentParser:
     add = parser.add_argument
     add("name", metavar="NAME", help="the name of the lock")
     add("command", nargs=argparse.REMAINDER, metavar="CMD", help="the command, not given to a shell")
+    add("--command", "-c", dest="script", metavar="STRING", help="run STRING with $SHELL -c, else /bin/sh -c")
     add("--url", "-u", help="the daemon; default $VSYNC_URL, else unix:///run/vsync/vsyncd.sock")
-    add("--space", default="default", metavar="SPACE", help="the lockspace; created if it is missing")
+    add("--space", type=_text, default="default", metavar="SPACE", help="the lockspace; created if it is missing")
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--mode", type=str.upper, choices=NAMES, default="EX", help="default EX: exclusive")
     mode.add_argument("--shared", "-s", action="store_const", const="PR", dest="mode", help="the same as --mode PR")
-    wait = parser.add_mutually_exclusive_group()
-    limit = "give up after S seconds; default: never"
-    wait.add_argument("--wait", "-w", dest="wait_s", type=_seconds, metavar="S", help=limit)
-    wait.add_argument("--no-wait", "-n", dest="wait_s", action="store_const", const=0, help="give up at once")
+    mode.add_argument("--exclusive", "-x", "-e", action="store_const", const="EX", dest="mode", help="the default")
+    wait = partial(parser.add_mutually_exclusive_group().add_argument, dest="wait_s")
+    limit = "give up after S seconds, and wait so long for a daemon that is away; default: no limit for the lock"
+    wait("--wait", "--timeout", "-w", type=_seconds, metavar="S", help=limit)
+    wait("--no-wait", "--nonblock", "--nb", "-n", action="store_const", const=0, help="give up at once")
+    fork = partial(parser.add_mutually_exclusive_group().add_argument, action="store_true")
+    fork("--close", "-o", help="the default: processes that the command leaves behind do not keep the lock")
+    fork("--no-fork", "-F", help="the command replaces this process; it and its children keep the lock")
     code = partial(add, type=_code, metavar="N")
     code("--conflict-exit-code", "-E", dest="not_acquired_code", default=NOT_ACQUIRED,
          help="code if not granted; 75")  # fmt: skip
@@ -103,9 +122,15 @@ def _parser() -> argparse.ArgumentParser:
 
 def _seconds(text: str) -> float:
     value = float(text)
-    if not (math.isfinite(value) and value >= 0):
+    if not 0 <= value <= threading.TIMEOUT_MAX:
         raise argparse.ArgumentTypeError(f"{text!r} is not a number of seconds")
     return value
+
+
+def _text(text: str) -> str:
+    if name_text(name_bytes(text)) != text:
+        raise argparse.ArgumentTypeError("the name of a lockspace is text in UTF-8")
+    return text
 
 
 def _code(text: str) -> int:

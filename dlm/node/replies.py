@@ -232,7 +232,8 @@ class Replies:
         if handle.mode != NONE and not handle.ending:
             self.lost += 1
             self._host.push(handle.session, "dlm", "lost", {"h": handle.h, "reason": reason})
-        self.refuse(handle, "lost", f"the lock was lost: {reason}")
+        what = "the node has ended the request" if handle.mode == NONE else "the lock was lost"
+        self.refuse(handle, "lost", f"{what}: {reason}")
         self.answer_cancel(handle, False)
         if handle.writes:
             self._unwritten(handle.session, handle.unlock_rid)

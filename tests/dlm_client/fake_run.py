@@ -17,7 +17,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from dlm.cli import run
+from dlm.cli import long_wait, run
 from dlm.cli.locked_command import LockedCommand
 
 HERE = Path(__file__).parent
@@ -53,6 +53,7 @@ def main() -> int:
 
     if os.environ.get("FAKE_OTHER_USER"):
         os.killpg = _not_permitted
+    long_wait.QUIET_S = 3600  # a slow machine adds no line to what the tests read
     code = LockedCommand(options, connect).run()
     if verbs := os.environ.get("FAKE_VERBS"):
         Path(verbs).write_text(" ".join(made[0].verbs()))

@@ -1,9 +1,9 @@
-"""``dlm run``: exit codes, the environment, signals, the loss of the lock. Real processes, a scripted lock.
-"""
+"""``dlm run``: exit codes, the environment, signals, the loss of the lock. Real processes, a scripted lock."""
 
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import os
 import signal
 import subprocess
@@ -13,6 +13,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+
+from dlm.cli.run import parse
 
 PROGRAM = Path(__file__).parent / "fake_run.py"
 ROOT = PROGRAM.parents[2]
@@ -68,7 +70,7 @@ def until(condition: Callable[[], bool], what: str) -> None:
 def alive(pid: int) -> bool:
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except FileNotFoundError:
+    except (FileNotFoundError, ProcessLookupError):
         return False
 
 
@@ -174,12 +176,20 @@ def test_a_request_that_makes_no_sense_is_125(runs: Runs) -> None:
         ["--wait", "1", "--no-wait", "job", "--", "true"],
         ["--shared", "--mode", "EX", "job", "--", "true"],
         ["-E", "256", "job", "--", "true"],
+        ["--wait", "1e12", "job", "--", "true"],
+        ["--space", "\udcff", "job", "--", "true"],
+        ["-s", "-x", "job", "true"],
+        ["-F", "-o", "job", "true"],
+        ["job", "-c"],
+        ["job", "-c", "echo", "more"],
+        ["-c", "true", "job", "true"],
     ],
 )
-def test_usage_errors_are_2(runs: Runs, arguments: list[str]) -> None:
-    code, _, err = runs.run(*arguments)
-    assert code == 2
-    assert "usage: dlm run" in err
+def test_usage_errors_are_2(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit) as end:
+        parse(arguments)
+    assert end.value.code == 2
+    assert "usage: dlm run" in capsys.readouterr().err
 
 
 # -- signals
@@ -245,7 +255,7 @@ def guard_of(run: int) -> int:
     def there() -> bool:
         for path in Path("/proc").glob("[0-9]*"):
             with contextlib.suppress(OSError):  # it has just ended
-                parent = int((path / "stat").read_text().rpartition(")")[2].split()[1])
+                parent = int((path / "stat").read_bytes().rpartition(b")")[2].split()[1])
                 if parent == run and (path / "cmdline").read_bytes().strip(b"\0") == b"job-guard":
                     found.append(int(path.name))
         return bool(found)
@@ -399,3 +409,75 @@ def test_a_lost_lock_may_be_survived(runs: Runs, policy: str, told: bool) -> Non
     _, err = process.communicate("go\n", timeout=30)
     assert process.returncode == 5
     assert ("lost" in err) <= told
+
+
+def test_a_lost_lock_ends_the_command_though_nobody_reads_the_message(runs: Runs) -> None:
+    lose = runs.path("lose")
+    process = runs.start("job", "--", SHELL, "-c", "trap '' TERM; echo $$ >pid; exec yes >&2", LOSE=str(lose))
+    child = pid_in(runs.path("pid"))
+    until(lambda: "(yes) S" in Path(f"/proc/{child}/stat").read_text(), "the pipe does not fill")
+    lose.touch()
+    until(lambda: not alive(child), "the command has outlived the lock")
+    process.communicate(timeout=30)
+    assert process.returncode == 76
+
+
+# -- as process 1
+
+
+def test_orphans_are_reaped() -> None:
+    """A subreaper inherits orphans as process 1 does, and needs no privilege."""
+    prctl, set_child_subreaper = ctypes.CDLL(None).prctl, 36
+    with subprocess.Popen(
+        [sys.executable, str(PROGRAM), "job", "--", SHELL, "-c", "echo $(sleep 100 >&- & echo $!); read x; exit 7"],
+        env={**os.environ, "PYTHONPATH": str(ROOT)},
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        preexec_fn=lambda: prctl(set_child_subreaper, 1, 0, 0, 0),
+    ) as process:
+        orphan = int(process.stdout.readline())
+        assert f"PPid:\t{process.pid}\n" in Path(f"/proc/{orphan}/status").read_text()
+        os.kill(orphan, signal.SIGKILL)
+        until(lambda: not os.path.exists(f"/proc/{orphan}"), "the orphan stays a zombie")
+    assert process.returncode == 7
+
+
+# -- the options of flock(1)
+
+
+@pytest.mark.parametrize("words", [["job", "-c", "a; b"], ["job", "--command", "a; b"], ["-c", "a; b", "job"]])
+def test_a_string_goes_to_the_shell_of_the_user(words: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SHELL", "/bin/zsh")
+    assert parse(words)[0].command == ("/bin/zsh", "-c", "a; b")
+    monkeypatch.delenv("SHELL")
+    assert parse(words)[0].command == ("/bin/sh", "-c", "a; b")
+
+
+@pytest.mark.parametrize("words", ["-xn", "-e --nb", "--exclusive --nonblock --close", "-o --timeout 0"])
+def test_the_spellings_of_flock(words: str) -> None:
+    assert parse([*words.split(), "job", "true"]) == parse(["--mode", "EX", "--no-wait", "job", "--", "true"])
+
+
+def test_u_is_the_url() -> None:
+    assert parse(["-u", "/some.sock", "job", "true"])[1] == "/some.sock"
+
+
+def test_with_no_fork_the_exit_code_says_why_nothing_ran(runs: Runs) -> None:
+    assert runs.run("-F", "-n", "-E", "3", "job", "true", LOCK="again")[0] == 3
+    assert runs.run("-F", "job", "no-such-command-here")[0] == 127
+
+
+def test_with_no_fork_the_command_has_the_usual_signals(runs: Runs) -> None:
+    command = ["grep", "-E", "SigBlk|SigIgn", "/proc/self/status"]
+    assert runs.run("-F", "job", *command)[1] == subprocess.check_output(command, text=True)
+
+
+def test_with_no_fork_a_lost_lock_ends_the_command_and_what_it_has_started(runs: Runs) -> None:
+    lose = runs.path("lose")
+    script = "trap '' TERM; (sleep 100 & echo $! >orphan); sleep 100 & echo $! >pid; wait"
+    process = runs.start("-F", "job", "--", SHELL, "-c", script, LOSE=str(lose))
+    started = [pid_in(runs.path("orphan")), pid_in(runs.path("pid"))]
+    lose.touch()
+    assert "lost (no_quorum)" in process.communicate(timeout=30)[1]
+    assert process.returncode == -signal.SIGKILL
+    until(lambda: not any(map(alive, started)), "a process has outlived the lock")

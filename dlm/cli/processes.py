@@ -1,0 +1,52 @@
+"""What /proc says of the processes of this host."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from pathlib import Path
+from typing import NamedTuple
+
+__all__ = ["Process", "all_processes", "close_all_but", "has_open", "process"]
+
+
+class Process(NamedTuple):
+    """One process. A zombie is not ``alive``. ``began`` tells it from a later one with the same ``pid``."""
+
+    pid: int
+    alive: bool
+    parent: int
+    group: int
+    began: int
+
+
+def process(pid: int) -> Process | None:
+    """Return the process; ``None`` if there is none, or it cannot be seen."""
+    try:
+        fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()  # its name is any bytes
+    except OSError:
+        return None
+    return Process(pid, fields[0] not in b"ZX", int(fields[1]), int(fields[2]), int(fields[19])) if fields else None
+
+
+def all_processes() -> list[Process]:
+    """Return all that can be seen."""
+    return [found for name in os.listdir("/proc") if name.isdigit() and (found := process(int(name)))]
+
+
+def has_open(pid: int, target: str) -> bool:
+    """True if the process is seen to have a descriptor of ``target``, such as ``socket:[4711]``."""
+    with contextlib.suppress(OSError):
+        for name in os.listdir(f"/proc/{pid}/fd"):
+            with contextlib.suppress(OSError):  # it has just been closed
+                if os.readlink(f"/proc/{pid}/fd/{name}") == target:
+                    return True
+    return False
+
+
+def close_all_but(*kept: int) -> None:
+    """Close the other descriptors of this process: the reader of a pipe waits until nobody has it open."""
+    for each in map(int, os.listdir("/proc/self/fd")):
+        if each not in kept:
+            with contextlib.suppress(OSError):  # the one that listdir used is closed
+                os.close(each)
