@@ -56,6 +56,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
 
     handle_class = AsyncHeld
     _multilock = AsyncLockAll
+    _blocks = 0  #: how many ``async with`` blocks use it; the last one to end closes it
 
     def __init__(
         self,
@@ -193,11 +194,14 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
         return await self._open()
 
     async def __aenter__(self) -> Self:
+        self._blocks += 1
         try:
             return await self.open()
         except BaseException:
-            await self.close()
+            await self.__aexit__(None, None, None)
             raise
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        await self.close()
+        self._blocks = max(0, self._blocks - 1)
+        if not self._blocks or not self._root:
+            await self.close()

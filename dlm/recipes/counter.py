@@ -10,7 +10,7 @@ from typing import Any, Self
 
 from dlm.errors import LockLost, NotConnected, NotHeld
 from dlm.session.blocks import Block
-from dlm.session.deadline import FOREVER, Deadline, Timeout
+from dlm.session.deadline import FOREVER, TRY_PATIENCE_S, Deadline, Timeout
 from dlm.session.flows import Claims, blocking_call, run
 from dlm.session.handle import LockHandle
 from dlm.session.lock_client import LockClient
@@ -66,11 +66,14 @@ class CounterBase:
         the counter is not open, ``NotConnected``. Raises ``LockLost`` if it is not known whether it was added, and
         once if the number was forgotten with this client's daemon.
         """
-        amount = _whole(amount)
-        held, number = await self._number(claims, Mode.EX, Deadline(timeout))
+        amount, deadline = _whole(amount), Deadline(timeout)
+        held, number = await self._number(claims, Mode.EX, deadline)
         held.value = b"%d" % (number + amount)
+        rest = deadline.rest()  # a known outcome is worth some seconds more
         try:
-            await held._released_by(*held._release(True, False))
+            await held._released_by(
+                *held._release(True, False), None if rest is None else max(rest, TRY_PATIENCE_S)
+            )
         except (LockLost, NotConnected) as error:
             text = f"counter {name_text(self.name)!r}: whether {amount} was added is not known: {error}"
             raise OutcomeUnknown(text, name=self.name, reason=getattr(error, "reason", "daemon_gone")) from error

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, TypeVar, overload
 
-from dlm.errors import LockTimeout, NotHeld
+from dlm.errors import LockTimeout, NoQuorum, NotHeld
 from dlm.session import inspection
 from dlm.session.any_handle import AnyHandle
 from dlm.session.blocks import Block
@@ -48,7 +48,9 @@ async def none_if_taken(attempt: Flow[R]) -> R | None:
     """Return the result of a try, or ``None`` if others have the lock."""
     try:
         return await attempt
-    except LockTimeout:
+    except LockTimeout as late:
+        if late.reason == "no_quorum":
+            raise NoQuorum(str(late)) from None
         return None
 
 

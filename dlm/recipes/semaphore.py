@@ -135,6 +135,8 @@ class SemaphoreBase(Generic[T]):
             raise self._too_late(deadline)
         if gate.mode is Mode.EX:
             gate = await self._leave_gate(claims, gate, deadline.patient())
+        if slot.loss_now():  # while it left the gate
+            await slot._wait_for_lease(deadline)
         number = self._last = self._slots.index(slot.name)
         return self.permit_class(self.name, number, slot, gate)
 

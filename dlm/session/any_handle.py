@@ -114,11 +114,13 @@ class AnyHandle(ABC):
         writes = [row for row in args.get("locks", (args,)) if "valblk" in row or "ivvalblk" in row]
         return [(self._session.request(verb, args), bool(writes))]
 
-    async def _released_by(self, lost: LockLost | None, unlocks: Sequence[Unlock]) -> None:
+    async def _released_by(
+        self, lost: LockLost | None, unlocks: Sequence[Unlock], timeout: float | None = None
+    ) -> None:
         """Wait for the replies. Whatever they are, this session does not hold the locks any more."""
         for reply, writes in unlocks:
-            await self._session.driver.wait(reply.done, None, reply)
-            if writes and reply.error is not None and lost is None:
+            came = await self._session.driver.wait(reply.done, timeout, reply)
+            if writes and (not came or reply.error is not None) and lost is None:
                 name = name_text(self._parts[0].name)
                 text = f"lock {name!r} is released, but whether its value block was written is not known"
                 raise NotConnected(text) from reply.error

@@ -122,7 +122,11 @@ class Connection:
     def reopen(self) -> None:
         """Undo ``close``: the next call opens a session."""
         self.closed = False
-        self._reset()
+        self.former.clear()
+        try:
+            self.driver()  # in the same event loop an attempt to connect may still be under way
+        except RuntimeError:  # it was closed in another one, which goes on
+            self._reset()
 
     def look_for_daemon(self) -> None:
         """Try to open a new session if the daemon has gone: the program watches the state, and makes no call."""

@@ -168,6 +168,14 @@ def test_a_try_at_a_silent_daemon_does_not_say_taken(channel: Any, locks: dlm.Cl
     assert channel.verbs()[-1] == "unlock"
 
 
+@pytest.mark.usefixtures("impatient")
+def test_a_try_without_a_lease_does_not_say_taken(channel: Any, locks: dlm.Client) -> None:
+    channel.page = (1, 0)
+    with pytest.raises(dlm.NoQuorum, match="without a lease"):
+        locks.try_lock("x")
+    assert channel.verbs() == ["lock", "unlock"]
+
+
 @pytest.mark.parametrize("timeout", [-1, float("nan"), float("-inf")])
 def test_nonsense_time_outs_are_refused(channel: Any, locks: dlm.Client, timeout: float) -> None:
     with pytest.raises(ValueError, match="timeout"):

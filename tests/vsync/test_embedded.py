@@ -6,7 +6,6 @@ import contextlib
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 from typing import Any
 
 import pytest
@@ -16,7 +15,6 @@ from tests.vsync.support import until
 from vsync.core.core import Push, Reply
 from vsync.errors import NotConnected
 from vsync.ipc.local import LocalChannel
-from vsync.ipc.reply import ReplyFuture
 
 READER = "vsync-channel"
 
@@ -37,11 +35,6 @@ def request(served: Served, number: int) -> Any:
     return until(lambda: served.core.requests[number:])[0]
 
 
-def step(steps: list[str]) -> bool:
-    steps.append("step")
-    return True
-
-
 def put(served: Served, *outputs: Any) -> None:
     served.loop.post(lambda: served.core.out.extend(outputs))
 
@@ -53,11 +46,8 @@ def push(channel: LocalChannel, service: str, data: Any) -> Push:
 def test_an_answer_wakes_nobody_but_the_thread_that_waits(channel: LocalChannel, served: Served) -> None:
     silent(served)
     for n in range(30):
-        asked = channel.start("fake", "x", {})
-        assert isinstance(asked, ReplyFuture)
         with ThreadPoolExecutor(1) as pool:
-            waiting = pool.submit(asked.result, 20)
-            until(partial(getattr, asked, "waited"))
+            waiting = pool.submit(channel.call, "fake", "x", {}, 20)
             session, rid, *_ = request(served, n)
             put(served, Reply(session, rid, True, n))
             assert waiting.result(20) == n
@@ -84,9 +74,8 @@ def test_nothing_overtakes_what_the_reader_thread_has_to_do(channel: LocalChanne
 
     channel.on_push("slow", slow)
     channel.on_push("fake", lambda kind, data: got.append(data), quick=True)
-    asked = channel.start("fake", "x", {})
     with ThreadPoolExecutor(1) as pool:
-        waiting = pool.submit(lambda: got.append(asked.result(20)))
+        waiting = pool.submit(lambda: got.append(channel.call("fake", "x", {}, 20)))
         until(lambda: served.core.requests)
         session, rid, *_ = served.core.requests[0]
         put(served, push(channel, "slow", 1), push(channel, "fake", 2), Reply(session, rid, True, "answer"))
@@ -115,26 +104,11 @@ def test_callbacks_of_programs_are_not_run_by_the_node(channel: LocalChannel, se
 def test_a_quick_callback_may_be(channel: LocalChannel, served: Served) -> None:
     silent(served)
     names: list[str] = []
-    asked = channel.start("fake", "x", {})
-    assert isinstance(asked, ReplyFuture)
-    asked.add_quick_callback(lambda _: names.append(threading.current_thread().name), lambda: False)
+    channel.request("fake", "x", {}, lambda *_: names.append(threading.current_thread().name))
     session, rid, *_ = until(lambda: served.core.requests)[0]
     put(served, Reply(session, rid, True, None))
     until(lambda: names)
     assert names == [served.thread.name]
-
-
-def test_a_step_may_be_all_there_is_to_do(channel: LocalChannel, served: Served) -> None:
-    silent(served)
-    steps: list[str] = []
-    for n, ok in enumerate((True, False)):
-        asked = channel.start("fake", "x", {})
-        assert isinstance(asked, ReplyFuture)
-        asked.add_quick_callback(lambda _: steps.append("called back"), partial(step, steps))
-        session, rid, *_ = request(served, n)
-        put(served, Reply(session, rid, ok, {} if ok else {"code": "no", "message": "no"}))
-        until(lambda n=n: len(steps) > n)  # type: ignore[misc]
-    assert steps == ["step", "called back"]
 
 
 def test_a_quick_handler_that_fails_ends_the_session_not_the_node(channel: LocalChannel, served: Served) -> None:

@@ -55,3 +55,12 @@ def test_the_dead_leave_it_as_it_was(three: Any, name: str) -> None:
             ends.acquire(f"{name}/counter", dlm.Mode.EX, LONG_S)
             ends.close()
         assert counter.add(timeout=LONG_S) == 4
+
+
+def test_an_addition_with_a_time_out_ends_while_the_ring_stands_still(
+    channel: Any, locks: dlm.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("dlm.recipes.counter.TRY_PATIENCE_S", 0.01)
+    channel.script["unlock"] = lambda args: channel.PENDING
+    with locks.counter("n") as counter, pytest.raises(dlm.LockLost, match="not known"):
+        counter.add(timeout=0.01)

@@ -193,6 +193,18 @@ def test_an_interrupted_wait_leaves_nothing(
     nothing_left(locks, name)
 
 
+def test_a_permit_that_is_lost_at_the_gate_is_not_entered(channel: Any, locks: dlm.Client) -> None:
+    def evicted(args: dict[str, Any]) -> Any:
+        channel.page = (2, channel.page[1])
+        channel.push("lost", h=args["h"], reason="evicted")
+        return channel.grant(args)
+
+    channel.script["convert"] = evicted
+    with pytest.raises(dlm.LockLost), locks.semaphore("s", 1):
+        pytest.fail("the block runs without a permit")
+    assert not locks.session.handles()
+
+
 def test_never_more_than_its_permits(three: Any, name: str, in_thread: InThread, nothing_left: Check) -> None:
     inside, most, guard = 0, 0, threading.Lock()
 
