@@ -216,8 +216,9 @@ class Questions:
             following.ticket, following.due = question.ticket, self._replica.now
 
     def run(self) -> None:
-        """Go on with the questions whose time has come."""
-        for question in [each for each in self.waiting.values() if each.due <= self._replica.now]:
+        """Go on with the question that is due first. Only one, as the token waits meanwhile."""
+        question = min(self.waiting.values(), key=lambda each: each.due)
+        if question.due <= self._replica.now:
             self._step(question)
 
     def next_deadline(self) -> int | None:
@@ -229,8 +230,8 @@ class Questions:
         self._others = {node for node, entry in view.entries.items() if ASIDE in entry.announcements}
         self._others.discard(self._replica.me)
         self.unsent.clear()
-        for question in list(self.waiting.values()):
-            self._step(question)
+        for question in self.waiting.values():
+            question.due = self._replica.now
 
     # -- messages
 

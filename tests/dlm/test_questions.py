@@ -127,7 +127,7 @@ def test_without_a_majority_there_is_no_fresh_answer(bus: Bus) -> None:
     plain, fresh = (bus.call(2, verb, name=b"R") for verb in ("show", "show_fresh"))
     bus.view([2])
     assert answer(bus, plain)["holders"] is None
-    assert bus.result(fresh) == bus.result(bus.call(2, "ls_fresh")) == "no_quorum"
+    assert answer(bus, fresh) == bus.result(bus.call(2, "ls_fresh")) == "no_quorum"
 
 
 def test_a_question_ends_if_the_owner_never_answers(bus: Bus, monkeypatch: pytest.MonkeyPatch) -> None:
