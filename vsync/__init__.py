@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from vsync.client.client import Client, connect
     from vsync.client.events import ClusterView, Message, NodeLife, Process, View
     from vsync.client.group import Group
+    from vsync.client.watch import GroupWatch
     from vsync.runtime.node import Node
     from vsync.transport.cluster_key import ClusterKey, load_key
     from vsync.transport.config import TransportConfig
@@ -41,7 +42,7 @@ __version__ = "0.2.0"
 
 __all__ = [
     "Backpressure", "Client", "ClusterConfig", "ClusterKey", "ClusterView", "ConfigError", "ForkedProcess", "Group",
-    "Message", "MessageTooLarge", "Node", "NodeLife", "NotConnected", "NotMember", "Peer", "Process",
+    "GroupWatch", "Message", "MessageTooLarge", "Node", "NodeLife", "NotConnected", "NotMember", "Peer", "Process",
     "RequestFailed", "StateDirectoryError", "Timing", "TransportConfig", "TransportError", "View", "VsyncError",
     "connect", "load_key",
 ]  # fmt: skip
@@ -52,6 +53,7 @@ _HOME = {
     "ClusterKey": "vsync.transport.cluster_key",
     "ClusterView": "vsync.client.events",
     "Group": "vsync.client.group",
+    "GroupWatch": "vsync.client.watch",
     "Message": "vsync.client.events",
     "Node": "vsync.runtime.node",
     "NodeLife": "vsync.client.events",

@@ -6,6 +6,8 @@ objects may be used from several threads. ``vsync.client.events`` has what is re
 
 from __future__ import annotations
 
+import contextlib
+import itertools
 import os
 import threading
 from collections.abc import Iterator, Mapping, Sequence
@@ -14,6 +16,7 @@ from typing import Any, Literal, Self
 
 from vsync.client.events import ClusterView
 from vsync.client.group import Group
+from vsync.client.watch import GroupWatch
 from vsync.errors import NotConnected, RequestFailed
 from vsync.ipc.channel import Channel
 from vsync.ipc.socket_channel import connect as connect_channel
@@ -32,11 +35,17 @@ def connect(url: str | os.PathLike[str] | None = None, name: str | None = None) 
     return Client(connect_channel(url, name))
 
 
+def _bytes(data: bytes | str) -> bytes:
+    if not isinstance(data, bytes | bytearray | memoryview | str):
+        raise TypeError(f"a member's data is bytes or text, not {type(data).__name__}")
+    return data.encode() if isinstance(data, str) else bytes(data)
+
+
 class Client:
     """A session with a node. ``channel`` is the session itself, for other services' libraries."""
 
     def __init__(self, channel: Channel, *, owned: bool = False) -> None:
-        """``owned``: the session belongs to the one group that is joined with it, and ends with it."""
+        """``owned``: the session belongs to the one group that is joined or watched with it, and ends with it."""
         self.channel = channel
         self._owned = owned
         self._lock = threading.Lock()
@@ -44,6 +53,8 @@ class Client:
         self._last_view: ClusterView | None = None
         self._watchers: list[SimpleQueue[ClusterView | NotConnected]] = []
         self._groups: dict[str, Group] = {}
+        self._group_watches: dict[int, GroupWatch] = {}
+        self._numbers = itertools.count(1)
         channel.on_push("node", self._on_node)
         channel.on_push("group", self._on_group, quick=True)
         channel.on_close(self._on_close)
@@ -166,23 +177,41 @@ class Client:
             self.channel.call("node", "watch", {}, _CALL_S)
         return self._iterate(queue)
 
-    def join(self, group: str) -> Group:
+    def join(self, group: str, data: bytes | str | None = None) -> Group:
         """Join a named group (1..128 bytes). The first event of its stream is the view that contains this program.
+
+        All members and watchers see ``data``, up to 1024 bytes, as ``Process.data``. Text becomes UTF-8.
 
         Raises ``NotConnected``, and ``RequestFailed`` with code ``exists`` if this session is a member already:
         open another session for a second membership.
         """
         joined = Group(self.channel, group, self.forget)
-        with self._lock:
-            if group in self._groups:
-                raise RequestFailed("exists", f"this session is a member of {group!r} already")
-            self._groups[group] = joined
         try:
-            self.channel.call("group", "join", {"group": group})
+            if self._groups.setdefault(group, joined) is not joined:
+                raise RequestFailed("exists", f"this session is a member of {group!r} already")
+            if data is None:
+                self.channel.call("group", "join", {"group": group})
+            else:  # a verb of its own, as an older daemon would pass over the argument
+                self._call_newer("join_with", {"group": group, "data": _bytes(data)})
         except BaseException:
             self.forget(joined)
             raise
         return joined
+
+    def watch(self, group: str) -> GroupWatch:
+        """Return the views of a group without joining it: the current one first, even if it has no members.
+
+        Its members do not notice that. Raises ``NotConnected``, ``RequestFailed``.
+        """
+        number = next(self._numbers)
+        watch = GroupWatch(group, lambda: self._unwatch(group, number))
+        try:
+            self._group_watches[number] = watch
+            self._call_newer("watch", {"group": group, "watch": number})
+        except BaseException:
+            watch.close()
+            raise
+        return watch
 
     def close(self) -> None:
         """End the session: groups are left, iterators raise ``NotConnected``. Idempotent."""
@@ -190,11 +219,25 @@ class Client:
 
     def forget(self, group: Group) -> None:
         """A group was left, or could not be joined. A session that was made for it ends, too."""
-        with self._lock:
-            if self._groups.get(group.name) is group:
-                del self._groups[group.name]
+        if self._groups.get(group.name) is group:
+            self._groups.pop(group.name, None)
         if self._owned:
             self.close()
+
+    def _unwatch(self, group: str, number: int) -> None:
+        if self._owned:
+            self.close()
+        elif self._group_watches.pop(number, None):
+            with contextlib.suppress(NotConnected):
+                self.channel.post("group", "unwatch", {"group": group, "watch": number})
+
+    def _call_newer(self, verb: str, args: Mapping[str, Any]) -> None:
+        try:
+            self.channel.call("group", verb, args)
+        except RequestFailed as error:
+            if error.code != "unknown_verb":
+                raise
+            raise RequestFailed(error.code, "this vsyncd knows neither watchers nor data: upgrade it") from None
 
     def _iterate(self, queue: SimpleQueue[ClusterView | NotConnected]) -> Iterator[ClusterView]:
         try:
@@ -217,13 +260,15 @@ class Client:
                     queue.put(view)
 
     def _on_group(self, kind: str, data: Mapping[str, Any]) -> None:
-        group = self._groups.get(data.get("group", ""))
-        if group is not None:
+        if kind == "watched":
+            if watch := self._group_watches.get(data["watch"]):
+                watch.on_view(data)
+        elif group := self._groups.get(data.get("group", "")):
             group.on_push(kind, data)
 
     def _on_close(self, reason: str) -> None:
         with self._lock:
-            groups = list(self._groups.values())
+            groups: list[Group | GroupWatch] = [*self._groups.values(), *self._group_watches.values()]
             watchers = list(self._watchers)
         for queue in watchers:
             queue.put(NotConnected(reason))

@@ -63,7 +63,7 @@ class Process:
     """A member of a group: one session with one node.
 
     ``reason`` says why it stands in ``joined`` (join, nodeup) or ``left`` (leave, procdown, nodedown); it is empty
-    elsewhere. ``pid`` is 0 if the node does not report it.
+    elsewhere. ``pid`` is 0 if the node does not report it. ``data`` is what it has given to ``join``.
     """
 
     node: int
@@ -71,11 +71,13 @@ class Process:
     name: str
     pid: int = 0
     reason: str = ""
+    data: bytes | None = None
 
     @classmethod
     def from_dict(cls, data: Mapping[str, Any]) -> Self:
         """Read what a daemon sends."""
-        return cls(data["node"], data["session"], data["name"], data.get("pid", 0), data.get("reason", ""))
+        optional = data.get("pid", 0), data.get("reason", ""), data.get("data")
+        return cls(data["node"], data["session"], data["name"], *optional)
 
 
 @dataclass(frozen=True, slots=True)

@@ -35,6 +35,7 @@ class Group:
         self._events: SimpleQueue[View | Message | Iterator[Message] | NotConnected | None] = SimpleQueue()
         self._batch: Iterator[Message] = iter(())  #: messages that came together and have not been read yet
         self._over: NotConnected | None = None
+        self._data: dict[tuple[int, int], bytes] = {}  #: of the members by node and session; only views bring it
         self._send_buffer = SendBuffer(self._transmit, len(name.encode()))
 
     def send(
@@ -52,7 +53,7 @@ class Group:
 
         The call returns when the message is on its way to the node, and waits if very much is. With ``wait`` it
         returns when the message has been delivered here. A message on its way may still be lost with this program
-        or the node.
+        or the node. If a signal handler raises an exception in the call, the message goes whole or not at all.
 
         Raises ``MessageTooLarge``, ``Backpressure`` (no room within ``timeout`` seconds, or, with ``wait``, at the
         node: try again), ``NotMember``, ``NotConnected``, ``TimeoutError``. The cause may be an earlier message.
@@ -86,7 +87,10 @@ class Group:
 
     def on_push(self, kind: str, data: Mapping[str, Any]) -> None:
         """For ``Client``: an event of this group."""
+        if self._data and (sender := data.get("sender")):
+            data = {**data, "sender": {**sender, "data": self._data.get((sender["node"], sender["session"]))}}
         if kind == "view":
+            self._data = {(p["node"], p["session"]): p["data"] for p in data["members"] if "data" in p}
             self._events.put(View.from_dict(data))
         elif kind == "messages":
             self._events.put(messages_of(data))
@@ -94,7 +98,8 @@ class Group:
             self._events.put(Message.from_dict(data))
 
     def _transmit(self, batch: bytes, order: str, on_reply: OnReply) -> None:
-        self._channel.request("group", "sends", {"group": self.name, "batch": batch, "order": order}, on_reply)
+        verb = "sends" if batch else "accepted"
+        self._channel.request("group", verb, {"group": self.name, "batch": batch, "order": order}, on_reply)
 
     def on_close(self, reason: str) -> None:
         """For ``Client``: the session is over."""

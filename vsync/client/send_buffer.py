@@ -2,20 +2,24 @@
 
 A message is sent at once if no request is under way. Messages that are sent meanwhile go together in the next
 request. So a single message does not wait, and a busy sender costs the node little for each message.
+
+A signal handler may raise an exception anywhere in a thread of the program (``vsync.ipc.reply``). So such a thread
+takes no mutex, and sends only its own message. The thread that reads replies sends those that have waited. Nobody
+knows whether an interrupted request has left: it is never repeated, and the node is asked when the next may follow.
 """
 
 from __future__ import annotations
 
 import threading
-import time
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
+from functools import partial
 
 import msgpack
 
 from vsync.errors import Backpressure, MessageTooLarge, NotConnected, NotMember, RequestFailed, VsyncError
 from vsync.ipc.channel import OnReply
+from vsync.ipc.reply import Signal, wait_until
 from vsync.types import MAX_MESSAGE
 
 __all__ = ["KINDS", "SendBuffer"]
@@ -30,115 +34,137 @@ KINDS: dict[str, type[VsyncError]] = {
 }  # fmt: skip
 
 
-@dataclass(slots=True)
-class _Batch:
-    """Messages of one order that go together, and how many bytes they have."""
+class _Turn:
+    """The right to have one request under way."""
 
-    messages: list[bytes]
-    size: int
-    order: str
+    caller = 0  #: the thread of the program that is still sending it
+    interrupted = False
 
 
 class SendBuffer:
-    """What one member sends, in order. Thread-safe."""
+    """What one member sends, in order. Any thread and any signal handler may use it."""
 
     def __init__(self, transmit: Callable[[bytes, str, OnReply], None], head: int = 0) -> None:
-        """``transmit`` sends a request with a batch (msgpack, a list of bytes) and its order; ``head``: bytes that
-        are added to it.
+        """``transmit`` sends a request with a batch (msgpack, a list of bytes) and its order. With ``b""`` it asks
+        whether the node has accepted all batches. ``head``: bytes that are added to a batch.
         """
         self._limit = MAX_MESSAGE - HEAD - head
         self._transmit = transmit
-        # A plain lock: an interrupt of ``with`` cannot leave it locked, as it can with that of a Condition, and the
-        # node's thread would wait for it for ever.
-        self._lock = threading.Lock()
-        self._changed = threading.Condition(self._lock)
-        self._waiting: deque[_Batch] = deque()
-        self._size = 0  #: bytes that wait
-        self._under_way = False
+        self._changed = Signal()
+        self._waiting: deque[tuple[bytes, str, int]] = deque()  #: each message with its order, and ``_added`` then
+        self._added = self._taken = 0  #: bytes that were put into ``_waiting``, and taken from it
+        self._turn: dict[None, _Turn] = {}  #: at most one: ``setdefault`` tests and takes it in one step
         self._failed: Exception | None = None
 
     def add(self, data: bytes, order: str, timeout: float | None) -> None:
-        """Send a message when its turn comes. Waits for room.
+        """Send a message when its turn comes; after an interrupt once or not at all. Waits for room.
 
         Raises ``MessageTooLarge``, ``Backpressure`` if there is no room within ``timeout`` seconds, and the error
         of an earlier message that was not accepted (``NotMember``, ``NotConnected``).
         """
-        if len(data) > self._limit:
-            raise MessageTooLarge(f"message of {len(data)} bytes; with its head the limit is {MAX_MESSAGE}")
-        with self._lock:
-            if self._size >= ROOM:
-                self._wait_room(timeout)
-            if self._failed is not None:
-                self._raise_failure()
-            self._put(data, order)
-            if self._under_way:
-                return
-            self._under_way = True
-            batch = self._take()
-        self._send(batch)
+        size = len(data)
+        if size > self._limit:
+            raise MessageTooLarge(f"message of {size} bytes; with its head the limit is {MAX_MESSAGE}")
+        if (self._failed or self._added - self._taken >= ROOM) and not self._wait(self._has_room, timeout):
+            raise Backpressure(f"{len(self._waiting)} messages wait for the node")
+        try:
+            if self._waiting or self._turn or not self._send_alone(data, order):
+                self._added += size
+                self._waiting.append((data, order, self._added))
+                self._resume()
+        except BaseException:
+            self._resume()
+            raise
 
     def flush(self, timeout: float | None = None) -> None:
         """Return when all messages have been accepted. Raises as ``add``."""
-        limit = None if timeout is None else time.monotonic() + timeout
-        with self._lock:
-            while self._under_way and self._failed is None:
-                if not self._changed.wait(None if limit is None else max(0.0, limit - time.monotonic())):
-                    raise TimeoutError("the node has not accepted what was sent before")
-            self._raise_failure()
+        if not self._wait(lambda: not self._waiting and not self._turn, timeout):
+            raise TimeoutError("the node has not accepted what was sent before")
 
     def end(self, error: Exception) -> None:
         """Send nothing any more. From now on ``add`` raises this error."""
-        with self._lock:
-            self._failed = self._failed or error
-            self._waiting.clear()
-            self._size = 0
-            self._changed.notify_all()
+        self._failed = self._failed or error
+        self._waiting = deque()
+        self._changed.notify()
 
-    def _wait_room(self, timeout: float | None) -> None:
-        if not self._changed.wait_for(lambda: self._size < ROOM or self._failed is not None, timeout):
-            waiting = sum(len(batch.messages) for batch in self._waiting)
-            raise Backpressure(f"{waiting} messages wait for the node")
+    # -- threads of the program
 
-    def _raise_failure(self) -> None:
-        if self._failed is not None:
-            raise type(self._failed)(str(self._failed))
-
-    def _put(self, data: bytes, order: str) -> None:
-        """Append a message: to the last batch, if it fits."""
-        size = len(data)
-        self._size += size
-        if self._waiting:
-            last = self._waiting[-1]
-            if last.order == order and last.size + size <= BATCH and len(last.messages) < MOST:
-                last.messages.append(data)
-                last.size += size
-                return
-        self._waiting.append(_Batch([data], size, order))
-
-    def _take(self) -> _Batch:
-        """Return the next batch."""
-        batch = self._waiting.popleft()
-        full = self._size >= ROOM
-        self._size -= batch.size
-        if full:
-            self._changed.notify_all()
-        return batch
-
-    def _send(self, batch: _Batch) -> None:
+    def _send_alone(self, data: bytes, order: str) -> bool:
+        """Send a message now. Return false if another request is under way."""
+        turn = _Turn()
+        turn.caller = threading.get_ident()
         try:
-            self._transmit(msgpack.packb(batch.messages), batch.order, self._accepted)
+            if mine := self._turn.setdefault(None, turn) is turn:
+                self._send(msgpack.packb([data]), order, partial(self._accepted, turn))
+            turn.caller = 0
+        except BaseException:
+            turn.interrupted = True
+            raise
+        return mine
+
+    def _resume(self) -> None:
+        """Make sure that a reply is to come, as only a reply moves the messages that wait."""
+        turn = self._turn.get(None)
+        if turn.interrupted if turn else self._waiting:
+            self._send(b"", "", partial(self._asked, turn))
+            if turn:
+                turn.interrupted = False
+
+    def _has_room(self) -> bool:
+        return self._added - self._taken < ROOM or not self._waiting
+
+    def _wait(self, ready: Callable[[], bool], timeout: float | None) -> bool:
+        if not self._failed and not ready():
+            if (turn := self._turn.get(None)) and turn.caller == threading.get_ident():
+                turn.interrupted = True  # this is a signal handler, and that request cannot go on before it ends
+            self._resume()
+            if not wait_until(lambda: self._failed or ready(), timeout, self._changed):
+                return False
+        if self._failed:
+            raise type(self._failed)(str(self._failed))
+        return True
+
+    def _send(self, batch: bytes, order: str, on_reply: OnReply) -> None:
+        try:
+            self._transmit(batch, order, on_reply)
         except NotConnected as error:
             self.end(error)
 
-    def _accepted(self, _: object, error: Exception | None) -> None:
-        if error is not None:
-            kind = KINDS.get(error.code) if isinstance(error, RequestFailed) else None
-            self.end(kind(error.message) if kind and isinstance(error, RequestFailed) else NotConnected(str(error)))
-            return
-        with self._lock:
-            if not self._waiting:
-                self._under_way = False
-                self._changed.notify_all()
-                return
-            batch = self._take()
-        self._send(batch)
+    # -- the thread that reads replies
+
+    def _accepted(self, turn: _Turn, _: object, error: Exception | None) -> None:
+        if error is None:
+            self._go_on(turn)
+        elif isinstance(error, RequestFailed) and error.code in KINDS:
+            self.end(KINDS[error.code](error.message))
+        else:
+            self.end(NotConnected(str(error)))
+
+    def _asked(self, turn: _Turn | None, _: object, error: Exception | None) -> None:
+        if isinstance(error, NotConnected):
+            self.end(error)
+        elif getattr(error, "code", "") != "backpressure":  # else the batch is there, and gets its own reply
+            self._go_on(turn)
+
+    def _go_on(self, ended: _Turn | None) -> None:
+        """End a turn, unless that has been done, and send the next batch."""
+        if ended and self._turn.get(None) is ended:
+            self._turn.clear()
+        waiting, turn = self._waiting, _Turn()
+        if waiting and not self._failed and self._turn.setdefault(None, turn) is turn:
+            self._send(*self._take(waiting), partial(self._accepted, turn))
+        self._changed.notify()
+
+    def _take(self, waiting: deque[tuple[bytes, str, int]]) -> tuple[bytes, str]:
+        """Return the next batch and its order."""
+        first, order, self._taken = waiting.popleft()
+        messages, size = [first], len(first)
+        for _ in range(min(len(waiting), MOST - 1)):
+            data, its_order, added = waiting[0]
+            size += len(data)
+            if size > BATCH or its_order != order:
+                break
+            waiting.popleft()
+            messages.append(data)
+            self._taken = added
+        return msgpack.packb(messages), order

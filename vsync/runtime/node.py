@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Self
 from vsync.client.client import Client
 from vsync.client.events import ClusterView
 from vsync.client.group import Group
+from vsync.client.watch import GroupWatch
 from vsync.config.file import load
 from vsync.errors import ConfigError, ForkedProcess, NotConnected, VsyncError
 from vsync.ipc.channel import Channel
@@ -152,9 +153,13 @@ class Node:
         """
         return self._own_client().views()
 
-    def join(self, group: str) -> Group:
-        """Join a named group, in a session of its own. Raises ``NotConnected``."""
-        return Client(self.channel(), owned=True).join(group)
+    def join(self, group: str, data: bytes | str | None = None) -> Group:
+        """Join a named group as ``Client.join`` does, in a session of its own. Raises ``NotConnected``."""
+        return Client(self.channel(), owned=True).join(group, data)
+
+    def watch(self, group: str) -> GroupWatch:
+        """Watch a named group as ``Client.watch`` does, in a session of its own. Raises ``NotConnected``."""
+        return Client(self.channel(), owned=True).watch(group)
 
     @property
     def _own(self) -> NodeThread | NodeProcess | None:

@@ -6,6 +6,10 @@ whose connection breaks leaves exactly once, with its reason. When rings merge, 
 the new ring lists its local processes; it goes ahead of all that waits. So a message never comes from a process
 that its receivers do not know.
 
+The data of members travel in a DATA message just before the JOIN or LIST that they belong to. A node of an older
+release skips that message, and still sees the same members at the same places. Once a node has had a member with
+data, it sends DATA before every JOIN and LIST, so that none of them meets an outdated one.
+
 Reasons, in CPG's words: ``join``, ``leave``, ``procdown``, ``nodedown``, ``nodeup``.
 
 Ordered messages are ``tag byte + msgpack``; requests and pushes are described in ``docs/ipc.md``.
@@ -27,8 +31,10 @@ __all__ = ["GroupService", "Process"]
 TAG = 2
 NAME_LIMIT = 128  #: bytes of a group's name, as in CPG
 ROW = 36  #: the most bytes that a membership takes in LIST, besides the two names
+DATA_LIMIT = 1024  #: bytes of one member's data
+GROUP_DATA_LIMIT = 1 << 18  #: of all members of a group: a view must fit into one push, also after a merge
 
-JOIN, LEAVE, SEND, DOWN, LIST, BATCH = range(6)
+JOIN, LEAVE, SEND, DOWN, LIST, BATCH, DATA = range(7)
 
 
 Key = tuple[Member, int]  #: a member of the ring, and a session of it
@@ -42,6 +48,7 @@ class Process(NamedTuple):
     session: int
     name: str
     pid: int
+    data: bytes | None = None
 
     @property
     def key(self) -> Key:
@@ -51,6 +58,10 @@ class Process(NamedTuple):
     def describe(self, **more: Any) -> dict[str, Any]:
         """Return the process as clients see it."""
         return {"node": self.node, "session": self.session, "name": self.name, "pid": self.pid, **more}
+
+    def in_view(self, **more: Any) -> dict[str, Any]:
+        """Return the same with its data."""
+        return self.describe(**more) if self.data is None else self.describe(data=self.data, **more)
 
 
 class GroupService(Service):
@@ -70,10 +81,15 @@ class GroupService(Service):
         self._had_any = False  #: others may know processes of this node, so it sends an empty list, too
         self._downs: list[int] = []  #: processes that ended, not reported yet because the send queue was full
         self._parked: dict[tuple[int, str], tuple[int, bytes, bool]] = {}  #: batches that wait for room: rid, safe
+        self._own_data: dict[tuple[int, str], bytes] = {}  #: of local memberships, from the request on
+        self._had_data = False
+        self._announced: dict[Member, dict[tuple[int, str], bytes]] = {}  #: the last DATA of each node
+        self._watches: dict[str, list[tuple[int, int]]] = {}  #: by group: local session, and its number for it
 
         self._verbs: dict[str, Callable[[int, int, str, Mapping[str, Any]], None]] = {
             "join": self._request_join, "leave": self._request_leave, "send": self._request_send,
-            "sends": self._request_sends,
+            "sends": self._request_sends, "accepted": self._request_accepted, "join_with": self._request_join,
+            "watch": self._request_watch, "unwatch": self._request_unwatch,
         }  # fmt: skip
 
     # ------------------------------------------------------------ the ordered stream
@@ -90,7 +106,7 @@ class GroupService(Service):
         elif kind == SEND:
             self._deliver_message(origin, position, group, session, more)
         elif kind == JOIN:
-            self._add(group, [Process(*origin, session, *more)], "join")
+            self._add(group, [self._process(origin, group, session, *more)], "join")
             self._settle(origin, session, group)
         elif kind == LEAVE:
             self._remove(group, [(origin, session)], "leave")
@@ -100,6 +116,8 @@ class GroupService(Service):
                 self._remove(name, [(origin, session)], "procdown")
         elif kind == LIST:
             self._apply_list(origin, more)
+        elif kind == DATA:
+            self._announced[origin] = {(session, group): data for session, group, data in more}
 
     def view(self, view: View, now: int) -> None:
         """Remove the processes of members that are gone, and list those of this node for members from other rings.
@@ -107,14 +125,18 @@ class GroupService(Service):
         if view.transitional:
             return
         present = set(view.members)
-        for group in sorted(self.groups):
-            if not self._remove(group, [key for key in self.groups[group] if key[0] not in present], "nodedown"):
+        self._announced = {member: data for member, data in self._announced.items() if member in present}
+        for group in sorted({*self.groups, *self._watches}):
+            gone = [key for key in self.groups.get(group, ()) if key[0] not in present]
+            if not self._remove(group, gone, "nodedown"):
                 self._push_view(group, (), ())
         if len({entry.old_ring for entry in view.entries.values()}) > 1 and self._had_any:
             self.host.submit(self._encode(LIST, "", 0, self._local()), urgent=True)
+            self._announce_data(self._own_data, urgent=True)  # it goes ahead of the list
 
     def rename(self, me: Member) -> None:
         """This node is alone and has taken another incarnation. Its processes stay in their groups."""
+        self._announced = {me if old.node == me.node else old: data for old, data in self._announced.items()}
         for group, members in self.groups.items():
             self.groups[group] = {(me, p.session): p._replace(incarnation=me.incarnation) for p in members.values()}
 
@@ -129,6 +151,8 @@ class GroupService(Service):
         self._names.pop(session, None)
         self._sends = {k: v for k, v in self._sends.items() if v[0] != session}
         self._parked = {k: v for k, v in self._parked.items() if k[0] != session}
+        for group in list(self._watches):
+            self._keep_watches(group, lambda watch: watch[0] != session)
         joining = any(s == session for s, _ in self._waiting)
         self._waiting = {k: v for k, v in self._waiting.items() if k[0] != session}
         key = (self.host.me, session)
@@ -137,7 +161,7 @@ class GroupService(Service):
             self._say_downs()
 
     def request(self, session: int, rid: int, verb: str, args: Mapping[str, Any], now: int) -> None:
-        """``join``, ``leave``, ``send``, ``sends``."""
+        """Carry out one of ``_verbs``."""
         group = args.get("group")
         if not isinstance(group, str) or not 0 < len(group.encode()) <= NAME_LIMIT:
             raise RequestFailed("invalid", f"a group name is 1..{NAME_LIMIT} bytes of text")
@@ -150,14 +174,45 @@ class GroupService(Service):
         if self._is_member(session, group) or (session, group) in self._waiting:
             raise RequestFailed("exists", f"this session is a member of {group!r} already")
         name, pid = self._names.get(session, ("", 0))
-        size = len(group.encode()) + len(name.encode()) + ROW
+        data = self._checked_data(group, args.get("data"))
+        size = len(group.encode()) + len(name.encode()) + len(data or b"") + ROW
         if self._list_size + size > MAX_MESSAGE:  # all of them must fit into one message when rings merge
             raise RequestFailed("too_many", "the processes of this node are in too many groups")
+        own = {} if data is None else {(session, group): data}
+        self._announce_data(own)
         self.host.submit(self._encode(JOIN, group, session, (name, pid)))
+        self._own_data |= own
         self._sizes[session, group] = size
         self._list_size += size
         self._waiting[session, group] = rid
         self._had_any = True
+
+    def _checked_data(self, group: str, data: object) -> bytes | None:
+        if data is None:
+            return None
+        if not isinstance(data, bytes) or len(data) > DATA_LIMIT:
+            raise RequestFailed("invalid", f"a member's data is at most {DATA_LIMIT} bytes")
+        sizes = {key: len(p.data or b"") for key, p in self.groups.get(group, {}).items()}
+        sizes |= {(self.host.me, s): len(self._own_data.get((s, g), b"")) for s, g in self._waiting if g == group}
+        if sum(sizes.values()) + len(data) > GROUP_DATA_LIMIT:
+            raise RequestFailed("too_many", f"the members of a group have at most {GROUP_DATA_LIMIT} bytes of data")
+        return data
+
+    def _request_watch(self, session: int, rid: int, group: str, args: Mapping[str, Any]) -> None:
+        number = args.get("watch")
+        if not isinstance(number, int) or (session, number) in self._watches.get(group, ()):
+            raise RequestFailed("invalid", "watch must be a new number")
+        self._watches.setdefault(group, []).append((session, number))
+        self.host.push(session, "group", "watched", {**self._view(group, (), ()), "watch": number})
+        self.host.reply(session, rid, {})
+
+    def _request_unwatch(self, session: int, rid: int, group: str, args: Mapping[str, Any]) -> None:
+        self._keep_watches(group, lambda watch: watch != (session, args.get("watch")))
+        self.host.reply(session, rid, {})
+
+    def _keep_watches(self, group: str, keep: Callable[[tuple[int, int]], bool]) -> None:
+        if kept := list(filter(keep, self._watches.pop(group, ()))):
+            self._watches[group] = kept
 
     def _request_leave(self, session: int, rid: int, group: str, args: Mapping[str, Any]) -> None:
         self._check_member(session, group)
@@ -199,6 +254,12 @@ class GroupService(Service):
             self._parked[session, group] = rid, payload, safe
         else:
             self.host.reply(session, rid, {})
+
+    def _request_accepted(self, session: int, rid: int, group: str, args: Mapping[str, Any]) -> None:
+        """For a client that was interrupted, and does not know whether it has sent a batch."""
+        if (session, group) in self._parked:
+            raise Backpressure("a batch of this session waits for the token")
+        self.host.reply(session, rid, {})
 
     def _safe(self, session: int, group: str, args: Mapping[str, Any]) -> bool:
         """Check who sends, and return whether the messages are to be safe."""
@@ -245,6 +306,14 @@ class GroupService(Service):
             del self._parked[session, group]
             self.host.reply(session, rid, {})
 
+    def _announce_data(self, data: Mapping[tuple[int, str], bytes], urgent: bool = False) -> None:
+        if data or self._had_data:
+            self.host.submit(self._encode(DATA, "", 0, [(*key, each) for key, each in data.items()]), urgent=urgent)
+            self._had_data = True
+
+    def _process(self, origin: Member, group: str, session: int, name: str, pid: int) -> Process:
+        return Process(*origin, session, name, pid, self._announced.get(origin, {}).get((session, group)))
+
     def _encode(self, kind: int, group: str, session: int, more: Any) -> bytes:
         packed: bytes = msgpack.packb((kind, group, session, more))
         return bytes((TAG,)) + packed
@@ -273,7 +342,7 @@ class GroupService(Service):
     def _apply_list(self, origin: Member, rows: list[list[Any]]) -> None:
         listed: dict[str, list[Process]] = {}
         for group, session, name, pid in rows:
-            listed.setdefault(group, []).append(Process(*origin, session, name, pid))
+            listed.setdefault(group, []).append(self._process(origin, group, session, name, pid))
         for group in sorted({*self.groups, *listed}):
             there = listed.get(group, [])
             known = {process.key for process in there}
@@ -284,9 +353,11 @@ class GroupService(Service):
     def _add(self, group: str, processes: list[Process], reason: str) -> None:
         members = self.groups.setdefault(group, {})
         new = [process for process in processes if process.key not in members]
-        members.update({process.key: process for process in new})
-        if new:
-            self._push_view(group, [p.describe(reason=reason) for p in new], ())
+        # A session may have left and joined with other data while only its own node knew of a division.
+        changed = {process.key: process for process in processes if members.get(process.key) != process}
+        members.update(changed)
+        if changed:
+            self._push_view(group, [p.in_view(reason=reason) for p in new], ())
         if not members:
             del self.groups[group]
 
@@ -296,24 +367,30 @@ class GroupService(Service):
         gone = sorted(key for key in keys if key in members)
         if not gone:
             return False
-        left = [members.pop(key).describe(reason=reason) for key in gone]
+        left = [members.pop(key).in_view(reason=reason) for key in gone]
         leavers = [session for member, session in gone if member == self.host.me]
         for session in leavers:
             self._list_size -= self._sizes.pop((session, group), 0)
+            self._own_data.pop((session, group), None)
         self._push_view(group, (), left, also=leavers)
         if not members:
             self.groups.pop(group, None)
         return True
 
-    def _push_view(self, group: str, joined: Any, left: Any, also: list[int] | None = None) -> None:
+    def _view(self, group: str, joined: Any, left: Any) -> dict[str, Any]:
         ring = self.host.view
-        body = {
+        return {
             "group": group,
             "view": {"id": str(ring.id), "primary": ring.primary} if ring else {},
-            "members": [p.describe() for p in self._members(group)],
+            "members": [p.in_view() for p in self._members(group)],
             "joined": list(joined),
             "left": list(left),
         }
+
+    def _push_view(self, group: str, joined: Any, left: Any, also: list[int] | None = None) -> None:
+        body = self._view(group, joined, left)
+        for session, number in self._watches.get(group, ()):
+            self.host.push(session, "group", "watched", {**body, "watch": number})
         for session in [*self._local_members(group), *(also or ())]:
             if session in self._names:
                 self.host.push(session, "group", "view", body)
@@ -343,20 +420,20 @@ class GroupService(Service):
         return (self.host.me, session) in self.groups.get(group, {})
 
 
-_SHAPES = {JOIN: (str, int), SEND: (int, bytes), LIST: (str, int, str, int)}
+_SHAPES = {JOIN: (str, int), SEND: (int, bytes), LIST: (str, int, str, int), DATA: (int, str, bytes)}
 
 
 def _decode(payload: bytes) -> tuple[int, str, int, Any] | None:
     """Return (kind, group, session, more) of a message of another node, or ``None`` if the bytes make no sense."""
     try:
         kind, group, session, more = msgpack.unpackb(payload[1:])
-        rows = more if kind == LIST else [more] if kind in _SHAPES else []
+        rows = more if kind in (LIST, DATA) else [more] if kind in _SHAPES else []
         fits = all(tuple(map(type, row)) == _SHAPES[kind] for row in rows)
     except Exception:  # noqa: BLE001 - whatever a peer's bytes do to the decoder
         return None
     if kind == BATCH:
         fits = type(more) is bytes
-    known = kind in (JOIN, LEAVE, SEND, DOWN, LIST, BATCH)
+    known = kind in (JOIN, LEAVE, SEND, DOWN, LIST, BATCH, DATA)
     return (kind, group, session, more) if known and fits and (type(group), type(session)) == (str, int) else None
 
 

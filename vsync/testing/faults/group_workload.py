@@ -79,7 +79,7 @@ class GroupPlugin(Plugin):
             return
         group = rng.choice(NAMES)
         if group not in sessions[session]:
-            self._ask(node, session, "join", group)
+            self._ask(node, session, "join_with", group, data=_data(session, group))
         elif rng.random() < 0.15:
             self.rules.asked_to_leave.add((node.id, session, group))
             self._ask(node, session, "leave", group)
@@ -110,7 +110,7 @@ class GroupPlugin(Plugin):
             return
         _, verb, group = asked
         groups = self._sessions[node.id].get(session, set())
-        if verb == "join":
+        if verb == "join_with":
             groups.add(group)
         elif verb == "leave":
             groups.discard(group)
@@ -119,6 +119,8 @@ class GroupPlugin(Plugin):
         if service == "group" and session in self._sessions[node.id]:  # else nobody is there to read it
             judge = self.rules.on_view if kind == "view" else self.rules.on_message
             judge(node.me, session, data)
+            for each in data.get("members", ()):
+                assert each.get("data") == _data(each["session"], data["group"]), f"wrong data: {each}"
 
     # -- the end ----------------------------------------------------------------------------
 
@@ -143,6 +145,10 @@ class GroupPlugin(Plugin):
                 for group in groups:
                     expected.setdefault(group, set()).add((node, session))
         self.rules.check_lists(lists, expected)
+
+
+def _data(session: int, group: str) -> bytes | None:
+    return None if session % 2 else f"{session} in {group}".encode()
 
 
 def _tap(node: SimNode) -> None:
