@@ -582,8 +582,8 @@ async def test_lockspaces_share_the_session() -> None:
 @in_loop
 async def test_long_listings_come_in_parts() -> None:
     def row(name: bytes) -> dict[str, Any]:
-        return {"name": name, "state": "shared", "owner": None, "mode": None, "holders": [], "converting": [],
-                "waiters": [], "fence": 0, "value_valid": True}  # fmt: skip
+        return {"name": name, "state": "private", "owner": 2, "mode": None, "holders": None, "converting": None,
+                "waiters": None, "fence": 0, "value_valid": True}  # fmt: skip
 
     async with opened() as (channel, locks):
         names = [b"a", b"b", b"c"]

@@ -102,6 +102,7 @@ def test_a_rolling_upgrade_costs_only_the_clients_of_the_node_that_restarts(
             leave_an_orphan(fresh, node)
         with dlm.connect(fresh.url("a")) as locks, locks.lock("plan") as held:
             held.value = b"step 7"
+            held.release(wait=True)  # else the node may be told to leave before it has read the release
         for upgraded in NAMES:
             losses = {worker.name: len(worker.said("loses")) for worker in workers}
             fresh.leave(upgraded)

@@ -139,9 +139,7 @@ def test_a_failing_close_handler_does_not_keep_the_others_uninformed(
     assert reported[0].exc_type is ZeroDivisionError
 
 
-def test_a_failing_push_handler_ends_the_session_visibly(
-    channel: Channel, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_failing_push_handler_ends_the_session_visibly(channel: Channel, monkeypatch: pytest.MonkeyPatch) -> None:
     reported: list[Any] = []
     monkeypatch.setattr(threading, "excepthook", reported.append)
     reasons: list[str] = []
@@ -207,6 +205,19 @@ def test_use_in_a_forked_child_is_refused_and_the_parent_goes_on(channel: Channe
 
 
 # ---------------------------------------------------------------- a killed client, a bad client
+
+
+def test_the_last_requests_count_although_no_reply_can_be_sent(served: Served) -> None:
+    """A program releases a lock with a new value block and ends, while a reply or a push is on its way."""
+    channel, gone = connect(str(served.path)), threading.Event()
+    served.core.on_request = lambda *request: gone.wait(20) and served.core.echo(*request)
+    channel.start("fake", "echo", {})
+    until(lambda: served.core.requests)
+    channel.post("fake", "silence", {"last": True})
+    channel.close()
+    gone.set()
+    until(lambda: served.core.closed)
+    assert served.core.requests[-1][-1] == {"last": True}
 
 
 def test_the_end_of_file_ends_the_session_at_once(served: Served) -> None:
@@ -384,9 +395,7 @@ def test_a_stopped_daemon_does_not_hang_its_clients(tmp_path: Path, monkeypatch:
             connect(str(tmp_path / "s.sock"))
 
 
-def test_a_full_backlog_is_a_daemon_that_does_not_answer(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_full_backlog_is_a_daemon_that_does_not_answer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("vsync.ipc.socket_channel.CONNECT_S", 0.05)
     with socket.socket(socket.AF_UNIX) as s, socket.socket(socket.AF_UNIX) as first:
         s.bind(str(tmp_path / "s.sock"))

@@ -113,6 +113,9 @@ class Server:
         if session.unsent:
             try:
                 session.send_some()
+            except ConnectionError:  # the client has gone; its last requests, such as a release, are still read
+                session.unsent.clear()
+                session.unsent_size = 0
             except OSError:
                 self._close(session)
                 return
