@@ -1,0 +1,125 @@
+"""An exception at every instruction of a call: the program gets it, and the name is free or its handle works."""
+
+import contextlib
+import gc
+import itertools
+
+import pytest
+
+import dlm
+from tests.dlm_client.sessions.hosts import LONG_S
+from tests.dlm_client.sessions.steps import Stepper
+
+pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # struck before its first step
+
+NAMES = ("x", "y", "x/permits", "x/permits/0", "x/leader", "x/counter")
+#: To raise at the instruction that returns a handle is to drop that handle. No signal handler runs there.
+HANDING_OVER = "method RETURN_VALUE"
+
+
+def block(locks, kept):
+    with locks.lock("x", timeout=LONG_S, cache=False) as held:
+        held.value = b"v"
+
+
+def cached(locks, kept):
+    for _ in range(2):
+        with locks.lock("x", timeout=LONG_S, cache=True):
+            pass
+
+
+def acquire_and_release(locks, kept):
+    kept.append(locks.acquire("x", timeout=LONG_S))
+    kept[0].release()
+
+
+def lock_object(locks, kept):
+    kept.append(locks.lock("x"))
+    kept[0].acquire(timeout=LONG_S)
+    kept[0].release()
+
+
+def reentrant(locks, kept):
+    lock = locks.lock("x", timeout=LONG_S, reentrant=True)
+    with lock, lock:
+        pass
+
+
+def multi_lock(locks, kept):
+    with locks.all("x", "y", timeout=LONG_S):
+        pass
+
+
+def semaphore(locks, kept):
+    with locks.semaphore("x", 1, LONG_S):
+        pass
+
+
+def election(locks, kept):
+    candidate = locks.election("x", "me")
+    for _ in candidate:
+        candidate.resign()
+
+
+def refused(locks, kept):
+    with contextlib.suppress(dlm.LockTimeout), locks.all("x", "taken", timeout=0):
+        pass
+
+
+WORK = [block, cached, acquire_and_release, lock_object, reentrant, multi_lock, semaphore, election, refused]
+
+
+@pytest.fixture(autouse=True)
+def no_collector():
+    """No lock may need the garbage collector. Nor may that run our code in the middle of a count."""
+    gc.disable()
+    yield
+    gc.collect()
+    gc.enable()
+
+
+def assert_all_free(locks, other, where):
+    locks.session.channel.call("dlm", "waiting", {"space": "default"})  # now the node has all its requests
+    try:
+        other.acquire_all(*NAMES, timeout=LONG_S).release()
+    except dlm.LockTimeout:
+        pytest.fail(f"left behind after {where}: {other.ls()}")
+
+
+@pytest.mark.parametrize("stride", [97, pytest.param(1, marks=[pytest.mark.long, pytest.mark.timeout(600)])])
+@pytest.mark.parametrize("work", WORK)
+def test_19_an_exception_at_every_step(host, work, stride):
+    locks, other, kept = host.client().open(), host.client(), []
+    with Stepper() as stepper, other.lock("taken"):
+        for step in itertools.count(1, stride):
+            where, error = stepper.run(lambda: work(locks, kept), step)  # the program keeps the traceback
+            if where is None:
+                break
+            assert error is not None, f"swallowed at {where}"
+            if where.endswith(HANDING_OVER) and not kept:
+                kept += locks.session.handles()
+            while kept:
+                with contextlib.suppress(dlm.NotHeld):
+                    kept.pop().release()
+            assert_all_free(locks, other, where)
+    assert step > 500
+    assert_all_free(locks, other, "the last step")
+
+
+@pytest.mark.parametrize("stride", [97, pytest.param(1, marks=pytest.mark.long)])
+def test_21_a_handler_releases_and_takes_locks_at_every_step(host, stride):
+    locks, other = host.client(), host.client()
+
+    def handler():
+        held.release(wait=True)
+        with locks.lock("y", timeout=LONG_S) as again:
+            assert again.fence > held.fence
+
+    with Stepper() as stepper:
+        for step in itertools.count(1, stride):
+            held = locks.acquire("y", timeout=LONG_S)
+            where, _ = stepper.run(lambda: block(locks, []), step, handler)
+            if where is None:
+                break
+            assert_all_free(locks, other, where)
+    assert step > 500
