@@ -24,18 +24,22 @@ from dlm.recipes import Recipes, ReentrantLock
 from dlm.recipes.lock_object import refuse_plain_number
 from dlm.session import inspection, replies
 from dlm.session.connection import Connection, Dropped
-from dlm.session.deadline import Timeout
-from dlm.session.flows import blocking, blocking_call, run
+from dlm.session.deadline import Timeout, checked_timeout
+from dlm.session.flows import Claims, blocking, blocking_call, run
 from dlm.session.handle_group import NameAndMode, merged
 from dlm.session.held import Held, HeldAll, OnLost
 from dlm.session.requests import WhenNoQuorum
 from dlm.session.threads import ThreadDriver
 from dlm.types.locks import Mode
+from dlm.types.names import name_bytes
 from vsync.clock import boot_us
 from vsync.ipc import socket_channel
 from vsync.ipc.channel import Channel
 
 __all__ = ["Client", "Lock", "connect"]
+
+_EX = Mode.EX  # to look a member of an enum up is slow
+_PLAIN = frozenset({"timeout", "cache"})
 
 
 class HasChannel(Protocol):
@@ -177,7 +181,16 @@ class Client(ClientBase[Held, HeldAll], Recipes):
         """
         return LockAll(self, merged(names, mode), timeout, no_quorum, on_lost, xid)
 
-    acquire = blocking_call(refuse_plain_number(ClientBase[Held, HeldAll]._acquire, 3))
+    def _if_cached(self, claims: Claims, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Held | None:
+        """Return the cached lock for the usual forms of ``acquire``."""
+        mode = _EX if len(args) == 1 else args[1] if len(args) == 2 else None
+        if type(mode) is not Mode or not _PLAIN.issuperset(kwargs):
+            return None
+        if "timeout" in kwargs:
+            checked_timeout(kwargs["timeout"])
+        return self._cached(claims, name_bytes(args[0]), mode, kwargs.get("cache"))
+
+    acquire = blocking_call(refuse_plain_number(ClientBase[Held, HeldAll]._acquire, 3), _if_cached)
     try_lock = blocking_call(refuse_plain_number(ClientBase[Held, HeldAll]._try_lock, 3))
     acquire_all = blocking_call(ClientBase[Held, HeldAll]._acquire_all)
     try_all = blocking_call(ClientBase[Held, HeldAll]._try_all)

@@ -42,13 +42,15 @@ def pop_entry(entries: list[Entry], who: object) -> Entry:
 class _Kept(Note):
     """Refers to the keeper of a block."""
 
-    entry: Entry | None = None
+    __slots__ = ("entry", "open", "place")
+
+    entry: Entry | None
     open: set[_Kept]  #: the blocks of its thread
     place: tuple[int, int]  #: the ids of the context manager, and of the frame that has looked ``__exit__`` up
 
     def sweep(self) -> None:
-        if self.entry is not None:
-            self.entry.abandon()
+        if (entry := getattr(self, "entry", None)) is not None:  # an interrupt may have struck before it was set
+            entry.abandon()
             self.open.discard(self)
 
 
@@ -77,7 +79,7 @@ class _Exit:
         notes: list[_Kept] = []
         keeper = partial(block._exit_kept, notes)
         kept = _Kept(keeper, janitor.later)
-        kept.place = id(block), id(sys._getframe(1))
+        kept.entry, kept.place = None, (id(block), id(sys._getframe(1)))
         notes.append(kept)
         _thread.fresh = kept
         return keeper

@@ -97,14 +97,20 @@ def blocking(flow: Callable[P, Flow[R]]) -> Callable[P, R]:
     return method
 
 
-def blocking_call(flow: Callable[Concatenate[S, Claims, P], Flow[R]]) -> Callable[Concatenate[S, P], R]:
-    """Return a flow that makes claims as a method for threads."""
+def blocking_call(
+    flow: Callable[Concatenate[S, Claims, P], Flow[R]], shortcut: Callable[..., R | None] | None = None
+) -> Callable[Concatenate[S, P], R]:
+    """Return a flow that makes claims as a method for threads.
+
+    ``shortcut(self, claims, args, kwargs)`` may have the result at once, which saves the time of the flow.
+    """
 
     def method(self: S, /, *args: P.args, **kwargs: P.kwargs) -> R:
         claims = Claims()
         try:
             try:
-                return run(flow(self, claims, *args, **kwargs))
+                result = shortcut(self, claims, args, kwargs) if shortcut else None
+                return result or run(flow(self, claims, *args, **kwargs))
             except BaseException:
                 claims.abandon()
                 raise

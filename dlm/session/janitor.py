@@ -23,6 +23,8 @@ _log = logging.getLogger("dlm")
 class Note(weakref.ref[Any]):
     """A weak reference that is a chore when its object has ended."""
 
+    __slots__ = ()
+
     def sweep(self) -> None:
         """Clean up after the object."""
 

@@ -41,12 +41,14 @@ _log = logging.getLogger("dlm")
 class Registration(Note):
     """A handle that has not been released. The reference is weak, so that a dropped handle is noticed."""
 
+    __slots__ = ("holder", "name", "relied_on", "serial", "session", "told")
+
     session: Session
     serial: int
     name: bytes
-    relied_on = False  #: the program has the handle
-    told = False  #: the last that the program has learnt is that the lock is not valid
-    holder: tuple[int, int] | None = None  #: the transaction and the owner in its ``with`` block; else anybody
+    relied_on: bool  #: the program has the handle
+    told: bool  #: the last that the program has learnt is that the lock is not valid
+    holder: tuple[int, int] | None  #: the transaction and the owner in its ``with`` block; else anybody
 
     def sweep(self) -> None:
         """The program has dropped the handle. It may mean to keep the lock until it ends."""
@@ -193,6 +195,7 @@ class Session:
     def register(self, handle: LockHandle) -> Registration:
         """Add a handle. That happens before its request is sent, so that no loss can be missed."""
         note = Registration(handle, self.driver.later)
+        note.relied_on, note.told, note.holder = False, False, None
         note.serial, note.name, note.session = handle.serial, handle.name, self
         self.registered[handle.serial] = note
         return note

@@ -24,7 +24,7 @@ def strike():
 
 
 class Stepper:
-    """``with Stepper() as stepper: stepper.run(...)``. It counts the instructions of our packages in this thread."""
+    """``with Stepper() as stepper: stepper.run(...)``. Counts our packages' instructions in this thread."""
 
     def __enter__(self):
         self._thread, self._left, self._codes = threading.get_ident(), 0, set()
@@ -40,7 +40,7 @@ class Stepper:
             sys.monitoring.free_tool_id(TOOL)
 
     def run(self, work, step, handler=strike):
-        """Return where the handler ran, or ``None`` if the work has fewer steps; and the ``Strike`` that came out."""
+        """Return where the handler ran, or ``None`` if the work has fewer steps; and the ``Strike``, if any."""
         self._left, self._handler, self._where = step, handler, None
         [error] = self._traced(work)
         return self._where, error

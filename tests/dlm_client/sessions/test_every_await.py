@@ -61,7 +61,7 @@ async def barrier(locks):
 
 @types.coroutine
 def cancelled_at(coroutine, number, late, cancels):
-    """Run a coroutine. Cancel its task when it waits for the ``number``-th time; ``late``: when that wait is over."""
+    """Run a coroutine. Cancel its task at its ``number``-th wait; ``late``: when that wait is over."""
     task, error = asyncio.current_task(), None
     for count in itertools.count(1):
         try:

@@ -97,7 +97,7 @@ def test_19_an_exception_at_every_step(host, work, stride):
                 break
             assert error is not None, f"swallowed at {where}"
             if where.endswith(HANDING_OVER) and not kept:
-                kept += locks.session.handles()
+                kept.extend(locks.session.handles())
             while kept:
                 with contextlib.suppress(dlm.NotHeld):
                     kept.pop().release()
