@@ -86,6 +86,9 @@ class TestHunt:
     def test_it_ends_at_the_first_failure(self) -> None:
         assert len(hunt(range(1, 30), 3, saboteurs).failed) == 1
 
+    def test_the_command_that_repeats_a_seed_has_its_seconds(self, capsys: pytest.CaptureFixture[str]) -> None:
+        assert main(["--seeds", "1..30", "--nodes", "3", "--seconds", "1.5"], "vsync.testing", saboteurs) == 1
+        assert "--nodes 3 --seconds 1.5\n" in capsys.readouterr().out
 
     def test_numbers_of_nodes_by_seed(self) -> None:
         lines: list[str] = []

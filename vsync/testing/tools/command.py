@@ -37,7 +37,7 @@ def main(argv: Sequence[str] | None, prog: str, plugins: Plugins) -> int:
     if result.violation is None:
         print(result.line(), flush=True)
         return 0
-    again = f"--options {spell(options)}" if args.options else f"--seed {args.seed} --nodes {args.nodes}"
+    again = f"--options {spell(options)}" if args.options else _again(args.seed, args)
     if args.shrink is not None:
         result = shrink(options, plugins, args.shrink, lambda line: print(f"shrink: {line}", flush=True))
         again = f"--options {spell(result.options)}"
@@ -66,9 +66,15 @@ def _hunt(args: argparse.Namespace, prog: str, plugins: Plugins, chaos: int | No
         seed = total.failed[0]
         options = draw(seed, args.nodes, chaos)
         print(f"seed {seed}, options: {' '.join(options.lines())}")
-        _tell(run(options, plugins(seed)), prog, f"--seed {seed} --nodes {args.nodes}")
+        _tell(run(options, plugins(seed)), prog, _again(seed, args))
     print(total.line())
     return 1 if total.failed else 0
+
+
+def _again(seed: int, args: argparse.Namespace) -> str:
+    """Return the arguments that repeat the run of this seed."""
+    seconds = "" if args.seconds is None else f" --seconds {args.seconds}"
+    return f"--seed {seed} --nodes {args.nodes}{seconds}"
 
 
 def _parse(argv: Sequence[str] | None, prog: str) -> argparse.Namespace:
