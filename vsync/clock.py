@@ -7,18 +7,32 @@ absolute number. Only in a time namespace or a sandbox it is another one (``vsyn
 
 from __future__ import annotations
 
+import hashlib
+import os
 import time
 
-__all__ = ["EPOCH_2024_S", "boot_us", "first_ring_seq", "wall_us"]
+__all__ = ["EPOCH_2024_S", "boot_us", "clock_id", "first_ring_seq", "wall_us"]
 
 EPOCH_2024_S = 1_704_067_200  #: 2024-01-01T00:00:00Z in seconds since 1970
 
 _read_ns, _BOOT = time.clock_gettime_ns, time.CLOCK_BOOTTIME  # looked up once: every use of a lock reads it
+_NAMESPACE = b"/proc/self/ns/time"  #: missing if the kernel has no time namespaces
 
 
 def boot_us() -> int:
     """Return microseconds since boot, time in suspend included."""
     return _read_ns(_BOOT) // 1_000
+
+
+def clock_id() -> int:
+    """Return 64 bits that are equal for processes of one kernel and one time namespace; 0 if that is not known."""
+    try:
+        with open("/proc/sys/kernel/random/boot_id", "rb") as file:
+            kernel = file.read()
+        namespace = os.readlink(_NAMESPACE) if os.path.lexists(_NAMESPACE) else b""
+    except OSError:
+        return 0
+    return int.from_bytes(hashlib.sha256(kernel + namespace).digest()[:8], "little")
 
 
 def wall_us() -> int:

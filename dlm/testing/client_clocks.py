@@ -31,7 +31,7 @@ class OtherClock:
     def __init__(self, node: SimNode, ahead: int, ppm: int = 0, way: int = 0, rest: int = 0) -> None:
         self._node, self._ahead, self._ppm = node, ahead, ppm
         self._since = node.clock()
-        self._shift = clock_shift(self.now(), self._since + way, self.now() + way + rest)
+        self._shift = clock_shift(self.now(), self._since + way, self.now() + way + rest, same_id=False)
         self.changed = False  #: the client has noticed that the difference is another one
 
     def now(self) -> int:

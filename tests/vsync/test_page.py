@@ -151,6 +151,23 @@ def test_a_deadline_is_moved_to_the_clients_clock(clock, tmp_path, ahead):
     assert LEASE - 200 <= deadline - clock() <= LEASE
 
 
+@pytest.mark.parametrize("ids", [(1, 2), (0, 0)], ids=["another clock", "unknown clocks"])
+def test_a_slow_welcome_does_not_hide_a_clock_that_is_behind(clock, tmp_path, monkeypatch, ids):
+    """The page seems to be made between greeting and welcome, as with the same clock."""
+    monkeypatch.setattr(lease_page, "clock_id", iter(ids).__next__)
+    page, reader = opened(clock, tmp_path, -170_000, took=200_000)
+    clock.ahead = 0
+    page.write(1, clock.us + LEASE)
+    clock.us, clock.ahead = clock.us + LEASE, -170_000
+    assert reader.read()[1] <= clock()
+
+
+def test_a_slow_greeting_shortens_no_lease_by_the_same_clock(clock, tmp_path):
+    page, reader = opened(clock, tmp_path, 0, took=2 * LEASE)
+    page.write(1, clock.us + LEASE)
+    assert reader.read() == (1, clock.us + LEASE)
+
+
 def test_a_lock_ends_when_no_lease_was_published(clock, tmp_path):
     for ahead in (HOUR, -HOUR // 10):
         page, reader = opened(clock, tmp_path, ahead)

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from vsync.clock import boot_us
+from vsync.clock import boot_us, clock_id
 
 LEASE_US = 60_000_000
 PROGRAM = """
@@ -29,15 +29,20 @@ class Same(dict):
         return self["all"]
 
 
+def in_namespace(seconds):
+    """Return the command that runs another one with a clock that is so much ahead."""
+    apart = ["unshare", "--time", "--boottime", str(seconds)]
+    if subprocess.run([*apart, "true"], capture_output=True, check=False).returncode:
+        pytest.skip("no time namespace can be made: that takes root, and a kernel with CONFIG_TIME_NS")
+    return apart
+
+
 @pytest.mark.parametrize("seconds", [100_000, -1])
 def test_a_client_in_a_time_namespace(served, seconds):
     now = boot_us()
     served.leases.leases = Same(all=(1, now + LEASE_US))
-    apart = ["unshare", "--time", "--boottime", str(seconds)]
-    if subprocess.run([*apart, "true"], capture_output=True, check=False).returncode:
-        pytest.skip("no time namespace can be made: that takes root, and a kernel with CONFIG_TIME_NS")
     done = subprocess.run(
-        [*apart, sys.executable, "-c", PROGRAM, str(served.path)],
+        [*in_namespace(seconds), sys.executable, "-c", PROGRAM, str(served.path)],
         stdout=subprocess.PIPE,
         text=True,
         timeout=60,
@@ -47,3 +52,9 @@ def test_a_client_in_a_time_namespace(served, seconds):
     assert abs(clock - boot_us()) > 500_000, "the clocks do not differ"
     assert generation == 1
     assert now + LEASE_US - boot_us() <= rest <= LEASE_US
+
+
+def test_the_id_of_a_clock_differs_only_in_another_time_namespace():
+    show = [sys.executable, "-c", "from vsync.clock import clock_id; print(clock_id())"]
+    assert int(subprocess.check_output(show, timeout=60)) == clock_id()
+    assert int(subprocess.check_output([*in_namespace(1), *show], timeout=60)) != clock_id()

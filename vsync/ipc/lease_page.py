@@ -5,13 +5,13 @@ reads them as often as it likes, which costs a few memory accesses. When the dae
 extends the deadline, so it passes, and the locks are not valid any more.
 
 Layout, native 64-bit words: magic, version of the content, generation, deadline in µs of CLOCK_BOOTTIME, check
-word, time of the write by the same clock. A reader that meets a write may see a part of the old words and a part of
-the new ones. The check word reveals that.
+word, time of the write by the same clock, id of that clock. A reader that meets a write may see a part of the old
+words and a part of the new ones. The check word reveals that.
 
-In a time namespace, a container or a sandbox the client's clock can differ from the daemon's. The time of the write
-reveals that. The daemon makes the page between the client's greeting and its own, so a page that seems to be made
-at another time shows the difference, and the client's deadlines are moved by it. Later, a write that seems to come
-from the future shows that the difference has changed.
+In a time namespace, a container or a sandbox the client's clock can differ from the daemon's. The daemon makes the
+page after the client's greeting, so the time of that write bounds the difference. The client's deadlines are moved
+by that bound, unless its clock is known to be the same. Later, a write that seems to come from the future shows
+that the difference has changed.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ import os
 import struct
 from pathlib import Path
 
-from vsync.clock import boot_us
+from vsync.clock import boot_us, clock_id
 from vsync.errors import VsyncError
 
 __all__ = ["LeasePage", "LeasePageError", "LeasePageReader", "clock_changed", "clock_shift"]
 
 _MAGIC = int.from_bytes(b"vsyncpg1", "little")
 _SIZE = mmap.PAGESIZE
-_MAGIC_AT, _VERSION, _GENERATION, _DEADLINE, _CHECK, _WRITTEN = range(6)
+_MAGIC_AT, _VERSION, _GENERATION, _DEADLINE, _CHECK, _WRITTEN, _CLOCK = range(7)
 _PAIR = struct.Struct("=5Q")  #: from the version on
 _MASK = (1 << 64) - 1
 _TRIES = 1000  # a write takes about a microsecond; a writer that was stopped in the middle must not hang readers
@@ -43,14 +43,15 @@ def _check(version: int, generation: int, deadline: int) -> int:
     return (version * 0x9E3779B97F4A7C15 ^ generation * 0xC2B2AE3D27D4EB4F ^ deadline) & _MASK
 
 
-def clock_shift(greeted: int, made: int, welcomed: int) -> int:
+def clock_shift(greeted: int, made: int, welcomed: int, same_id: bool) -> int:
     """Return what a client adds to its daemon's times.
 
     ``made``: when the daemon made the page, by its own clock. By the client's clock that was after the greeting and
     before the welcome; otherwise the clocks differ. Then it is the least that is possible, so that no lock is valid
-    for too long.
+    for too long. The times cannot prove that the clocks are the same, because a slow welcome hides a clock that is
+    behind. So their ids must be the same, too.
     """
-    return 0 if greeted <= made <= welcomed else greeted - made
+    return 0 if same_id and greeted <= made <= welcomed else greeted - made
 
 
 def clock_changed(shift: int, written: int, now: int) -> bool:
@@ -70,9 +71,10 @@ class LeasePage:
         self.path = Path(path)
         self.path.unlink(missing_ok=True)
         self._version = 0
+        empty = struct.pack("=Q", _MAGIC).ljust(8 * _CLOCK, b"\0") + struct.pack("=Q", clock_id())
         self._fd = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW, 0o600)
         try:
-            os.pwrite(self._fd, struct.pack("=Q", _MAGIC).ljust(_SIZE, b"\0"), 0)  # takes all its space
+            os.pwrite(self._fd, empty.ljust(_SIZE, b"\0"), 0)  # takes all its space
             self.write(0, 0)
             os.fchmod(self._fd, 0o444)
         except OSError:
@@ -117,7 +119,8 @@ class LeasePageReader:
         self._lease = lease
         self._compared = 0  #: the last version whose time was compared with the clock
         made = self._words[_WRITTEN]
-        self._shift = clock_shift(greeted, made, boot_us()) if made else 0
+        same_id = self._words[_CLOCK] == clock_id() != 0
+        self._shift = clock_shift(greeted, made, boot_us(), same_id) if made else 0
 
     def read(self) -> tuple[int, int]:
         """Return (generation, deadline by the clock of this process).
