@@ -62,7 +62,7 @@ class Settings:
         known = self.by_key()
         for key, value in values.items():
             if key not in known:
-                raise ValueError(f"there is no setting {key!r}: vsync config lists them")
+                raise ValueError(f"there is no setting {key!r}: vsync config show lists them")
             kind, wanted = _kind(key, known[key])
             if type(value) not in kind:
                 raise ValueError(f"{key} must be {wanted}, not {value!r}")

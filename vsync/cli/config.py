@@ -10,6 +10,7 @@ import click
 
 from vsync.cli.options import EXIT_ERROR, daemon_options, print_json
 from vsync.client.client import connect
+from vsync.ipc.framing import encode
 from vsync.text import setting
 from vsync.text_table import say, show
 
@@ -28,9 +29,17 @@ def config() -> None:
 @config.command("show")
 @daemon_options
 def show_(url: str | None, as_json: bool) -> int:
-    """List the settings that are in force."""
+    """List the settings that are in force, the transport and the number of links."""
     with connect(url, "vsync") as client:
-        _show(client.settings(), as_json)
+        answer = client.settings()
+        transport = client.status()["transport"]["name"]
+        links = len(client.nodes()["nodes"][0]["addresses"])
+    _show({**answer, "transport": transport, "links": links}, as_json)
+    if not as_json:
+        click.echo()
+        say(f"Transport   {transport}")
+        say(f"Links       {links}")
+        say("Lockspaces  dlm space ls shows their options, also those of 'default'")
     return 0
 
 
@@ -78,9 +87,11 @@ def _pair(text: str) -> tuple[str, Any]:
     if not equals or not key or not value:
         raise click.UsageError(f"{text!r} is not KEY=VALUE, as in timing.lease_ms=3000")
     try:
-        return key, tomllib.loads(f"value = {value}")["value"]
-    except tomllib.TOMLDecodeError:
+        parsed = tomllib.loads(f"value = {value}")["value"]
+        encode([parsed])
+    except (ValueError, TypeError, OverflowError):  # a word, or what cannot be sent: a date, a huge number
         return key, value
+    return key, parsed
 
 
 def _show(answer: Mapping[str, Any], as_json: bool) -> None:
