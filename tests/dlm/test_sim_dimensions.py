@@ -1,0 +1,39 @@
+"""Each option that models real hosts (``docs/testing.md``) catches a mutant that the same run without it misses."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dlm.testing.mutants import MUTANTS
+from vsync.testing.mutants import hunt
+from vsync.testing.simulator.run import run
+
+pytestmark = pytest.mark.long
+
+#: By option: the value that switches it off, and its mutant.
+DIMENSIONS = {
+    "leases": ((), "each gives out the lease that its own file says"),
+    "upgrade": (0, "a former release has the same lease as this node"),
+    "settings_interval": (0, "a lease that has grown is waited for as before"),
+    "other_clocks": (0.0, "a client reads its daemon's deadline by its own clock"),
+    "unknown": (0.0, "an agent whose result is unknown has fenced the node"),
+}
+
+
+@pytest.mark.parametrize("option", DIMENSIONS)
+def test_a_mutant_survives_without_its_dimension(option: str) -> None:
+    off, name = DIMENSIONS[option]
+    (mutant,) = (each for each in MUTANTS if each.name == name)
+    caught = hunt(mutant, [mutant.seed, *range(1, 101)])
+    assert caught is not None
+
+    options = replace(mutant.stress, seed=caught.seed)
+    (locks,) = mutant.plugins(caught.seed)
+    if hasattr(options, option):
+        options = replace(options, **{option: off})
+    else:
+        locks.options = replace(locks.options, **{option: off})
+    with mutant.alive():
+        assert run(options, [locks]).violation is None
