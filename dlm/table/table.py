@@ -11,6 +11,7 @@ it has decided as a list of effects: outcomes for the clients of locks, and work
   master's message with the locks is delivered.
 * After 8 operations in a row of one node on a shared name that only this node uses, it becomes private to it
   again.
+* The locks of a node that has died or left are dropped, and those who wait get them (``remove_members``).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A replica that is not like the others is found, and begins anew; no other ever is (locks.md R4, S60)."""
+"""A replica that is not like the others is found, and begins anew; no other ever is."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The graph of who waits for whom: few edges for many, the same at every member, what it costs (locks.md D2–D6)."""
+"""The graph of who waits for whom: few edges for many, the same at every member, what it costs."""
 
 from __future__ import annotations
 

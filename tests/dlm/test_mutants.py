@@ -21,7 +21,7 @@ def test_caught(mutant: Mutant) -> None:
 
 
 def test_there_are_enough() -> None:
-    """A dozen at least. ``tests/repo/test_pitfalls.py``: one for each rule."""
+    """A dozen at least. ``tests/repo/test_regressions.py`` demands one for each rule."""
     assert len(MUTANTS) >= 12
     assert len({m.name for m in MUTANTS}) == len(MUTANTS)
 

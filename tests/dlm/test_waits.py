@@ -1,4 +1,4 @@
-"""Deadlocks over several names, through whole lock managers: circles of every kind (locks.md D1–D5, D8).
+"""Deadlocks over several names, through whole lock managers: cycles of every kind.
 
 In the comments ``a>b`` is: owner a waits for owner b. Owners are threads of one client unless it says otherwise.
 """

@@ -1,11 +1,11 @@
-"""How many locks one node may have on a name (A3): exact where it counts, although names share buckets."""
+"""How many locks one node may have on a name: exact where it counts, although names share buckets."""
 
 from __future__ import annotations
 
 import pytest
 
 from dlm.modes import EX
-from dlm.node import handles as crowd
+from dlm.node import handles
 from dlm.node.handles import Handle, HandleCounts, Request
 from dlm.table.messages import Kind
 
@@ -18,7 +18,7 @@ def handle(key: bytes, h: int, weight: int = 1) -> Handle:
 
 @pytest.fixture(params=[1, 1 << 16], ids=["one bucket", "many"])
 def found(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> HandleCounts:
-    monkeypatch.setattr(crowd, "BUCKETS", request.param)
+    monkeypatch.setattr(handles, "BUCKETS", request.param)
     return HandleCounts()
 
 
