@@ -197,14 +197,14 @@ class CachedLocks:
         entry.ending = True
         if self.idle.get(entry.key) is entry:
             self.idle.pop(entry.key, None)
-        if self.entries.pop(entry.serial, None) is None:
-            return
-        if entry.fences > FIRST_FENCES and entry.end - entry.fence > entry.fences * 3 // 4:
-            self._resize(entry.key, entry.fences // 2)  # most of the block was not used
         named = self._by_name.get(entry.key[:2], {})
         named.pop(entry.serial, None)
         if not named:
             self._by_name.pop(entry.key[:2], None)
+        if self.entries.pop(entry.serial, None) is None:
+            return
+        if entry.fences > FIRST_FENCES and entry.end - entry.fence > entry.fences * 3 // 4:
+            self._resize(entry.key, entry.fences // 2)  # most of the block was not used
 
     def _resize(self, key: Key, fences: int) -> None:
         """Ask for so many fencing tokens next time."""

@@ -306,6 +306,8 @@ class LockHandle(AnyHandle):
             due = session.cache.locks.drop(entry, self.user) and (self._at_node or self._granted)
         else:
             due = self._at_node
+            if self.user and not self._granted:  # an interrupt may have struck before the handle got its entry
+                session.cache.locks.lost(self.serial)
         unlocks = self._send_unlock("unlock", args, wait) if due else ()
         if due or not self.user or not self._granted:
             session.registered.pop(self.serial, None)

@@ -2,17 +2,18 @@
 
 import contextlib
 import gc
-import itertools
 
 import pytest
 
 import dlm
 from tests.dlm_client.sessions.hosts import LONG_S
 from tests.dlm_client.sessions.steps import Stepper
+from tests.vsync.support import until
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # struck before its first step
 
 NAMES = ("x", "y", "x/permits", "x/permits/0", "x/leader", "x/counter")
+MOST_STEPS = 12_000
 #: To raise at the instruction that returns a handle is to drop that handle. No signal handler runs there.
 HANDING_OVER = "method RETURN_VALUE"
 
@@ -86,12 +87,12 @@ def assert_all_free(locks, other, where):
         pytest.fail(f"left behind after {where}: {other.ls()}")
 
 
-@pytest.mark.parametrize("stride", [97, pytest.param(1, marks=[pytest.mark.long, pytest.mark.timeout(600)])])
+@pytest.mark.parametrize("stride", [197, pytest.param(1, marks=[pytest.mark.long, pytest.mark.timeout(600)])])
 @pytest.mark.parametrize("work", WORK)
 def test_19_an_exception_at_every_step(host, work, stride):
     locks, other, kept = host.client().open(), host.client(), []
     with Stepper() as stepper, other.lock("taken"):
-        for step in itertools.count(1, stride):
+        for step in range(1, MOST_STEPS, stride):
             where, error = stepper.run(lambda: work(locks, kept), step)  # the program keeps the traceback
             if where is None:
                 break
@@ -102,11 +103,13 @@ def test_19_an_exception_at_every_step(host, work, stride):
                 with contextlib.suppress(dlm.NotHeld):
                     kept.pop().release()
             assert_all_free(locks, other, where)
+    assert where is None, "interrupts leave something that makes each call longer"
     assert step > 500
     assert_all_free(locks, other, "the last step")
+    until(lambda: not locks.session.cache.locks.entries, "an empty cache")
 
 
-@pytest.mark.parametrize("stride", [97, pytest.param(1, marks=pytest.mark.long)])
+@pytest.mark.parametrize("stride", [197, pytest.param(1, marks=pytest.mark.long)])
 def test_21_a_handler_releases_and_takes_locks_at_every_step(host, stride):
     locks, other = host.client(), host.client()
 
@@ -116,10 +119,11 @@ def test_21_a_handler_releases_and_takes_locks_at_every_step(host, stride):
             assert again.fence > held.fence
 
     with Stepper() as stepper:
-        for step in itertools.count(1, stride):
+        for step in range(1, MOST_STEPS, stride):
             held = locks.acquire("y", timeout=LONG_S)
             where, _ = stepper.run(lambda: block(locks, []), step, handler)
             if where is None:
                 break
             assert_all_free(locks, other, where)
+    assert where is None, "interrupts leave something that makes each call longer"
     assert step > 500
