@@ -8,24 +8,26 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from types import MethodType
-from weakref import WeakKeyDictionary
+from weakref import ref
 
 __all__ = ["close_in_child"]
 
 #: Names by object. A ``WeakMethod`` prints a traceback if object and class end together, as at a program's end.
-_methods: WeakKeyDictionary[object, list[str]] = WeakKeyDictionary()
+#: A ``WeakKeyDictionary`` runs Python code when an object ends, where the exception of a signal handler is lost.
+_methods: dict[ref[object], list[str]] = {}
 
 
 def close_in_child(method: Callable[[], None]) -> None:
     """Let every child that is forked from now on call ``method``, as long as its object exists."""
     assert isinstance(method, MethodType)
-    _methods.setdefault(method.__self__, []).append(method.__name__)
+    _methods.setdefault(ref(method.__self__, _methods.pop), []).append(method.__name__)
 
 
 def _forked() -> None:
-    for owner, names in list(_methods.items()):
-        for name in names:
-            getattr(owner, name)()
+    for reference, names in _methods.copy().items():
+        if (owner := reference()) is not None:
+            for name in names:
+                getattr(owner, name)()
 
 
 os.register_at_fork(after_in_child=_forked)
