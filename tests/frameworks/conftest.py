@@ -1,0 +1,49 @@
+"""A daemon for each file of tests; a folder, programs and a Redis for each test."""
+
+import contextlib
+import os
+import sys
+from pathlib import Path
+
+import pytest
+
+import dlm
+from tests.frameworks.pages import PATIENCE_S, Programs, needs, until
+from vsync.testing.local_cluster import LocalCluster, free_ports
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with LocalCluster(1) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def locks(cluster):
+    """The test's own client, at a node that grants locks."""
+    with dlm.connect(cluster.nodes[-1].url, patience=PATIENCE_S) as client:
+        with contextlib.suppress(dlm.LockSuspended):
+            client.acquire("ready", timeout=PATIENCE_S).release()
+        yield client
+
+
+@pytest.fixture
+def programs(cluster, locks, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name in [name for name in os.environ if name.startswith(("CELERY_", "RQ_"))]:
+        monkeypatch.delenv(name)  # they could name a broker that is not the test's
+    monkeypatch.setenv("VSYNC_URL", cluster["a"].url)
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))  # for gunicorn's control socket
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+    programs = Programs(tmp_path)
+    yield programs
+    programs.close()
+
+
+@pytest.fixture
+def redis_port(programs):
+    needs("redis", programs=["redis-server"])
+    (port,) = free_ports(1)
+    server = programs.start("redis-server", "--bind", "127.0.0.1", "--port", port, "--save", "")
+    until(lambda: "Ready to accept" in server.log.read_text(), "Redis")
+    return port
