@@ -9,10 +9,10 @@ from __future__ import annotations
 import _thread
 import logging
 import os
+import queue
 import threading
 import weakref
 from collections.abc import Callable
-from queue import SimpleQueue
 from typing import Any
 
 __all__ = ["Note", "do", "janitor"]
@@ -47,10 +47,12 @@ class Janitor:
     def start(self) -> None:
         """Start the thread, if this process has none."""
         if not self._running.locked():
+            if type(self._chores) is not queue.SimpleQueue:  # patched by gevent: the old one would block its loop
+                self._reset()
             _thread.start_new_thread(self._run, ())  # ``Thread.start`` takes a mutex
 
     def _reset(self) -> None:
-        self._chores: SimpleQueue[Any] = SimpleQueue()
+        self._chores: queue.SimpleQueue[Any] = queue.SimpleQueue()
         self._running = threading.Lock()
         self.later: Callable[[Any], object] = self._chores.put
 

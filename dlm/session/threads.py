@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import _thread
 import itertools
+import os
 import threading
 from collections.abc import Callable
 
+from dlm.errors import ForkedProcess
 from dlm.session.blocks import sweep_blocks
 from dlm.session.flows import Flow, Owner, run
 from dlm.session.janitor import janitor
@@ -21,6 +23,7 @@ class ThreadDriver:
     def __init__(self) -> None:
         janitor.start()
         self.later = janitor.later
+        self._pid = os.getpid()
         self._numbers = itertools.count(1)
         self._thread = threading.local()
 
@@ -34,6 +37,8 @@ class ThreadDriver:
         return owner
 
     def usable(self) -> bool:
+        if os.getpid() != self._pid:  # after ``os.fork`` the client has a new driver
+            raise ForkedProcess("this process was forked without Python's hooks; give uWSGI --py-call-osafterfork")
         sweep_blocks()
         return True
 

@@ -77,8 +77,8 @@ def make_faults(cluster, daemons, total):
 
 
 def let_count(due, total):
-    """Wait for a tenth of the numbers, too: a busy machine would else do nothing but restart daemons."""
-    least = min(counted() + total // 10, os.path.getsize("goal"))
+    """Wait for a fifth of the numbers, too: a busy machine would else do nothing but restart daemons."""
+    least = min(counted() + total // 5, os.path.getsize("goal"))
     until(lambda: counted() >= least, "more numbers")
     until(lambda: counted() >= total or time.monotonic() > due, "the next round")
 

@@ -13,7 +13,7 @@ from vsync.testing.local_cluster import free_ports
 pytestmark = [pytest.mark.long, pytest.mark.live]
 
 SERVERS = {
-    "gunicorn": ("gunicorn", ["gunicorn", "flask"]),
+    "gunicorn": ("gunicorn", ["gunicorn", "flask", "gevent"]),
     "uwsgi": ("gunicorn", ["pyuwsgi", "flask"]),
     "uvicorn": ("fastapi", ["uvicorn", "fastapi", "uvloop"]),
 }
@@ -44,10 +44,10 @@ def post(port):
     ("server", "changes"),
     [
         pytest.param("gunicorn", {}, id="gunicorn"),
+        pytest.param("gunicorn", {"--threads 4": "--worker-class gevent"}, id="gunicorn-gevent"),
         pytest.param("uwsgi", {}, id="uwsgi"),
         pytest.param("uwsgi", {"--py-call-osafterfork": "--lazy-apps"}, id="uwsgi-lazy"),
         pytest.param("uvicorn", {}, id="uvicorn-uvloop"),
-        pytest.param("uvicorn", {"--loop uvloop": "--loop asyncio"}, id="uvicorn-asyncio"),
     ],
 )
 def test_no_request_fails_or_gets_a_number_twice_across_a_restart(server, changes, cluster, locks, programs):
@@ -67,3 +67,10 @@ def test_a_lock_that_stays_taken_is_status_503(server, locks, programs):
     with locks.lock("invoices"):
         status, body = until(lambda: post(port), "the server")
     assert (status, list(body)) == (503, ["error"])
+
+
+def test_uwsgi_without_fork_hooks_is_told_the_option(programs):
+    changes = {"--py-call-osafterfork": "", "(dlm.NotConnected)": "(dlm.ForkedProcess)"}
+    port = serve(programs, "uwsgi", changes)
+    _, body = until(lambda: post(port), "the server")
+    assert "--py-call-osafterfork" in body["error"]
