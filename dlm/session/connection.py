@@ -115,6 +115,8 @@ class Connection:
         if not await driver.wait(lambda: self._attempts != attempts, deadline.patient().rest(), self._dialed):
             raise NotConnected(replies.SILENT)
         if (failure := self._failure) is not None:
+            if isinstance(failure, NotConnected) and session is not None and session.closed == "daemon_gone":
+                raise NotConnected(f"{failure} (before that, {session.farewell})", url=failure.url) from failure
             raise failure
         assert self.session is not None
         return self.session

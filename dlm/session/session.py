@@ -67,7 +67,7 @@ class Registration(Note):
 
 
 class Session:
-    """The lock handles of one channel, and what they share. The channel calls ``_on_push`` and ``end_all``."""
+    """The lock handles of one channel, and what they share. The channel calls ``_on_push`` and ``_on_close``."""
 
     def __init__(self, connection: Connection, channel: Channel) -> None:
         self.connection = connection
@@ -86,10 +86,11 @@ class Session:
         self.recoveries: dict[str, list[Any]] = defaultdict(list)  #: by lockspace: pushed, and not taken yet
         self.cache = LockCache(self)  #: locks that stay after their release
         self.shared: dict[str, Any] = {}  #: what recipes have once for each session
+        self.farewell = ""  #: why the channel has ended, in the daemon's words if it had any
         self._closed: str | None = None
         close_in_child(self._forked)
         channel.on_push(SERVICE, self._on_push)
-        channel.on_close(lambda _: self.end_all("daemon_gone"))
+        channel.on_close(self._on_close)
 
     def within(self, space: str, value_limit: int = VALUE_LIMIT) -> Self:
         """Return a view of this session for the names of another lockspace."""
@@ -125,7 +126,7 @@ class Session:
     def check_open(self) -> None:
         """Raise ``NotConnected`` if the session has ended."""
         if self.closed:
-            raise NotConnected(f"the session has ended: {self.closed}")
+            raise NotConnected(self.root.farewell or f"the session has ended: {self.closed}")
 
     def lease_rest_s(self, at_most: float | None = None) -> float:
         """Return the seconds until the lease runs out, at least a millisecond."""
@@ -235,6 +236,10 @@ class Session:
             handle.mark_lost(reason)
         self.connection.ended(self.root)
         self.changed.notify()
+
+    def _on_close(self, text: str) -> None:
+        self.farewell = text
+        self.end_all("daemon_gone")
 
     def _forked(self) -> None:
         self._closed = "forked"

@@ -216,8 +216,7 @@ def test_pushes_and_replies_keep_their_order(running: Running) -> None:
     running.core.on_request = lambda session, rid, *_: running.core.out.extend(
         [Push(session, "fake", "k", 1), Reply(session, rid, True, 2), Push(session, "fake", "k", 3)]
     )
-    future = channel.start("fake", "x", {})
-    future.add_done_callback(lambda f: seen.append(f.result()))
+    channel.request("fake", "x", {}, lambda result, _: seen.append(result))
     until(lambda: len(seen) == 3)
     assert seen == [1, 2, 3]
     channel.close()
@@ -393,9 +392,7 @@ def test_a_start_that_fails_leaves_nothing_open(tmp_path: Path) -> None:
     blocked.write_text("")
     for socket in (blocked / "d.sock", tmp_path / ("x" * 200)):
         hub, state = MemoryHub(), tmp_path / "s"
-        node = vsync.Node(
-            config=ALONE, transport=hub.transport(1), services=[], state_dir=state, socket=socket
-        )
+        node = vsync.Node(config=ALONE, transport=hub.transport(1), services=[], state_dir=state, socket=socket)
         with pytest.raises(TransportError):
             node.start()
         StateDirectory(tmp_path / "s", "test", 1).close()
