@@ -101,7 +101,12 @@ class CounterBase:
 
     async def _request(self, claims: Claims, session: Session, mode: Mode, deadline: Deadline) -> LockHandle:
         flags = Flag.EXPEDITE if mode is Mode.NL else NO_FLAGS
-        return await LockRequest(claims, LockHandle(session, self._key, mode), deadline, flags, xid=0).granted()
+        try:
+            return await LockRequest(claims, LockHandle(session, self._key, mode), deadline, flags, xid=0).granted()
+        except LockLost as lost:
+            if session.closed:  # just after the grant: nothing has been added
+                raise NotConnected(str(lost)) from lost
+            raise
 
     def __repr__(self) -> str:
         return f"<dlm.{type(self).__name__} {name_text(self.name)!r}>"
