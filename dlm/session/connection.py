@@ -77,10 +77,13 @@ class Connection:
     def driver(self) -> Driver:
         """Return the driver for a call that begins. A session ends if its event loop has."""
         if not self.watch.driver.usable():
-            if self.session is not None:
+            former = self.former
+            if self.session is not None and not self.session.closed:
+                former.add(self.session)
                 self.session.end_all("session_closed")
                 self.session.channel.close()
             self._reset()
+            self.former = former
         return self.watch.driver
 
     def state(self) -> tuple[str, str]:

@@ -178,7 +178,7 @@ class LockClient(Generic[H]):
         untold = [note for note in self.connection.untold(*who) if note() not in watch.excused()]
         if handles := tuple([note() or self._stand_in(note) for note in untold]):
             names = ", ".join(repr(name_text(handle.name)) for handle in handles)
-            text = f"the daemon has restarted, and {names} was lost: leave its block or release its handle first"
+            text = f"{names} was lost with the former session: leave its block or release its handle first"
             raise SessionLost(text, handles=handles)
 
     def _stand_in(self, note: Registration) -> H:

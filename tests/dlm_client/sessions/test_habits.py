@@ -138,6 +138,12 @@ def test_one_async_client_serves_one_event_loop_after_another(host):
         return held.fence
 
     assert asyncio.run(fence()) < asyncio.run(fence())
+    held = asyncio.run(locks.acquire("y"))
+    for _ in range(2):
+        with pytest.raises(dlm.SessionLost, match="'y'"):
+            asyncio.run(fence())
+    assert not held.valid
+    assert asyncio.run(fence())
     asyncio.run(locks.close())
 
 
