@@ -53,6 +53,8 @@ class Reply(Signal):
 
 def wait_until(ready: Callable[[], object], timeout: float | None, *signals: Signal) -> bool:
     """Block until ``ready()``, which is checked after each signal. Return ``False`` after ``timeout`` seconds."""
+    if ready():
+        return True
     limit = None if timeout is None else time.monotonic() + timeout
     bell = threading.Lock()
     bell.acquire()
