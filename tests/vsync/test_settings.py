@@ -118,6 +118,28 @@ def test_one_file_that_differs_changes_nothing() -> None:
         ]
 
 
+def test_all_nodes_begin_anew_with_another_policy_after_most_disks_are_lost() -> None:
+    """By the new policy the last disk would be enough, but that counts only when all nodes are there."""
+    with Cluster(3) as cluster:
+        cluster.together()
+        cluster.crash(2)
+        cluster.run_until(lambda: cluster[1].core.view.nodes == (1, 3), 20, "a view without 2")
+        cluster.advance(1)
+        cluster.crash(1)
+        cluster[2].start()
+        cluster.run_until(lambda: cluster[3].core.view.nodes == (2, 3), 20, "a view without 1")
+        cluster.advance(1)
+        for node in (2, 3):
+            cluster.crash(node)
+            cluster[node].lose_disk()
+        for node in (1, 2, 3):
+            cluster.file(node, policy="last_man_standing", auto_tie_breaker=True)
+            cluster[node].start()
+            cluster.advance(3)
+            assert cluster[1].core.view.primary == (node == 3)
+        assert cluster.checkers.quorum.chain[-1] == cluster[1].core.view.id
+
+
 def test_the_same_change_in_all_files_counts() -> None:
     with Cluster(3) as cluster:
         cluster.together()

@@ -97,7 +97,17 @@ class QuorumRules:
             text = f"has {said} and primary={view.primary}"
             raise Violation("QUO-Q1", f"view {view.id} of nodes {view.nodes} {text}")
         knows = max(entry.last_primary for entry in view.entries.values())
-        return _Primary(view, knows, anew=not counted) if view.primary else None
+        anew = not counted or (all_present and not self._counted_as_stored(view, node_list))
+        return _Primary(view, knows, anew) if view.primary else None
+
+    def _counted_as_stored(self, view: View, node_list: NodeList) -> bool:
+        """True if the votes suffice by the policy that the voters have stored.
+
+        A view of all nodes may take another policy from the files. That one says nothing about earlier views.
+        """
+        names = [view.entries[node].names[-1] for node in self._voters(view) if view.entries[node].names]
+        stored = self._known.get(max(names)[1]) if names else None
+        return stored is None or stored.settings is None or self._count(view, node_list, stored.settings.quorum)[0]
 
     def _node_list(self, view: View) -> NodeList:
         """Return the list by which the view is counted. It must not be older than that of the newest primary view.
