@@ -62,7 +62,8 @@ def test_a_node_dies_while_another_has_no_descriptors_left(cluster):
             with as_nobody():
                 connection = clients.enter_context(socket.socket(socket.AF_UNIX))
                 connection.connect(str(a.socket))
-            connection.sendall(encode(["vsync", 1, {"name": "many", "pid": 1}]))
+            with contextlib.suppress(BrokenPipeError):  # the refusal may come before the greeting
+                connection.sendall(encode(["vsync", 1, {"name": "many", "pid": 1}]))
             frame = first_frame(connection)
         assert frame[:2] == ["error", "busy"]
         assert "too few file descriptors" in frame[2]
