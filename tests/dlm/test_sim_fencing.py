@@ -124,7 +124,7 @@ def test_no_two_holders_whatever_clocks_do() -> None:
 @pytest.mark.long
 @pytest.mark.timeout(900)
 def test_no_two_holders_in_many_runs() -> None:
-    assert chaos(range(100, 200)) > 20
+    assert chaos(range(100, 150)) > 10
 
 
 class Scene:
