@@ -6,8 +6,15 @@ import signal
 from pathlib import Path
 
 import pytest
+from hypothesis import HealthCheck, settings
 
 TESTS = Path(__file__).parent
+
+# Every run tries the same examples, so a failure repeats. ``--hypothesis-profile=search`` draws new ones.
+# Hypothesis judges no times, as they depend on the load of the machine.
+settings.register_profile("search", deadline=None, derandomize=False, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("repeat", settings.get_profile("search"), derandomize=True, database=None)
+settings.load_profile("repeat")
 
 #: Files whose tests are slow and rarely find anything: they belong to the second selection (``long``).
 SLOW = {

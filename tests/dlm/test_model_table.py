@@ -299,7 +299,7 @@ class World:
         view = self._view(going_on, dead)
         self.log.append(view)
         done: dict[bytes, list[Any]] = {}
-        for key in sorted(self.names):
+        for key in sorted(self.names, key=lambda key: (self.names[key].form == "handover", key)):  # those last
             name = self.names[key]
             if name.form == "private" and name.owner == dead:
                 del self.names[key]
@@ -313,7 +313,7 @@ class World:
         for node in going_on:
             effects = primary_view(self.tables[node], view, frozenset(going_on), (), ()).effects
             self._compose(node, effects)
-            said = [each for key in sorted(done) for each in done[key]]
+            said = [each for effects in done.values() for each in effects]
             assert self.seen(None, effects) == said, view
         self.tables[dead] = Table.decode(dead, self.tables[going_on[0]].encode(), 0)
         self.tables[1].apply_all()
@@ -425,4 +425,14 @@ def test_names_and_replicas_against_the_model(steps: list[Step]) -> None:
     world = World()
     for step in steps:
         world.step(step)
+    world.end()
+
+
+def test_handovers_of_a_dead_master_end_after_its_shared_locks_are_dropped() -> None:
+    world = World()
+    a, b, _ = NAMES
+    for kind, node, name in ("act", 1, b), ("act", 2, b), ("publish", 1, b), ("act", 1, a), ("act", 2, a):
+        world.step(Step(kind, node, 1, name, "EX", frozenset(), b"", False))
+    assert (world.names[a].form, world.names[b].form) == ("handover", "shared")
+    world.view(1)
     world.end()
