@@ -34,6 +34,7 @@ class Host(Protocol):
 
     me: Member
     view: View | None  #: the current regular view
+    owner: int  #: the user that may administer this node, beside root
 
     @property
     def config(self) -> ClusterConfig:

@@ -22,7 +22,6 @@ class NodeHost(Host, Protocol):
     services: list[Service]  #: those that take part in the ordered stream
     sessions: dict[int, Credentials]
     file_settings: Settings  #: what this node's configuration file says
-    owner: int  #: the user that may administer this node, beside root
     now: int  #: of the input that is being handled
     bootstrap: frozenset[Member]  #: an operator: these may vote, although they have not been in a primary view
     override: bool  #: an operator: the next view is primary, whatever the votes
