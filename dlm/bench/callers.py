@@ -90,9 +90,7 @@ def share(stack: contextlib.ExitStack, daemons: Daemons, prefix: str) -> None:
 
 
 @contextlib.contextmanager
-def _caller(
-    make: Callable[..., contextlib.AbstractContextManager[Caller]], *arguments: Any
-) -> Iterator[Handler]:
+def _caller(make: Callable[..., contextlib.AbstractContextManager[Caller]], *arguments: Any) -> Iterator[Handler]:
     """The body of a process."""
     with make(*arguments) as caller, contextlib.closing(Busy()) as busy:
         pair = cache(caller.pair)  # each is made when it is first used

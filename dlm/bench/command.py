@@ -8,6 +8,7 @@ from pathlib import Path
 from dlm.bench.busy import busy_threads
 from dlm.bench.failover import outages
 from dlm.bench.growth import growth
+from dlm.bench.load.command import LOAD, load
 from dlm.bench.locking import Locking
 from dlm.bench.matrix import matrix
 from dlm.bench.measuring import Bench
@@ -17,6 +18,7 @@ from dlm.bench.scale import recovery
 from vsync.bench.command import report
 from vsync.bench.report.options import Options, Tell
 from vsync.bench.report.rows import Row
+from vsync.errors import VsyncError
 from vsync.transport.config import TransportConfig
 
 __all__ = ["WHATS", "locking"]
@@ -37,6 +39,10 @@ WHATS = (*PAIRS, *(what for _, whats in OTHERS for what in whats))
 
 def locking(options: Options, plot: Path | None, as_json: bool, tell: Tell) -> int:
     """Run ``dlm bench``. Return the exit code. Raises ``VsyncError``."""
+    if any(what.startswith(LOAD) for what in options.only):
+        if plot is not None:
+            raise VsyncError("--plot: the load table has no picture")
+        return load(options, as_json, tell)
     everywhere = bool(options.transports) or options.full
     return report("locking", WHATS, options, partial(_measured, everywhere), plot, as_json, tell)
 

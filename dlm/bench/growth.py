@@ -55,9 +55,7 @@ def _with_others(bench: Bench, count: int) -> Iterator[Row]:
         found = bench.contest(f"growth: {count} names", entrants)
         for kind, what in WHATS.items():
             floor = {EMPTY: found[f"{kind}, {EMPTY}"]}
-            yield from bench.rows(
-                what, f"{count} other names", found[f"{kind}, full"], floor, unit="us", callers=1
-            )
+            yield from bench.rows(what, f"{count} other names", found[f"{kind}, full"], floor, unit="us", callers=1)
 
 
 def _with_nodes(bench: Bench, nodes: int) -> Iterator[Row]:

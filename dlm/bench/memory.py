@@ -36,9 +36,7 @@ def memory(bench: Bench) -> Iterator[Row]:
 def memory_rows(bench: Bench, found: Mapping[str, float]) -> Iterator[Row]:
     """Yield the rows of ``found``: bytes by case."""
     for case, size in found.items():
-        yield from bench.rows(
-            "memory", case, Sample(size), {TARGET: Sample(TARGETS[case])}, unit="B", size=SIZE
-        )
+        yield from bench.rows("memory", case, Sample(size), {TARGET: Sample(TARGETS[case])}, unit="B", size=SIZE)
 
 
 def rss_bytes(pid: int) -> int:

@@ -116,9 +116,7 @@ def _redis_client(port: int) -> Callable[[str], Any]:
 
 def _redis(folder: Path) -> tuple[int, list[Sequence[str]]]:
     (port,) = free_ports(1)
-    return port, [
-        ["redis-server", "--port", str(port), "--save", "", "--appendonly", "no", "--dir", str(folder)]
-    ]
+    return port, [["redis-server", "--port", str(port), "--save", "", "--appendonly", "no", "--dir", str(folder)]]
 
 
 def _etcd_client(port: int) -> Callable[[str], Any]:

@@ -98,9 +98,7 @@ class Scale:
             holder, keeper = (stack.enter_context(Holder(cluster[name].url)) for name in (victim, others[0]))
             self._hold(holder, keeper, f"purge/{boot_us()}/", locks)
             lockers = [stack.enter_context(Locker(cluster[name])) for name in others]
-            waiters = {
-                name: Waiter(clients[name], f"heir/{boot_us()}", behind=clients[victim]) for name in others
-            }
+            waiters = {name: Waiter(clients[name], f"heir/{boot_us()}", behind=clients[victim]) for name in others}
             time.sleep(WATCHED_S)
             began = boot_us()
             cluster.kill(victim)

@@ -24,7 +24,8 @@ __all__ = ["bench"]
 def bench(as_json: bool, plot: Path | None, **options: Any) -> int:
     """Measure locks on this machine.
 
-    The clusters for it are started and stopped.
+    The clusters for it are started and stopped. "--only load" prints another table: how long heavy work takes,
+    and how long it keeps other clients waiting.
     """
     from dlm.bench import command
     from vsync.bench.report.options import Options

@@ -1,0 +1,48 @@
+"""The parts of the load table, and how it is printed."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator
+from dataclasses import asdict
+
+from dlm.bench.load.locks import many_locks
+from dlm.bench.load.watching import LoadRow
+from dlm.bench.measuring import Bench
+from vsync.bench.report.options import Options, Tell
+from vsync.bench.report.rows import machine
+from vsync.errors import VsyncError
+from vsync.transport.config import TRANSPORTS, TransportConfig
+
+__all__ = ["LOAD", "PARTS", "load"]
+
+LOAD = "load"  #: all parts
+#: Each part yields its rows: of all sizes with ``bench.options.full``, else of the smallest.
+PARTS: dict[str, Callable[[Bench], Iterator[LoadRow]]] = {
+    "load-locks": many_locks,
+}
+_LINE = "{:<40} {:>9} {:>9} {:>10} {:>12}  {}"
+
+
+def load(options: Options, as_json: bool, tell: Tell) -> int:
+    """Measure, and print each row when it is done. Return the exit code. Raises ``VsyncError``."""
+    if wrong := [what for what in options.only if what != LOAD and what not in PARTS]:
+        raise VsyncError(f"--only {wrong[0]}: the load table has the parts {', '.join(PARTS)}")
+    transport, *more = options.transports or (TransportConfig().kind,)
+    if more or transport not in TRANSPORTS:
+        raise VsyncError(f"the load table is measured with one transport: {' or '.join(TRANSPORTS)}")
+    bench, where = Bench(transport, options, tell), machine()
+    rows = ((what, row) for what, part in PARTS.items() if options.wants(LOAD, what) for row in part(bench))
+    if as_json:
+        found = [{"what": what, **asdict(row)} for what, row in rows]
+        print(json.dumps({"v": 1, "bench": LOAD, "transport": transport, **where, "rows": found}, indent=2))
+        return 0
+    _print("WORK", "SIZE", "TIME, S", "PAUSE, MS", "VIEW CHANGES", "")
+    for _, row in rows:
+        _print(row.case, row.size, f"{row.seconds:.2f}", f"{row.pause_ms:.0f}", row.view_changes, row.note)
+    print(f"{transport}, default timers, {where['cpus']} CPUs, Python {where['python']}")
+    return 0
+
+
+def _print(*cells: object) -> None:
+    print(_LINE.format(*cells).rstrip(), flush=True)
