@@ -191,6 +191,10 @@ class Service:
         """True if nothing that was submitted in ``leaving`` is still to be delivered."""
         return True
 
+    def shows_group(self, session: int, group: str) -> bool:
+        """True if this session may see a process group in lists. Asked for groups called ``SERVICE:…``."""
+        return True
+
     def status(self) -> dict[str, Any]:
         """Return a snapshot for people and programs. It must fit into msgpack."""
         return {}

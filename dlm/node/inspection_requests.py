@@ -9,6 +9,7 @@ from typing import Any
 from dlm import arguments
 from dlm.node import wait_reasons as waiting
 from dlm.node import why
+from dlm.node.lockspace_visibility import history_begins
 from dlm.node.node import LockNode
 from dlm.node.notices import notices
 from dlm.node.orphan_permissions import administers
@@ -71,26 +72,31 @@ def _show(service: LockNode, session: int, rid: int, args: Args, fresh: bool = F
 
 
 def _history(service: LockNode, session: int, rid: int, args: Args) -> None:
-    key, table = key_of(service.lockspaces.seen(session, args), arguments.name(args)), service.table
+    space, table = service.lockspaces.seen(session, args), service.table
+    key, first = key_of(space, arguments.name(args)), history_begins(table.spaces, service.sessions[session], space)
     position = arguments.number(args, "position", 0, table.applied)
     limit = arguments.number(args, "limit", 1, 100)
-    service.host.reply(session, rid, past.recent(table, key, position, min(limit, MAX_EVENTS)))
+    answer = past.recent(table, key, position, min(limit, MAX_EVENTS))
+    answer["events"] = [event for event in answer["events"] if event["position"] >= first]
+    service.host.reply(session, rid, answer)
 
 
 def _held_at(service: LockNode, session: int, rid: int, args: Args) -> None:
-    key = key_of(service.lockspaces.seen(session, args), arguments.name(args))
-    position = arguments.number(args, "position", 0)
+    space = service.lockspaces.seen(session, args)
+    key, position = key_of(space, arguments.name(args)), arguments.number(args, "position", 0)
     try:
         answer = past.past(service.table, key, position)
     except ValueError as known:
         service.host.refuse(session, rid, "position", f"who held it at position {position} is not known: {known}")
-    else:
-        service.host.reply(session, rid, answer)
+        return
+    if position < history_begins(service.table.spaces, service.sessions[session], space):
+        answer.update(state="free", owner=None, holders=[])
+    service.host.reply(session, rid, answer)
 
 
 def _why(service: LockNode, session: int, rid: int, args: Args) -> None:
     key = key_of(service.lockspaces.seen(session, args), arguments.name(args))
-    service.host.reply(session, rid, why.explain(service, key))
+    service.host.reply(session, rid, why.explain(service, service.sessions[session], key))
 
 
 def _waiting(service: LockNode, session: int, rid: int, args: Args) -> None:

@@ -10,18 +10,26 @@ from typing import Any
 
 from dlm import arguments
 from dlm.node.node import LockNode
+from dlm.node.orphan_permissions import administers
 from dlm.table import lockspace_options as options
+from dlm.table.failures import EVERYWHERE
 from dlm.table.lockspaces import CREATE, EXCLUSIVE, OPEN
 
 __all__ = ["VERBS"]
 
 Args = Mapping[str, Any]
 
+#: Its options would block the locks of all lockspaces. A change or a release would end their wait for fencing.
+LIKE_ALL = f"after a failure {EVERYWHERE!r} stands for all lockspaces, so a lockspace of that name "
+NO_OPTIONS = LIKE_ALL + "has no options: choose another name"
+
 
 def _create(service: LockNode, session: int, rid: int, args: Args) -> None:
     """A new lockspace; without ``exclusive`` an existing one will do, as it is."""
     name, how = arguments.space(args), EXCLUSIVE if args.get("exclusive") else CREATE
     wanted = service.configured.options(name).changed(options.given(args))
+    if name == EVERYWHERE and wanted.needs:
+        raise arguments.BadArgument(NO_OPTIONS)
     made = arguments.permissions(args), arguments.value_limit(args), wanted
     service.lockspaces.open(session, rid, name, how, made, arguments.fails(args))
 
@@ -32,6 +40,8 @@ def _open(service: LockNode, session: int, rid: int, args: Args) -> None:
 
 def _set(service: LockNode, session: int, rid: int, args: Args) -> None:
     """Other options from now on; those that are not named stay as they are."""
+    if arguments.space(args) == EVERYWHERE:
+        raise arguments.BadArgument(NO_OPTIONS)
     service.lockspaces.set_options(session, rid, arguments.space(args), options.given(args))
 
 
@@ -43,6 +53,8 @@ def _release(service: LockNode, session: int, rid: int, args: Args) -> None:
     force = arguments.number(args, "force", 0, 0)
     if force > 2:
         raise arguments.BadArgument("force must be 0 (no locks), 1 (no locks of this node) or 2 (in any case)")
+    if arguments.space(args) == EVERYWHERE and not administers(service.replica, service.sessions[session].who.uid):
+        raise arguments.BadArgument(LIKE_ALL + "is released by root", code="permission")
     service.lockspaces.release(session, rid, arguments.space(args), force)
 
 

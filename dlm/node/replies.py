@@ -13,6 +13,7 @@ from dlm.modes import DEMOTED, NAMES, NONE, NOTIFY
 from dlm.node.blocking_callbacks import BlockingCallbacks
 from dlm.node.deferred_replies import LEASE, STABLE, DeferredReplies, Waiting, stable_after, why_deferred
 from dlm.node.handles import Handle, MultiLock, Sessions
+from dlm.node.lockspace_visibility import hidden_wait, may_see
 from dlm.replication.replica import Replica
 from dlm.table.lock import Effect, Step, What
 from dlm.table.messages import split_key
@@ -128,11 +129,16 @@ class Replies:
             handle.mode = effect.mode  # the old mode was given up
             more = {"mode": effect.mode, "flags": effect.flags}
         if effect.cycle:
-            more["cycle"] = [_waiting(step) for step in effect.cycle]
+            more["cycle"] = self._cycle(handle.session, effect.cycle)
         code = effect.code or "canceled"
         self._host.refuse(handle.session, request.rid, code, _TEXTS.get(code, code), **more)
         if effect.what is What.CANCELED or handle.mode == NONE:  # the cancel's own outcome finds no handle any more
             self.answer_cancel(handle, code == "canceled")
+
+    def _cycle(self, session: int, steps: Sequence[Step]) -> list[dict[str, Any]]:
+        """The requests of a deadlock, as far as this client may see them."""
+        spaces, client = self._replica.table.spaces, self._sessions.get(session)
+        return [row if may_see(spaces, client, row["space"]) else hidden_wait() for row in map(_waiting, steps)]
 
     def _send_multilock(self, multilock: MultiLock) -> None:
         """It is decided: one reply for all its handles, now or later."""

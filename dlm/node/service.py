@@ -23,6 +23,7 @@ from dlm.node.fence_agent_config import unfenced_peers
 from dlm.node.fencing import Fencing
 from dlm.node.handles import Session
 from dlm.node.inspection_requests import status
+from dlm.node.lockspace_visibility import may_see_group
 from dlm.node.node import HeldBack, LockNode
 from dlm.node.notices import EVENTS, without_agent
 from dlm.node.private_names import OwnedNames
@@ -154,6 +155,10 @@ class DlmService(LockNode, Service):
     def lease(self, session: int) -> tuple[int, int]:
         """(generation, deadline µs) for the session's page: its handles are valid before it."""
         return self.replica.lease.generation, self.replica.lease.deadline
+
+    def shows_group(self, session: int, group: str) -> bool:
+        """False for the group of a recipe in a lockspace that the session may not open."""
+        return may_see_group(self.table.spaces, self.sessions.get(session), group)
 
     def status(self) -> dict[str, Any]:
         """A snapshot for people and programs."""

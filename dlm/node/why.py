@@ -2,7 +2,8 @@
 
 The search follows the same edges as the search for deadlocks (``dlm.table.deadlock_search.blockers``). Each waiting
 lock is explained once, so a cycle, which the next event would break, ends where it began. The contents of names
-that are private to another node are unknown here, and are not followed.
+that are private to another node are unknown here, and are not followed. Nor is a wait in a lockspace that the
+client may not open.
 
 Everything is bounded: people read the answer, and a queue of thousands has the same reason for all of them.
 """
@@ -14,6 +15,8 @@ from typing import Any
 
 from dlm.modes import NAMES, NONE
 from dlm.node import wait_reasons as waiting
+from dlm.node.handles import Session
+from dlm.node.lockspace_visibility import hidden_wait, may_see
 from dlm.node.node import LockNode
 from dlm.table.deadlock_search import blockers
 from dlm.table.directory import Placement
@@ -33,15 +36,21 @@ MAX_ROWS = 500  #: in one answer
 
 Row = dict[str, Any]
 
+#: The other fields of a hidden wait: every row has all fields.
+_NO_DETAILS: Row = {
+    "h": 0, "xid": 0, "fence": 0, "held_us": None, "orphan": False, "waited_us": 0, "by": (), "others": 0,
+    "together": (), "again": False,
+}  # fmt: skip
 
-def explain(service: LockNode, key: bytes) -> Row:
+
+def explain(service: LockNode, client: Session, key: bytes) -> Row:
     """The whole answer to ``why``, msgpack-able."""
     table = service.table
     entry = None if key in table.vacant else table.find(key)
     space, plain = split_key(key)
     resource = entry.resource if entry is not None else None
     queue = [] if resource is None else [*resource.converting, *resource.waiting]
-    chain = _Chain(table, service.owned.queued)
+    chain = _Chain(table, client, service.owned.queued)
     waits = [chain.wait(lock, resource, 0) for lock in queue[:MAX_WAITS] if resource is not None]
     untold = sum(handle.key == key for handle in service.replies.deferred)
     return {
@@ -62,7 +71,8 @@ def explain(service: LockNode, key: bytes) -> Row:
 class _Chain:
     """One explanation in progress."""
 
-    def __init__(self, table: Table, private: Iterable[bytes]) -> None:
+    def __init__(self, table: Table, client: Session, private: Iterable[bytes]) -> None:
+        self._client = client
         self._table = table
         self._told: set[tuple[bytes, Key]] = set()
         self._rows = 0
@@ -94,7 +104,10 @@ class _Chain:
         row["how"] = "ahead" if lock.mode == NONE else "holds"
         pending = [(lock, resource)] if lock.state is not State.GRANTED else []
         pending += [each for each in self._queued(lock.waiter) if each[0] is not lock]
-        row["then"] = [self.wait(other, where, depth + 1) for other, where in pending[:MAX_THEN]]
+        shown = [each for each in pending if may_see(self._table.spaces, self._client, split_key(each[1].name)[0])]
+        row["then"] = [self.wait(other, where, depth + 1) for other, where in shown[:MAX_THEN]]
+        if len(shown) < len(pending):
+            row["then"].append({**hidden_wait(), **_NO_DETAILS})
         return row
 
     def _queued(self, owner: Key) -> list[tuple[Lock, Resource]]:

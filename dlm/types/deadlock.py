@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from dlm.types.locks import Mode
-from dlm.types.names import name_text
+from dlm.types.names import HIDDEN, name_text
 from dlm.types.rows import Row
 from vsync.text import word
 
@@ -31,13 +31,22 @@ class Waiting(Row):
     asked: Mode | None
 
     @property
+    def hidden(self) -> bool:
+        """True if it waits in a lockspace that the caller may not open. Then all fields are empty."""
+        return not self.name
+
+    @property
     def who(self) -> str:
         """Its owner, for people."""
+        if self.hidden:
+            return "a process"
         return f"process {self.pid or '?'} ({word(self.program or '?')}) of node {self.node}"
 
     @property
     def wants(self) -> str:
         """What it waits for, for people."""
+        if self.hidden:
+            return f"waits {HIDDEN}"
         asked = f" in {self.asked.name}" if self.asked is not None else ""
         holding = f" (holding {self.mode.name})" if self.mode is not None else ""
         return f"waits for {name_text(self.name)!r}{asked}{holding}"

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-__all__ = ["name_bytes", "name_text"]
+__all__ = ["HIDDEN", "name_bytes", "name_text"]
+
+HIDDEN = "in a lockspace you may not see"  #: stands in the place of a name
 
 
 def name_bytes(name: str | bytes) -> bytes:

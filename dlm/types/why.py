@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, ClassVar
 
 from dlm.types.locks import Mode
-from dlm.types.names import name_text
+from dlm.types.names import HIDDEN, name_text
 from dlm.types.rows import WHOLE_ROW, Row
 from vsync.text import word
 
@@ -91,8 +91,16 @@ class Wait(Row):
 
     _keys: ClassVar[Mapping[str, str]] = {"party": WHOLE_ROW, "waited_s": "waited_us"}
 
+    @property
+    def hidden(self) -> bool:
+        """True if it waits in a lockspace that the caller may not open. Then all fields are empty."""
+        return not self.party.name
+
     def lines(self, indent: int = 0) -> Iterator[str]:
         """For people."""
+        if self.hidden:
+            yield "  " * indent + f"it waits {HIDDEN}"
+            return
         party = self.party
         what = party.asked.name if party.asked is not None else "?"
         held = f", holding {party.mode.name}" if party.mode is not None else ""

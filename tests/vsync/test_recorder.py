@@ -428,6 +428,16 @@ def test_the_newest_dumps_are_kept(tmp_path: Path) -> None:
     assert kept[-1].name.endswith("Z-for-no-reason-9.rec")
 
 
+def test_dumps_do_not_displace_those_of_crashes_and_alarms(tmp_path: Path) -> None:
+    recorders = Recorders()
+    with SimCluster(n=1, seed=1, core_factory=recorders) as cluster:
+        cluster.settle()
+    dumps = Recordings(recorders.made[0], tmp_path)
+    evidence = [dumps.write("crash: KeyError(1)"), dumps.write("dlm.diverged")]
+    asked = [dumps.write("asked") for _ in range(10)]
+    assert sorted(tmp_path.iterdir()) == evidence + asked[-8:]
+
+
 def test_a_dump_that_cannot_be_written_hides_nothing(tmp_path: Path) -> None:
     (tmp_path / "flight").write_text("a file")
     recorders = Recorders()

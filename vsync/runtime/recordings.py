@@ -1,5 +1,6 @@
-"""Recordings of the flight recorder as files: ``<state_dir>/flight/<UTC time>-<why>.rec``, the newest eight.
+"""Recordings of the flight recorder as files: ``<state_dir>/flight/<UTC time>-<why>.rec``.
 
+The newest eight of each cause stay, so those that an operator asks for never displace that of a crash.
 They contain the messages of the cluster, unencrypted, so only the daemon's user can read them.
 """
 
@@ -21,9 +22,15 @@ from vsync.logs import get_logger
 
 __all__ = ["Recordings"]
 
-KEPT = 8  #: files; older ones are removed
+KEPT = 8  #: files of one cause; older ones are removed
 
 _log = get_logger("vsync.node")
+
+
+def _cause(path: Path) -> str:
+    """Return why a recording was written, by the first word of the reason in its name."""
+    word = path.stem.partition("-")[2].partition("-")[0]
+    return {"crash": "crash", "asked": "operator", "sigusr2": "operator"}.get(word, "other")
 
 
 class Recordings:
@@ -75,7 +82,7 @@ class Recordings:
                 for chunk in recording.chunks(**about):
                     file.write(chunk)
             temporary.rename(path)
-            for old in sorted(self._folder.glob("*.rec"))[:-KEPT]:
+            for old in sorted(each for each in self._folder.glob("*.rec") if _cause(each) == _cause(path))[:-KEPT]:
                 old.unlink(missing_ok=True)
         except OSError as e:
             raise RecordingError(f"{path}: {e.strerror or e}") from e

@@ -14,6 +14,7 @@ from vsync.types import ClusterConfig, Member, QuorumResult, View
 
 __all__ = ["StatusService"]
 
+VERBS = ("status", "members", "groups", "watch", "bootstrap", "record")
 TOO_EARLY = "this node has just started and does not know yet who is absent: look at vsync status, and try again"
 
 
@@ -46,12 +47,14 @@ class StatusService(Service):
     def request(self, session: int, rid: int, verb: str, args: Mapping[str, Any], now: int) -> None:
         """``status``, ``members``, ``groups``, ``watch``, ``bootstrap``, ``record``."""
         host = self.host
+        if verb not in VERBS:
+            raise RequestFailed("unknown_verb", f"the node knows {', '.join(VERBS)}, not {verb!r}")
         if verb == "status":
-            host.reply(session, rid, {**self.status(), **host.io_status()})
+            host.reply(session, rid, {**self._status_for(session), **host.io_status()})
         elif verb == "members":
-            host.reply(session, rid, self.status()["nodes"])
+            host.reply(session, rid, [self._node_row(peer.node) for peer in host.config.peers])
         elif verb == "groups":
-            host.reply(session, rid, self.status()["services"]["group"])
+            host.reply(session, rid, self._status_for(session)["services"]["group"])
         elif verb == "watch":
             self._watchers.add(session)
             host.reply(session, rid, {})
@@ -61,10 +64,8 @@ class StatusService(Service):
             check_administrator(host, session)
             self._bootstrap(session, rid, bool(args.get("override")))
         elif verb == "record":
+            check_administrator(host, session)
             host.record(session, rid)
-        else:
-            known = "status, members, groups, watch, bootstrap, record"
-            raise RequestFailed("unknown_verb", f"the node knows {known}, not {verb!r}")
 
     def _push(self, session: int, view: View) -> None:
         self.host.push(session, self.name, "view", _view_dict(view, self.host.config))
@@ -113,6 +114,17 @@ class StatusService(Service):
             "ring": host.engine.status(),
             "services": {service.name: service.status() for service in host.services},
         }
+
+    def _status_for(self, session: int) -> dict[str, Any]:
+        """Return the status without the process groups that a service hides from this session."""
+        status = self.status()
+        services = {service.name: service for service in self.host.services}
+        status["services"]["group"] = {
+            group: members
+            for group, members in status["services"]["group"].items()
+            if (service := services.get(group.partition(":")[0])) is None or service.shows_group(session, group)
+        }
+        return status
 
     def _quorum(self, why: str) -> dict[str, Any]:
         record, config = self.host.engine.record, self.host.config.quorum
