@@ -6,7 +6,9 @@ such text passes it through here. JSON keeps the exact text.
 
 from __future__ import annotations
 
-__all__ = ["one_line", "setting", "word"]
+import shlex
+
+__all__ = ["one_line", "setting", "shell_words", "word"]
 
 #: Python takes these for printable, and they look like nothing or like a blank.
 _UNSEEN = frozenset("\u034f\u115f\u1160\u17b4\u17b5\u2800\u3164\uffa0")
@@ -27,6 +29,19 @@ def word(text: str) -> str:
     """Return the same for a place among other words: in quotes, unless it is one word itself."""
     line = one_line(text)
     return line if line and line == text and " " not in text else one_line(repr(text))
+
+
+def shell_words(name: str, options: str = "") -> str:
+    """Return ``name`` as an argument of a command that people paste into a shell, and its ``options``.
+
+    A name that looks like an option comes last, behind ``--``.
+    """
+    if one_line(name) == name:
+        quoted = shlex.quote(name)
+    else:
+        data = name.encode(errors="surrogateescape")
+        quoted = "$'" + "".join(chr(c) if bytes([c]).isalnum() else f"\\{c:03o}" for c in data) + "'"
+    return " ".join(filter(None, (options, "--", quoted) if name.startswith("-") else (quoted, options)))
 
 
 def setting(value: object) -> str:

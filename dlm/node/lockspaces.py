@@ -14,13 +14,15 @@ from typing import Any
 from dlm import arguments
 from dlm.modes import FORCEUNLOCK, IVVALBLK, NONE
 from dlm.node.handles import Handle, Sessions
+from dlm.node.lockspace_owners import creation
+from dlm.node.lockspace_visibility import may_see
 from dlm.node.operations import Operations
 from dlm.node.orphan_permissions import administers
 from dlm.node.replies import Replies
 from dlm.replication.replica import Replica
 from dlm.table.directory import Placement
 from dlm.table.effects import AskForLocks, LockspaceEnded, LockspaceReply
-from dlm.table.lockspace_options import PLAIN, Changes, Options
+from dlm.table.lockspace_options import PLAIN, Changes, Configured, Options
 from dlm.table.lockspaces import CREATE, DEFAULT, EXCLUSIVE, FORCE_OTHERS, Space
 from dlm.table.messages import Kind
 
@@ -58,7 +60,10 @@ class Pending:
 class LockspaceAccess:
     """The lockspaces of one node's clients."""
 
-    def __init__(self, replica: Replica, sessions: Sessions, replies: Replies, operations: Operations) -> None:
+    def __init__(
+        self, replica: Replica, sessions: Sessions, replies: Replies, operations: Operations, configured: Configured
+    ) -> None:
+        self._configured = configured
         self._replica = replica
         self._sessions = sessions
         self._replies = replies
@@ -71,11 +76,9 @@ class LockspaceAccess:
 
     def seen(self, session: int, args: Mapping[str, Any]) -> str:
         """Return the lockspace that a client wants to look into: an open one, or one that it may open."""
-        name, client = arguments.space(args), self._sessions[session]
-        if name not in client.spaces:
-            space = self._replica.table.spaces.get(name)
-            if space is None or not space.permits(client.who.uid, client.who.gid):
-                raise refusal("no_space" if space is None else "permission", name)
+        name, spaces = arguments.space(args), self._replica.table.spaces
+        if not may_see(spaces, self._sessions[session], name):
+            raise refusal("no_space" if spaces.get(name) is None else "permission", name)
         return name
 
     def limit(self, key: bytes) -> int:
@@ -96,11 +99,14 @@ class LockspaceAccess:
         if space is not None and space.release is None and how != EXCLUSIVE:
             self._opened(session, rid, space)
             return
+        if how == EXCLUSIVE and name in self._configured.owners:
+            self._refuse(session, rid, "space_exists", name)
+            return
         if fails and self._replica.frozen:
             self._refuse(session, rid, "no_quorum", name)
             return
         who = self._sessions[session].who
-        body = (how, who.uid, who.gid, *made)
+        body = creation(self._configured, name) or (how, who.uid, who.gid, *made)
         self._start(Pending(session, rid, name, Kind.SPACE_CREATE, body, again=how != EXCLUSIVE))
 
     def close(self, session: int, rid: int, name: str) -> None:
@@ -238,6 +244,13 @@ class LockspaceAccess:
             del self._sessions.orphans[who]
         for session in self._sessions.values():
             session.spaces.pop(name, None)
+        self._create_configured(name)
+
+    def _create_configured(self, name: str) -> None:
+        """Create a lockspace that is missing, if the file names its owner."""
+        made = creation(self._configured, name)
+        if made is not None and self._replica.table.spaces.get(name) is None:
+            self._replica.send(Kind.SPACE_CREATE, (name, 0, 0, *made))
 
     def _drop(self, handle: Handle, code: str, name: str) -> None:
         """The lock's name is gone. What this node has still on its way for it must not bring it back."""
@@ -267,8 +280,10 @@ class LockspaceAccess:
         """The table is complete: find the open lockspaces in it, or bring them back as they were.
 
         They are missing if the cluster has lost its state; or if they were released while this node was away, which
-        it cannot tell from that.
+        it cannot tell from that. The owners in the file go first.
         """
+        for name in sorted(self._configured.owners):
+            self._create_configured(name)
         opened = {name: space for session in self._sessions.values() for name, space in session.spaces.items()}
         for name, old in sorted(opened.items()):
             space = self._replica.table.spaces.get(name)
@@ -276,8 +291,9 @@ class LockspaceAccess:
                 self._bound(name, space)
                 continue
             old.shut = False
-            made = (CREATE, old.uid, old.gid, old.permissions, old.value_limit, old.options)
-            self._replica.send(Kind.SPACE_CREATE, (name, 0, 0, *made))
+            if name not in self._configured.owners:
+                made = (CREATE, old.uid, old.gid, old.permissions, old.value_limit, old.options)
+                self._replica.send(Kind.SPACE_CREATE, (name, 0, 0, *made))
         for ticket, pending in self._pending.items():
             self._send(ticket, pending)
 

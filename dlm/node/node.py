@@ -78,7 +78,9 @@ class LockNode:
         self.replies = Replies(self.replica, self.sessions)
         self.owned = OwnedNames(self.replica, self.replies)
         self.operations = Operations(self.replica, self.sessions, self.replies, self.owned)
-        self.lockspaces = LockspaceAccess(self.replica, self.sessions, self.replies, self.operations)
+        self.lockspaces = LockspaceAccess(
+            self.replica, self.sessions, self.replies, self.operations, self.configured
+        )
         self.recovery = FailureRecovery(self.replica)
         self.fencing = Fencing(self.replica, self.agents)
         self.recorders = Recorders(self.replica, self.sessions)

@@ -7,11 +7,12 @@ file was changed later, or is that of another node.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from shlex import quote
 from typing import TYPE_CHECKING, Any
 
+from dlm.node.lockspace_owners import other_owners
 from dlm.replication.lease import leases_of
 from dlm.table.lockspace_options import ANSWERS, Options
+from vsync.text import shell_words, word
 
 if TYPE_CHECKING:
     from dlm.node.node import LockNode
@@ -27,7 +28,8 @@ def notices(service: LockNode) -> dict[str, str]:
     if service.last_view is not None:
         found[LEASES] = leases_of(service.last_view.entries.values()).notice(service.host.config.name)
     if service.replica.complete:
-        found[OPTIONS] = "; ".join(_other_options(service))
+        owners = other_owners(service.configured, service.table.spaces)
+        found[OPTIONS] = "; ".join([*owners, *_other_options(service)])
         wanting = [space.name for space in service.table.spaces if space.options.fencing]
         found[AGENTS] = without_agent(wanting, service.fencing.uncovered_by_all())
     return {event: text for event, text in found.items() if text}
@@ -42,8 +44,9 @@ def _other_options(service: LockNode) -> Iterator[str]:
         rows = list(_differences(service.configured.options(name), space.options))
         if rows:
             file, force = (", ".join(f"{row[0]} = {row[at]}" for row in rows) for at in (1, 2))
-            command = " ".join(["dlm space set", quote(name), *(row[3] for row in rows)])
-            yield f"lockspace {name} has {force}, this node's file says {file}: {command}, or correct the file"
+            command = "dlm space set " + shell_words(name, " ".join(row[3] for row in rows))
+            differs = f"lockspace {word(name)} has {force}, this node's file says {file}"
+            yield f"{differs}: {command}, or correct the file"
 
 
 def _differences(file: Options, force: Options) -> Iterator[tuple[str, Any, Any, str]]:
@@ -63,6 +66,7 @@ def without_agent(spaces: Sequence[str], nodes: Sequence[str]) -> str:
     if not spaces or not nodes:
         return ""
     return (
-        f"lockspace {spaces[0]} wants fencing, but there is no agent for {', '.join(nodes)} in [dlm.fencing]: "
-        "after a failure its locks stay blocked until somebody confirms that it is down (dlm fence-ack)"
+        f"lockspace {word(spaces[0])} wants fencing, but there is no agent for {', '.join(nodes)} in "
+        "[dlm.fencing]: after a failure its locks stay blocked until somebody confirms that it is down "
+        "(dlm fence-ack)"
     )

@@ -8,7 +8,6 @@ A record has ``for`` (one of ``FOR``), ``node`` (the node that it is about, or `
 from __future__ import annotations
 
 from collections.abc import Iterator
-from shlex import quote
 from typing import Any
 
 from dlm.node.deferred_replies import known_here
@@ -16,7 +15,7 @@ from dlm.node.node import LockNode
 from dlm.table.failures import EVERYWHERE, Failure
 from dlm.table.lockspace_options import DELAY, FENCING, RECOVERY
 from dlm.table.messages import split_key
-from vsync.text import word
+from vsync.text import shell_words, word
 
 __all__ = ["FOR", "records"]
 
@@ -92,7 +91,7 @@ def _recovery(service: LockNode, failures: list[Failure]) -> Iterator[Row]:
             since = service.replica.now - each.since
             text = f"waiting for recovery of lockspace {word(each.space)} from the failure of node {each.node}"
             later = "" if service.recovery.ready(each) else " (it is too early for that)"
-            remedy = f"an application recovers and says so, or: dlm recovered {quote(each.space)} {each.node}"
+            remedy = f"an application recovers and says so, or: dlm recovered {shell_words(each.space)} {each.node}"
             row = _row("recovery", f"{text} since {_span(since)}{later}", remedy, since)
             yield _about(row, each.node, each.space)
 
@@ -104,7 +103,8 @@ def _delay(service: LockNode, failures: list[Failure]) -> Iterator[Row]:
             since, left = service.replica.now - each.since, max(0, service.recovery.due(each) - service.replica.now)
             where = f"lockspace {word(each.space)}"
             text = f"waiting for the lock_delay of {where} after the failure of node {each.node}"
-            remedy = f"nothing to do: it ends by itself; or dlm space set {quote(each.space)} --lock-delay 0"
+            command = f"dlm space set {shell_words(each.space, '--lock-delay 0')}"
+            remedy = f"nothing to do: it ends by itself; or {command}"
             row = _row("delay", f"{text} since {_span(since)}: {left / 1e6:.1f} s left", remedy, since, left)
             yield _about(row, each.node, each.space)
 

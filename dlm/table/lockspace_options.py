@@ -8,16 +8,17 @@ lowest member when a table begins empty (docs/lockspaces.md).
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
-from dlm.arguments import MAX_SPACE_NAME, BadArgument
+from dlm.arguments import MAX_SPACE_NAME, MAX_VALUE_LIMIT, PERMISSIONS, VALUE_LIMIT, BadArgument
 from vsync.config.table import Section
 from vsync.types import ClusterConfig
 
 __all__ = [
     "ANSWERS", "DELAY", "FENCING", "MAX_DELAY_MS", "PLAIN", "RECOVERY", "SECTION", "Changes", "Configured",
-    "Options", "given", "words",
+    "Options", "Ownership", "given", "words",
 ]  # fmt: skip
 
 FENCING, RECOVERY, DELAY = 1, 2, 4  #: what a failure can need, as bits
@@ -86,16 +87,31 @@ def given(args: Mapping[str, Any]) -> Changes:
     return None if answer is None else answer == "stable", delay, switches[0], switches[1]
 
 
+class Ownership(NamedTuple):
+    """What is fixed when a lockspace is created."""
+
+    uid: int
+    gid: int
+    permissions: int
+    value_limit: int
+
+    def __str__(self) -> str:
+        return "owner = {}, group = {}, mode = {:03o}, value_limit = {}".format(*self)
+
+
 class Configured:
     """The configuration of lockspaces. Raises ``ConfigError`` that names the key."""
 
     def __init__(self, config: ClusterConfig) -> None:
         section = Section("", SECTION, config.sections.get(SECTION, {}))
         self._by_name: dict[str, Options] = {}
+        self.owners: dict[str, Ownership] = {}  #: of the lockspaces for which the file names one
         spaces = section.table("lockspace")
         for name, table in spaces.named():
             if not 1 <= len(name.encode()) <= MAX_SPACE_NAME or "\0" in name:
                 spaces.fail(name, f"a lockspace's name has 1..{MAX_SPACE_NAME} bytes")
+            if owner := _read_owner(name, table):
+                self.owners[name] = owner
             self._by_name[name] = _read(table)
         section.know("fencing")  # dlm.node.fencing reads it
         section.end()
@@ -108,6 +124,30 @@ class Configured:
     def options(self, space: str) -> Options:
         """Return the defaults of a lockspace."""
         return self._by_name.get(space, PLAIN)
+
+
+def _read_owner(name: str, table: Section) -> Ownership | None:
+    keys = "owner", "group", "mode", "value_limit"
+    present = [key for key in keys if key in table.values]
+    if not present:
+        table.know(*keys)
+        return None
+    if name in ("default", "*"):
+        table.fail(present[0], f"lockspace {name!r} cannot have an owner: choose another name")
+    if "owner" not in present:
+        table.fail(present[0], "needs an owner as well")
+    mode = table.text("mode", f"{PERMISSIONS:o}" if "group" in present else "600")
+    if not re.fullmatch("0?[0-7]{3}", mode):
+        table.fail("mode", f'{mode!r} is not three octal digits, as in "660"')
+    limit = table.integer("value_limit", 1, MAX_VALUE_LIMIT, default=VALUE_LIMIT)
+    return Ownership(_id(table, "owner", "user"), _id(table, "group", "group"), int(mode, 8), limit)
+
+
+def _id(table: Section, key: str, kind: str) -> int:
+    """Read a user or group. ``dlm.plugin`` has put numbers in the place of the names that this host knows."""
+    if isinstance(name := table.values.get(key), str):
+        table.fail(key, f"this host has no {kind} {name!r}; a number needs no quotes")
+    return table.integer(key, 0, (1 << 32) - 2, default=0)
 
 
 def _read(table: Section) -> Options:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from typing import Any
 
 import msgpack
@@ -197,7 +196,7 @@ def test_a_lockspace_is_one_word_of_the_command_that_helps() -> None:
     bus.view([1, 2])
     row = waits(bus, 1)["recovery"]
     assert r"of lockspace 'web 3; reboot\n' from" in row["text"]
-    assert shlex.split(row["remedy"].partition("or: ")[2]) == ["dlm", "recovered", name, "3"]
+    assert row["remedy"].partition("or: ")[2] == r"dlm recovered $'web\0403\073\040reboot\012' 3"
     assert row["space"] == name
 
 

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import logging
+import subprocess
 from typing import Any
 
 import pytest
 
 from vsync.logs import get_logger
-from vsync.text import one_line, word
+from vsync.text import one_line, shell_words, word
 
 ORDINARY = ["", "disk/1", "Prüfung 1", "磁盘", "диск", "قفل", "ディスク", "naïve ☃ 🔒", r"C:\disk", "it's"]
 
@@ -42,6 +43,14 @@ def test_what_breaks_lines_commands_a_terminal_or_cannot_be_seen_is_escaped(text
 )
 def test_among_other_words_it_is_in_quotes_unless_it_is_a_word(text: str, shown: str) -> None:
     assert word(text) == shown
+
+
+@pytest.mark.parametrize("name", ["web", "a b; echo $HOME", "it's\n1\x1b[2J\\", "磁盘\u202e", "--help"])
+def test_a_pasted_command_has_the_exact_name(name: str) -> None:
+    words = shell_words(name, "-f")
+    assert one_line(words) == words
+    read = subprocess.check_output(["bash", "-c", rf"printf '%s\0' {words}"]).decode().split("\0")[:-1]
+    assert read == (["-f", "--", name] if name == "--help" else [name, "-f"])
 
 
 def logged(caplog: pytest.LogCaptureFixture, **values: Any) -> str:
