@@ -8,14 +8,15 @@ all N names at once, takes the first that is granted and withdraws the rest.
 N is in the value block of the gate. Each permit has an NL lock on the gate as well, which keeps the block. So N can
 be changed only when nobody has a permit.
 
-Costs: two requests for a permit that looks free. Otherwise the holder of the gate sends 2 N more, and others wait
-with one request.
+Costs: two requests if the last permit of this object is free. Else it looks at a few others, and at more only if
+those are taken. If none is free, the holder of the gate sends 3 N requests, and others wait with one request.
 """
 
 from __future__ import annotations
 
+import random
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Generic, TypeVar
 
 from dlm.errors import InvalidRequest, LockLost, LockTimeout, NotHeld
@@ -37,6 +38,7 @@ from dlm.types.names import name_text
 __all__ = ["MAX_PERMITS", "Permit", "PermitBase", "Semaphore", "SemaphoreBase"]
 
 MAX_PERMITS = 1024
+FIRST_LOOK = 8  #: permits that are looked at together at first
 _COUNT = struct.Struct(">4sI")  #: the gate's value block
 _MAGIC = b"sem1"
 
@@ -127,7 +129,7 @@ class SemaphoreBase(Generic[T]):
         if not self._agree(gate) and not waits:
             await gate._convert(Mode.EX, deadline.rest())  # refused if another client is writing the number
             self._agree(gate)
-        slot = await self._find(claims, session, deadline, thorough=deadline.timeout == 0)
+        slot = await self._find(claims, session, deadline, gate.fence)
         if slot is None and waits and not deadline.over:
             asked = [self._ask(claims, session, number, deadline) for number in range(self.permits)]
             slot = await (await first_answered(asked, deadline)).if_free(relied_on=True)
@@ -164,22 +166,41 @@ class SemaphoreBase(Generic[T]):
             self._agree(gate)
         return gate
 
-    async def _find(
-        self, claims: Claims, session: Session, deadline: Deadline, thorough: bool
-    ) -> LockHandle | None:
-        """Request the permits one by one, without waiting; with ``thorough`` also those that look taken.
+    async def _find(self, claims: Claims, session: Session, deadline: Deadline, seed: int) -> LockHandle | None:
+        """Request the permits one by one, without waiting; a try also requests those that look taken.
 
         One by one: else the requests of others could be refused because of permits that are given back at once.
         """
         last = self._last
-        if slot := await self._ask(claims, session, last, deadline, Flag.NOQUEUE).if_free(relied_on=True):
+        if slot := await self._first_free(claims, session, deadline, [last]):
             return slot
-        taken = await self._taken(session)
-        for number in sorted(range(self.permits), key=taken.__contains__):
-            if number != last and (thorough or number not in taken):
-                slot = await self._ask(claims, session, number, deadline, Flag.NOQUEUE).if_free(relied_on=True)
-                if slot is not None:
-                    return slot
+        passed: list[int] = []
+        for numbers in self._portions(last, seed):
+            taken = await self._taken(session, numbers)
+            if slot := await self._first_free(claims, session, deadline, [n for n in numbers if n not in taken]):
+                return slot
+            passed += [number for number in numbers if number in taken]
+        return await self._first_free(claims, session, deadline, passed) if deadline.timeout == 0 else None
+
+    def _portions(self, last: int, seed: int) -> Iterator[list[int]]:
+        """Yield all numbers but ``last`` in growing portions: its successors, then the rest in a random order.
+
+        In a fixed order each new client would look at the permits of all who came before it.
+        """
+        others = [*range(last + 1, self.permits), *range(last)]
+        yield sorted(others[:FIRST_LOOK])
+        rest, size = others[FIRST_LOOK:], FIRST_LOOK
+        random.Random(seed).shuffle(rest)
+        while rest:
+            yield rest[:size]
+            rest, size = rest[size:], 2 * size
+
+    async def _first_free(
+        self, claims: Claims, session: Session, deadline: Deadline, numbers: Sequence[int]
+    ) -> LockHandle | None:
+        for number in numbers:
+            if slot := await self._ask(claims, session, number, deadline, Flag.NOQUEUE).if_free(relied_on=True):
+                return slot
         return None
 
     def _ask(
@@ -188,12 +209,12 @@ class SemaphoreBase(Generic[T]):
         slot = self._client.handle_class(session, self._slots[number], Mode.EX)
         return LockRequest(claims, slot, deadline, flags, apart=True)
 
-    async def _taken(self, session: Session) -> set[int]:
-        """Return the permits that this node knows to be taken. ``ls`` would go through all names of the table."""
+    async def _taken(self, session: Session, numbers: Sequence[int]) -> set[int]:
+        """Return those of these permits that this node knows to be taken. ``ls`` would ask other nodes."""
         args = {"space": session.space, "local": True}
-        asked = [session.request("show", {"name": slot, **args}) for slot in self._slots]
+        asked = [session.request("show", {"name": self._slots[number], **args}) for number in numbers]
         found = set()
-        for number, reply in enumerate(asked):
+        for number, reply in zip(numbers, asked, strict=True):
             try:
                 info = LockInfo.from_row(await session.answer(reply))
             except NotHeld:
