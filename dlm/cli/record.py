@@ -18,7 +18,7 @@ from dlm.cli.connection import connection
 from dlm.cli.history import COLUMNS as EVENT_COLUMNS
 from dlm.cli.history import cells
 from dlm.cli.output import print_locks, print_table
-from dlm.node.listing import keys_after, local_row
+from dlm.node.listing import local_row
 from dlm.replication.recording import Replay, frame, header, read
 from dlm.table.history import Event, plain
 from dlm.table.messages import key_of
@@ -142,6 +142,6 @@ def replay(file: Path, until: int | None, name: str | None, space_name: str, sta
 
 
 def _print_state(run: Replay, space: str) -> None:
-    keys = keys_after(run.table, key_of(space, b""), b"", len(run.table.names))
+    keys = run.table.keys.page(key_of(space, b""), b"", len(run.table.names))
     found = [dlm.LockInfo.from_row(row) for key in keys if (row := local_row(run.table, key))]
     print_locks(found)

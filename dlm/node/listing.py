@@ -13,20 +13,11 @@ from dlm.table.packing import contents
 from dlm.table.resource import Lock, Resource, State
 from dlm.table.table import Table
 
-__all__ = ["Row", "keys_after", "local_row", "look", "row", "size"]
+__all__ = ["Row", "local_row", "look", "row", "size"]
 
 Row = dict[str, Any]
 
 _FORMS = {Placement.PRIVATE: "private", Placement.SHARED: "shared", Placement.HANDOVER: "handover"}
-
-
-def keys_after(table: Table, prefix: bytes, after: bytes, count: int) -> list[bytes]:
-    """Return the first keys after ``after`` that begin with ``prefix`` and may have locks, sorted."""
-    return sorted(
-        key
-        for key, entry in table.names.items()
-        if key.startswith(prefix) and key > after and (entry.resource is None or entry.resource.locks)
-    )[:count]
 
 
 def look(table: Table, key: bytes) -> tuple[DirectoryEntry | None, Resource | None]:

@@ -9,7 +9,9 @@ Clients that cache locks are looked after here as well: they confirm that a lock
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Iterable
+from itertools import islice
 from typing import Any
 
 from dlm.modes import NONE
@@ -30,6 +32,10 @@ __all__ = ["GIVE_BACK_AFTER_US", "WORD_AFTER_US", "YIELD_AFTER_US", "OwnedNames"
 YIELD_AFTER_US = 200_000  #: a private name where a request has waited for so long becomes shared
 GIVE_BACK_AFTER_US = 10_000_000  #: a private name without locks for so long is given back
 GIVE_BACK_BATCH = 500  #: names in one GIVE_BACK message
+UNUSED_KEPT = 100_000  #: private names without locks; of more, the oldest are given back early
+AT_ONCE = 128  #: names with waiters, and unanswered callbacks, that are looked at in one turn
+FEW_QUEUED = 16  #: more names with waiters are not looked at after each input ..
+LOOK_EVERY_US = 5_000  #: .. but in turns, so often
 WORD_AFTER_US = 1_000_000  #: a client that has not answered by then has its cached lock in use
 
 
@@ -40,7 +46,9 @@ class OwnedNames:
         self._replica = replica
         self._replies = replies
         self.queued: dict[bytes, None] = {}  #: names where requests wait
-        self.unused: dict[bytes, int] = {}  #: names without locks, since when, oldest first
+        self.unused: OrderedDict[bytes, int] = OrderedDict()  #: names without locks, since when, oldest first
+        self._given_back = replica.outbox.mark()  #: behind the last large GIVE_BACK; the next one waits for it
+        self._looked = 0  #: when names with waiters were looked at
         self.fast = 0  #: operations done without a message
         self.yield_after = YIELD_AFTER_US  #: µs; the simulator draws others
         self.give_back_after = GIVE_BACK_AFTER_US
@@ -172,7 +180,7 @@ class OwnedNames:
 
     def run(self, now: int) -> None:
         """Do what is due. Called only while messages may leave."""
-        for since, handle in list(self._replies.callbacks.unanswered.values()):
+        for since, handle in list(islice(self._replies.callbacks.unanswered.values(), AT_ONCE)):
             if now - since < self.word_after:
                 break  # oldest first
             self._replies.callbacks.answered(handle)
@@ -186,18 +194,25 @@ class OwnedNames:
         if not self.queued and not unanswered:
             return give_back
         word = next(iter(unanswered.values()))[0] + self.word_after if unanswered else None
-        waiting = [self._waiting_since(key) for key in self.queued]
-        contended = min((since + self.yield_after for since in waiting if since is not None), default=None)
-        return min((time for time in (contended, give_back, word) if time is not None), default=None)
+        return min((time for time in (self._next_yield(), give_back, word) if time is not None), default=None)
+
+    def _next_yield(self) -> int | None:
+        if len(self.queued) > FEW_QUEUED:
+            return self._looked + LOOK_EVERY_US
+        waiting = map(self._waiting_since, self.queued)
+        return min((since + self.yield_after for since in waiting if since is not None), default=None)
 
     def _yield_contended(self, now: int) -> None:
         """A name where a request has waited for ``yield_after`` becomes shared: deadlocks are searched there."""
-        for key in list(self.queued):
+        self._looked = now
+        for key in list(islice(self.queued, AT_ONCE)):
+            del self.queued[key]
             oldest = self._waiting_since(key)
             if oldest is None:
-                del self.queued[key]
-            elif now - oldest >= self.yield_after:
-                del self.queued[key]
+                continue
+            if now - oldest < self.yield_after:
+                self.queued[key] = None  # at the end: the others are next
+            else:
                 self._replica.send(Kind.YIELD, (key, self._replica.table.names[key].epoch), (key,))
 
     def _waiting_since(self, key: bytes) -> int | None:
@@ -211,12 +226,16 @@ class OwnedNames:
 
     def _give_back_unused(self, now: int) -> None:
         """Names without locks for ``give_back_after`` are given back, many in one message."""
+        if not self.unused or not self._replica.outbox.passed(self._given_back):
+            return
         batch: list[tuple[bytes, int]] = []
-        for key in list(self.unused):
+        early = len(self.unused) > UNUSED_KEPT
+        for _ in range(min(len(self.unused), GIVE_BACK_BATCH)):
+            key = next(iter(self.unused))
             resource = self._resource(key)
             if resource is None or resource.locks:
                 del self.unused[key]
-            elif self.unused[key] + self.give_back_after > now:
+            elif self.unused[key] + self.give_back_after > now and not early:
                 break  # oldest first
             elif key in self._replica.outbox.under_way:
                 del self.unused[key]
@@ -224,17 +243,20 @@ class OwnedNames:
             else:
                 del self.unused[key]
                 batch.append((key, self._replica.table.names[key].epoch))
-                if len(batch) == GIVE_BACK_BATCH:
-                    break
         if batch:
             self._replica.send(Kind.GIVE_BACK, (tuple(batch),), [key for key, _ in batch])
+        if len(batch) >= AT_ONCE:
+            self._given_back = self._replica.outbox.mark()
 
     def _next_give_back(self) -> int | None:
         first = next(iter(self.unused.items()), None)
         if first is None:
             return None
         key, since = first
-        return since + self.give_back_after if key in self._replica.table.names else self._replica.now
+        now, due = self._replica.now, since + self.give_back_after
+        if due > now and key in self._replica.table.names and len(self.unused) <= UNUSED_KEPT:
+            return due
+        return min(due, now) if self._replica.outbox.passed(self._given_back) else None
 
     def clear(self) -> None:
         """This node's membership has ended, and with it all that it owned."""

@@ -33,7 +33,7 @@ __all__ = ["PATIENCE_US", "Question", "Questions"]
 
 PAGE_BYTES = 1 << 20  #: of one reply: half of what a frame to a client may have
 PAGE_NAMES = 2048  #: looked at for one reply
-BATCH = 128  #: names in one QUESTION
+BATCH = 128  #: names in one QUESTION, and in one turn
 AT_ONCE = 8  #: questions of one session that are worked on; the others wait for their turn
 PATIENCE_US = 5_000_000  #: for other nodes; then the reply has what this node knows
 PAUSE_US, LONGEST_PAUSE_US = 500, 50_000  #: before the next look, for example at a name in handover
@@ -102,7 +102,7 @@ class Questions:
     def _ls(self, question: Question, prefix: bytes, after: bytes, limit: int) -> Iterator[int]:
         yield from self._catch_up(question)
         while True:
-            keys = listing.keys_after(self._replica.table, prefix, after, PAGE_NAMES)
+            keys = self._replica.table.keys.page(prefix, after, PAGE_NAMES)
             page = yield from self._page(question, keys, limit)
             if page or not limit or len(keys) < PAGE_NAMES:
                 break
@@ -114,6 +114,8 @@ class Questions:
         page: list[Row] = []
         size = 0
         for start in range(0, len(keys), BATCH):
+            if start:
+                yield self._replica.now  # the token and other clients have their turn
             for row in (yield from self._rows(question, keys[start : start + BATCH])):
                 size += listing.size(row)
                 if len(page) == limit or (page and size > PAGE_BYTES):

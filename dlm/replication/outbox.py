@@ -10,9 +10,11 @@ from dlm.table.messages import Kind, Message, encode
 from vsync.errors import Backpressure
 from vsync.types import NO_RING, RingId
 
-__all__ = ["Outbox"]
+__all__ = ["Mark", "Outbox"]
 
 _ASKING = (Kind.LOCK, Kind.LOCK_ALL)
+
+Mark = tuple[RingId, int]  #: a membership, and how many messages it had made
 
 
 class _Entry(NamedTuple):
@@ -69,6 +71,14 @@ class Outbox:
                 return
             self._submitted = first + index
             self.sent += 1
+
+    def mark(self) -> Mark:
+        """Return the present end of the outbox, for ``passed``."""
+        return self.ring, self._serial
+
+    def passed(self, mark: Mark) -> bool:
+        """True if all messages before the mark are applied, or will never be."""
+        return mark[0] != self.ring or mark[1] <= self._serial - len(self._entries)
 
     def rewind(self) -> None:
         """At a primary view: submit all messages again that are not applied."""

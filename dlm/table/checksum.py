@@ -113,7 +113,7 @@ class DivergenceCheck:
             return ()
         found = self._some()
         if not found:
-            self._turns = iter(list(table.names))
+            self._turns = table.keys.walk()
             found = self._some()
         return found
 

@@ -108,7 +108,6 @@ class Failures:
         self.attempts: dict[Member, Any] = {}  #: what was done to fence failed members (``dlm.table.fencing``)
         #: Names that failed members used, in lockspaces that settle: they wait for leases. Not replicated.
         self.recently_lost: dict[bytes, None] = {}
-        self._by_key: dict[bytes, list[Failure]] = {}  #: may contain failures that need nothing any more
         self._lost: LostMembers = {}
 
     def __bool__(self) -> bool:
@@ -118,7 +117,7 @@ class Failures:
 
     def blocking(self, key: bytes) -> list[Failure]:
         """Return the failures that keep grants of this name from being answered."""
-        named = [each for each in self._by_key.get(key, ()) if each.needs]
+        named = [each for each in self.all if key in each.keys]
         if not self._whole:
             return named
         return [*named, *self._whole.get(key[: key.index(0) + 1], ()), *self._whole.get(_EVERYWHERE, ())]
@@ -209,7 +208,7 @@ class Failures:
                 self.recently_lost[key] = None
                 failure = ending[prefix]
                 if failure is not None:
-                    self._note(failure, key)
+                    failure.keys[key] = None
 
     def returned(self, node: int, incarnation: int) -> FailureResolved | None:
         """The node is back as a new member and has ended its old locks itself: it need not be fenced."""
@@ -261,8 +260,6 @@ class Failures:
             left.remove(failure)
             if not left:
                 del self._whole[prefix_of(failure.space)]
-        if not self.all:  # not earlier: there may be very many names
-            self._by_key = {}
 
     # -- snapshots and checks
 
@@ -290,27 +287,17 @@ class Failures:
         """Add a row of ``affected_names``. Return it as it is now known."""
         *name, key = row
         failure = next(each for each in self.all if each.name == tuple(name))
-        self._note(failure, key)
-        return *failure.name, next(reversed(failure.keys))
-
-    def _note(self, failure: Failure, key: bytes) -> None:
         failure.keys[key] = None
-        if failure.needs:
-            self._by_key.setdefault(key, []).append(failure)
+        return *failure.name, next(reversed(failure.keys))
 
     def invariants(self) -> None:
         """Assert what must hold after every event. For tests."""
         assert all(each.needs for each in self.all), "a failure needs nothing and is still there"
         whole = sorted(each.name for found in self._whole.values() for each in found)
         assert whole == sorted(each.name for each in self.all if each.affects_all)
-        by_key: dict[bytes, list[Failure]] = {}
         for each in self.all:
             for key in each.keys:
                 assert key.startswith(prefix_of(each.space)), f"{key!r} is not in lockspace {each.space!r}"
-                by_key.setdefault(key, []).append(each)
-        counted = {key: sorted(each.name for each in found if each.needs) for key, found in self._by_key.items()}
-        counted = {key: found for key, found in counted.items() if found}
-        assert counted == {key: sorted(each.name for each in found) for key, found in by_key.items()}
 
 
 def affected_names(failures: Iterable[Failure]) -> Iterator[tuple[str, int, int, int, bytes]]:

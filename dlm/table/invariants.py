@@ -7,6 +7,7 @@ from dlm.table import multilock
 from dlm.table.directory import DirectoryEntry, Placement
 from dlm.table.lock import State
 from dlm.table.lock_counts import UNITS
+from dlm.table.lockspaces import Spaces
 from dlm.table.packing import contents
 from dlm.table.resource import Resource
 from dlm.table.state import TableState
@@ -21,6 +22,11 @@ def check(table: TableState) -> None:
     table.failures.invariants()
     counted = [sum(entry.placement is form for entry in names.values()) for form in Placement]
     assert counted == table.placements, "the forms of names are miscounted"
+    assert table.keys.page(b"", b"", len(names) + 1) == sorted(names), "the sorted names are wrong"
+    spaces = Spaces()
+    for key, entry in names.items():
+        spaces.count(key, entry.owner, 1)
+    assert spaces.masters == table.spaces.masters, "the names of lockspaces are miscounted"
     handovers = {key for key, entry in names.items() if entry.placement is Placement.HANDOVER}
     assert handovers == set(table.handovers), "names in handover are miscounted"
     for key, entry in names.items():

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import Any
 
 from dlm.table.deferred import DeferredChange
-from dlm.table.directory import DirectoryEntry, Placement
+from dlm.table.directory import DirectoryEntry
 from dlm.table.effects import AskForLocks, Effects, LockspaceEnded, LockspaceReply
 from dlm.table.lockspace_options import Options
 from dlm.table.lockspaces import Release, Space
@@ -46,7 +46,8 @@ def on_release(table: TableState, sender: Membership, body: tuple[Any, ...], out
         out.append(LockspaceReply(sender.node, session, ticket, name))
         return
     # The releasing node has looked at its own names before it sent this.
-    asked = tuple(sorted({each.owner for _, each in _names(table, space) if each.owner} - {sender.node}))
+    _bring_up_to_date(table, space)
+    asked = tuple(sorted(table.spaces.masters.get(name, {}).keys() - {0, sender.node}))
     table.spaces.close(space, Release(sender.node, session, ticket, table.applied, asked))
     _judge(table, space, out)
     if asked and space.release is not None:
@@ -82,11 +83,11 @@ def _judge(table: TableState, space: Space, out: Effects, busy: bool = False) ->
     """Decide a release if possible: it fails at the first lock, and succeeds when all masters have answered."""
     release = space.release
     assert release is not None
-    if not busy:
-        names = _names(table, space)
-        busy = any(entry.placement is not Placement.PRIVATE for key, entry in names if key not in table.vacant)
-        if not busy and release.asked:
-            return
+    if not busy and _has_shared_locks(table, space):
+        _bring_up_to_date(table, space)
+        busy = _has_shared_locks(table, space)
+    if not busy and release.asked:
+        return
     if busy:
         table.spaces.reopen(space)
     else:
@@ -126,10 +127,19 @@ def _end(table: TableState, space: Space, out: Effects) -> None:
     out.append(LockspaceEnded(space.name))
 
 
-def _names(table: TableState, space: Space) -> Iterator[tuple[bytes, DirectoryEntry]]:
-    for key in list(table.names):
-        if key.startswith(space.prefix):
-            entry = table.find(key)
-            if entry is not None:
-                yield key, entry
+def _has_shared_locks(table: TableState, space: Space) -> bool:
+    """True if a name is in handover, or is shared and has locks. Deferred changes can only make that false."""
+    vacant = sum(key.startswith(space.prefix) for key in table.vacant)
+    shared = table.spaces.masters.get(space.name, {}).get(0, 0)
+    return shared > vacant or any(key.startswith(space.prefix) for key in table.handovers)
 
+
+def _bring_up_to_date(table: TableState, space: Space) -> None:
+    """Make the deferred changes to the names of a lockspace, so that all members count the same.
+
+    There seldom are any: a node asks for a release only when it has made its own.
+    """
+    if any(not change.on_demand for change in table.deferred):
+        for key in table.keys.page(space.prefix, b"", len(table.names)):
+            if (entry := table.names[key]).change_number != table.change_number:
+                table.bring_up_to_date(key, entry)

@@ -128,6 +128,8 @@ class Spaces:
         self.closing = 0
         #: Names in each lockspace, for people: deferred changes may be missing.
         self.names: Counter[str] = Counter()
+        #: The same by master, where 0 stands for shared names. No count is 0.
+        self.masters: dict[str, dict[int, int]] = {}
         #: Options that differ from the usual ones, by prefix of the lockspace.
         self.special: dict[bytes, Options] = {}
 
@@ -138,10 +140,17 @@ class Spaces:
     def __iter__(self) -> Iterator[Space]:
         return (self.by_name[name] for name in sorted(self.by_name))
 
-    def count(self, key: bytes, names: int) -> None:
+    def count(self, key: bytes, master: int, names: int) -> None:
         """Add to the number of names in a lockspace. Those in ``default`` are all others."""
-        if key[0]:
-            self.names[key[: key.index(0)].decode()] += names
+        if not key[0]:
+            return
+        space = key[: key.index(0)].decode()
+        masters = self.masters.setdefault(space, {})
+        if count := masters.pop(master, 0) + names:
+            masters[master] = count
+        self.names[space] += names
+        if not masters:
+            del self.masters[space], self.names[space]
 
     def options(self, key: bytes) -> Options:
         """Return the options of the lockspace that this name is in."""

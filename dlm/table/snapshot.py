@@ -104,7 +104,7 @@ class StateCopy(DeferredChange):
         super().__init__(table)
         self.count = self.total = 0  #: of the objects written
         self._table = table
-        self._keys = list(table.names)
+        self._keys = table.keys.walk()
         self._failures = list(table.failures.all)
         self._saved: dict[bytes, bytes] = {}  #: rows of names that somebody has looked at since
         table.deferred.append(self)
@@ -230,8 +230,11 @@ def _put(table: TableState, row: tuple[Any, ...]) -> None:
     key = row[0]
     entry = DirectoryEntry.decode(row, table.context, table.now)
     entry.change_number = table.change_number
+    if key in table.names:
+        raise Damage("it has a name twice")
+    table.keys.add(key)
     table.names[key] = entry
     table.placements[entry.placement] += 1
-    table.spaces.count(key, 1)
+    table.spaces.count(key, entry.owner, 1)
     if entry.placement is Placement.HANDOVER:
         table.handovers[key] = None

@@ -14,6 +14,7 @@ from dlm.table.history import History
 from dlm.table.lockspaces import Spaces
 from dlm.table.members import Membership
 from dlm.table.resource import Context, Key, Resource
+from dlm.table.sorted_keys import SortedKeys
 from dlm.table.waits import WaitIndex
 from vsync.types import NO_RING, RingId
 
@@ -36,6 +37,7 @@ class TableState:
         self.last_fence = 0  #: fencing tokens used or reserved in this primary view
         self.members: dict[int, Membership] = {}
         self.names: dict[bytes, DirectoryEntry] = {}
+        self.keys = SortedKeys()  #: of ``names``
         self.vacant: dict[bytes, None] = {}  #: shared names without locks, the longest unused first
         #: Names in handover. The master keeps ``since`` of their locks here, as that is not sent.
         self.handovers: dict[bytes, dict[Key, int] | None] = {}
@@ -44,8 +46,7 @@ class TableState:
         self.placements = [0, 0, 0]
         self.change_number = 0  #: of the last change to all names
         self.deferred: list[DeferredChange] = []  #: changes that some names still lack (``dlm.table.deferred``)
-        self._walk: Iterator[int] = iter(())  #: makes deferred changes to all names, up to number ``_walked``
-        self._walked = 0
+        self._walk: Iterator[int] | None = None  #: makes deferred changes to all names
         self.spaces = Spaces()
         self.failures = Failures()  #: what must happen before others get the locks of a failed node
         self.waits = WaitIndex()  #: locks and requests in shared names, by owner: for deadlock detection
@@ -84,8 +85,11 @@ class TableState:
         old = self.names.get(key)
         if old is not None:
             self.placements[old.placement] -= 1
+            self.spaces.count(key, old.owner, -1)
         else:
-            self.spaces.count(key, 1)
+            self.keys.add(key)
+        if key[0]:
+            self.spaces.count(key, owner, 1)
         self.placements[form] += 1
         entry = self.names[key] = DirectoryEntry(form, owner, self.applied, self.change_number)
         return entry
@@ -96,7 +100,8 @@ class TableState:
         if entry.packed is not None:
             packing.unpack(self.history, self.recently_used, key, entry)
         self.placements[entry.placement] -= 1
-        self.spaces.count(key, -1)
+        self.keys.remove(key)
+        self.spaces.count(key, entry.owner, -1)
         self.vacant.pop(key, None)
         self.handovers.pop(key, None)
         return entry
@@ -155,6 +160,8 @@ class TableState:
         self.history.placed(key, "shared", entry.owner, resource)
         self.placements[entry.placement] -= 1
         self.placements[Placement.SHARED] += 1
+        self.spaces.count(key, entry.owner, -1)
+        self.spaces.count(key, 0, 1)
         resource.date((self.handovers.pop(key, None) or {}).items())
         entry.placement, entry.owner, entry.resource, entry.fences = Placement.SHARED, 0, resource, None
 
@@ -181,9 +188,12 @@ class TableState:
 
     def apply_some(self, units: int) -> int:
         """Make deferred changes to some names. Return the rest of the ``units`` (``dlm.table.budget``)."""
-        if self._walked != self.pending_up_to:
-            self._walk, self._walked = self._apply_to_all(self.pending_up_to), self.pending_up_to
-        return run_for(self._walk, units)[0]
+        while units > 0 and self.pending_up_to:
+            self._walk = self._walk or self._apply_to_all(self.pending_up_to)  # later changes get the next walk
+            units, done = run_for(self._walk, units)
+            if done:
+                self._walk = None
+        return units
 
     @property
     def pending_up_to(self) -> int:
@@ -220,12 +230,27 @@ class TableState:
             packing.unpack(self.history, self.recently_used, key, entry)
         return entry.resource
 
+    def dismantle(self) -> Iterator[int]:
+        """A job: free a table that is no longer used, name by name.
+
+        The garbage collector would do that in one long pause, and in a daemon never (``vsync.runtime.gc_tuning``).
+        """
+        keys, self.keys = self.keys.walk(), SortedKeys()
+        for key in keys:
+            entry = self.names.pop(key)
+            if entry.placement is Placement.SHARED and entry.resource is not None:
+                for lock in entry.resource.locks.values():
+                    self.waits.locks.get(lock.waiter, {}).pop(lock, None)  # the table may be damaged
+            yield ITEM_COST // 4
+        self.waits.queued.clear()
+        vars(self).clear()  # its parts refer to it
+
     def _apply_to_all(self, number: int) -> Iterator[int]:
         """Make deferred changes up to this number to all names, one at a time; yield the cost of each.
 
         Then these changes are done, except copies, which end by themselves.
         """
-        for key in list(self.names):
+        for key in self.keys.walk():
             entry = self.names.get(key)
             if entry is None or entry.change_number >= number:
                 yield 1

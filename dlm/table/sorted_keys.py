@@ -1,0 +1,62 @@
+"""The names of the table in sorted order, so that lists and walks never have to sort or copy all of them."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right, insort
+from collections import deque
+from collections.abc import Iterator
+from itertools import takewhile
+
+__all__ = ["SortedKeys"]
+
+RUN = 1024  #: keys in one list, at most
+
+
+class SortedKeys:
+    """A set of keys, kept in short sorted lists: *runs*."""
+
+    __slots__ = ("_bounds", "_lent", "_runs")
+
+    def __init__(self) -> None:
+        self._runs: list[list[bytes]] = [[]]
+        self._bounds = [b""]  #: of each run: its keys are not lower, and those of earlier runs are
+        self._lent = [False]  #: of each run: a walk may have it, so it is copied before a change
+
+    def add(self, key: bytes) -> None:
+        """Add a key that is not there."""
+        at = bisect_right(self._bounds, key) - 1
+        run = self._copied(at) if self._lent[at] else self._runs[at]
+        insort(run, key)
+        if len(run) > RUN:
+            self._runs[at : at + 1] = run[: RUN // 2], run[RUN // 2 :]
+            self._bounds.insert(at + 1, run[RUN // 2])
+            self._lent.insert(at + 1, False)
+
+    def remove(self, key: bytes) -> None:
+        """Remove a key that is there."""
+        at = bisect_right(self._bounds, key) - 1
+        run = self._copied(at) if self._lent[at] else self._runs[at]
+        del run[bisect_left(run, key)]
+        if at and not run:
+            del self._runs[at], self._bounds[at], self._lent[at]
+
+    def page(self, prefix: bytes, after: bytes, count: int) -> list[bytes]:
+        """Return the first ``count`` keys after ``after`` that begin with ``prefix``."""
+        first = max(prefix, after + b"\0")
+        found: list[bytes] = []
+        for at in range(bisect_right(self._bounds, first) - 1, len(self._runs)):
+            start = bisect_left(self._runs[at], first)
+            found += self._runs[at][start : start + count - len(found)]
+            if len(found) == count or (found and not found[-1].startswith(prefix)):
+                break
+        return list(takewhile(lambda key: key.startswith(prefix), found))
+
+    def walk(self) -> Iterator[bytes]:
+        """Return the keys that there are now, one by one, whatever is added or removed meanwhile."""
+        self._lent = [True] * len(self._runs)
+        runs = deque(self._runs)
+        return (key for _ in range(len(runs)) for key in runs.popleft())
+
+    def _copied(self, at: int) -> list[bytes]:
+        self._runs[at], self._lent[at] = self._runs[at].copy(), False
+        return self._runs[at]
