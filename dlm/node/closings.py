@@ -1,81 +1,143 @@
-"""Give back the locks of a client that has gone, or that is done with a lockspace.
+"""End many locks: those of a client that has gone or is done with a lockspace, and those that are lost.
 
 There may be very many of them. So this is a background job: a few locks at once, the rest turn by turn.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
+from dataclasses import dataclass, field
 
-from dlm.node.handles import Handle, Orphan, Session, Sessions
+from dlm.node.handles import Handle, Handles, Session, Sessions
+from dlm.node.orphans import Orphan
+from dlm.node.paced_jobs import WINDOW, PacedJobs
 from dlm.node.private_names import OwnedNames
 from dlm.node.replies import Replies
 from dlm.replication.replica import Replica
-from dlm.table import budget
-from dlm.table.budget import ITEM_COST, BackgroundJobs
+from dlm.table.budget import ITEM_COST
 from dlm.table.lockspaces import Space
 from dlm.table.messages import Kind
 from vsync.service import Credentials
+from vsync.types import RingId
 
 __all__ = ["Closings"]
 
 END_BATCH = 128  #: locks in one END message
 
 
-class Closings(BackgroundJobs):
+@dataclass(slots=True)
+class _Closing:
+    """Handles of one session whose locks are being released."""
+
+    handles: Handles
+    who: Credentials
+    membership: RingId
+    unsent: list[tuple[bytes, int]] = field(default_factory=list)  #: for the next END message
+
+
+class Closings(PacedJobs):
     """Sessions, and uses of lockspaces, that are being closed at this node."""
 
     def __init__(self, replica: Replica, sessions: Sessions, replies: Replies, owned: OwnedNames) -> None:
-        super().__init__()
+        super().__init__(replica.outbox)
         self._replica = replica
         self._host = replica.host
         self._sessions = sessions
         self._replies = replies
         self._owned = owned
+        self._open: dict[Handles, _Closing] = {}
 
     def close(self, number: int, session: Session) -> None:
         """A client has gone: its locks go, here where this node decides alone, else by messages."""
         if session.handles:
-            handles = session.handles
-            self._close(self._release_all(number, session.who, handles.values(), len(handles)))
+            self.start(self._close(session.handles, session.who))
 
     def close_space(self, session: int, space: Space, rid: int) -> None:
         """A client is done with a lockspace: its locks there go as if it had gone. Then it gets its reply."""
         owner = self._sessions[session]
-        handles = list(owner.handles.under(space.prefix))
-        for handle in handles:
+        handles = owner.handles.take(space.prefix, busy=True)
+        for handle in handles.busy():
             if handle.multilock is not None:
                 handle.multilock.dissolve()
-            owner.handles.pop(handle.h)
             self._replies.closed(handle)
-        self._close(self._release_all(session, owner.who, handles, len(handles), rid))
+        self.start(self._close(handles, owner.who, rid))
 
-    def _close(self, job: Iterator[int]) -> None:
-        """Few locks go at once, as nothing will look for them afterwards; of many the rest follows turn by turn."""
-        self.add(job)
-        self.run(budget.TURN_BUDGET)
+    def finish(self, prefix: bytes = b"") -> Iterator[int]:
+        """Steps of a job: finish the closings that have begun, or those with locks in one lockspace."""
+        for closing in list(self._open.values()):
+            self._send(closing)
+            if not prefix or closing.handles.packed_in(prefix) or closing.handles.busy(prefix):
+                yield from self._release_all(closing)
+            yield 1
 
-    def _release_all(
-        self, session: int, who: Credentials, handles: Iterable[Handle], left: int, rid: int = 0
-    ) -> Iterator[int]:
-        """A job: release the locks of these handles, a few per step. Replies that they still wait for are
-        dropped."""
-        outbox = self._replica.outbox
-        membership, rest = outbox.ring, list[tuple[bytes, int]]()
-        for handle in handles:
-            left -= 1
-            self._sessions.counts.remove(handle)
-            handle.outcome = None
-            self._replies.callbacks.forget(handle)
-            if outbox.ring == membership and handle.sent and not handle.ending:  # else nothing is left of it
-                if handle.persistent:
-                    self._sessions.orphans[session, handle.h] = Orphan(handle.key, who.pid, who.uid)
-                if not self._owned.operate_here(Kind.END, handle.key, session, handle.h, 0, 0, None):
-                    rest.append((handle.key, handle.h))
-            if len(rest) == END_BATCH or not left:
-                if rest and outbox.ring == membership:
-                    self._replica.send(Kind.END, (session, tuple(rest)), sorted({key for key, _ in rest}))
-                rest.clear()
+    def finish_name(self, key: bytes) -> None:
+        """Release the locks on one name now, ahead of their turn."""
+        numbers = self._replica.table.own_locks(key) if self._open else {}
+        for handles, closing in self._open.items():
+            for h in (*numbers.get(handles.session, ()), *(each.h for each in handles.busy(key))):
+                if handle := handles.get(h):
+                    handles.pop(h)
+                    self._release(closing, handle)
+            self._send(closing)
+
+    def lose_packed(self, prefix: bytes, reason: str) -> list[int]:
+        """The locks of a lockspace, or all, are gone from the table: end the packed handles and the orphans.
+
+        Return the sessions that have not heard of each loss yet.
+        """
+        lost = [session.handles.take(prefix, busy=False) for _, session in sorted(self._sessions.items())]
+        self.start(self._forget(lost, reason))
+        self.start(self._forget([handles.take(prefix, busy=False) for handles in self._open], ""))
+        self.start(self._sessions.orphans.forget(prefix))
+        return [handles.session for handles in lost if handles]
+
+    def clear(self) -> None:
+        """Drop all jobs."""
+        super().clear()
+        self._open.clear()
+        self._sessions.closing.clear()
+
+    def _forget(self, lost: list[Handles], reason: str) -> Iterator[int]:
+        """A job: end handles at rest that have no lock any more. With a reason their clients hear of it."""
+        for handles in lost:
+            for handle in handles.drain():
+                self._sessions.counts.remove(handle)
+                if reason and self._sessions.find(handle.session, handle.h) is None:  # else its number is reused
+                    self._replies.lose(handle, reason)
+                yield ITEM_COST
+
+    def _close(self, handles: Handles, who: Credentials, rid: int = 0) -> Iterator[int]:
+        closing = self._open[handles] = _Closing(handles, who, self._outbox.ring)
+        self._sessions.closing[handles] = None
+        yield from self._release_all(closing)
+        del self._open[handles], self._sessions.closing[handles]
+        self._host.reply(handles.session, rid, {})
+
+    def _release_all(self, closing: _Closing) -> Iterator[int]:
+        for handle in closing.handles.drain():
+            self._release(closing, handle)
+            if len(closing.unsent) >= END_BATCH:
+                self._send(closing)
+                if len(closing.handles) > WINDOW:
+                    yield from self.delivered()
             yield ITEM_COST
-        if rid:
-            self._host.reply(session, rid, {})
+        self._send(closing)
+
+    def _release(self, closing: _Closing, handle: Handle) -> None:
+        """Release one lock. A reply that it still waits for is dropped."""
+        self._sessions.counts.remove(handle)
+        handle.outcome = None
+        self._replies.callbacks.forget(handle)
+        if self._outbox.ring != closing.membership or not handle.sent or handle.ending:
+            return  # nothing is left of it
+        if handle.persistent:
+            self._sessions.orphans.add(
+                handle.session, handle.h, Orphan(handle.key, closing.who.pid, closing.who.uid)
+            )
+        if not self._owned.operate_here(Kind.END, handle.key, handle.session, handle.h, 0, 0, None):
+            closing.unsent.append((handle.key, handle.h))
+
+    def _send(self, closing: _Closing) -> None:
+        locks, closing.unsent = tuple(closing.unsent), []
+        if locks and self._outbox.ring == closing.membership:
+            self._replica.send(Kind.END, (closing.handles.session, locks), sorted({key for key, _ in locks}))

@@ -11,24 +11,27 @@ from array import array
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
+from functools import partial
 from zlib import crc32
 
 import msgpack
 
 from dlm.modes import NONE
+from dlm.node.orphans import Orphans
 from dlm.table.lock import Effect
 from dlm.table.lockspaces import DEFAULT, Space
 from dlm.table.messages import Kind
+from dlm.table.state import TableState
 from vsync.service import Credentials
 
 __all__ = [
-    "LOCKS_PER_NAME", "Handle", "HandleCounts", "Handles", "MultiLock", "Orphan", "Request", "Session", "Sessions",
+    "LOCKS_PER_NAME", "Handle", "HandleCounts", "Handles", "MultiLock", "Request", "Session", "Sessions",
 ]  # fmt: skip
 
 LOCKS_PER_NAME = 2000  #: of one node, waiting ones included: all of them must fit into one PUBLISH message
 OPEN = 64  #: handles of a session that are objects, if nothing is under way about them
 AT_ONCE = 2  #: packed at a time, so that no request takes longer because there are many
+IN_ORDER = 1024  #: up to so many handles end in the order of their numbers
 BUCKETS = 1 << 16  #: with 10^7 locks there are some hundred in each
 
 _PACK = msgpack.Packer().pack
@@ -111,25 +114,26 @@ class MultiLock:
 
 
 class Handles:
-    """The handles of a session by number, in the order in which they were added."""
+    """The handles of a session by number. Packed ones are kept by lockspace, so that they can be taken at once."""
 
-    __slots__ = ("_all", "_open", "_session", "many")
+    __slots__ = ("_objects", "_open", "_packed", "many", "session")
 
     def __init__(self, session: int) -> None:
         self.many = False  #: some may be packed
-        self._session = session
-        self._all: dict[int, Handle | bytes] = {}
+        self.session = session
+        self._objects: dict[int, Handle] = {}
+        self._packed: dict[bytes, dict[int, bytes]] = {}  #: by prefix of the lockspace; none is empty
         self._open: deque[int] = deque()  #: the numbers of objects, oldest first; some may have ended
 
     def __len__(self) -> int:
-        return len(self._all)
+        return len(self._objects) + (sum(map(len, self._packed.values())) if self._packed else 0)
 
-    def __contains__(self, h: object) -> bool:
-        return h in self._all
+    def __contains__(self, h: int) -> bool:
+        return h in self._objects or (self._space_of(h) is not None if self._packed else False)
 
     def add(self, handle: Handle) -> None:
         """One more. Callers must not use other handles of the session afterwards: they may be packed."""
-        self._all[handle.h] = handle
+        self._objects[handle.h] = handle
         self._open.append(handle.h)
         self.many = len(self._open) > OPEN
         if self.many:
@@ -137,57 +141,95 @@ class Handles:
 
     def get(self, h: int) -> Handle | None:
         """The handle with this number, if there is one."""
-        found = self._all.get(h)
-        return self._opened(h, found) if isinstance(found, bytes) else found
+        return self._objects.get(h) or self._opened(h)
 
     def __getitem__(self, h: int) -> Handle:
-        found = self._all[h]
-        return self._opened(h, found) if isinstance(found, bytes) else found
+        return self.get(h) or self._objects[h]
 
     def pop(self, h: int) -> bool:
         """The handle has ended. True if there was one."""
+        if h not in self._objects and self._opened(h) is None:
+            return False
         if self._open and self._open[-1] == h:
             self._open.pop()  # as is usual: so locks that are soon released push no other out
-        return self._all.pop(h, None) is not None
+        del self._objects[h]
+        return True
 
-    def values(self) -> Iterator[Handle]:
-        """All that there are now, one by one, whatever becomes of them meanwhile."""
-        return self.under(b"")
+    def numbers(self) -> list[int]:
+        """Return the numbers of all."""
+        found = list(self._objects)
+        for packed in self._packed.values():
+            found += packed
+        return sorted(found) if len(found) <= IN_ORDER else found
 
-    def under(self, prefix: bytes) -> Iterator[Handle]:
-        """Those whose names begin with ``prefix``."""
-        for h, each in list(self._all.items()):
-            if not isinstance(each, bytes):
-                if each.key.startswith(prefix):
-                    yield each
-            elif each.startswith(prefix) and h in self._all:
-                yield self[h]
+    def busy(self, prefix: bytes = b"") -> list[Handle]:
+        """Return those that are objects, in one lockspace or in all. Nothing is under way about the others."""
+        return [each for each in self._objects.values() if each.key.startswith(prefix)]
 
-    def busy(self) -> Iterator[Handle]:
-        """All about which something is under way, and perhaps some others."""
-        return iter([each for each in self._all.values() if not isinstance(each, bytes)])
+    def packed_in(self, prefix: bytes) -> bool:
+        """True if a handle in this lockspace is packed."""
+        return prefix in self._packed
+
+    def peek(self, h: int) -> Handle | None:
+        """Return a copy of the handle if it is packed."""
+        prefix = self._space_of(h)
+        return None if prefix is None else _unpacked(self.session, h, self._packed[prefix][h])
+
+    def take(self, prefix: bytes, *, busy: bool) -> Handles:
+        """Remove and return the packed ones of a lockspace, or of all; with ``busy`` also the objects."""
+        taken = Handles(self.session)
+        taken._packed = {each: self._packed.pop(each) for each in list(self._packed) if each.startswith(prefix)}
+        if busy:
+            taken._objects = {each.h: self._objects.pop(each.h) for each in self.busy(prefix)}
+        return taken
+
+    def drain(self) -> Iterator[Handle]:
+        """Remove and yield all, one by one. Of many, the objects come first: others may wait for them."""
+        for h in self.numbers() if len(self) <= IN_ORDER else list(self._objects):
+            if handle := self.get(h):
+                self.pop(h)
+                yield handle
+        while self._packed:
+            prefix, packed = next(iter(self._packed.items()))
+            handle = _unpacked(self.session, *packed.popitem())
+            if not packed:
+                del self._packed[prefix]
+            yield handle
 
     def pack(self) -> None:
         """Pack some of those at rest, the oldest first. See ``add``."""
         for _ in range(min(len(self._open) - OPEN, AT_ONCE)):
             h = self._open.popleft()
-            handle = self._all.get(h)
-            if isinstance(handle, Handle):
-                if handle.resting:
-                    self._all[h] = _packed(handle)
-                else:
-                    self._open.append(h)
+            handle = self._objects.get(h)
+            if handle is None:
+                continue
+            if handle.resting:
+                self._packed.setdefault(handle.key[: handle.key.index(0) + 1], {})[h] = _packed(handle)
+                del self._objects[h]
+            else:
+                self._open.append(h)
         self.many = len(self._open) > OPEN
 
-    def _opened(self, h: int, packed: bytes) -> Handle:
-        handle = self._all[h] = _unpacked(self._session, h, packed)
+    def _space_of(self, h: int) -> bytes | None:
+        for prefix, packed in self._packed.items():
+            if h in packed:
+                return prefix
+        return None
+
+    def _opened(self, h: int) -> Handle | None:
+        prefix = self._space_of(h)
+        if prefix is None:
+            return None
+        handle = self._objects[h] = _unpacked(self.session, h, self._packed[prefix].pop(h))
+        if not self._packed[prefix]:
+            del self._packed[prefix]
         self._open.append(h)
         self.many = len(self._open) > OPEN
         return handle
 
 
 def _packed(handle: Handle) -> bytes:
-    """The name first, so that names can be looked for; then the lock; then the length of that."""
+    """The name; then the lock; then the length of that."""
     whose = handle.xid, handle.owner, handle.persistent, handle.cached
     lock: bytes = _PACK((*whose, handle.mode, handle.fence, handle.weight, handle.advised))
     return b"%b%b%c" % (handle.key, lock, len(lock))
@@ -229,16 +271,14 @@ class HandleCounts:
     def has_room(self, handle: Handle, limit: int, known: Callable[[], Iterable[Handle]]) -> bool:
         """True if the name of this handle would not have more than ``limit`` locks with it.
 
-        ``known``: all handles, but for those of sessions that are being closed. They are looked at only if the
-        bucket is that full; what is not among them counts for the name.
+        ``known``: all handles on this name, and perhaps others. They are looked at only if the bucket is that full.
         """
         after = self.total + handle.weight
         if after > limit:
             bucket = crc32(handle.key) % BUCKETS
             after = self._buckets[bucket] + handle.weight
         if after > limit:
-            others = (each for each in known() if crc32(each.key) % BUCKETS == bucket and each.key != handle.key)
-            after -= sum(each.weight for each in others)
+            after = handle.weight + sum(each.weight for each in known() if each.key == handle.key)
         return after <= limit
 
 
@@ -254,40 +294,36 @@ class Session:
         self.caches_private = False  #: it caches locks although its program has not asked for that
 
 
-class Orphan(NamedTuple):
-    """A persistent lock whose session has ended: its name, and the process and user that had it."""
-
-    key: bytes
-    pid: int
-    uid: int
-
-
 class Sessions(dict[int, Session]):
     """Sessions by number."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.orphans: dict[tuple[int, int], Orphan] = {}  #: by the former session and handle
+        self.orphans = Orphans()
+        self.closing: dict[Handles, None] = {}  #: handles whose locks are still to be released
         self.counts = HandleCounts()  #: of all handles, also those of sessions that are being closed
 
-    def handles(self) -> Iterator[Handle]:
-        """All handles, in a fixed order."""
-        for number in sorted(self):
-            yield from self[number].handles.values()
-
-    def busy(self) -> Iterator[Handle]:
-        """All about which something is under way, and perhaps some others, in the same order."""
-        return (handle for number in sorted(self) for handle in self[number].handles.busy())
+    def busy(self, prefix: bytes = b"") -> Iterator[Handle]:
+        """All about which something is under way, and perhaps some others, in a fixed order."""
+        return (handle for number in sorted(self) for handle in self[number].handles.busy(prefix))
 
     def find(self, session: int, h: int) -> Handle | None:
         """The handle with this number in a session, if there are both."""
         owner = self.get(session)
         return owner.handles.get(h) if owner is not None else None
 
-    def add(self, handles: Sequence[Handle]) -> bool:
+    def on_name(self, table: TableState, key: bytes) -> Iterator[Handle]:
+        """Yield the handles on a name, to be looked at only; also those that are being closed."""
+        numbers = table.own_locks(key)
+        for handles in (*(session.handles for session in self.values()), *self.closing):
+            packed = map(handles.peek, numbers.get(handles.session, ()))
+            yield from (each for each in (*handles.busy(key), *packed) if each is not None and each.key == key)
+
+    def add(self, handles: Sequence[Handle], table: TableState) -> bool:
         """Take new handles, which share a request; or none of them, if there would be too many on a name."""
-        if not all(self.counts.has_room(handle, LOCKS_PER_NAME, self.handles) for handle in handles):
-            return False
+        for handle in handles:
+            if not self.counts.has_room(handle, LOCKS_PER_NAME, partial(self.on_name, table, handle.key)):
+                return False
         for handle in handles:
             self[handle.session].handles.add(handle)
             self.counts.add(handle)

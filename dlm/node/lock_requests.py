@@ -32,10 +32,6 @@ ELSEWHERE = (
     "only node {} knows whose persistent locks it has, so connect to it and purge there; from here only root and "
     "the user that the daemon runs as may purge them"
 )
-OTHERS = (
-    "the persistent locks of process {} are another user's: that user may purge them, the owner of their "
-    "lockspace, root, or the user that the daemon runs as"
-)
 
 ADOPTERS = (
     "{!r} has a persistent lock that another user's process has left: that user may adopt it, the lockspace's "
@@ -86,7 +82,7 @@ def _adopts(service: LockNode, session: int, rid: int, flags: int, key: bytes) -
     """False if the request is for a persistent lock that this user may not have; then it is refused."""
     if not flags & ORPHAN:
         return True
-    service.operations.closings.run()  # to find what a session has left a moment ago
+    service.operations.closings.finish_name(key)  # to find what a session has left a moment ago
     if may_adopt(service.replica, service.sessions, service.sessions[session].who.uid, key):
         return True
     space, name = split_key(key)
@@ -204,17 +200,10 @@ def _purge(service: LockNode, session: int, rid: int, args: Args) -> None:
     if target != me:
         service.replica.send(Kind.PURGE, (target, pid))
         service.host.reply(session, rid, {"purged": None})
-    elif pid and pid == caller.who.pid:
-        handles = [handle for handle in caller.handles.values() if not handle.ending]
-        service.operations.drop(handles, "purged")
-        service.host.reply(session, rid, {"purged": len(handles) + service.purge(pid, uid)})
-    elif pid and any(other.who.pid == pid for other in service.sessions.values()):
+    elif pid not in (0, caller.who.pid) and any(other.who.pid == pid for other in service.sessions.values()):
         raise BadArgument(f"process {pid} is connected: its locks are its own", "P4")
     else:
-        purged = service.purge(pid, uid)
-        if pid and not purged and any(orphan.pid == pid for orphan in service.sessions.orphans.values()):
-            raise BadArgument(OTHERS.format(pid), "P4", "permission")
-        service.host.reply(session, rid, {"purged": purged})
+        service.purges.start(pid, uid, session, rid)
 
 
 def _entered(service: LockNode, session: int, args: Args) -> Space:

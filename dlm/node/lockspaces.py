@@ -7,7 +7,7 @@ node remembers each request under a *ticket* until it can reply.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -20,7 +20,7 @@ from dlm.node.operations import Operations
 from dlm.node.orphan_permissions import administers
 from dlm.node.replies import Replies
 from dlm.replication.replica import Replica
-from dlm.table.directory import Placement
+from dlm.table.budget import ITEM_COST
 from dlm.table.effects import AskForLocks, LockspaceEnded, LockspaceReply
 from dlm.table.lockspace_options import PLAIN, Changes, Configured, Options
 from dlm.table.lockspaces import CREATE, DEFAULT, EXCLUSIVE, FORCE_OTHERS, Space
@@ -122,8 +122,19 @@ class LockspaceAccess:
 
     def release(self, session: int, rid: int, name: str, force: int) -> None:
         """Release a lockspace: of one's own, or as root. It waits for no quorum."""
+        self._operations.closings.start(self._release_later(session, rid, name, force))
+
+    def _release_later(self, session: int, rid: int, name: str, force: int) -> Iterator[int]:
+        """A job: locks that are only waiting to be removed must not keep the lockspace."""
+        if force <= FORCE_OTHERS:
+            yield from self._operations.closings.finish(Space(name).prefix)
+        while not force and self._replica.table.pending_up_to:
+            yield ITEM_COST - self._replica.table.apply_some(ITEM_COST)
+        if session in self._sessions:
+            self._release(session, rid, name, force)
+
+    def _release(self, session: int, rid: int, name: str, force: int) -> None:
         replica = self._replica
-        self._operations.closings.run()
         space = replica.table.spaces.get(name)
         if not replica.open:
             code = "no_quorum"
@@ -157,12 +168,15 @@ class LockspaceAccess:
         self._refuse(session, rid, code, name)
 
     def _own_locks(self, space: Space) -> bool:
-        handles = any(not handle.ending for handle in self._handles(space))
-        return handles or any(orphan.key.startswith(space.prefix) for orphan in self._sessions.orphans.values())
+        return self._has_handles(space.prefix, lambda handle: not handle.ending)
 
-    def _handles(self, space: Space) -> Iterator[Handle]:
-        for _, session in sorted(self._sessions.items()):
-            yield from session.handles.under(space.prefix)
+    def _has_handles(self, prefix: bytes, counts: Callable[[Handle], bool]) -> bool:
+        """True if this node has an orphan in the lockspace, a packed handle, or another one that ``counts``."""
+        sessions = self._sessions
+        return prefix in sessions.orphans.by_space or any(
+            handles.packed_in(prefix) or any(map(counts, handles.busy(prefix)))
+            for handles in (*(session.handles for session in sessions.values()), *sessions.closing)
+        )
 
     def _start(self, pending: Pending) -> None:
         self._ticket += 1
@@ -182,10 +196,7 @@ class LockspaceAccess:
             self._ended(effect.space)
         elif isinstance(effect, AskForLocks):
             if self._replica.me in effect.nodes:
-                self._operations.closings.run()
-                space = self._replica.table.spaces.get(effect.space)
-                busy = space is not None and self._owned_locks(space)
-                self._replica.send(Kind.SPACE_ANSWER, (effect.space, effect.position, busy))
+                self._operations.closings.start(self._answer(effect))
         elif effect.node == self._replica.me:
             self._deferred.append(effect)
             self.tell_deferred()
@@ -227,21 +238,22 @@ class LockspaceAccess:
         owner.spaces[space.name] = space
         self._replica.host.reply(session, rid, space.row())
 
-    def _owned_locks(self, space: Space) -> bool:
-        """True if a name of the lockspace that is private to this node has locks."""
-        return any(
-            entry.packed is not None or (entry.resource is not None and bool(entry.resource.locks))
-            for key, entry in self._replica.table.names.items()
-            if entry.placement is Placement.PRIVATE and key.startswith(space.prefix)
-        )
+    def _answer(self, asked: AskForLocks) -> Iterator[int]:
+        """A job: tell all members whether this node has locks in a lockspace that is being released."""
+        replica, prefix = self._replica, Space(asked.space).prefix
+        membership = replica.outbox.ring
+        yield from self._operations.closings.finish(prefix)
+        if replica.outbox.ring == membership:
+            busy = self._has_handles(prefix, lambda handle: bool(replica.table.own_locks(handle.key)))
+            replica.send(Kind.SPACE_ANSWER, (asked.space, asked.position, busy))
 
     def _ended(self, name: str) -> None:
         """The lockspace is no more: its locks are lost, and waiting requests are refused."""
         space = Space(name)
-        for handle in list(self._handles(space)):
+        for number in self._operations.closings.lose_packed(space.prefix, "released"):
+            self._replica.host.push(number, "dlm", "space_lost", {"space": name, "reason": "released"})
+        for handle in list(self._sessions.busy(space.prefix)):
             self._drop(handle, "no_space", name)
-        for who in [who for who, orphan in self._sessions.orphans.items() if orphan.key.startswith(space.prefix)]:
-            del self._sessions.orphans[who]
         for session in self._sessions.values():
             session.spaces.pop(name, None)
         self._create_configured(name)
@@ -306,7 +318,7 @@ class LockspaceAccess:
                 session.spaces[name] = space
                 continue
             prefix = session.spaces.pop(name).prefix
-            for handle in session.handles.under(prefix):
+            for handle in session.handles.busy(prefix):  # a new membership has no handles at rest yet
                 self._drop(handle, "no_space" if space is None else "permission", name)
 
     # -- refusals

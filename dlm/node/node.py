@@ -16,8 +16,8 @@ from dlm.node.handles import Sessions
 from dlm.node.lockspaces import LockspaceAccess
 from dlm.node.notices import notices
 from dlm.node.operations import Operations
-from dlm.node.orphan_permissions import droppable
 from dlm.node.private_names import OwnedNames
+from dlm.node.purges import Purges
 from dlm.node.questions import Questions
 from dlm.node.recording import Recorders
 from dlm.node.replies import Replies
@@ -81,6 +81,8 @@ class LockNode:
         self.lockspaces = LockspaceAccess(
             self.replica, self.sessions, self.replies, self.operations, self.configured
         )
+        self.purges = Purges(self.replica, self.sessions, self.operations)
+        self.replica.in_background = self.operations.closings.start
         self.recovery = FailureRecovery(self.replica)
         self.fencing = Fencing(self.replica, self.agents)
         self.recorders = Recorders(self.replica, self.sessions)
@@ -133,7 +135,7 @@ class LockNode:
                 self.replica.send(Kind.PUBLISH, (effect.key, effect.epoch, effect.contents), (effect.key,))
             elif isinstance(effect, PurgeOrphans):
                 if effect.node == me:
-                    self.purge(effect.pid)
+                    self.purges.start(effect.pid)
             elif isinstance(effect, ReviewName):
                 self.owned.look(effect)
             elif isinstance(effect, LockspaceReply | AskForLocks | LockspaceEnded):
@@ -144,16 +146,6 @@ class LockNode:
             elif effect.key[0] == me:
                 self.replies.outcome(effect)
         self.replies.send_callbacks()
-
-    def purge(self, pid: int, uid: int = 0) -> int:
-        """Drop the orphans of a process of this node, with 0 those of all, as far as this user may. Returns how
-        many.
-        """
-        self.operations.closings.run()
-        due = droppable(self.replica, self.sessions, uid, pid)
-        for session, h in due:
-            self.operations.drop_orphan(session, h)
-        return len(due)
 
     def tidy(self) -> None:
         """Do some of what an event has left to be done."""
@@ -230,7 +222,6 @@ class LockNode:
         self.replies.drop_all()
         self.recovery.begin_anew()
         self.fencing.begin_anew()
-        self.sessions.orphans.clear()
         self.owned.clear()
         self.lockspaces.begin_anew()
         self.operations.begin_anew(reason)

@@ -6,8 +6,6 @@ message. ``replies`` says what the clients hear of it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 from dlm.modes import FORCEUNLOCK, IVVALBLK, NONE, NOQUEUE, PERSISTENT, PW, TIMEOUT, VALBLK
 from dlm.node.closings import Closings
 from dlm.node.handles import LOCKS_PER_NAME, Handle, Request, Sessions
@@ -45,7 +43,7 @@ class Operations:
         assert request is not None
         if self._replica.frozen and self._fails(first, request):
             return
-        if not self._sessions.add(handles):
+        if not self._sessions.add(handles, self._replica.table):
             text = f"this node has {LOCKS_PER_NAME} locks on this name already"
             self._host.refuse(first.session, request.rid, "too_many", text)
             return
@@ -151,17 +149,18 @@ class Operations:
 
     # -- locks that end without their client -----------------------------------------------------------------
 
-    def drop(self, handles: Iterable[Handle], reason: str) -> None:
-        """These locks end although their client did not ask for each; it hears so."""
-        for handle in handles:
-            if handle.mode != NONE:
-                self._host.push(handle.session, "dlm", "lost", {"h": handle.h, "reason": reason})
-            self.unlock(handle, 0, IVVALBLK, None)
+    def drop(self, handle: Handle, reason: str) -> None:
+        """The lock ends although its client did not ask for that; it hears so."""
+        if handle.mode != NONE:
+            self._host.push(handle.session, "dlm", "lost", {"h": handle.h, "reason": reason})
+        self.unlock(handle, 0, IVVALBLK, None)
 
-    def drop_orphan(self, session: int, h: int) -> None:
-        """A persistent lock that a former session has left goes."""
-        key = self._sessions.orphans.pop((session, h)).key
-        self._owned.operate(Kind.UNLOCK, key, session, h, 0, FORCEUNLOCK | IVVALBLK, None)
+    def drop_orphan(self, session: int, h: int) -> bool:
+        """A persistent lock that a former session has left goes. False if it has gone already."""
+        orphan = self._sessions.orphans.pop(session, h)
+        if orphan is not None:
+            self._owned.operate(Kind.UNLOCK, orphan.key, session, h, 0, FORCEUNLOCK | IVVALBLK, None)
+        return orphan is not None
 
     # -- views -----------------------------------------------------------------------------------------------
 
@@ -185,7 +184,8 @@ class Operations:
 
     def begin_anew(self, reason: str) -> None:
         """This node's membership has ended: what was held is lost, what waits will be asked for again."""
-        for handle in self._sessions.handles():
+        self.closings.lose_packed(b"", reason)  # the new lease generation has ended them all
+        for handle in self._sessions.busy():
             handle.outcome = None
             if handle.ending or (handle.cancel_rid and handle.mode == NONE):
                 self._replies.ended_with_membership(handle)
@@ -208,5 +208,6 @@ class Operations:
         """End every handle and every request, on purpose: the node is leaving."""
         self.closings.clear()  # all locks end with the membership
         self._replica.lease.new_generation()
-        for handle in self._sessions.handles():
+        self.closings.lose_packed(b"", "leaving")
+        for handle in self._sessions.busy():
             self._replies.lose(handle, "leaving")

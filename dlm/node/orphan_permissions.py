@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from dlm.node.handles import Orphan, Sessions
+from dlm.node.handles import Sessions
+from dlm.node.orphans import Orphan
 from dlm.replication.replica import Replica
-from dlm.table.messages import split_key
+from dlm.table.messages import Kind, split_key
 
-__all__ = ["administers", "droppable", "may_adopt"]
+__all__ = ["administers", "may_adopt", "may_drop"]
 
 
 def administers(replica: Replica, uid: int) -> bool:
@@ -20,7 +21,7 @@ def administers(replica: Replica, uid: int) -> bool:
     return uid in (0, replica.host.config.uid)
 
 
-def _may_drop(replica: Replica, uid: int, orphan: Orphan) -> bool:
+def may_drop(replica: Replica, uid: int, orphan: Orphan) -> bool:
     """True if the lock was this user's, or the user owns its lockspace or is an administrator."""
     if uid == orphan.uid or administers(replica, uid):
         return True
@@ -28,28 +29,21 @@ def _may_drop(replica: Replica, uid: int, orphan: Orphan) -> bool:
     return space is not None and space.owned_by(uid)
 
 
-def droppable(replica: Replica, sessions: Sessions, uid: int, pid: int) -> list[tuple[int, int]]:
-    """Former session and handle of each orphan of a process (0: of all) that this user may drop."""
-    of_process = [(who, orphan) for who, orphan in sorted(sessions.orphans.items()) if pid in (0, orphan.pid)]
-    return [who for who, orphan in of_process if _may_drop(replica, uid, orphan)]
-
-
 def may_adopt(replica: Replica, sessions: Sessions, uid: int, key: bytes) -> bool:
     """True if a request for the orphan on this name can only get one that this user may have.
 
     Which one it gets is decided in the order, perhaps after changes that are still on their way: so all count.
     """
-    return all(_may_drop(replica, uid, orphan) for orphan in _on(replica, sessions, key))
+    return all(may_drop(replica, uid, orphan) for orphan in _on(replica, sessions, key))
 
 
 def _on(replica: Replica, sessions: Sessions, key: bytes) -> Iterator[Orphan]:
+    """Yield the orphans on a name: in the table, behind its handover, and in messages that are on their way."""
     entry = replica.table.find(key)
-    if entry is None:
-        return
-    if entry.resource is None:  # it is in handover, or another node's
-        yield from (orphan for orphan in sessions.orphans.values() if orphan.key == key)
-        return
-    for _, session, h in entry.resource.locks:
-        orphan = sessions.orphans.get((session, h))
+    locks = [(session, h) for session, numbers in replica.table.own_locks(key).items() for h in numbers]
+    locks += [(op.session, op.h) for op in (entry.postponed if entry else ())]
+    locks += [(session, h) for session, ended in replica.outbox.bodies(Kind.END, key) for _, h in ended]
+    for session, h in locks:
+        orphan = sessions.orphans.get(session, h)
         if orphan is not None and orphan.key == key:
             yield orphan

@@ -51,7 +51,7 @@ class Replies:
         """The table has decided something about a lock of this node."""
         _, session, h = effect.key
         if effect.was is not None:
-            self._sessions.orphans.pop(effect.was[1:], None)  # adopted
+            self._sessions.orphans.pop(*effect.was[1:])  # adopted
         handle = self._sessions.find(session, h)
         if handle is None:
             return

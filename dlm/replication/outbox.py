@@ -80,6 +80,11 @@ class Outbox:
         """True if all messages before the mark are applied, or will never be."""
         return mark[0] != self.ring or mark[1] <= self._serial - len(self._entries)
 
+    def bodies(self, kind: int, key: bytes) -> list[tuple[Any, ...]]:
+        """Return the messages of one kind about a name that are not applied yet."""
+        entries = self._entries if key in self.under_way else ()
+        return [entry.body for entry in entries if entry.kind == kind and key in entry.keys]
+
     def rewind(self) -> None:
         """At a primary view: submit all messages again that are not applied."""
         self._submitted = self._serial - len(self._entries)

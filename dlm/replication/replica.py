@@ -9,7 +9,7 @@ The parts of the lock service see the table, the lease and the time through this
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import Enum
 from typing import Any
 
@@ -67,6 +67,7 @@ class Replica:
         self.joiner: Joiner | None = None
         self.catch_up_sender: CatchUpSender | None = None
         self.catch_up_receiver: CatchUpReceiver | None = None
+        self.in_background: Callable[[Iterator[int]], object] = sum  #: runs a job; by default at once
         self._history = history  #: events that the table remembers for people
         self._reforming = False
         self.table = Table(self.me)
@@ -180,9 +181,13 @@ class Replica:
     def begin_anew(self, ring: RingId, table: Table) -> None:
         """This copy cannot continue: another table takes its place, and this node gets a new membership."""
         self.lease.new_generation()
-        self.table = table
+        self._replace(table)
         self.outbox.begin(ring)
         self.complete = False
+
+    def _replace(self, table: Table) -> None:
+        old, self.table = self.table, table
+        self.in_background(old.dismantle())
 
     def join(self, view: View, full: bool) -> None:
         """The new copy is ``full``, as all members begin with an empty table; or the others send theirs."""
@@ -253,7 +258,7 @@ class Replica:
             return units, False
         units, done = joiner.catch_up(units, self.now, self.replay_log)
         if done:
-            self.table = joiner.table
+            self._replace(joiner.table)
             self.joiner, self.complete = None, True
             self.table.history.resize(self._history)
         return units, done
@@ -262,6 +267,8 @@ class Replica:
         """There is another view, or no state: the transfers in progress are useless."""
         if self.donor is not None:
             self.donor.drop()
+        if self.joiner is not None:
+            self.in_background(self.joiner.table.dismantle())
         self.donor = self.joiner = self.catch_up_sender = self.catch_up_receiver = None
 
     # -- what this node reports ------------------------------------------------------------------------------

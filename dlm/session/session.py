@@ -214,6 +214,11 @@ class Session:
             self.cache.locks.lost(data["h"])
             if (note := self.registered.get(data["h"])) and (handle := note()):
                 handle.mark_lost(str(data.get("reason", "broken")))
+        elif kind == "space_lost":  # so many locks that the push for each comes later
+            self.cache.locks.leave(data["space"])
+            for handle in self.handles():
+                if handle.space == data["space"] and handle._granted:
+                    handle.mark_lost(data["reason"])
         elif kind == "recover":
             self.recoveries[data["space"]].append(data)
         self.changed.notify()

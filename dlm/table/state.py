@@ -230,6 +230,16 @@ class TableState:
             packing.unpack(self.history, self.recently_used, key, entry)
         return entry.resource
 
+    def own_locks(self, key: bytes) -> dict[int, list[int]]:
+        """Return the handle numbers of this node's locks on a name, by session."""
+        entry = self.find(key)
+        locks = entry.resource.locks if entry and entry.resource is not None else self.handovers.get(key)
+        found: dict[int, list[int]] = {}
+        for node, session, h in locks or ():
+            if node == self.me:
+                found.setdefault(session, []).append(h)
+        return found
+
     def dismantle(self) -> Iterator[int]:
         """A job: free a table that is no longer used, name by name.
 

@@ -170,8 +170,8 @@ def test_orphans_are_all_there_for_who_looks_for_them() -> None:
     bus = holding(persistent=True)
     bus.close(1)
     rid = bus.call(1, "purge", session=2, pid=0)
-    assert bus.result(rid) == {"purged": MANY}
     bus.run()
+    assert bus.result(rid) == {"purged": MANY}
     assert locks_of(bus[2].table, 1) == 0
     bus.check_at_rest()
 

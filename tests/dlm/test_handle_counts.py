@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import EX
+from dlm.modes import EX, NL
 from dlm.node import handles
 from dlm.node.handles import Handle, HandleCounts, Request
 from dlm.table.messages import Kind
+from tests.dlm.bus import Bus
 
 
 def handle(key: bytes, h: int, weight: int = 1) -> Handle:
@@ -44,8 +45,14 @@ def test_what_has_gone_makes_room(found: HandleCounts) -> None:
     assert not found
 
 
-def test_who_is_being_closed_counts_until_it_has_gone(found: HandleCounts) -> None:
-    known = [handle(b"a", h) for h in range(10)]
-    for each in known:
-        found.add(each)
-    assert not found.has_room(handle(b"a", 10), 10, lambda: known[:5])
+def test_who_is_being_closed_counts_until_it_has_gone(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(handles, "LOCKS_PER_NAME", 10)
+    monkeypatch.setattr(handles, "OPEN", 2)
+    bus = Bus(1)
+    for _ in range(10):
+        bus.lock(1, b"a", NL)
+        bus.run()
+    monkeypatch.setattr("dlm.table.budget.TURN_BUDGET", 1)
+    bus.close(1)  # one lock goes at once
+    assert bus.granted(bus.lock(1, b"a", NL, session=2)[0])
+    assert bus.result(bus.lock(1, b"a", NL, session=2)[0]) == "too_many"

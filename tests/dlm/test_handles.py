@@ -67,18 +67,18 @@ def test_those_that_came_last_stay_objects(monkeypatch: pytest.MonkeyPatch) -> N
     assert objects(found) == [4, 5]
     found.get(1)
     found.pack()
-    assert objects(found) == [1, 5]
+    assert objects(found) == [5, 1]
 
 
-def test_they_are_found_by_name_and_kept_in_order() -> None:
+def test_they_are_taken_by_lockspace_and_end_in_order() -> None:
     found = folded(granted(5, b"\0a"), granted(1, b"other\0a"), granted(3, b"\0b"))
-    assert [handle.h for handle in found.under(b"\0")] == [5, 3]
-    assert [handle.h for handle in found.values()] == [5, 1, 3]
+    assert found.numbers() == [1, 3, 5]
     assert len(found) == 3
+    assert [handle.h for handle in found.take(b"\0", busy=False).drain()] == [3, 5]
     assert found.pop(1)
     assert not found.pop(1)
     assert 1 not in found
-    assert [handle.h for handle in found.values()] == [5, 3]
+    assert not found
 
 
 def test_a_number_may_be_used_again() -> None:
@@ -104,9 +104,10 @@ def test_a_client_does_with_them_what_it_did(monkeypatch: pytest.MonkeyPatch) ->
     bus.lock(2, names[0], EX)
     bus.call(1, "unlock", h=locks[1])
     bus.run()
-    assert [handle.key for handle in service.sessions.handles()] == [key_of("default", names[n]) for n in (0, 2, 3)]
+    left = service.sessions[1].handles
+    assert [left[h].key for h in left.numbers()] == [key_of("default", names[n]) for n in (0, 2, 3)]
     bus.close(1)
     bus.run()
-    assert not list(service.sessions.handles())
+    assert not left
     assert not service.sessions.counts
     assert all(len(name.resource.locks) <= 1 for name in bus[2].table.names.values() if name.resource)

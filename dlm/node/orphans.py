@@ -1,0 +1,78 @@
+"""The persistent locks that former sessions of this node have left."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+__all__ = ["Orphan", "Orphans"]
+
+
+class Orphan(NamedTuple):
+    """A persistent lock whose session has ended: its name, and the process and user that had it."""
+
+    key: bytes
+    pid: int
+    uid: int
+
+
+class Orphans:
+    """Orphans in *families*: those of one session in one lockspace. The same users may drop all of a family."""
+
+    def __init__(self) -> None:
+        #: By prefix of the lockspace, session and handle. No dictionary in it is empty.
+        self.by_space: dict[bytes, dict[int, dict[int, Orphan]]] = {}
+        self._count = 0
+
+    def __len__(self) -> int:
+        """The number of orphans, with those that ``forget`` has still to free."""
+        return self._count
+
+    def add(self, session: int, h: int, orphan: Orphan) -> None:
+        """One more."""
+        prefix = orphan.key[: orphan.key.index(0) + 1]
+        family = self.by_space.setdefault(prefix, {}).setdefault(session, {})
+        self._count += h not in family
+        family[h] = orphan
+
+    def get(self, session: int, h: int) -> Orphan | None:
+        """Return the orphan that this handle has become, if any."""
+        return next((each[session][h] for each in self.by_space.values() if h in each.get(session, ())), None)
+
+    def pop(self, session: int, h: int) -> Orphan | None:
+        """Remove and return it."""
+        orphan = self.get(session, h)
+        if orphan is not None:
+            prefix = orphan.key[: orphan.key.index(0) + 1]
+            families = self.by_space[prefix]
+            del families[session][h]
+            self._count -= 1
+            if not families[session]:
+                del families[session]
+            if not families:
+                del self.by_space[prefix]
+        return orphan
+
+    def families(self) -> Iterator[tuple[int, dict[int, Orphan]]]:
+        """Yield each family with its session. Orphans may come and go meanwhile."""
+        for prefix in sorted(self.by_space):
+            for session in sorted(self.by_space.get(prefix, ())):
+                if family := self.by_space.get(prefix, {}).get(session):
+                    yield session, family
+
+    def values(self) -> Iterator[Orphan]:
+        """Return all orphans."""
+        return (orphan for _, family in self.families() for orphan in family.values())
+
+    def forget(self, prefix: bytes) -> Iterator[int]:
+        """Remove those of a lockspace at once, with no prefix all. Return a job that frees their memory."""
+        return self._free([self.by_space.pop(each) for each in list(self.by_space) if each.startswith(prefix)])
+
+    def _free(self, spaces: list[dict[int, dict[int, Orphan]]]) -> Iterator[int]:
+        for families in spaces:
+            while families:
+                _, family = families.popitem()
+                while family:
+                    family.popitem()
+                    self._count -= 1
+                    yield 1
