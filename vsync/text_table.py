@@ -5,12 +5,31 @@ What is printed here is one line of text, whatever users have put into it (``vsy
 
 from __future__ import annotations
 
+import io
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 
 from vsync.text import one_line
 
-__all__ = ["plain", "say", "show"]
+__all__ = ["any_text", "plain", "say", "show"]
+
+
+@contextmanager
+def any_text(arguments: Sequence[str]) -> Iterator[None]:
+    """Run a command with these arguments in the block, so that no text ends in a traceback or breaks a line."""
+    import click
+
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors="backslashreplace")  # the locale may lack the letters of another user's name
+    try:
+        yield
+    except UnicodeEncodeError as error:
+        raise click.UsageError(f"{error.object!r} is not text in UTF-8") from None
+    except click.ClickException as error:
+        for argument in sorted(arguments, key=len, reverse=True):
+            error.message = error.message.replace(argument, one_line(argument))
+        raise
 
 
 def say(line: str, err: bool = False) -> None:

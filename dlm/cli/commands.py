@@ -20,7 +20,7 @@ from dlm.cli.locked_command import UNREACHABLE
 from dlm.cli.output import in_space, json_option, print_json, print_lock, print_locks
 from dlm.cli.record import record, replay
 from dlm.cli.space import space
-from vsync.text_table import say
+from vsync.text_table import any_text, say
 
 __all__ = ["main"]
 
@@ -35,7 +35,8 @@ def main(arguments: Sequence[str]) -> int:
     """Run one command and return its exit code."""
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if the parent ignored it, every child seems to exit with 0
     try:
-        code = program.main(list(arguments), prog_name="dlm", standalone_mode=False)
+        with any_text(arguments):
+            code = program.main(list(arguments), prog_name="dlm", standalone_mode=False)
     except click.exceptions.Exit as end:
         return end.exit_code
     except click.ClickException as error:

@@ -12,6 +12,7 @@ import dlm
 from dlm.cli.locked_command import LOCK_LOST, NOT_ACQUIRED, LockedCommand, Options
 from dlm.modes import NAMES
 from dlm.types.names import name_bytes, name_text
+from vsync.text import one_line
 
 __all__ = ["main", "parse"]
 
@@ -54,7 +55,10 @@ def parse(arguments: Sequence[str]) -> tuple[Options, str | None]:
     """Return the options and the URL. Exits with 2 and a message if the usage is wrong."""
     parser = _parser()
     before, command = _split(list(arguments))
-    found = vars(parser.parse_args(before))
+    known, unknown = parser.parse_known_args(before)
+    if unknown:
+        parser.error(f"unrecognized arguments: {one_line(' '.join(unknown))}")
+    found = vars(known)
     script = found.pop("script")
     del found["close"]
     if command is None:

@@ -104,11 +104,15 @@ def _waiting(service: LockNode, session: int, rid: int, args: Args) -> None:
     service.host.reply(session, rid, waiting.records(service, service.lockspaces.seen(session, args)))
 
 
-def _record(service: LockNode, session: int, rid: int, args: Args) -> None:
+def _check_recorder(service: LockNode, session: int) -> None:
     """For administrators only: a recording has the names, programs and value blocks of all users."""
     if not administers(service.replica, service.sessions[session].who.uid):
-        service.host.refuse(session, rid, "permission", "only root and the daemon's user may record")
-    elif not service.replica.complete:
+        raise arguments.BadArgument("only root and the daemon's user may record", code="permission")
+
+
+def _record(service: LockNode, session: int, rid: int, args: Args) -> None:
+    _check_recorder(service, session)
+    if not service.replica.complete:
         service.host.refuse(session, rid, "joining", "this node has not got the lock table from the others yet")
     elif service.recorders.full(session):
         service.host.refuse(session, rid, "busy", "this node is being recorded already")
@@ -118,11 +122,13 @@ def _record(service: LockNode, session: int, rid: int, args: Args) -> None:
 
 def _record_read(service: LockNode, session: int, rid: int, args: Args) -> None:
     """The next piece of the table, when it is there; an empty one at its end."""
+    _check_recorder(service, session)
     if not service.recorders.piece(session, rid):
         service.host.refuse(session, rid, "unknown", "this session records nothing")
 
 
 def _record_end(service: LockNode, session: int, rid: int, args: Args) -> None:
+    _check_recorder(service, session)
     service.recorders.end(session, rid)
 
 

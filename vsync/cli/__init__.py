@@ -16,7 +16,7 @@ import click
 from vsync.cli.commands import cli
 from vsync.cli.options import EXIT_ERROR, EXIT_UNREACHABLE
 from vsync.errors import NotConnected, VsyncError
-from vsync.text_table import say
+from vsync.text_table import any_text, say
 
 __all__ = ["main", "run"]
 
@@ -29,8 +29,10 @@ def main() -> NoReturn:
 
 def run(argv: Sequence[str] | None = None) -> int:
     """Run the command line ``argv`` (default: that of the process). Return its exit code."""
+    arguments = list(sys.argv[1:] if argv is None else argv)
     try:
-        result = cli.main(None if argv is None else list(argv), prog_name="vsync", standalone_mode=False)
+        with any_text(arguments):
+            result = cli.main(arguments, prog_name="vsync", standalone_mode=False)
         return result if isinstance(result, int) else 0
     except click.ClickException as e:
         e.show()

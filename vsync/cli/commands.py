@@ -202,7 +202,7 @@ def keygen(output: str, show: str | None, as_json: bool) -> int:
     elif show:
         click.echo(key.fingerprint)
     else:
-        click.echo(f"{output}: key {key.fingerprint}")
+        say(f"{output}: key {key.fingerprint}")
     return 0
 
 

@@ -1,0 +1,78 @@
+"""SECURITY.md says for every verb who may use it, and the node does as it says."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from dlm.modes import EX, NL
+from dlm.node import lock_requests
+from tests.live.cores import Cores
+from vsync.service import Credentials
+from vsync.services import nodes, status
+
+PAGE = (Path(__file__).parents[2] / "SECURITY.md").read_text()
+RULES = [
+    (service, verb, who)
+    for service, verbs, who in re.findall(r"^\| `(\w+)` \| (.+?) \| (.+?) \|", PAGE, re.MULTILINE)
+    for verb in re.findall(r"`(\w+)`", verbs)
+]
+VERBS = {"node": status.VERBS, "nodes": nodes.VERBS, "dlm": lock_requests.VERBS}
+
+#: User and group. The holder and the colleague are in the group of the owner's lockspace.
+USERS = {
+    "root": (0, 0), "daemon": (4, 4), "owner": (10, 10), "holder": (11, 10), "colleague": (12, 10),
+    "stranger": (13, 13),
+}  # fmt: skip
+ALLOWED = {
+    "everybody": set(USERS),
+    "operators": {"root", "daemon"},
+    "users of the lockspace": {"root", "owner", "holder", "colleague"},
+    "the lockspace's owner": {"root", "owner"},
+    "the lock's user": {"root", "daemon", "owner", "holder"},
+    "the lock's session": set(),
+}
+OWNER, HOLDER, CALLER = 2, 3, 4  #: sessions and processes
+LOCK = {"space": "vault", "name": b"secret", "h": 1}
+
+
+def scene(user):
+    """A node with one persistent lock in the lockspace ``vault``, which ``user`` has tried to open."""
+    cores = Cores(1, uid=4)
+    cores[1].owner = 4
+    for session, name in ((OWNER, "owner"), (HOLDER, "holder"), (CALLER, user)):
+        cores[1].open_session(session, Credentials(session, *USERS[name], name), cores.now)
+        cores.call(1, "dlm", "space_create", session, space="vault")
+    assert "fence" in cores.call(1, "dlm", "lock", HOLDER, mode=EX, persistent=True, **LOCK)
+    return cores
+
+
+def may(user, service, verb, who):
+    """True if the request has an effect on the holder's lock, or is not refused for who makes it."""
+    cores = scene(user)
+    if verb == "purge":
+        cores[1].close_session(HOLDER, cores.now)
+    if verb.startswith("record_"):
+        cores.call(1, "dlm", "record", CALLER)
+    before = cores.call(1, "dlm", "show", **LOCK)
+    locks = [{"h": 1}] if verb == "unlock_all" else [(b"other", NL)]
+    rid, args = 1000, {"mode": NL, "node": 1, "position": 0, "force": 2, "locks": locks, **LOCK}
+    cores[1].request(CALLER, rid, service, verb, args, cores.now)
+    cores.run(100_000)
+    changed = cores.call(1, "dlm", "show", **LOCK) != before
+    answer = cores.answers.get((1, CALLER, rid))  # none if the event loop would give it
+    assert user != "stranger" or "secret" not in repr(answer)
+    if who in ("the lock's user", "the lock's session"):
+        return changed
+    return changed or answer is None or answer.ok or answer.data["code"] not in ("denied", "permission", "no_space")
+
+
+def test_every_verb_has_one_rule():
+    assert Cores(1)[1].by_name.keys() == {*VERBS, "group"}
+    stated = sorted((service, verb) for service, verb, _ in RULES)
+    assert stated == sorted((service, verb) for service, verbs in VERBS.items() for verb in verbs)
+
+
+@pytest.mark.parametrize(("service", "verb", "who"), RULES)
+def test_the_rule_holds(service, verb, who):
+    assert {user for user in USERS if may(user, service, verb, who)} == ALLOWED[who]
