@@ -26,9 +26,10 @@ def any_text(arguments: Sequence[str]) -> Iterator[None]:
         yield
     except UnicodeEncodeError as error:
         raise click.UsageError(f"{error.object!r} is not text in UTF-8") from None
-    except click.ClickException as error:
-        for argument in sorted(arguments, key=len, reverse=True):
-            error.message = error.message.replace(argument, one_line(argument))
+    except click.UsageError as error:
+        text = error.format_message()
+        if any(argument in text and one_line(argument) != argument for argument in arguments):
+            raise click.UsageError(one_line(text), error.ctx) from None
         raise
 
 

@@ -318,7 +318,9 @@ class TestWho:
         service = bus[1].service
         service.sessions[2].who = replace(service.sessions[2].who, uid=4711)
         assert bus.result(bus.call(1, "record", session=2)) == "permission"
-        assert bus.result(bus.call(1, "record_read", session=2)) == "unknown"
+        assert bus.result(bus.call(1, "record_read", session=2)) == "permission"
+        assert bus.result(bus.call(1, "record_end", session=2)) == "permission"
+        assert bus.result(bus.call(2, "record_read")) == "unknown"
         bus[1].host.config = replace(bus[1].host.config, uid=4711)
         assert bus.result(bus.call(1, "record", session=2))["node"] == 1
         assert bus.result(bus.call(1, "record", session=2)) == "busy"

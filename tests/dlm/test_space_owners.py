@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import os
+import pwd
+
 import pytest
 
+import dlm
 from dlm.plugin import service
 from tests.dlm.bus import LEASE
 from tests.dlm.test_space_options import ANN, BOB, user
 from tests.dlm.told import Told, done
 from vsync.errors import ConfigError
+from vsync.testing.local_cluster import LocalCluster
 from vsync.types import ClusterConfig
 
 ANNS = {"web": {"owner": ANN}}
@@ -107,3 +112,31 @@ def test_users_and_groups_may_be_named():
 def test_mistakes_are_named(name, table, words):
     with pytest.raises(ConfigError, match=words):
         configured(table, name)
+
+
+def test_a_client_that_had_it_open_does_not_bring_back_another_owner():
+    bus = Told({1: {"web": {"owner": BOB}}, 0: ANNS})
+    bob = user(bus, 3, BOB)
+    assert done(bus, 3, "space_open", bob, space="web")["uid"] == BOB
+    bus.view([3])
+    bus.view([1, 2])
+    bus.said = {1: {}, 2: {}, 3: ANNS}
+    for node in (1, 2):
+        bus.boot(node)
+    bus.view([1, 2])
+    waiting, _ = bus.lock(3, session=bob, space="web")
+    bus.view([1, 2, 3])
+    bus.advance(2 * LEASE)
+    assert owner(bus) == ANN
+    assert bus.result(waiting) == "permission"
+
+
+@pytest.mark.live
+@pytest.mark.long
+def test_with_a_daemon_and_its_file():
+    cluster, me = LocalCluster(1), pwd.getpwuid(os.geteuid())
+    with cluster["a"].config.open("a") as file:
+        file.write(f'\n[dlm.lockspace.web]\nowner = "{me.pw_name}"\ngroup = 77\n')
+    with cluster, dlm.connect(cluster["a"].url, space="web", create=False) as locks:
+        web = locks.spaces()[1]
+        assert (web.uid, web.gid, web.permissions) == (me.pw_uid, 77, 0o660)
