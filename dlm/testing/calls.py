@@ -13,7 +13,7 @@ import os
 import threading
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from enum import StrEnum
 from pathlib import Path
 from typing import Any
@@ -90,7 +90,7 @@ class Note:
 
     def line(self) -> bytes:
         """Encode the note as JSON, without empty fields."""
-        row = {key: value for key, value in asdict(self).items() if value or key == "t"}
+        row = {key: value for key in self.__match_args__ if (value := getattr(self, key)) or key == "t"}
         return json.dumps(row, separators=(",", ":")).encode() + b"\n"
 
 

@@ -20,6 +20,7 @@ LIMIT = 1_000_000
 
 W = TypeVar("W")
 S = TypeVar("S", bound=Hashable)
+Placed = tuple[int, int]  #: a set of calls: the first index that it lacks, and a bit for each index from there on
 
 
 class Undecided(Exception):
@@ -84,9 +85,9 @@ def linearize(
     """
     head, ends = _linked(calls)
     state = start
-    placed = 0  # bits
-    seen: set[tuple[int, S]] = set()
-    stack: list[tuple[_Entry, S]] = []
+    placed: Placed = (0, 0)
+    seen: set[tuple[Placed, S]] = set()
+    stack: list[tuple[_Entry, Placed, S]] = []
     best: tuple[int, ...] = ()
     stuck: int | None = None
     entry = head.after
@@ -99,12 +100,12 @@ def linearize(
         elif calls[entry.index].optional:
             chosen, new = ends[entry.index], state  # it has not happened
         if chosen is not None and new is not None:
-            situation = (placed | 1 << chosen.index, new)
+            situation = (_with(placed, chosen.index), new)
             if situation not in seen:
                 seen.add(situation)
                 if len(seen) > limit:
                     raise Undecided(f"more than {limit} situations of {len(calls)} calls")
-                stack.append((chosen, state))
+                stack.append((chosen, placed, state))
                 placed, state = situation
                 _lift(chosen)
                 entry = head.after
@@ -114,14 +115,21 @@ def linearize(
             continue
         # This call has ended, so it must have been placed before: take back the last choice.
         if stuck is None or len(stack) > len(best):
-            best, stuck = tuple(each.index for each, _ in stack), entry.index
+            best, stuck = tuple(each.index for each, _, _ in stack), entry.index
         if not stack:
             return Found(False, best, stuck)
-        last, state = stack.pop()
-        placed &= ~(1 << last.index)
+        last, placed, state = stack.pop()
         _unlift(last)
         entry = last.after
-    return Found(True, tuple(each.index for each, _ in stack))
+    return Found(True, tuple(each.index for each, _, _ in stack))
+
+
+def _with(placed: Placed, index: int) -> Placed:
+    """Add a call to the set. The set stays small however long the history is, if the calls are sorted by time."""
+    first, bits = placed
+    bits |= 1 << index - first
+    ones = (bits ^ bits + 1).bit_length() - 1
+    return first + ones, bits >> ones
 
 
 def _lift(entry: _Entry) -> None:

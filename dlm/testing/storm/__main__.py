@@ -81,10 +81,13 @@ def _tell(storm: Storm, verdict: Verdict, seconds: float) -> None:
         print(f"BROKEN: {len(verdict.problems)} problems\n{verdict.report()}")
 
 
-def parse(argv: Sequence[str] | None, prog: str, **defaults: Any) -> argparse.Namespace:
-    """Parse the command line. ``defaults``: other ones than those of a storm."""
+def parse(
+    argv: Sequence[str] | None, prog: str, more: Sequence[argparse.ArgumentParser] = (), **defaults: Any
+) -> argparse.Namespace:
+    """Parse the command line. ``more``: further options; ``defaults``: other ones than those of a storm."""
     parser = argparse.ArgumentParser(
         prog=prog,
+        parents=more,
         description="Real daemons, real clients, faults of every kind; every history judged.",
         epilog="Exit codes: 0 everything held, 1 something broke, 2 usage. Namespaces need root.",
     )
@@ -92,7 +95,7 @@ def parse(argv: Sequence[str] | None, prog: str, **defaults: Any) -> argparse.Na
     parser.add_argument("--seconds", type=float, default=60.0, help="begin no fault after so long (%(default)s)")
     parser.add_argument("--rounds", type=float, default=math.inf, help="nor after so many grants")
     parser.add_argument("--nodes", type=int, default=3, help="default %(default)s")
-    parser.add_argument("--clients", type=int, default=5, help="client processes (default %(default)s)")
+    parser.add_argument("--clients", type=int, default=5, help="number of clients (default %(default)s)")
     parser.add_argument("--names", type=int, default=3, help="names that all clients lock (default %(default)s)")
     parser.add_argument("--pace", type=float, default=0.01, help="mean pause of a client in seconds (%(default)s)")
     parser.add_argument("--fast", action="store_true", help="short timers: more trouble in less time")

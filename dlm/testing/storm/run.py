@@ -92,6 +92,11 @@ class Plan:
         return FAST_MS["lease_ms"] / 1000 if self.fast else Timing().lease / 1e6
 
     @property
+    def processes(self) -> int:
+        """The number of client processes."""
+        return self.clients
+
+    @property
     def names(self) -> list[str]:
         """All names that are locked."""
         return all_names(self.hot, self.kept, self.clients)
@@ -143,7 +148,7 @@ class Storm:
             self._mount_small_disk()
             assert isinstance(self.cluster, NetnsCluster)
             self.cluster.network.make()
-        for index in range(self.plan.clients):
+        for index in range(self.plan.processes):
             self._clients.append(_Client(index, 1, self._spawn(index, 1)))
         self.cluster.start()
         self.wait_progress(None, "at the start")
