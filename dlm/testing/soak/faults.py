@@ -55,15 +55,17 @@ class SoakFaults(Faults):
             self.storm.free_disk()
 
     def descriptors_gone(self) -> None:
-        """Leave a daemon no free descriptor while clients and a node connect to it. In half of the cases it cannot
-        use those again that it closes, as on a host whose table of files is full.
+        """Leave a daemon no free descriptor while clients and a node connect to it. Then it cannot even use those
+        again that it closes, as on a host whose table of files is full.
         """
         node = self.chance.choice(self.cluster.nodes)
         used = set(map(int, os.listdir(f"/proc/{node.pid}/fd")))
         first_free = next(number for number in itertools.count() if number not in used)
         soft, hard = resource.prlimit(node.pid, resource.RLIMIT_NOFILE)
-        limit = self.chance.choice((first_free, FEW_DESCRIPTORS))
-        resource.prlimit(node.pid, resource.RLIMIT_NOFILE, (limit, hard))
+        for limit in (first_free, FEW_DESCRIPTORS):
+            resource.prlimit(node.pid, resource.RLIMIT_NOFILE, (limit, hard))
+            self.cluster.status(node.name)  # one client more, whatever the others do
+            self.pause(0.5)
         self._restart_another(node.name)
         resource.prlimit(node.pid, resource.RLIMIT_NOFILE, (soft, hard))
 
