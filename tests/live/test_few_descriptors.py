@@ -73,3 +73,19 @@ def test_a_node_dies_while_another_has_no_descriptors_left(cluster):
             until(lambda: len(operator.status()["view"]["members"]) == 2, "a view without the dead node")
     cluster.restart("c")
     cluster.wait_view("abc")
+
+
+def test_a_closed_session_keeps_no_descriptor(cluster):
+    """Not even until the garbage collector finds it."""
+
+    def pages():
+        found = []
+        for name in os.listdir("/proc/self/fd"):
+            with contextlib.suppress(OSError):
+                found.append(os.readlink(f"/proc/self/fd/{name}"))
+        return {path for path in found if path.startswith(f"{cluster['b'].socket}.pages")}
+
+    before = pages()
+    with vsync.connect(cluster["b"].url) as client:
+        assert client.status()
+    assert pages() <= before

@@ -66,10 +66,11 @@ class SocketBase(Channel):
         super().__init__()
 
     def lease_deadline(self) -> tuple[int, int]:
-        if self._page is None or self._closed is not None or self._forked:
+        page = self._page
+        if page is None or self._closed is not None or self._forked:
             return 0, 0
         try:
-            return self._page.read()
+            return page.read()
         except LeasePageError:  # the clock has changed: a new connection compares the clocks again
             hang_up(self._socket)
             return 0, 0
@@ -110,6 +111,10 @@ class SocketBase(Channel):
             self._decoder.feed(data)
         else:
             self._end(f"the daemon at {self.url} closed the connection")
+
+    def _end(self, reason: str) -> None:
+        super()._end(reason)
+        self._page = None  # frees its descriptor; not by ``close``, as another thread may still read the page
 
     def _broken(self, error: Exception) -> str:
         if isinstance(error, ProtocolError):
