@@ -10,7 +10,10 @@ from dataclasses import dataclass
 
 from vsync.errors import RequestFailed
 
-__all__ = ["CONNECTIONS", "GROUPS", "LOCKS", "REQUESTS", "WATCHES", "Limit", "Shares"]
+__all__ = [
+    "CONNECTIONS", "FREE_REQUESTS", "GREETING_S", "GROUPS", "KEPT_CONNECTIONS", "LOCKS", "MEMORY", "MESSAGES",
+    "MESSAGE_BYTES", "REQUESTS", "SLOW_S", "WATCHES", "Limit", "Shares",
+]  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,9 +27,17 @@ class Limit:
 
 CONNECTIONS = Limit("connections", 4096, 7000)
 LOCKS = Limit("locks", 4_000_000, 10_000_000)
-REQUESTS = Limit("waiting requests", 1_000_000, 2_000_000)
+REQUESTS = Limit("waiting requests", 250_000, 1_000_000)
 GROUPS = Limit("group memberships", 50_000, 100_000)
 WATCHES = Limit("group watches", 50_000, 100_000)
+MEMORY = Limit("bytes in the buffers of slow connections", 256 << 20, 1 << 30)
+
+MESSAGES = 512  #: of one user, operators too, that wait for the token; beyond that its sending sessions wait ..
+MESSAGE_BYTES = 4 << 20  #: .. and beyond so many bytes in them
+KEPT_CONNECTIONS = 1000  #: beyond ``CONNECTIONS.node``, for operators
+FREE_REQUESTS = 16  #: waiting requests that each session may have beside its user's share
+GREETING_S = 5  #: a connection that has not sent its greeting by then is closed
+SLOW_S = 2  #: a connection is slow if its buffers have not been empty for so long
 
 
 class Shares:

@@ -119,6 +119,9 @@ class Service:
     #: For a service whose clients hold locks: (generation, deadline in µs) of the session with this number, whose
     #: locks are valid until then.
     lease: Callable[[int], tuple[int, int]] | None = None
+    common_lease: bool = False  #: ``lease`` returns the same for every number, so it is asked once for all sessions
+    #: Verbs that give something back. They are taken even from a user who has too many waiting requests.
+    releasing: frozenset[str] = frozenset()
 
     def advice(self) -> list[str]:
         """Return what an operator should know about the configuration, for ``vsyncd --check-config``."""

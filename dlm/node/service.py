@@ -51,6 +51,8 @@ class DlmService(LockNode, Service):
     tag = TAG
     warnings = frozenset(EVENTS)
     alarms = frozenset({"dlm.diverged"})
+    common_lease = True
+    releasing = frozenset({"unlock", "unlock_all", "convert", "cancel", "in_use", "space_close"})
 
     def __init__(self, config: ClusterConfig) -> None:
         super().__init__(config)

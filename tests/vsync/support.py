@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from vsync.core.core import CoreOutput, Push, Reply
+from vsync.core.under_way import UnderWay
 from vsync.ring.outputs import LogEvent, Stopped
 from vsync.service import Credentials, Service
 from vsync.services.status import StatusService
@@ -46,6 +47,7 @@ class FakeCore:
         self.view: View | None = None
         self.by_name: dict[str, Service] = {s.name: s for s in (*services, StatusService())}
         self.io_status: Callable[[], dict[str, Any]] = dict
+        self.under_way = UnderWay()
         self.opened: dict[int, Credentials] = {}
         self.closed: list[int] = []
         self.requests: list[tuple[int, int, str, str, Mapping[str, Any]]] = []

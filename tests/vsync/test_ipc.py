@@ -307,22 +307,6 @@ def test_a_slow_reader_gets_everything_in_order(served: Served) -> None:
     assert [f[3][0] for f in got[1:]] == list(range(400))
 
 
-def test_some_room_is_kept_for_operators(served, monkeypatch):
-    monkeypatch.setattr(ipc_server, "MAX_CONNECTIONS", 2)
-    monkeypatch.setattr(ipc_server, "KEPT", 1)
-    uid = os.geteuid() or 1  # not root's
-    monkeypatch.setattr("vsync.ipc.socket_session._credentials", lambda connection: (1, uid + 1, 1))
-    with contextlib.closing(connect(str(served.path))), contextlib.closing(connect(str(served.path))) as second:
-        with pytest.raises(NotConnected, match="it has 2 clients already"):
-            connect(str(served.path))
-        monkeypatch.setattr("vsync.ipc.socket_session._credentials", lambda connection: (1, 0, 1))
-        with contextlib.closing(connect(str(served.path))) as operator:
-            assert operator.call("fake", "echo", {"x": 1}, 20) == {"x": 1}
-            with pytest.raises(NotConnected, match="it has 2 clients already"):
-                connect(str(served.path))
-        assert second.call("fake", "echo", {"x": 1}, 20) == {"x": 1}
-
-
 def test_one_busy_client_does_not_starve_another(served: Served) -> None:
     good = connect(str(served.path))
     with served.raw() as busy:

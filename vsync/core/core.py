@@ -16,6 +16,7 @@ from typing import Any
 
 from vsync.core.commit_entry import as_view, compose, decode_payload
 from vsync.core.flight_recorder import RecordedEngine, Recorder
+from vsync.core.under_way import UnderWay
 from vsync.errors import Backpressure, MessageTooLarge, RequestFailed
 from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import node_list_of
@@ -117,6 +118,9 @@ class Core:
         )
         self._out: list[CoreOutput] = []
         self.sessions: dict[int, Credentials] = {}
+        self.under_way = UnderWay()
+        self._submitted = 0  # messages so far
+        self._asking: int | None = None  # the session whose request is being handled
         self._tokens = 0
         self._leave_by: int | None = None
         self._waiting = True  # not in a primary view since the start (wait_for_all)
@@ -192,6 +196,7 @@ class Core:
         if target is None:
             self.refuse(session, rid, "unknown_service", f"this node has no service {service!r}")
             return
+        self._asking = session
         try:
             target.request(session, rid, verb, args, now)
         except Backpressure as error:
@@ -200,7 +205,12 @@ class Core:
             self.refuse(session, rid, "too_large", str(error))
         except RequestFailed as error:
             self.refuse(session, rid, error.code, error.message, **error.more)
+        self._asking = None
         self._drain(now)
+
+    def release_sessions(self) -> list[int]:
+        """Return the sessions of ``under_way.held`` whose requests may be handed in again."""
+        return self.under_way.release(self._submitted - len(self.engine.queue))
 
     def spawned(self, service: str, ticket: int, exit_code: int | None, output: bytes, now: int) -> None:
         """A program that a service started has ended."""
@@ -251,7 +261,11 @@ class Core:
         return position(self.engine.ring.stable + 1, 0)
 
     def submit(self, payload: bytes, urgent: bool = False, safe: bool = False) -> None:
+        if self.engine.queue and self._asking in self.sessions:
+            uid, sent = self.sessions[self._asking].uid, self._submitted - len(self.engine.queue)
+            self.under_way.add(self._asking, uid, len(payload), self._submitted, sent)
         self.engine.submit(payload, self.now, urgent, safe)
+        self._submitted += 1
 
     def reply(self, session: int, rid: int, result: Any) -> None:
         if rid and session in self.sessions:

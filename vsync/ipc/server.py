@@ -2,7 +2,7 @@
 
 The server never blocks, and it limits its work in each turn. Whatever a client does – send nonsense, send nothing,
 not read – can end only its own connection. A client's end of file ends its session at once, so the locks of a
-killed client are free without any timeout.
+killed client are free without any timeout. ``room`` says who may stay, ``turns`` who is served next.
 """
 
 from __future__ import annotations
@@ -11,38 +11,43 @@ import contextlib
 import errno
 import fcntl
 import os
-import resource
 import select
 import shutil
 import socket
 import time
 from collections import deque
+from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
+from weakref import WeakValueDictionary
 
+from vsync import limits
+from vsync.clock import boot_us
 from vsync.errors import ProtocolError, TransportError
 from vsync.forked import close_in_child
 from vsync.ipc.framing import PROTOCOL_VERSION
 from vsync.ipc.lease_page import LeasePage
+from vsync.ipc.room import Room
 from vsync.ipc.sessions import SessionHost
 from vsync.ipc.socket_session import SocketSession
+from vsync.ipc.turns import UserQueue
 from vsync.logs import get_logger
 from vsync.service import Credentials
 
 __all__ = ["Server"]
 
-MAX_CONNECTIONS = 4096
-KEPT = 32  #: more connections and descriptors, for root and the daemon's user only
-OWN = 32  #: descriptors for the node itself: connections to other nodes, recordings, fence agents
 MAX_UNSENT = 16 << 20  #: bytes; a client that leaves more than this unread is disconnected
 PAUSE_UNSENT = 1 << 20  #: bytes; while more than this waits for a client to read, its requests wait too
 FRAMES_PER_TURN = 128  #: requests taken from all clients in one turn
 TURN_S = 0.005  #: a turn takes no more requests after this time: the token must not wait for clients
-FRAMES_PER_CLIENT = 16  #: of these, the most from one client before the next one
+USER_S = 0.001  #: after this time the next user is served
 ACCEPTS_PER_TURN = 16
+ENDS_PER_TURN = 4  #: connections that end in one turn even if that takes longer than ``TURN_S``
+SWEEP_US = 500_000  #: how often silent and slow connections are looked at, while there are any
 _RECEIVE = 1 << 16
 _EVENTS = 256  #: connections looked at in one turn
 _TEXT = {str}
+_T = TypeVar("_T")
 
 _log = get_logger("vsync.ipc")
 
@@ -59,7 +64,11 @@ class Server:
         self.sessions: dict[int, SocketSession] = {}
         self._host = host
         self._pages = (runtime_dir / f"{path.name}.pages").absolute()  # clients have other working directories
-        self._ready: deque[SocketSession] = deque()  # connections with whole frames that were not handled yet
+        self.sweep_at: int | None = None  #: when ``sweep`` is to be called, by ``boot_us``
+        self._room = Room()
+        self._queues: WeakValueDictionary[int, UserQueue] = WeakValueDictionary()  # of users with connections
+        self._ready: deque[UserQueue] = deque()  # users with whole frames that were not handled yet
+        self._logged: set[tuple[str, int]] = set()  # events and users since the last sweep
         self._epoll = select.epoll()  # of ``selectors`` the wrapping costs more than the system call
         self._connected: dict[int, SocketSession] = {}
         self._spare = os.open(os.devnull, os.O_RDONLY)
@@ -89,6 +98,7 @@ class Server:
 
     def turn(self) -> None:
         """Accept clients, read and pass on requests, as much as fits into one turn. Never blocks."""
+        gone: list[SocketSession] = []
         for fd, events in self._epoll.poll(0, _EVENTS):
             session = self._connected.get(fd)
             if session is None:
@@ -98,19 +108,51 @@ class Server:
             # An end or an error is neither; reading or writing, whichever is waited for, finds it.
             waits = session.events
             if waits & select.EPOLLOUT and events & ~select.EPOLLIN:
-                self.flush(session)
-            if waits & select.EPOLLIN and events & ~select.EPOLLOUT and session.open:
-                self._receive(session)
-        budget, limit = FRAMES_PER_TURN, time.monotonic() + TURN_S
-        while self._ready and budget > 0 and time.monotonic() < limit:
-            session = self._ready.popleft()
-            budget -= self._handle(session, min(budget, FRAMES_PER_CLIENT), limit)
+                self.flush(session, writable=True)
+            if waits & select.EPOLLIN and events & ~select.EPOLLOUT and session.open and not self._receive(session):
+                gone.append(session)
+        if gone:
+            for session in _for_a_turn(gone):  # the next poll reports the others again
+                self._close(session)
+        self._serve()
 
-    def flush(self, session: SocketSession) -> None:
+    def _serve(self) -> None:
+        """Handle requests, for the same time of each user."""
+        now = time.monotonic()
+        budget, end = FRAMES_PER_TURN, now + TURN_S
+        while self._ready and budget > 0 and now < end:
+            queue, limit = self._ready.popleft(), now + USER_S
+            while (queue.idle or queue.busy) and budget > 0 and now < limit:
+                budget -= self._handle(*queue.take(), limit)
+                now = time.monotonic()
+            if queue.idle or queue.busy:
+                self._ready.append(queue)
+            else:
+                queue.in_line = False
+
+    def sweep(self, now: int) -> None:
+        """Close connections that have sent no greeting in time, and slow ones that take too much memory."""
+        overdue, slow = self._room.overdue(now), self._room.too_slow(now)
+        for session in _for_a_turn(overdue):
+            self._receive(session)  # it may be the daemon that has stood still
+            if not session.queued:
+                self._warn("client_does_not_greet", session, silent=len(self._room.silent))
+                self.refuse(session, "silent", f"no greeting has come within {limits.GREETING_S} s")
+        for session, why in _for_a_turn(slow):
+            self._cut_off(session, why)
+        if overdue or slow:
+            self.sweep_at = now
+        else:
+            self._logged.clear()
+            self.sweep_at = now + SWEEP_US if self._room.silent or self._room.lagging else None
+
+    def flush(self, session: SocketSession, writable: bool = False) -> None:
         """Send what is queued for one session. A client that lets too much wait is disconnected."""
         if not session.open:
             return
-        if session.unsent:
+        if session.counted:
+            self._room.count_requests(session)
+        if session.unsent and (writable or not session.full):  # a full socket costs nothing
             try:
                 session.send_some()
             except ConnectionError:  # the client has gone; its last requests, such as a release, are still read
@@ -119,17 +161,32 @@ class Server:
             except OSError:
                 self._close(session)
                 return
+            session.full = session.unsent_size > 0
         if session.unsent_size > MAX_UNSENT:
-            _log.warning("client_does_not_read", **self._who(session), unsent=session.unsent_size)
-            self._close(session)
-        else:
-            self._listen_to(session)
+            self._cut_off(session, f"it has left more than {MAX_UNSENT} bytes unread")
+        elif session.unsent or session.paused or session.events != select.EPOLLIN:
+            self._note_lag(session)
+            self.listen_to(session)
+
+    def _cut_off(self, session: SocketSession, why: str) -> None:
+        _log.warning("client_does_not_read", **self._who(session), unsent=session.unsent_size, why=why)
+        self.refuse(session, "slow", f"this client is too slow: {why}")
+
+    def _note_lag(self, session: SocketSession) -> None:
+        if not session.buffered:
+            self._room.lagging.pop(session, None)
+        elif session not in self._room.lagging:
+            self._room.lagging[session] = boot_us()
+            self._sweep_soon()
+
+    def _sweep_soon(self) -> None:
+        if self.sweep_at is None:
+            self.sweep_at = boot_us() + SWEEP_US
 
     def refuse(self, session: SocketSession, code: str, text: str) -> None:
         """Close this connection, with a last frame that says why."""
         if session.open:
             session.farewell(code, text)
-            self.flush(session)
             self._close(session)
 
     def close(self, code: str, text: str) -> None:
@@ -172,20 +229,11 @@ class Server:
             session = SocketSession(self, connection)
             self._connected[connection.fileno()] = session
             self._epoll.register(connection, session.events)
-            if crowded := self._crowded(session):
-                _log.warning("too_many_connections", **self._who(session), limit=len(self._connected) - 1)
-                self.refuse(session, "busy", crowded)
-
-    def _crowded(self, session: SocketSession) -> str:
-        """Return why a new client must go; nothing if there is room for it."""
-        kept = 0 if session.credentials[1] in (0, os.geteuid()) else KEPT
-        if len(self._connected) > MAX_CONNECTIONS + KEPT - kept:
-            return f"it has {MAX_CONNECTIONS} clients already"
-        # All numbers below that of a new descriptor are in use. Each session takes one more for its lease page.
-        pages = len(self._connected) - len(self.sessions)
-        if session.connection.fileno() + pages >= resource.getrlimit(resource.RLIMIT_NOFILE)[0] - OWN - kept:
-            return "it has too few file descriptors for more clients (ulimit -n, LimitNOFILE)"
-        return ""
+            session.queue = self._queues.setdefault(session.uid, UserQueue())
+            self._sweep_soon()
+            if why := self._room.enter(session, boot_us()):
+                self._warn("too_many_connections", session, limit=len(self._connected) - 1, why=why)
+                self.refuse(session, "busy", why)
 
     def _turn_away(self, error: OSError) -> None:
         """Out of descriptors: accept the client with the spare one and close the connection. The listener would
@@ -198,43 +246,61 @@ class Server:
                 self._listener.accept()[0].close()
             self._spare = os.open(os.devnull, os.O_RDONLY)
 
-    def _receive(self, session: SocketSession) -> None:
-        # Not while frames wait: the socket's buffer then fills, and the client has to wait.
-        if session.decoder.has_frame():
-            return
+    def _receive(self, session: SocketSession) -> bool:
+        """Read from the socket once. Return false at its end."""
+        if session.queued:  # not while frames wait: the socket's buffer then fills, and the client has to wait
+            session.muted = True
+            self.listen_to(session)
+            return True
         try:
             data = session.connection.recv(_RECEIVE)
         except BlockingIOError:
-            return
+            return True
         except OSError:
-            data = b""
+            return False
         if not data:
-            self._close(session)
-            return
+            return False
         session.decoder.feed(data)
         if session.decoder.has_frame():
-            self._ready.append(session)
+            self._line_up(session, session.queue.idle)
+        else:
+            session.partial += len(data)
+            self._note_lag(session)
+        return True
+
+    def _line_up(self, session: SocketSession, line: deque[SocketSession]) -> None:
+        session.queued = True
+        line.append(session)
+        if not session.queue.in_line:
+            session.queue.in_line = True
+            self._ready.append(session.queue)
 
     def _handle(self, session: SocketSession, count: int, limit: float) -> int:
         """Handle up to ``count`` frames of one session until ``limit`` (monotonic seconds). Return how many."""
-        handled = 0
+        handled, more = 0, session.open
         try:
-            while session.open and handled < count:
-                frame = session.decoder.next()
-                if frame is None:
-                    return max(handled, 1)
+            while more and handled < count:
                 handled += 1
-                self._frame(session, frame)
+                self._frame(session, session.decoder.next())
                 session.paused = session.unsent_size > PAUSE_UNSENT
-                if session.paused or time.monotonic() >= limit:
+                more = not (session.paused or session.held) and session.open and session.decoder.has_frame()
+                if more and time.monotonic() >= limit:
                     break
         except ProtocolError as e:
             _log.warning("client_protocol_error", **self._who(session), error=str(e))
             self.refuse(session, "protocol", str(e))
-            return handled + 1
-        if session.open and not session.paused and session.decoder.has_frame():
-            self._ready.append(session)
-        return max(handled, 1)
+            return handled
+        if session.partial and session.open:
+            session.partial = 0
+            session.decoder.feed(b"")  # frees the memory of a long request
+            self._note_lag(session)
+        session.queued = more
+        if more:
+            session.queue.busy.append(session)
+        elif session.muted or session.paused:
+            session.muted = False
+            self.listen_to(session)
+        return handled
 
     def _frame(self, session: SocketSession, frame: list[Any]) -> None:
         if session.number == 0:
@@ -244,9 +310,23 @@ class Server:
             case [int(rid), str(service), str(verb), dict(args)] if rid >= 0 and type(rid) is int:
                 if args and set(map(type, args)) != _TEXT:
                     raise ProtocolError("the keys of a request's arguments must be text")
+                if rid:
+                    session.waiting += 1
+                    if session.waiting > limits.FREE_REQUESTS and not self._may_wait(session, rid, service, verb):
+                        return
                 self._host.session_request(session.number, rid, service, verb, args)
             case _:
                 raise ProtocolError("a request must be [rid >= 0, service, verb, {arguments}]")
+
+    def _may_wait(self, session: SocketSession, rid: int, service: str, verb: str) -> bool:
+        """Count a request for its user. Refuse it and return false if that user has too many without a reply."""
+        self._room.count_requests(session)
+        why = self._room.requests.refusal(session.uid, 0)
+        if not why or (service, verb) in self._host.releasing:
+            return True
+        self._warn("too_many_requests", session, why=why)
+        self._host.session_reply(session.number, rid, False, {"code": "too_many", "message": why})
+        return False
 
     def _hello(self, session: SocketSession, frame: list[Any]) -> None:
         match frame:
@@ -263,6 +343,7 @@ class Server:
             # Without the page the session could never hold a valid lock.
             raise ProtocolError(f"no file for its lease can be made in {self._pages}: {e.strerror}") from e
         session.number = number
+        del self._room.silent[session]
         self.sessions[number] = session
         self._host.session_opened(session, Credentials(pid, uid, gid, name[:64]))
 
@@ -270,8 +351,8 @@ class Server:
         if not session.open:
             return
         session.open = False
-        with contextlib.suppress(ValueError):
-            self._ready.remove(session)
+        session.unsent.clear()
+        self._room.leave(session)
         self._epoll.unregister(session.connection)
         del self._connected[session.connection.fileno()]
         session.connection.close()
@@ -280,21 +361,38 @@ class Server:
         if self.sessions.pop(session.number, None) is not None:
             self._host.session_closed(session.number)
 
-    def _listen_to(self, session: SocketSession) -> None:
-        """Wait for what the session can do next: write if replies wait, and read unless it is paused."""
-        if session.paused and session.unsent_size <= PAUSE_UNSENT:
-            session.paused = False
-            if session.decoder.has_frame():
-                self._ready.append(session)
-        events = 0 if session.paused else select.EPOLLIN
-        if session.unsent:
-            events |= select.EPOLLOUT
+    def listen_to(self, session: SocketSession) -> None:
+        """Wait for what the session can do next: write if replies wait, and read unless its requests wait."""
+        if not session.open:
+            return
+        session.paused = session.paused and session.unsent_size > PAUSE_UNSENT
+        stopped = session.paused or session.held
+        if not stopped and not session.queued and session.decoder.has_frame():
+            self._line_up(session, session.queue.busy)
+        events = (0 if stopped or session.muted else select.EPOLLIN) | (select.EPOLLOUT if session.full else 0)
+        events = events or select.EPOLLET  # the end of a connection is always reported; like this only once
         if events != session.events:
             session.events = events
             self._epoll.modify(session.connection, events)
 
+    def _warn(self, event: str, session: SocketSession, **fields: Any) -> None:
+        """Log an event once for each user between two sweeps, as there may be thousands."""
+        if (event, session.uid) not in self._logged:
+            self._logged.add((event, session.uid))
+            self._sweep_soon()
+            _log.warning(event, **self._who(session), **fields)
+
     def _who(self, session: SocketSession) -> dict[str, int]:
         return {"session": session.number, "pid": session.credentials[0], "uid": session.credentials[1]}
+
+
+def _for_a_turn(ending: Iterable[_T]) -> Iterator[_T]:
+    """Yield as many as the caller can end in one turn."""
+    limit = time.monotonic() + TURN_S
+    for count, each in enumerate(ending):
+        if count >= ENDS_PER_TURN and time.monotonic() >= limit:
+            return
+        yield each
 
 
 def _lock(path: Path) -> int:

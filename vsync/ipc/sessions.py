@@ -10,7 +10,10 @@ from vsync.ipc.framing import PROTOCOL_VERSION
 from vsync.ipc.lease_page import LeasePage
 from vsync.service import Credentials
 
-__all__ = ["LocalHost", "Session", "SessionHost"]
+__all__ = ["Encoded", "LocalHost", "Session", "SessionHost"]
+
+#: The pushes of one list of outputs, by service, kind and ``id`` of the data: many sessions may get the same one.
+Encoded = dict[tuple[str, str, int], bytes]
 
 
 class Session(ABC):
@@ -18,7 +21,7 @@ class Session(ABC):
 
     number = 0
     page: LeasePage | None = None  #: ``None`` in the same process
-    _put: Callable[[list[Any]], None]  #: queues a frame
+    _put: Callable[[list[Any]], object]  #: queues a frame
 
     def welcome(self, body: Mapping[str, Any]) -> None:
         """Queue the first frame."""
@@ -29,9 +32,12 @@ class Session(ABC):
         """Queue the reply to request ``rid``."""
         self._put([rid, ok, data])
 
-    def push(self, service: str, kind: str, data: Any) -> None:
+    def push(self, service: str, kind: str, data: Any, encoded: Encoded) -> None:
         """Queue an unsolicited event."""
         self._put([0, service, kind, data])
+
+    def hold(self, held: bool) -> None:  # noqa: B027 - the program that runs a node is never held
+        """Take no more requests of this session, or take them again."""
 
     @abstractmethod
     def lease(self, generation: int, deadline: int) -> None:
@@ -49,6 +55,8 @@ class Session(ABC):
 class SessionHost(Protocol):
     """The node, for sessions that its own thread serves."""
 
+    releasing: frozenset[tuple[str, str]]  #: service and verb of the requests that no limit refuses
+
     def new_session(self) -> int:
         """A number that no other session of this node has had."""
         ...
@@ -58,6 +66,9 @@ class SessionHost(Protocol):
 
     def session_request(self, session: int, rid: int, service: str, verb: str, args: dict[str, Any]) -> None:
         """A well-formed request."""
+
+    def session_reply(self, session: int, rid: int, ok: bool, data: Any) -> None:
+        """Reply to a request that no service gets."""
 
     def session_closed(self, session: int) -> None:
         """The session is over; called once, also when the node closed it."""

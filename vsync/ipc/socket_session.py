@@ -10,12 +10,13 @@ from collections import deque
 from typing import TYPE_CHECKING, Any
 
 from vsync.errors import ProtocolError
-from vsync.ipc.framing import Decoder, encode
-from vsync.ipc.sessions import Session
+from vsync.ipc.framing import MAX_IPC_FRAME, Decoder, encode
+from vsync.ipc.sessions import Encoded, Session
 from vsync.logs import get_logger
 
 if TYPE_CHECKING:
     from vsync.ipc.server import Server
+    from vsync.ipc.turns import UserQueue
 
 __all__ = ["SocketSession"]
 
@@ -28,16 +29,47 @@ _log = get_logger("vsync.ipc")
 class SocketSession(Session):
     """One connection, and one session after its first frame. Until then its ``number`` is 0."""
 
+    queue: UserQueue  #: that of its user; the server sets it
+
     def __init__(self, server: Server, connection: socket.socket) -> None:
         self.connection = connection
         self.decoder = Decoder()
         self.credentials = _credentials(connection)
+        self.uid = self.credentials[1]
         self.events = select.EPOLLIN
         self.open = True
         self.paused = False  #: no requests are taken until the client has read its replies
+        self.held = False  #: no requests are taken until its messages have left
+        self.queued = False  #: it is in ``queue``
+        self.muted = False  #: the socket is not read until the requests that have come are handled
+        self.full = False  #: the last send has left something, so the next waits until the socket has room
+        self.waiting = 0  #: requests without a reply ..
+        self.counted = 0  #: .. and those of them that count for its user
+        self.partial = 0  #: bytes that have come of a request that is not whole yet
         self._server = server
-        self.unsent: deque[bytes] = deque()
+        self.unsent: deque[bytes | memoryview] = deque()  #: frames; a view is the rest of one
         self.unsent_size = 0
+
+    @property
+    def buffered(self) -> int:
+        """Bytes that the daemon keeps until the client reads, or writes on."""
+        return self.unsent_size + self.partial
+
+    def reply(self, rid: int, ok: bool, data: Any) -> None:
+        self.waiting -= 1
+        self._put([rid, ok, data])
+
+    def push(self, service: str, kind: str, data: Any, encoded: Encoded) -> None:
+        key = service, kind, id(data)
+        if key in encoded:
+            self.unsent.append(encoded[key])
+            self.unsent_size += len(encoded[key])
+        elif frame := self._put([0, service, kind, data]):
+            encoded[key] = frame
+
+    def hold(self, held: bool) -> None:
+        self.held = held
+        self._server.listen_to(self)
 
     def lease(self, generation: int, deadline: int) -> None:
         if self.page is not None:
@@ -55,29 +87,37 @@ class SocketSession(Session):
         self._server.refuse(self, code, text)
 
     def farewell(self, code: str, text: str) -> None:
-        """Queue the last frame."""
-        self._put(["error", code, text])
+        """Send the last frame. It takes the place of the frames for which the socket has no room."""
+        with contextlib.suppress(OSError):
+            if self.unsent:
+                self.send_some()
+            if self.unsent:
+                # The client does not read. A larger buffer takes the rest of the present frame, and the reason.
+                self.connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, MAX_IPC_FRAME)
+            rest = self.unsent[0] if self.unsent and isinstance(self.unsent[0], memoryview) else b""
+            self.connection.send(b"".join((rest, encode(["error", code, text]))))
 
-    def _put(self, frame: list[Any]) -> None:
+    def _put(self, frame: list[Any]) -> bytes:
+        """Queue a frame. Return its bytes; none if it is dropped."""
         if not self.open:
-            return
+            return b""
         try:
             data = encode(frame)
         except (ProtocolError, TypeError, ValueError, OverflowError) as e:
             # The mistake of a service, not of the client, whose call must not stay without a reply.
             _log.error("answer_not_sent", session=self.number, error=str(e))
             if not (isinstance(frame[0], int) and frame[0] > 0):
-                return
+                return b""
             data = encode([frame[0], False, {"code": "too_large", "message": f"the reply cannot be sent: {e}"}])
         self.unsent.append(data)
         self.unsent_size += len(data)
+        return data
 
     def send_some(self) -> None:
         """One non-blocking send of what is queued. Raises ``OSError`` when the connection is broken."""
         data = self.unsent.popleft()
-        if self.unsent and len(data) < _SEND:
-            parts = [data]
-            size = len(data)
+        parts, size = [data], len(data)
+        if self.unsent and size < _SEND:
             while self.unsent and size < _SEND:
                 parts.append(self.unsent.popleft())
                 size += len(parts[-1])
@@ -87,8 +127,10 @@ class SocketSession(Session):
         except BlockingIOError:
             sent = 0
         self.unsent_size -= sent
-        if sent < len(data):
-            self.unsent.appendleft(data[sent:])
+        while size > sent:
+            part = parts.pop()
+            size -= len(part)
+            self.unsent.appendleft(part if size >= sent else memoryview(part)[sent - size :])
 
 
 def _credentials(connection: socket.socket) -> tuple[int, int, int]:

@@ -31,9 +31,10 @@ from vsync.clock import boot_us
 from vsync.core.core import Core, Push, Reply, StoreIncarnation, WriteRecording
 from vsync.errors import NotConnected, VsyncError
 from vsync.ipc.server import Server
-from vsync.ipc.sessions import Session
+from vsync.ipc.sessions import Encoded, Session
 from vsync.logs import get_logger
 from vsync.ring.outputs import LogEvent, Persist, Send, SendOnce, Stopped, StoreLease, UpdatePeers
+from vsync.runtime.leases import Leases
 from vsync.runtime.recordings import Recordings
 from vsync.runtime.state_directory import Storage
 from vsync.runtime.subprocesses import Subprocesses
@@ -43,8 +44,6 @@ from vsync.transport import Transport
 __all__ = ["Loop"]
 
 CALLS_PER_TURN = 256
-LEASE_PASS_US = 10_000  #: a session without a reply has its lease published this often
-LEASE_STEP_US = 50_000  #: a deadline that moves by less is not published
 
 _log = get_logger("vsync.node")
 
@@ -76,13 +75,14 @@ class Loop:
         self._ring: Callable[[], None] = partial(os.eventfd_write, self._wake, 1)
         weakref.finalize(self._ring, os.close, self._wake).atexit = False
         services = core.by_name.values()
-        self._leases = next((service.lease for service in services if service.lease is not None), None)
+        leases = (Leases(s.lease, s.common_lease, lambda: core.config.timing) for s in services if s.lease)
+        self._leases = next(leases, None)
+        self._held = core.under_way.held
+        self.releasing = frozenset((service.name, verb) for service in services for verb in service.releasing)
         self._warnings = frozenset[str]().union(*(service.warnings for service in services))
         self._alarms = frozenset[str]().union(*(service.alarms for service in services))
-        self._published: dict[int, tuple[int, int]] = {}
         self._unsent: dict[int, Session] = {}  # sessions with something to send
         self._publish_all = True
-        self._last_pass = 0
         self._core_due: int | None = None
         self.counters = dict.fromkeys(("turns", "persists", "requests", "sessions_opened"), 0)
         self._core_asked = False  # ``_core_due`` is valid: no input has come since
@@ -175,8 +175,12 @@ class Loop:
         if self._server is not None and (self._server.backlog or self._server.fileno() in ready):
             self._server.turn()
         self._fire()
-        self._publish()
+        if self._leases is not None:
+            self._leases.publish(self._sessions, self._unsent, self._publish_all, boot_us())
+            self._publish_all = False
         self._flush()
+        if self._held:
+            self._release_sessions()
 
     def _poll(self, patience: int) -> list[tuple[Any, int]]:
         """Return what is ready within this many milliseconds; -1: wait without a limit."""
@@ -190,7 +194,8 @@ class Loop:
         """
         if self._calls or (self._server is not None and self._server.backlog):
             return 0
-        deadlines = [d for d in (self._core_deadline(), self._transport.next_deadline()) if d is not None]
+        sweep = self._server.sweep_at if self._server is not None else None
+        deadlines = [d for d in (self._core_deadline(), self._transport.next_deadline(), sweep) if d is not None]
         return max(0, (min(deadlines) - boot_us() + 999) // 1000) if deadlines else -1
 
     def _core_deadline(self) -> int | None:
@@ -219,6 +224,8 @@ class Loop:
         if deadline is not None and deadline <= now:
             self._core.fire(now)
             self._carry_out()
+        if self._server is not None and self._server.sweep_at is not None and self._server.sweep_at <= now:
+            self._server.sweep(now)
 
     def _run_calls(self) -> None:
         calls = [self._calls.popleft() for _ in range(min(CALLS_PER_TURN, len(self._calls)))]
@@ -229,16 +236,17 @@ class Loop:
     def _carry_out(self) -> None:
         """Carry out the outputs of the core. Called after each of its inputs."""
         self._core_asked = False
+        encoded: Encoded = {}
         for output in self._core.take_outputs():
             kind = type(output)
             if isinstance(output, Send):
                 self._transport.send(output.to, output.frame)
             elif isinstance(output, Reply):
-                self._reply(output.session, output.rid, output.ok, output.data)
+                self.session_reply(output.session, output.rid, output.ok, output.data)
             elif isinstance(output, Push):
                 self._publish_all = True
                 if (session := self._sessions.get(output.session)) is not None:
-                    session.push(output.service, output.kind, output.data)
+                    session.push(output.service, output.kind, output.data, encoded)
                     self._unsent[output.session] = session
             elif isinstance(output, Persist):
                 self.counters["persists"] += 1
@@ -276,20 +284,10 @@ class Loop:
         with contextlib.suppress(NotConnected):
             self.post(report)
 
-    def _publish(self) -> None:
-        if self._leases is None:
-            return
-        now = boot_us()
-        everybody = self._publish_all or now - self._last_pass >= LEASE_PASS_US
-        if everybody:
-            self._publish_all = False
-            self._last_pass = now
-        for number, session in (self._sessions if everybody else self._unsent).items():
-            generation, deadline = self._leases(number)
-            before = self._published.get(number, (0, 0))
-            if generation != before[0] or not 0 <= deadline - before[1] < LEASE_STEP_US:
-                self._published[number] = (generation, deadline)
-                session.lease(generation, deadline)
+    def _release_sessions(self) -> None:
+        for number in self._core.release_sessions():
+            if (session := self._sessions.get(number)) is not None:
+                session.hold(False)
 
     def _flush(self) -> None:
         while self._unsent:
@@ -340,18 +338,21 @@ class Loop:
             self.counters["requests"] += 1
             self._core.request(session, rid, service, verb, args, boot_us())
             self._carry_out()
+            if session in self._held:
+                self._sessions[session].hold(True)
 
     def session_closed(self, session: int) -> None:
         """The session is over."""
         self._unsent.pop(session, None)
-        self._published.pop(session, None)
+        if self._leases is not None:
+            self._leases.published.pop(session, None)
         with self._lock:
             self._adopted.pop(session, None)
         if self._sessions.pop(session, None) is not None and self._ended is None:
             self._core.close_session(session, boot_us())
             self._carry_out()
 
-    def _reply(self, session: int, rid: int, ok: bool, data: Any) -> None:
+    def session_reply(self, session: int, rid: int, ok: bool, data: Any) -> None:
         """Reply to a request, if the client is still there."""
         if rid and (target := self._sessions.get(session)) is not None:
             target.reply(rid, ok, data)
@@ -362,11 +363,11 @@ class Loop:
 
         def done(ok: bool, data: dict[str, Any]) -> None:
             with contextlib.suppress(NotConnected):
-                self.post(partial(self._reply, session, rid, ok, data))
+                self.post(partial(self.session_reply, session, rid, ok, data))
 
         if self._recordings is None:
             off = "the flight recorder is off: set [daemon] recorder_mb, or give the node a state directory"
-            self._reply(session, rid, False, {"code": "off", "message": off})
+            self.session_reply(session, rid, False, {"code": "off", "message": off})
         else:
             self._recordings.start("asked", done)
 

@@ -1,0 +1,45 @@
+"""Each user's share of the send queue. Pure.
+
+A session that submits a message beyond its user's share is *held*: the node takes no more of its requests until the
+messages ahead of that one have left. So an overload waits in the sockets of those who cause it, and the queue stays
+short for all others. A *place* is the number of messages that the node has submitted before.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from itertools import takewhile
+
+from vsync import limits
+
+__all__ = ["UnderWay"]
+
+
+class UnderWay:
+    """The messages that requests have put behind others in the send queue."""
+
+    def __init__(self) -> None:
+        self.held: dict[int, int] = {}  #: sessions, each with the place that it waits for, lowest first
+        self._messages: deque[tuple[int, int, int]] = deque()  #: place, user, bytes
+        self._used: dict[int, tuple[int, int]] = {}  #: by user: messages, bytes
+
+    def add(self, session: int, uid: int, size: int, place: int, sent: int) -> None:
+        """Count a message of ``size`` bytes. ``sent`` messages have left the queue so far."""
+        while self._messages and self._messages[0][0] <= sent:
+            _, user, left = self._messages.popleft()
+            count, total = self._used[user]
+            self._used[user] = count - 1, total - left
+        if not self._messages:
+            self._used.clear()
+        self._messages.append((place, uid, size))
+        count, total = self._used.get(uid, (0, 0))
+        self._used[uid] = count + 1, total + size
+        if count + 1 >= limits.MESSAGES or total + size >= limits.MESSAGE_BYTES:
+            self.held.setdefault(session, place)
+
+    def release(self, sent: int) -> list[int]:
+        """Return the sessions that may go on now that ``sent`` messages have left."""
+        free = list(takewhile(lambda session: self.held[session] <= sent, self.held))
+        for session in free:
+            del self.held[session]
+        return free
