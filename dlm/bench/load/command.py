@@ -6,6 +6,7 @@ import json
 from collections.abc import Callable, Iterator
 from dataclasses import asdict
 
+from dlm.bench.load.clients import many_clients, overload
 from dlm.bench.load.locks import many_locks
 from dlm.bench.load.watching import LoadRow
 from dlm.bench.measuring import Bench
@@ -20,6 +21,8 @@ LOAD = "load"  #: all parts
 #: Each part yields its rows: of all sizes with ``bench.options.full``, else of the smallest.
 PARTS: dict[str, Callable[[Bench], Iterator[LoadRow]]] = {
     "load-locks": many_locks,
+    "load-clients": many_clients,
+    "load-overload": overload,
 }
 _LINE = "{:<40} {:>9} {:>9} {:>10} {:>12}  {}"
 

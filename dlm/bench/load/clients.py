@@ -1,0 +1,122 @@
+"""The rows of the load table about many clients, and about more requests than a node can serve."""
+
+from __future__ import annotations
+
+import itertools
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import vsync
+from dlm.bench.load.crowd import Crowd, Member
+from dlm.bench.load.watching import LoadRow, Watched, watched
+from dlm.bench.lockers import Holder
+from dlm.bench.measuring import Bench
+from dlm.modes import EX, NL, PR
+
+__all__ = ["many_clients", "overload"]
+
+CLIENTS = (50, 500, 2000)
+LOCKS = 5  #: of each client
+IDLE_S = 2.0  #: one lease
+NAMES = [f"overload/{number}" for number in range(500)]
+UNDER_WAY = (128, 512, 2048)  #: requests; the peak is the best throughput of these
+PEAK_S = 1.0
+OVERLOAD_S = 4.0
+TIMES = 10
+STATUS_PACE_S = 0.1
+
+
+def many_clients(bench: Bench) -> Iterator[LoadRow]:
+    """Yield the rows. Raises ``VsyncError``."""
+    with watched(bench.transport) as scene:
+        for count in CLIENTS if bench.options.full else CLIENTS[:1]:
+            yield from _come_and_go(scene, count)
+
+
+def _come_and_go(scene: Watched, count: int) -> Iterator[LoadRow]:
+    with closing(Crowd()) as crowd, vsync.connect(scene.cluster["a"].url) as operator:
+        before = operator.status()["io"]["sessions"]
+        with scene.measure("clients: connect at once", count) as row:
+            crowd.connect(scene.cluster["a"].socket, count)
+        yield row
+        with scene.measure(f"clients: take {LOCKS} locks each", count) as row:
+            for member in crowd.members.values():
+                for h in itertools.islice(member.handles, LOCKS):
+                    member.ask("lock", {"h": h, "name": b"%d/%d/%d" % (count, member.number, h), "mode": EX})
+                member.send()
+            crowd.settle()
+        yield row
+        with scene.measure("clients: leases are renewed", count) as row:
+            time.sleep(IDLE_S)
+        yield row
+        with scene.measure("clients: die at once", count) as row:
+            crowd.close()
+            scene.cluster.wait(lambda: operator.status()["io"]["sessions"] <= before, "sessions have not ended")
+        yield row
+
+
+def overload(bench: Bench) -> Iterator[LoadRow]:
+    """Yield the rows. Every request needs the ring, as its name is shared. Raises ``VsyncError``."""
+    for count in CLIENTS if bench.options.full else CLIENTS[:1]:
+        with (
+            watched(bench.transport) as scene,
+            Holder(scene.cluster["a"].url) as here,
+            Holder(scene.cluster["b"].url) as there,
+            closing(Crowd()) as crowd,
+            ThreadPoolExecutor(1) as thread,
+        ):
+            here.lock(NAMES, NL)
+            there.lock(NAMES, NL)
+            crowd.connect(scene.cluster["a"].socket, count)
+            peak = max(_paced(crowd, under_way) for under_way in UNDER_WAY)
+            with scene.measure(f"overload: {TIMES} times the peak, clients", count) as row:
+                status = thread.submit(_slowest_status, scene.cluster["a"].url)
+                rate = _flooded(crowd, TIMES * peak)
+            row.note = f"{rate:.0f} requests/s, {rate / peak:.0%} of the peak; status {status.result():.2f} s"
+        yield row
+
+
+def _lock_and_unlock(member: Member, times: int) -> None:
+    name = NAMES[member.number % len(NAMES)].encode()
+    for h in itertools.islice(member.handles, times):
+        member.ask("lock", {"h": h, "name": name, "mode": PR})
+        member.ask("unlock", {"h": h})
+    member.send()
+
+
+def _paced(crowd: Crowd, under_way: int) -> float:
+    """Return the replies per second if so many requests are under way."""
+    members, before, began = itertools.cycle(crowd.members.values()), crowd.replies, time.monotonic()
+    asked = 0
+    while time.monotonic() < began + PEAK_S:
+        while asked < crowd.replies - before + under_way:
+            _lock_and_unlock(next(members), 1)
+            asked += 2
+        crowd.read(PEAK_S)
+    crowd.settle()
+    return asked / (time.monotonic() - began)
+
+
+def _flooded(crowd: Crowd, rate: float) -> float:
+    """Return the replies per second if ``rate`` requests come each second, whatever becomes of them."""
+    members, before, began = itertools.cycle(crowd.members.values()), crowd.replies, time.monotonic()
+    asked = 0
+    while (passed := time.monotonic() - began) < OVERLOAD_S:
+        while asked < rate * passed:
+            _lock_and_unlock(next(members), TIMES)
+            asked += 2 * TIMES
+        crowd.read(0.005)
+    return (crowd.replies - before) / passed
+
+
+def _slowest_status(url: str) -> float:
+    """Return the most seconds that it takes to connect and get the status, as ``vsync status`` does."""
+    slowest, end = 0.0, time.monotonic() + OVERLOAD_S
+    while (began := time.monotonic()) < end:
+        with vsync.connect(url) as operator:
+            operator.status()
+        slowest = max(slowest, time.monotonic() - began)
+        time.sleep(STATUS_PACE_S)
+    return slowest
