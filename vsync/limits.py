@@ -32,7 +32,7 @@ GROUPS = Limit("group memberships", 50_000, 100_000)
 WATCHES = Limit("group watches", 50_000, 100_000)
 MEMORY = Limit("bytes in the buffers of slow connections", 256 << 20, 1 << 30)
 
-MESSAGES = 512  #: of one user, operators too, that wait for the token; beyond that its sending sessions wait ..
+MESSAGES = 256  #: of one user, operators too, that wait for the token; beyond that its sending sessions wait ..
 MESSAGE_BYTES = 4 << 20  #: .. and beyond so many bytes in them
 KEPT_CONNECTIONS = 1000  #: beyond ``CONNECTIONS.node``, for operators
 FREE_REQUESTS = 16  #: waiting requests that each session may have beside its user's share

@@ -94,7 +94,8 @@ def test_each_user_has_a_share_of_connections_and_places_are_kept_for_operators(
         host.client(ROOT)
     first.close()
     until(lambda: host.core.closed)
-    assert works(host.client(ANN)) and works(second)
+    assert works(host.client(ANN))
+    assert works(second)
 
 
 def test_silent_connections_lock_nobody_else_out_and_are_closed(start, monkeypatch):
@@ -132,7 +133,8 @@ def test_waiting_requests_have_a_share_that_replies_and_ends_give_back(start):
     assert refused.value.code == "too_many"
     greedy.call("fake", "push", {"kind": "k", "data": 1}, 20)
     other.start("fake", "silence", {})
-    assert works(modest) and works(other)
+    assert works(modest)
+    assert works(other)
     host.output(Reply(1, 1, True, None))
     waiting[0].result(20)
     assert works(greedy)
@@ -149,7 +151,8 @@ def test_a_client_that_does_not_read_is_told_why_it_was_cut_off(start):
     host.output(*[Push(1, "fake", "k", bytes(10_000))] * 2000)
     until(lambda: host.core.closed)
     *pushes, last = read_frames(stuck)
-    assert pushes and all(push == [0, "fake", "k", bytes(10_000)] for push in pushes)
+    assert pushes
+    assert all(push == [0, "fake", "k", bytes(10_000)] for push in pushes)
     assert last == ["error", "slow", "this client is too slow: it has left more than 16777216 bytes unread"]
 
 
@@ -170,16 +173,29 @@ def test_half_a_request_counts_as_memory(start):
     assert read_frames(stuck)[-1][:2] == ["error", "slow"]
 
 
-@pytest.mark.parametrize(("uid", "ahead"), [(BOB, server.FRAMES_PER_TURN), (ANN, 150 * turns.FRAMES_IF_IDLE + 80)])
-def test_a_single_request_does_not_wait_behind_a_flood(start, uid, ahead):
+@pytest.mark.parametrize(("uid", "burst"), [(BOB, 2), (BOB, 40), (ANN, 40)])
+def test_a_single_request_does_not_wait_behind_a_flood(start, uid, burst):
     host = start()
     flood, single = [host.greeted(ANN) for _ in range(150)], host.client(uid)
     with host.standing_still():
         for connection in flood:
-            connection.sendall(encode([0, "fake", "silence", {}]) * 40)
+            connection.sendall(encode([0, "fake", "silence", {}]) * burst)
         single.post("fake", "single", {})
-    until(lambda: len(host.core.requests) == 150 * 40 + 1)
-    assert [request[3] for request in host.core.requests].index("single") <= ahead
+    until(lambda: len(host.core.requests) == 150 * burst + 1)
+    assert [request[3] for request in host.core.requests].index(
+        "single"
+    ) <= server.FRAMES_PER_TURN + turns.FRAMES_IF_BUSY
+
+
+def test_a_request_does_not_wait_behind_the_greetings_of_its_user(start):
+    host = start()
+    coming, single, opened = [host.silent(ANN) for _ in range(200)], host.client(ANN), []
+    host.core.on_request = lambda *_: opened.append(len(host.core.opened) - 1)
+    with host.standing_still():
+        for connection in coming:
+            connection.sendall(HELLO)
+        single.post("fake", "single", {})
+    assert until(lambda: opened)[0] <= server.FRAMES_PER_TURN
 
 
 def test_clients_that_die_together_are_closed_in_portions(start):
@@ -207,7 +223,8 @@ def test_a_held_session_waits_alone_and_loses_no_request(start):
     sender.sendall(encode([0, "fake", "silence", {}]) * 10)
     sender.close()
     until(lambda: host.core.requests)
-    assert works(other) and works(other)
+    assert works(other)
+    assert works(other)
     assert [request[0] for request in host.core.requests] == [1, 2, 2]
     host.loop.post(lambda: sent.insert(0, 5))
     until(lambda: host.core.closed)

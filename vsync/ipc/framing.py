@@ -50,6 +50,13 @@ class Decoder:
         size = int.from_bytes(self._data[self._at : self._at + _HEAD], "big")
         return rest >= size or size > MAX_IPC_FRAME
 
+    def has_more_than(self, frames: int) -> bool:
+        """True if something has come behind the next ``frames`` frames."""
+        at = self._at
+        for _ in range(frames):
+            at += _HEAD + int.from_bytes(self._data[at : at + _HEAD], "big")
+        return at < len(self._data)
+
     def next(self) -> Any:
         """Return the next frame, ``None`` if there is none yet. Raises ``ProtocolError`` for bytes that are no
         frame.

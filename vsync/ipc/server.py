@@ -9,11 +9,9 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import os
 import select
 import shutil
-import socket
 import time
 from collections import deque
 from collections.abc import Iterable, Iterator
@@ -27,10 +25,11 @@ from vsync.errors import ProtocolError, TransportError
 from vsync.forked import close_in_child
 from vsync.ipc.framing import PROTOCOL_VERSION
 from vsync.ipc.lease_page import LeasePage
+from vsync.ipc.listener import listen, lock
 from vsync.ipc.room import Room
 from vsync.ipc.sessions import SessionHost
 from vsync.ipc.socket_session import SocketSession
-from vsync.ipc.turns import UserQueue
+from vsync.ipc.turns import FRAMES_IF_LIGHT, UserQueue
 from vsync.logs import get_logger
 from vsync.service import Credentials
 
@@ -45,7 +44,7 @@ ACCEPTS_PER_TURN = 16
 ENDS_PER_TURN = 4  #: connections that end in one turn even if that takes longer than ``TURN_S``
 SWEEP_US = 500_000  #: how often silent and slow connections are looked at, while there are any
 _RECEIVE = 1 << 16
-_EVENTS = 256  #: connections looked at in one turn
+_EVENTS = 512  #: connections looked at in one turn
 _TEXT = {str}
 _T = TypeVar("_T")
 
@@ -66,7 +65,9 @@ class Server:
         self._pages = (runtime_dir / f"{path.name}.pages").absolute()  # clients have other working directories
         self.sweep_at: int | None = None  #: when ``sweep`` is to be called, by ``boot_us``
         self._room = Room()
-        self._queues: WeakValueDictionary[int, UserQueue] = WeakValueDictionary()  # of users with connections
+        # By user, and whether they have greeted: a session is dear to open, and must not delay those that are open.
+        self._queues: WeakValueDictionary[tuple[int, bool], UserQueue] = WeakValueDictionary()
+        self._gone: dict[SocketSession, None] = {}  # their clients have ended, and they are still to be closed
         self._ready: deque[UserQueue] = deque()  # users with whole frames that were not handled yet
         self._logged: set[tuple[str, int]] = set()  # events and users since the last sweep
         self._epoll = select.epoll()  # of ``selectors`` the wrapping costs more than the system call
@@ -74,8 +75,8 @@ class Server:
         self._spare = os.open(os.devnull, os.O_RDONLY)
         try:
             path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
-            self._lock = _lock(path)
-            self._listener = _listen(path)
+            self._lock = lock(path)
+            self._listener = listen(path)
             shutil.rmtree(self._pages, ignore_errors=True)  # pages of a daemon that was killed
             self._pages.mkdir(mode=0o755, parents=True)
         except OSError as e:
@@ -93,12 +94,11 @@ class Server:
 
     @property
     def backlog(self) -> bool:
-        """True if requests wait that did not fit into the last turn."""
-        return bool(self._ready)
+        """True if requests or ends wait that did not fit into the last turn."""
+        return bool(self._ready or self._gone)
 
     def turn(self) -> None:
         """Accept clients, read and pass on requests, as much as fits into one turn. Never blocks."""
-        gone: list[SocketSession] = []
         for fd, events in self._epoll.poll(0, _EVENTS):
             session = self._connected.get(fd)
             if session is None:
@@ -110,9 +110,10 @@ class Server:
             if waits & select.EPOLLOUT and events & ~select.EPOLLIN:
                 self.flush(session, writable=True)
             if waits & select.EPOLLIN and events & ~select.EPOLLOUT and session.open and not self._receive(session):
-                gone.append(session)
-        if gone:
-            for session in _for_a_turn(gone):  # the next poll reports the others again
+                self._gone[session] = None
+                self._mute(session)
+        if self._gone:
+            for session in _for_a_turn(list(self._gone)):
                 self._close(session)
         self._serve()
 
@@ -122,10 +123,10 @@ class Server:
         budget, end = FRAMES_PER_TURN, now + TURN_S
         while self._ready and budget > 0 and now < end:
             queue, limit = self._ready.popleft(), now + USER_S
-            while (queue.idle or queue.busy) and budget > 0 and now < limit:
+            while (queue.light or (queue.busy and not queue.held)) and budget > 0 and now < limit:
                 budget -= self._handle(*queue.take(), limit)
                 now = time.monotonic()
-            if queue.idle or queue.busy:
+            if queue.light or (queue.busy and not queue.held):
                 self._ready.append(queue)
             else:
                 queue.in_line = False
@@ -166,7 +167,7 @@ class Server:
             self._cut_off(session, f"it has left more than {MAX_UNSENT} bytes unread")
         elif session.unsent or session.paused or session.events != select.EPOLLIN:
             self._note_lag(session)
-            self.listen_to(session)
+            self._listen_to(session)
 
     def _cut_off(self, session: SocketSession, why: str) -> None:
         _log.warning("client_does_not_read", **self._who(session), unsent=session.unsent_size, why=why)
@@ -182,6 +183,15 @@ class Server:
     def _sweep_soon(self) -> None:
         if self.sweep_at is None:
             self.sweep_at = boot_us() + SWEEP_US
+
+    def hold(self, session: SocketSession, held: bool) -> None:
+        """Take no more requests of this session, or take them again."""
+        queue = session.queue
+        queue.held += held - session.held
+        session.held = held
+        self._listen_to(session)
+        if not queue.held:
+            self._call_up(queue)
 
     def refuse(self, session: SocketSession, code: str, text: str) -> None:
         """Close this connection, with a last frame that says why."""
@@ -229,7 +239,7 @@ class Server:
             session = SocketSession(self, connection)
             self._connected[connection.fileno()] = session
             self._epoll.register(connection, session.events)
-            session.queue = self._queues.setdefault(session.uid, UserQueue())
+            session.queue = self._queues.setdefault((session.uid, False), UserQueue())
             self._sweep_soon()
             if why := self._room.enter(session, boot_us()):
                 self._warn("too_many_connections", session, limit=len(self._connected) - 1, why=why)
@@ -249,8 +259,7 @@ class Server:
     def _receive(self, session: SocketSession) -> bool:
         """Read from the socket once. Return false at its end."""
         if session.queued:  # not while frames wait: the socket's buffer then fills, and the client has to wait
-            session.muted = True
-            self.listen_to(session)
+            self._mute(session)
             return True
         try:
             data = session.connection.recv(_RECEIVE)
@@ -262,18 +271,26 @@ class Server:
             return False
         session.decoder.feed(data)
         if session.decoder.has_frame():
-            self._line_up(session, session.queue.idle)
+            self._line_up(session)
         else:
             session.partial += len(data)
             self._note_lag(session)
         return True
 
-    def _line_up(self, session: SocketSession, line: deque[SocketSession]) -> None:
-        session.queued = True
-        line.append(session)
-        if not session.queue.in_line:
-            session.queue.in_line = True
-            self._ready.append(session.queue)
+    def _mute(self, session: SocketSession) -> None:
+        session.muted = True
+        self._listen_to(session)
+
+    def _line_up(self, session: SocketSession) -> None:
+        queue, session.queued = session.queue, True
+        busy = (queue.in_line or queue.held) and session.decoder.has_more_than(FRAMES_IF_LIGHT)
+        (queue.busy if busy else queue.light).append(session)
+        self._call_up(queue)
+
+    def _call_up(self, queue: UserQueue) -> None:
+        if not queue.in_line:
+            queue.in_line = True
+            self._ready.append(queue)
 
     def _handle(self, session: SocketSession, count: int, limit: float) -> int:
         """Handle up to ``count`` frames of one session until ``limit`` (monotonic seconds). Return how many."""
@@ -297,9 +314,10 @@ class Server:
         session.queued = more
         if more:
             session.queue.busy.append(session)
+            self._call_up(session.queue)
         elif session.muted or session.paused:
             session.muted = False
-            self.listen_to(session)
+            self._listen_to(session)
         return handled
 
     def _frame(self, session: SocketSession, frame: list[Any]) -> None:
@@ -344,6 +362,7 @@ class Server:
             raise ProtocolError(f"no file for its lease can be made in {self._pages}: {e.strerror}") from e
         session.number = number
         del self._room.silent[session]
+        session.queue = self._queues.setdefault((uid, True), UserQueue())
         self.sessions[number] = session
         self._host.session_opened(session, Credentials(pid, uid, gid, name[:64]))
 
@@ -353,6 +372,9 @@ class Server:
         session.open = False
         session.unsent.clear()
         self._room.leave(session)
+        self._gone.pop(session, None)
+        if session.held:
+            self.hold(session, False)
         self._epoll.unregister(session.connection)
         del self._connected[session.connection.fileno()]
         session.connection.close()
@@ -361,14 +383,14 @@ class Server:
         if self.sessions.pop(session.number, None) is not None:
             self._host.session_closed(session.number)
 
-    def listen_to(self, session: SocketSession) -> None:
+    def _listen_to(self, session: SocketSession) -> None:
         """Wait for what the session can do next: write if replies wait, and read unless its requests wait."""
         if not session.open:
             return
         session.paused = session.paused and session.unsent_size > PAUSE_UNSENT
         stopped = session.paused or session.held
         if not stopped and not session.queued and session.decoder.has_frame():
-            self._line_up(session, session.queue.busy)
+            self._line_up(session)
         events = (0 if stopped or session.muted else select.EPOLLIN) | (select.EPOLLOUT if session.full else 0)
         events = events or select.EPOLLET  # the end of a connection is always reported; like this only once
         if events != session.events:
@@ -393,30 +415,3 @@ def _for_a_turn(ending: Iterable[_T]) -> Iterator[_T]:
         if count >= ENDS_PER_TURN and time.monotonic() >= limit:
             return
         yield each
-
-
-def _lock(path: Path) -> int:
-    """Hold ``<path>.lock``: only its holder may remove a socket that was left behind."""
-    fd = os.open(f"{path}.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    try:
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError as e:
-        os.close(fd)
-        raise TransportError(f"the socket {path} is in use by another daemon; stop it or set another one") from e
-    return fd
-
-
-def _listen(path: Path) -> socket.socket:
-    if path.exists() and not path.is_socket():
-        # Never removed: a wrong path in a configuration must not destroy a file.
-        raise TransportError(f"{path} exists and is not a socket; remove it or set another socket")
-    path.unlink(missing_ok=True)
-    listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-    try:
-        listener.bind(os.fspath(path))
-        path.chmod(0o666)  # the directory's permissions decide who may connect
-        listener.listen(1024)  # a client that finds it full waits
-    except BaseException:
-        listener.close()
-        raise
-    return listener

@@ -68,8 +68,7 @@ class SocketSession(Session):
             encoded[key] = frame
 
     def hold(self, held: bool) -> None:
-        self.held = held
-        self._server.listen_to(self)
+        self._server.hold(self, held)
 
     def lease(self, generation: int, deadline: int) -> None:
         if self.page is not None:

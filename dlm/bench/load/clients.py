@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import vsync
-from dlm.bench.load.crowd import Crowd, Member
+from dlm.bench.load.crowd import Crowd, Member, request
 from dlm.bench.load.watching import LoadRow, Watched, watched
 from dlm.bench.lockers import Holder
 from dlm.bench.measuring import Bench
@@ -25,6 +25,7 @@ UNDER_WAY = (128, 512, 2048)  #: requests; the peak is the best throughput of th
 PEAK_S = 1.0
 OVERLOAD_S = 4.0
 TIMES = 10
+BURST = 10  #: locks that a client asks for at once
 STATUS_PACE_S = 0.1
 
 
@@ -43,9 +44,8 @@ def _come_and_go(scene: Watched, count: int) -> Iterator[LoadRow]:
         yield row
         with scene.measure(f"clients: take {LOCKS} locks each", count) as row:
             for member in crowd.members.values():
-                for h in itertools.islice(member.handles, LOCKS):
-                    member.ask("lock", {"h": h, "name": b"%d/%d/%d" % (count, member.number, h), "mode": EX})
-                member.send()
+                names = [b"%d/%d/%d" % (count, member.number, number) for number in range(LOCKS)]
+                member.ask([request("lock", h=next(member.handles), name=name, mode=EX) for name in names])
             crowd.settle()
         yield row
         with scene.measure("clients: leases are renewed", count) as row:
@@ -71,19 +71,20 @@ def overload(bench: Bench) -> Iterator[LoadRow]:
             there.lock(NAMES, NL)
             crowd.connect(scene.cluster["a"].socket, count)
             peak = max(_paced(crowd, under_way) for under_way in UNDER_WAY)
+            bursts = _flood(crowd, TIMES * peak)
             with scene.measure(f"overload: {TIMES} times the peak, clients", count) as row:
                 status = thread.submit(_slowest_status, scene.cluster["a"].url)
-                rate = _flooded(crowd, TIMES * peak)
+                rate = _flooded(crowd, bursts)
             row.note = f"{rate:.0f} requests/s, {rate / peak:.0%} of the peak; status {status.result():.2f} s"
         yield row
 
 
-def _lock_and_unlock(member: Member, times: int) -> None:
-    name = NAMES[member.number % len(NAMES)].encode()
-    for h in itertools.islice(member.handles, times):
-        member.ask("lock", {"h": h, "name": name, "mode": PR})
-        member.ask("unlock", {"h": h})
-    member.send()
+def _pairs(member: Member, count: int) -> list[bytes]:
+    """Return requests that lock and unlock ``count`` times."""
+    name, requests = NAMES[member.number % len(NAMES)].encode(), list[bytes]()
+    for h in itertools.islice(member.handles, count):
+        requests += request("lock", h=h, name=name, mode=PR), request("unlock", h=h)
+    return requests
 
 
 def _paced(crowd: Crowd, under_way: int) -> float:
@@ -92,21 +93,27 @@ def _paced(crowd: Crowd, under_way: int) -> float:
     asked = 0
     while time.monotonic() < began + PEAK_S:
         while asked < crowd.replies - before + under_way:
-            _lock_and_unlock(next(members), 1)
+            member = next(members)
+            member.ask(_pairs(member, 1))
             asked += 2
         crowd.read(PEAK_S)
     crowd.settle()
     return asked / (time.monotonic() - began)
 
 
-def _flooded(crowd: Crowd, rate: float) -> float:
-    """Return the replies per second if ``rate`` requests come each second, whatever becomes of them."""
-    members, before, began = itertools.cycle(crowd.members.values()), crowd.replies, time.monotonic()
-    asked = 0
+def _flood(crowd: Crowd, rate: float) -> list[tuple[Member, list[bytes]]]:
+    """Return bursts that make ``rate`` requests each second. They are made ahead: the daemons need the CPUs."""
+    members = itertools.islice(itertools.cycle(crowd.members.values()), int(rate * OVERLOAD_S / (2 * BURST)))
+    return [(member, _pairs(member, BURST)) for member in members]
+
+
+def _flooded(crowd: Crowd, bursts: list[tuple[Member, list[bytes]]]) -> float:
+    """Send the bursts evenly, whatever becomes of them. Return the replies per second."""
+    sent, before, began = 0, crowd.replies, time.monotonic()
     while (passed := time.monotonic() - began) < OVERLOAD_S:
-        while asked < rate * passed:
-            _lock_and_unlock(next(members), TIMES)
-            asked += 2 * TIMES
+        for member, requests in bursts[sent : int(len(bursts) * passed / OVERLOAD_S)]:
+            member.ask(requests)
+            sent += 1
         crowd.read(0.005)
     return (crowd.replies - before) / passed
 

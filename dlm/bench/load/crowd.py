@@ -1,4 +1,4 @@
-"""Thousands of clients in one thread. They speak the socket protocol themselves, so they cost less than a daemon."""
+"""Thousands of clients in one thread. They speak the socket protocol themselves, which costs little."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import itertools
 import resource
 import select
 import socket
-from collections.abc import Mapping
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -15,10 +15,15 @@ from vsync.errors import VsyncError
 from vsync.ipc.framing import Decoder, encode
 from vsync.ipc.socket_channel import RECEIVE, hello
 
-__all__ = ["Crowd", "Member"]
+__all__ = ["Crowd", "Member", "request"]
 
 PATIENCE_S = 60.0
 SPARE = 200  #: file descriptors
+
+
+def request(verb: str, **args: Any) -> bytes:
+    """Return a request to the lock service. Replies are only counted, so all have the same number."""
+    return encode([1, "dlm", verb, args])
 
 
 class Member:
@@ -32,10 +37,11 @@ class Member:
         self.unsent = bytearray(hello("crowd"))
         self.waiting = 1  #: frames that it expects
 
-    def ask(self, verb: str, args: Mapping[str, Any]) -> None:
-        """Queue a request to the lock service. Replies are only counted, so all have one number."""
-        self.unsent += encode([1, "dlm", verb, args])
-        self.waiting += 1
+    def ask(self, requests: Sequence[bytes]) -> None:
+        """Send requests, now or when the socket has room."""
+        self.unsent += b"".join(requests)
+        self.waiting += len(requests)
+        self.send()
 
     def send(self) -> None:
         """Send what the socket takes."""

@@ -1,0 +1,40 @@
+"""Makes the socket at which a daemon listens."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import socket
+from pathlib import Path
+
+from vsync.errors import TransportError
+
+__all__ = ["listen", "lock"]
+
+
+def lock(path: Path) -> int:
+    """Hold ``<path>.lock``: only its holder may remove a socket that was left behind."""
+    fd = os.open(f"{path}.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    try:
+        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as e:
+        os.close(fd)
+        raise TransportError(f"the socket {path} is in use by another daemon; stop it or set another one") from e
+    return fd
+
+
+def listen(path: Path) -> socket.socket:
+    """Return a socket that listens at ``path`` and never blocks. The caller holds ``lock``."""
+    if path.exists() and not path.is_socket():
+        # Never removed: a wrong path in a configuration must not destroy a file.
+        raise TransportError(f"{path} exists and is not a socket; remove it or set another socket")
+    path.unlink(missing_ok=True)
+    listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+    try:
+        listener.bind(os.fspath(path))
+        path.chmod(0o666)  # the directory's permissions decide who may connect
+        listener.listen(1024)  # a client that finds it full waits
+    except BaseException:
+        listener.close()
+        raise
+    return listener
