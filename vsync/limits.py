@@ -28,7 +28,7 @@ class Limit:
 CONNECTIONS = Limit("connections", 4096, 7000)
 LOCKS = Limit("locks", 4_000_000, 10_000_000)
 REQUESTS = Limit("waiting requests", 250_000, 1_000_000)
-GROUPS = Limit("group memberships", 50_000, 100_000)
+GROUPS = Limit("bytes of group memberships", 700_000, 1_000_000)  #: all of a node must fit into one message
 WATCHES = Limit("group watches", 50_000, 100_000)
 MEMORY = Limit("bytes in the buffers of slow connections", 256 << 20, 1 << 30)
 

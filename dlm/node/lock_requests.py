@@ -19,6 +19,7 @@ from dlm.node.orphan_permissions import administers, may_adopt
 from dlm.table.lockspaces import Space
 from dlm.table.messages import Kind, split_key
 from dlm.types.names import name_text
+from vsync import limits
 
 __all__ = ["VERBS", "handle"]
 
@@ -72,7 +73,7 @@ def _lock(service: LockNode, session: int, rid: int, args: Args) -> None:
     request = Request(Kind.LOCK, rid, mode, flags, None, fails, arguments.deadline(args, service.replica.now))
     if h in _session(service, session).handles:
         raise BadArgument(f"handle {h} is in use", code="exists")
-    _check_locking(service)
+    _check_locking(service, session, 0 if flags & ORPHAN else 1)
     if _adopts(service, session, rid, flags, space.prefix + name):
         stays, cached = bool(flags & (PERSISTENT | ORPHAN)), bool(flags & CACHE)
         service.operations.lock(Handle(session, h, space.prefix + name, request, *owner, stays, cached))
@@ -103,7 +104,7 @@ def _lock_all(service: LockNode, session: int, rid: int, args: Args) -> None:
     in_use = _session(service, session).handles
     if any(h + index in in_use for index in range(len(asked))):
         raise BadArgument(f"a handle from {h} on is in use", code="exists")
-    _check_locking(service)
+    _check_locking(service, session, len(asked))
     handles: list[Handle] = []
     weight = multilocks.weight(space.prefix + name for name, _ in asked)
     for index, (name, mode) in enumerate(asked):
@@ -112,13 +113,16 @@ def _lock_all(service: LockNode, session: int, rid: int, args: Args) -> None:
     service.operations.lock(*MultiLock(handles).handles)
 
 
-def _check_locking(service: LockNode) -> None:
-    """Raise ``BadArgument`` if this node gives no new locks."""
+def _check_locking(service: LockNode, session: int, count: int) -> None:
+    """Raise ``BadArgument`` if this node gives no new locks, or not ``count`` more to this session."""
     if service.leaving_now:
         raise BadArgument("this node is leaving", code="lost")
     if not service.host.config.quorum.excludes and (nodes := service.fencing.uncovered()):
         text = UNSAFE.format(policy=service.host.config.quorum.policy, nodes=", ".join(nodes))
         raise BadArgument(text, code="unsafe")
+    sessions = service.sessions
+    if count and sessions.counts.total + sessions.orphans.total + count > limits.LOCKS.user:
+        service.lock_shares.take(sessions[session].who.uid, count, service.replica.now)
 
 
 def _convert(service: LockNode, session: int, rid: int, args: Args) -> None:

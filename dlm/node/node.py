@@ -13,6 +13,7 @@ from dlm.node.failures import FailureRecovery
 from dlm.node.fence_agent_config import agents_of
 from dlm.node.fencing import Fencing
 from dlm.node.handles import Sessions
+from dlm.node.lock_shares import LockShares
 from dlm.node.lockspaces import LockspaceAccess
 from dlm.node.notices import notices
 from dlm.node.operations import Operations
@@ -75,6 +76,7 @@ class LockNode:
         self.host = host
         self.replica = Replica(host, lease, self.config.history, now)
         self.sessions = Sessions()
+        self.lock_shares = LockShares(self.sessions, host.config.uid)
         self.replies = Replies(self.replica, self.sessions)
         self.owned = OwnedNames(self.replica, self.replies)
         self.operations = Operations(self.replica, self.sessions, self.replies, self.owned)

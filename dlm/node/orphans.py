@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from typing import NamedTuple
 
@@ -22,17 +23,19 @@ class Orphans:
     def __init__(self) -> None:
         #: By prefix of the lockspace, session and handle. No dictionary in it is empty.
         self.by_space: dict[bytes, dict[int, dict[int, Orphan]]] = {}
-        self._count = 0
+        self.total = 0
+        self.by_user = Counter[int]()
 
     def __len__(self) -> int:
         """The number of orphans, with those that ``forget`` has still to free."""
-        return self._count
+        return self.total
 
     def add(self, session: int, h: int, orphan: Orphan) -> None:
         """One more."""
         prefix = orphan.key[: orphan.key.index(0) + 1]
         family = self.by_space.setdefault(prefix, {}).setdefault(session, {})
-        self._count += h not in family
+        self.total += h not in family
+        self.by_user[orphan.uid] += h not in family
         family[h] = orphan
 
     def get(self, session: int, h: int) -> Orphan | None:
@@ -46,7 +49,8 @@ class Orphans:
             prefix = orphan.key[: orphan.key.index(0) + 1]
             families = self.by_space[prefix]
             del families[session][h]
-            self._count -= 1
+            self.total -= 1
+            self.by_user[orphan.uid] -= 1
             if not families[session]:
                 del families[session]
             if not families:
@@ -73,6 +77,6 @@ class Orphans:
             while families:
                 _, family = families.popitem()
                 while family:
-                    family.popitem()
-                    self._count -= 1
+                    self.by_user[family.popitem()[1].uid] -= 1
+                    self.total -= 1
                     yield 1

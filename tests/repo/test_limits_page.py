@@ -1,0 +1,48 @@
+"""The table in docs/limits.md has the numbers of the code."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+from dlm.node.handles import LOCKS_PER_NAME
+from dlm.table.lockspaces import MAX_PER_USER, MAX_SPACES
+from vsync import limits
+from vsync.ipc.room import OWN_DESCRIPTORS
+from vsync.ipc.server import MAX_UNSENT, PAUSE_UNSENT
+from vsync.runtime.process_setup import DESCRIPTORS
+from vsync.types import MAX_MESSAGE
+
+PAGE = (Path(__file__).parents[2] / "docs" / "limits.md").read_text()
+
+
+def number(cell):
+    found = re.search(r"(\d[\d,]*)( MiB)?", cell)
+    return int(found[1].replace(",", "")) << (20 if found[2] else 0) if found else 0
+
+
+def test_the_table_has_every_limit():
+    shares = {name: (each.user, each.node) for name, each in vars(limits).items() if type(each) is limits.Limit}
+    rows = [line.split("|") for line in PAGE.splitlines() if line.startswith("| ")][1:]
+    assert {row[1].strip(): tuple(map(number, row[2:6])) for row in rows} == {
+        "connections; each is one session": (0, *shares.pop("CONNECTIONS"), limits.KEPT_CONNECTIONS),
+        "seconds until the greeting": (limits.GREETING_S, 0, 0, 0),
+        "locks: granted, waiting and persistent ones": (0, *shares.pop("LOCKS"), 0),
+        "locks on one name": (0, 0, LOCKS_PER_NAME, 0),
+        "lockspaces, in the whole cluster": (0, MAX_PER_USER, MAX_SPACES, 0),
+        "waiting requests": (limits.FREE_REQUESTS, *shares.pop("REQUESTS"), 0),
+        "bytes of [group memberships](process-groups.md)": (0, *shares.pop("GROUPS"), MAX_MESSAGE),
+        "group watches": (0, *shares.pop("WATCHES"), 0),
+        "messages that wait for the token": (0, limits.MESSAGES, 0, 0),
+        "bytes in these messages": (0, limits.MESSAGE_BYTES, 0, 0),
+        "unread bytes before requests wait": (PAUSE_UNSENT, 0, 0, 0),
+        "unread bytes": (MAX_UNSENT, 0, 0, 0),
+        "memory for slow connections": (0, *shares.pop("MEMORY"), 0),
+        "seconds with unread bytes or half a request": (limits.SLOW_S, 0, 0, 0),
+    }
+    assert not shares
+
+
+def test_a_daemon_has_descriptors_for_all_connections():
+    assert f"{DESCRIPTORS:,}" in PAGE
+    assert 2 * (limits.CONNECTIONS.node + limits.KEPT_CONNECTIONS) + OWN_DESCRIPTORS < DESCRIPTORS
