@@ -9,7 +9,7 @@ view reports its death, in the same order as the messages. So no change is misse
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from dlm.errors import DLMError, LockTimeout
@@ -41,12 +41,17 @@ class Membership:
         """Take in an event of the group. It is counted last, when all that it says can be read."""
         reasons = set()
         if kind == "view":
-            reasons = {process["reason"] for process in (*data["joined"], *data["left"])}
+            changed = (*data["joined"], *data["left"])
+            reasons = {process["reason"] for process in changed}
             self.deaths += bool(reasons & {"procdown", "nodedown"})
             self.primary = bool((data.get("view") or {}).get("primary"))
-            self.members = frozenset((member["node"], member["session"]) for member in data["members"])
+            self.members = _keys(data["members"]) if "members" in data else self.members ^ _keys(changed)
         # Somebody who joins or leaves alive notifies the others if that changes the recipe's state.
         self.notifications += not reasons or not reasons <= {"join", "leave"}
+
+
+def _keys(processes: Iterable[Mapping[str, Any]]) -> frozenset[tuple[int, int]]:
+    return frozenset((process["node"], process["session"]) for process in processes)
 
 
 class Notifier:
@@ -138,7 +143,7 @@ class _Groups:
         """Send the next request about a group. Return whether the node had no room for the last one."""
         membership = self.memberships.get(group)
         if membership is None:
-            self._send(self.memberships.setdefault(group, Membership()), "join", group)
+            self._send(self.memberships.setdefault(group, Membership()), "join", group, changes=True)
         elif not membership.reply.settled or isinstance(error := membership.reply.error, ConnectionError):
             pass
         elif membership.verb == "leave" or (membership.verb == "join" and error is not None):

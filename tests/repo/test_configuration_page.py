@@ -15,6 +15,7 @@ PAGE = Path(__file__).parents[2] / "docs/configuration.md"
 CONFIG = """
 cluster.name = "keys"
 node.name = "a"
+group.NAME.owner = 0
 dlm.lockspace.NAME = {}
 dlm.fencing.NODE.agent = "true"
 nodes = [

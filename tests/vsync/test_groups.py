@@ -10,6 +10,7 @@ import pytest
 from vsync.errors import Backpressure, RequestFailed
 from vsync.service import Credentials
 from vsync.services.groups import TAG, GroupService
+from vsync.services.groups.messages import encode
 from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
 
 
@@ -46,6 +47,13 @@ class Bus:
             for n in sorted(next(c for c in self.components if origin.node in c)):
                 self.ports[n].service.deliver(origin, position, payload, False, 0)
 
+    def settle(self) -> None:
+        """The same, with all work that was deferred."""
+        while self.queue or any(port.service.next_deadline() for port in self.ports.values()):
+            self.run()
+            for port in self.ports.values():
+                port.service.fire(port.service.next_deadline() or 0)
+
 
 class Port:
     """One node."""
@@ -77,6 +85,8 @@ class Port:
         self.notes.append(name)
 
     def do(self, session: int, verb: str, rid: int = 1, **args: Any) -> None:
+        if session not in self.service.clients.by_session:
+            self.service.open(session, Credentials(1, 0, 0, "prog"), 0)
         try:
             self.service.request(session, rid, verb, args, 0)
         except Backpressure:  # the core refuses the request
@@ -192,7 +202,7 @@ def test_the_list_of_processes_overtakes_what_waits(bus: Bus) -> None:
 
 def test_a_stranger_is_not_heard(bus: Bus) -> None:
     """A message from a session that is not a member reaches nobody."""
-    stranger = bus.ports[3].service._encode(2, "g", 99, (0, b"boo"))
+    stranger = encode(2, "g", 99, (0, b"boo"))
     bus.ports[1].story(7)
     bus.queue.append((bus.ports[3].me, stranger))
     bus.run()

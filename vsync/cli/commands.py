@@ -37,7 +37,7 @@ def cli() -> None:
 def status(url: str | None, as_json: bool) -> int:
     """Show the cluster, its view, and what runs on it."""
     with connect(url, "vsync") as client:
-        answer = client.status()
+        answer = client.status(brief=not as_json)
     if as_json:
         print_json(answer)
     else:
@@ -50,7 +50,7 @@ def status(url: str | None, as_json: bool) -> int:
 def members(url: str | None, as_json: bool) -> int:
     """List the configured nodes and which of them are members."""
     with connect(url, "vsync") as client:
-        answer = client.status()
+        answer = client.status(brief=True)
     if as_json:
         view = answer["view"]
         head = {"cluster": answer["cluster"], "ring": view and view["id"], "primary": _primary(answer)}

@@ -52,6 +52,8 @@ def status(answer: Mapping[str, Any]) -> None:
     sections |= {"ring": ring["counters"], "io": answer.get("io", {})}
     for name, section in sections.items():
         _section(name, section)
+        if name == "group" and answer.get("more_groups"):
+            say("       and more: vsync groups lists all")
 
 
 def members(rows: Sequence[Mapping[str, Any]]) -> None:

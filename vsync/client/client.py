@@ -69,9 +69,12 @@ class Client:
         """The cluster's name."""
         return str(self.channel.welcome["cluster"])
 
-    def status(self) -> dict[str, Any]:
-        """Return the status of the node, its ring and its services. Raises ``NotConnected``, ``TimeoutError``."""
-        status: dict[str, Any] = self.channel.call("node", "status", {}, _CALL_S)
+    def status(self, *, brief: bool = False) -> dict[str, Any]:
+        """Return the status of the node, its ring and its services. Raises ``NotConnected``, ``TimeoutError``.
+
+        It has as many groups as fit into a reply, or a few if ``brief``. ``more_groups``: some are missing.
+        """
+        status: dict[str, Any] = self.channel.call("node", "status", {"brief": brief}, _CALL_S)
         return status
 
     def members(self) -> list[dict[str, Any]]:
@@ -80,8 +83,17 @@ class Client:
         return rows
 
     def groups(self) -> dict[str, list[dict[str, Any]]]:
-        """Return every named group with its processes."""
-        groups: dict[str, list[dict[str, Any]]] = self.channel.call("node", "groups", {}, _CALL_S)
+        """Return every named group that this user may watch, with its processes."""
+        try:
+            page = self.channel.call("group", "ls", {}, _CALL_S)
+        except RequestFailed as error:
+            if error.code != "invalid":  # an older daemon wants the name of a group with every verb
+                raise
+            return dict(self.channel.call("node", "groups", {}, _CALL_S))
+        groups = dict(page["groups"])
+        while page["more"]:
+            page = self.channel.call("group", "ls", {"after": max(page["groups"])}, _CALL_S)
+            groups |= page["groups"]
         return groups
 
     def record(self) -> dict[str, Any]:
@@ -177,22 +189,26 @@ class Client:
             self.channel.call("node", "watch", {}, _CALL_S)
         return self._iterate(queue)
 
-    def join(self, group: str, data: bytes | str | None = None) -> Group:
+    def join(self, group: str, data: bytes | str | None = None, *, permissions: int | None = None) -> Group:
         """Join a named group (1..128 bytes). The first event of its stream is the view that contains this program.
 
         All members and watchers see ``data``, up to 1024 bytes, as ``Process.data``. Text becomes UTF-8.
 
+        With ``permissions`` such as ``0o660`` a new group belongs to this user, like a file. A group that exists
+        must have these already. Without them a new group is open to all users.
+
         Raises ``NotConnected``, and ``RequestFailed`` with code ``exists`` if this session is a member already:
-        open another session for a second membership.
+        open another session for a second membership. Other codes are ``denied`` and ``too_many``.
         """
         joined = Group(self.channel, group, self.forget)
         try:
             if self._groups.setdefault(group, joined) is not joined:
                 raise RequestFailed("exists", f"this session is a member of {group!r} already")
-            if data is None:
-                self.channel.call("group", "join", {"group": group})
-            else:  # a verb of its own, as an older daemon would pass over the argument
-                self._call_newer("join_with", {"group": group, "data": _bytes(data)})
+            args = {"group": group, "changes": True, "data": None if data is None else _bytes(data)}
+            if permissions is not None:  # verbs of their own, as an older daemon would pass over the argument
+                self._call_newer("join_owned", {**args, "permissions": permissions})
+            else:
+                self._call_newer("join" if data is None else "join_with", args)
         except BaseException:
             self.forget(joined)
             raise
@@ -207,7 +223,7 @@ class Client:
         watch = GroupWatch(group, lambda: self._unwatch(group, number))
         try:
             self._group_watches[number] = watch
-            self._call_newer("watch", {"group": group, "watch": number})
+            self._call_newer("watch", {"group": group, "watch": number, "changes": True})
         except BaseException:
             watch.close()
             raise
@@ -237,7 +253,8 @@ class Client:
         except RequestFailed as error:
             if error.code != "unknown_verb":
                 raise
-            raise RequestFailed(error.code, "this vsyncd knows neither watchers nor data: upgrade it") from None
+            what = "no permissions of groups" if verb == "join_owned" else "neither watchers nor data"
+            raise RequestFailed(error.code, f"this vsyncd knows {what}: upgrade it") from None
 
     def _iterate(self, queue: SimpleQueue[ClusterView | NotConnected]) -> Iterator[ClusterView]:
         try:
@@ -260,9 +277,9 @@ class Client:
                     queue.put(view)
 
     def _on_group(self, kind: str, data: Mapping[str, Any]) -> None:
-        if kind == "watched":
+        if "watch" in data:
             if watch := self._group_watches.get(data["watch"]):
-                watch.on_view(data)
+                watch.on_push(kind, data)
         elif group := self._groups.get(data.get("group", "")):
             group.on_push(kind, data)
 

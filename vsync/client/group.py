@@ -12,6 +12,7 @@ from typing import Any, Literal, Self
 
 from vsync.client.events import Message, View, messages_of
 from vsync.client.send_buffer import KINDS, SendBuffer
+from vsync.client.view_changes import ViewChange
 from vsync.errors import NotConnected, NotMember, RequestFailed, VsyncError
 from vsync.ipc.channel import Channel, OnReply
 
@@ -22,8 +23,8 @@ class Group:
     """Membership in a named group, and its ordered stream.
 
     Iterate over it in one thread: ``for event in group`` returns ``View`` and ``Message``. The loop ends after
-    ``leave``, and raises ``NotConnected`` when the session ends. Events are kept without a limit until they are
-    read.
+    ``leave``, and raises ``NotConnected`` when the session ends. It raises ``RequestFailed`` with code ``denied``
+    if the group has got permissions that exclude this user. Events are kept without a limit until they are read.
     """
 
     def __init__(self, channel: Channel, name: str, left: Callable[[Group], None]) -> None:
@@ -32,9 +33,10 @@ class Group:
         self.view: View | None = None  #: the last one that was read
         self._channel = channel
         self._left = left
-        self._events: SimpleQueue[View | Message | Iterator[Message] | NotConnected | None] = SimpleQueue()
+        self._events: SimpleQueue[ViewChange | Message | Iterator[Message] | VsyncError | None] = SimpleQueue()
         self._batch: Iterator[Message] = iter(())  #: messages that came together and have not been read yet
-        self._over: NotConnected | None = None
+        self._over: VsyncError | None = None
+        self._last: ViewChange | None = None
         self._data: dict[tuple[int, int], bytes] = {}  #: of the members by node and session; only views bring it
         self._send_buffer = SendBuffer(self._transmit, len(name.encode()))
 
@@ -90,12 +92,25 @@ class Group:
         if self._data and (sender := data.get("sender")):
             data = {**data, "sender": {**sender, "data": self._data.get((sender["node"], sender["session"]))}}
         if kind == "view":
-            self._data = {(p["node"], p["session"]): p["data"] for p in data["members"] if "data" in p}
-            self._events.put(View.from_dict(data))
+            self._on_view(data)
         elif kind == "messages":
             self._events.put(messages_of(data))
         elif kind == "message":
             self._events.put(Message.from_dict(data))
+        elif kind == "denied":
+            self._send_buffer.end(NotMember(data["message"]))
+            self._events.put(RequestFailed("denied", data["message"]))
+
+    def _on_view(self, data: Mapping[str, Any]) -> None:
+        if "members" in data:
+            self._data = {}
+        for process in data["left"]:
+            self._data.pop((process["node"], process["session"]), None)
+        for process in data.get("members", data["joined"]):
+            if "data" in process:
+                self._data[process["node"], process["session"]] = process["data"]
+        self._last = ViewChange(data, self._last)
+        self._events.put(self._last)
 
     def _transmit(self, batch: bytes, order: str, on_reply: OnReply) -> None:
         verb = "sends" if batch else "accepted"
@@ -118,14 +133,14 @@ class Group:
         if event is None:
             self._events.put(None)  # for the next call
             raise StopIteration
-        if isinstance(event, NotConnected):
+        if isinstance(event, VsyncError):
             self._over = event
             raise event
         if isinstance(event, Message):
             return event
-        if isinstance(event, View):
-            self.view = event
-            return event
+        if isinstance(event, ViewChange):
+            self.view = event.view()
+            return self.view
         self._batch = event
         return next(event)
 

@@ -7,7 +7,8 @@ from queue import SimpleQueue
 from typing import Any, Self
 
 from vsync.client.events import View
-from vsync.errors import NotConnected
+from vsync.client.view_changes import ViewChange
+from vsync.errors import NotConnected, RequestFailed
 
 __all__ = ["GroupWatch"]
 
@@ -15,7 +16,8 @@ __all__ = ["GroupWatch"]
 class GroupWatch:
     """Iterate over it in one thread: it returns the current ``View``, then every change.
 
-    The loop ends after ``close``, and raises ``NotConnected`` when the session ends.
+    The loop ends after ``close``, and raises ``NotConnected`` when the session ends. It raises ``RequestFailed``
+    with code ``denied`` if the group has got permissions that exclude this user.
     """
 
     def __init__(self, name: str, closed: Callable[[], None]) -> None:
@@ -23,7 +25,8 @@ class GroupWatch:
         self.name = name
         self.view: View | None = None  #: the last one that was read
         self._closed = closed
-        self._events: SimpleQueue[View | NotConnected | StopIteration] = SimpleQueue()
+        self._events: SimpleQueue[ViewChange | Exception] = SimpleQueue()
+        self._last: ViewChange | None = None
         self._over: Exception | None = None
 
     def close(self) -> None:
@@ -31,9 +34,13 @@ class GroupWatch:
         self._events.put(StopIteration())
         self._closed()
 
-    def on_view(self, data: Mapping[str, Any]) -> None:
-        """For ``Client``: a view of this group."""
-        self._events.put(View.from_dict(data))
+    def on_push(self, kind: str, data: Mapping[str, Any]) -> None:
+        """For ``Client``: an event of this watch."""
+        if kind == "denied":
+            self._events.put(RequestFailed("denied", data["message"]))
+        else:
+            self._last = ViewChange(data, self._last)
+            self._events.put(self._last)
 
     def on_close(self, reason: str) -> None:
         """For ``Client``: the session is over."""
@@ -47,8 +54,8 @@ class GroupWatch:
         if isinstance(event, Exception):
             self._over = event
             raise event
-        self.view = event
-        return event
+        self.view = event.view()
+        return self.view
 
     def __enter__(self) -> Self:
         return self

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
+from vsync.config.groups import read_groups
 from vsync.config.table import Section, meant
 from vsync.errors import ConfigError
 from vsync.node_list import MAX_NODE, MAX_VOTES, parse_address
@@ -87,7 +88,8 @@ def _settings(root: Section, node: str | int | None) -> Settings:
     me, listen = _own_peer(root, peers, node)
     timing, quorum = _timing(root.table("timing")), _quorum(root.table("quorum"))
     daemon = _daemon(root.table("daemon"), me.name)
-    sections = _sections(root)
+    groups = read_groups(root.table("group"))
+    sections = _sections(root) | ({"group": groups} if groups else {})
     root.end()
     config = ClusterConfig(name, me.node, peers, timing, history=daemon.history, quorum=quorum, sections=sections)
     transport = replace(transport, listen=listen)

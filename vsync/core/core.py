@@ -101,10 +101,11 @@ class Core:
         self.file_settings = config.settings
         self.me = Member(config.node, incarnation)
         self.view: View | None = None
-        self.groups = GroupService()
+        others = [complete(service) for service in services]
+        self.groups = GroupService(config.sections.get(GroupService.name), owner, others)
         self.nodes = NodesService(check)
         #: Those that take part in the ordered stream.
-        self.services: list[Service] = [self.groups, self.nodes, *map(complete, services)]
+        self.services: list[Service] = [self.groups, self.nodes, *others]
         self.node = StatusService()
         self.by_name = {s.name: s for s in (*self.services, self.node)}  #: all that take requests
         self._by_tag = {s.tag: s for s in self.services}

@@ -153,9 +153,9 @@ class Node:
         """
         return self._own_client().views()
 
-    def join(self, group: str, data: bytes | str | None = None) -> Group:
+    def join(self, group: str, data: bytes | str | None = None, *, permissions: int | None = None) -> Group:
         """Join a named group as ``Client.join`` does, in a session of its own. Raises ``NotConnected``."""
-        return Client(self.channel(), owned=True).join(group, data)
+        return Client(self.channel(), owned=True).join(group, data, permissions=permissions)
 
     def watch(self, group: str) -> GroupWatch:
         """Watch a named group as ``Client.watch`` does, in a session of its own. Raises ``NotConnected``."""

@@ -9,6 +9,7 @@ from vsync.errors import RequestFailed
 from vsync.node_list import NodeList
 from vsync.ring import Engine
 from vsync.service import Credentials, Host, Service
+from vsync.services.groups import GroupService
 from vsync.settings import Settings
 from vsync.types import Member
 
@@ -19,6 +20,7 @@ class NodeHost(Host, Protocol):
     """The core, for its own services."""
 
     engine: Engine
+    groups: GroupService
     services: list[Service]  #: those that take part in the ordered stream
     sessions: dict[int, Credentials]
     file_settings: Settings  #: what this node's configuration file says

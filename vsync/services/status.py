@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from vsync.errors import RequestFailed
@@ -15,6 +16,7 @@ from vsync.types import ClusterConfig, Member, QuorumResult, View
 __all__ = ["StatusService"]
 
 VERBS = ("status", "members", "groups", "watch", "bootstrap", "record")
+BRIEF_GROUPS = 50  #: in a brief status
 TOO_EARLY = "this node has just started and does not know yet who is absent: look at vsync status, and try again"
 
 
@@ -50,11 +52,12 @@ class StatusService(Service):
         if verb not in VERBS:
             raise RequestFailed("unknown_verb", f"the node knows {', '.join(VERBS)}, not {verb!r}")
         if verb == "status":
-            host.reply(session, rid, {**self._status_for(session), **host.io_status()})
+            most = BRIEF_GROUPS if args.get("brief") else None
+            host.groups.list_for(session, partial(self._reply_status, session, rid), now, most=most)
         elif verb == "members":
             host.reply(session, rid, [self._node_row(peer.node) for peer in host.config.peers])
         elif verb == "groups":
-            host.reply(session, rid, self._status_for(session)["services"]["group"])
+            host.groups.list_for(session, partial(self._reply_groups, session, rid), now)
         elif verb == "watch":
             self._watchers.add(session)
             host.reply(session, rid, {})
@@ -100,6 +103,9 @@ class StatusService(Service):
 
     def status(self) -> dict[str, Any]:
         """Return what is known of the node, its ring and its services."""
+        return self._status(self.host.groups.status())
+
+    def _status(self, groups: dict[str, Any]) -> dict[str, Any]:
         host, view = self.host, self.host.view
         quorum = view.quorum if view is not None else QuorumResult(False, why="no view yet")
         return {
@@ -112,19 +118,17 @@ class StatusService(Service):
             "quorum": self._quorum(quorum.why),
             "nodes": [self._node_row(peer.node) for peer in host.config.peers],
             "ring": host.engine.status(),
-            "services": {service.name: service.status() for service in host.services},
+            "services": {each.name: groups if each is host.groups else each.status() for each in host.services},
         }
 
-    def _status_for(self, session: int) -> dict[str, Any]:
-        """Return the status without the process groups that a service hides from this session."""
-        status = self.status()
-        services = {service.name: service for service in self.host.services}
-        status["services"]["group"] = {
-            group: members
-            for group, members in status["services"]["group"].items()
-            if (service := services.get(group.partition(":")[0])) is None or service.shows_group(session, group)
-        }
-        return status
+    def _reply_status(self, session: int, rid: int, groups: dict[str, Any], more: bool) -> None:
+        self.host.reply(session, rid, {**self._status(groups), "more_groups": more, **self.host.io_status()})
+
+    def _reply_groups(self, session: int, rid: int, groups: dict[str, Any], more: bool) -> None:
+        if more:
+            self.host.refuse(session, rid, "too_large", "the groups do not fit into one reply: upgrade the client")
+        else:
+            self.host.reply(session, rid, groups)
 
     def _quorum(self, why: str) -> dict[str, Any]:
         record, config = self.host.engine.record, self.host.config.quorum

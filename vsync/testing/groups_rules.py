@@ -210,7 +210,8 @@ class GroupRules:
                 text = f"session {session} of node {me.node} was a member {time}; others differ at {_at(missing)}"
                 raise Violation("CPG-G2", f"group {group}: {text}")
 
-    def check_lists(self, lists: dict[int, dict[str, list[_Who]]], expected: dict[str, set[_Who]]) -> None:
+    @staticmethod
+    def check_lists(lists: dict[int, dict[str, list[_Who]]], expected: dict[str, set[_Who]]) -> None:
         """G3 when all is calm: every node knows the same members, those that live and have joined; no ghosts."""
         for node, groups in sorted(lists.items()):
             found = {name: set(members) for name, members in groups.items() if members}

@@ -107,15 +107,16 @@ class Delivered(Event):
 
 @dataclass(slots=True)
 class Place(Event):
-    """The group service of a process is about to handle the message at this position, or a view."""
+    """One group of a process has come to the message at this position, or a view."""
 
+    group: str
     position: int
     view: View | None = None
 
     def text(self) -> str:
         if self.view is not None:
-            return f"group service: view {self.view.id}"
-        return f"group message @{at(self.position)}"
+            return f"group {self.group}: view {self.view.id}"
+        return f"group message @{at(self.position)} in {self.group}"
 
 
 @dataclass(slots=True)

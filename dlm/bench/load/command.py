@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import asdict
 
 from dlm.bench.load.clients import many_clients, overload
+from dlm.bench.load.groups import many_groups, many_members
 from dlm.bench.load.locks import many_locks
 from dlm.bench.load.watching import LoadRow
 from dlm.bench.measuring import Bench
@@ -23,6 +24,8 @@ PARTS: dict[str, Callable[[Bench], Iterator[LoadRow]]] = {
     "load-locks": many_locks,
     "load-clients": many_clients,
     "load-overload": overload,
+    "load-groups": many_groups,
+    "load-members": many_members,
 }
 _LINE = "{:<40} {:>9} {:>9} {:>10} {:>12}  {}"
 

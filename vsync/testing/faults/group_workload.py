@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Iterator
+from dataclasses import asdict
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any
 
+from vsync.client.view_changes import ViewChange
+from vsync.services.groups.backlog import Job
 from vsync.testing.groups_rules import GroupRules
 from vsync.testing.simulator.message_service import NOTE
 from vsync.testing.simulator.plugin import Plugin
@@ -26,7 +30,9 @@ class GroupPlugin(Plugin):
     """Sessions come and go every ``interval`` µs on average; what they ask for is drawn from the seed."""
 
     def __init__(self, seed: int, interval: int) -> None:
-        self.rules = GroupRules()
+        self.rules = {name: GroupRules() for name in NAMES}  # at a node, one group may be behind another
+        self._seed = seed
+        self._views: dict[tuple[int, str], ViewChange] = {}  # the last one, by session and group
         self._rng = Random(f"groups/{seed}")
         self._interval = interval
         self._active = True
@@ -42,19 +48,24 @@ class GroupPlugin(Plugin):
 
     def _placed(self, event: Place) -> None:
         if event.view is not None:
-            self.rules.viewed(event.who, event.view)
+            self.rules[event.group].viewed(event.who, event.view)
         else:
-            self.rules.placed(event.who, event.position)
+            self.rules[event.group].placed(event.who, event.position)
 
     def started(self, node: SimNode) -> None:
         self._sessions[node.id] = {}
-        self.rules.started(node.me)
+        for rules in self.rules.values():
+            rules.started(node.me)
+        if (self._seed + node.id) % 2:  # this node is often behind, as if it had thousands of groups
+            node.core.groups.backlog.portion, node.core.groups.backlog.pause = 1, self._interval // 16 + 1
         _tap(node)
 
     def stopped(self, node: SimNode) -> None:
-        self.rules.stopped(node.me)
-        for session in self._sessions.pop(node.id, {}):
-            self.rules.closed(node.me, session)
+        sessions = self._sessions.pop(node.id, {})
+        for rules in self.rules.values():
+            rules.stopped(node.me)
+            for session in sessions:
+                rules.closed(node.me, session)
         self._asked = {key: asked for key, asked in self._asked.items() if key[0] != node.id}
 
     def settle(self, cluster: SimCluster) -> None:
@@ -79,9 +90,9 @@ class GroupPlugin(Plugin):
             return
         group = rng.choice(NAMES)
         if group not in sessions[session]:
-            self._ask(node, session, "join_with", group, data=_data(session, group))
+            self._ask(node, session, "join_with", group, data=_data(session, group), changes=session % 3 > 0)
         elif rng.random() < 0.15:
-            self.rules.asked_to_leave.add((node.id, session, group))
+            self.rules[group].asked_to_leave.add((node.id, session, group))
             self._ask(node, session, "leave", group)
         else:
             self._ask(node, session, "send", group, data=b"%d" % rng.getrandbits(32), wait=True)
@@ -94,7 +105,8 @@ class GroupPlugin(Plugin):
     def _close(self, node: SimNode, session: int) -> None:
         self._sessions[node.id].pop(session)
         self._asked = {key: a for key, a in self._asked.items() if (key[0], a[0]) != (node.id, session)}
-        self.rules.closed(node.me, session)
+        for rules in self.rules.values():
+            rules.closed(node.me, session)
         node.close_session(session)
 
     def _ask(self, node: SimNode, session: int, verb: str, group: str, **more: Any) -> None:
@@ -117,9 +129,14 @@ class GroupPlugin(Plugin):
 
     def push(self, node: SimNode, session: int, service: str, kind: str, data: Any) -> None:
         if service == "group" and session in self._sessions[node.id]:  # else nobody is there to read it
-            judge = self.rules.on_view if kind == "view" else self.rules.on_message
-            judge(node.me, session, data)
-            for each in data.get("members", ()):
+            group = data["group"]
+            if kind != "view":
+                self.rules[group].on_message(node.me, session, data)
+                return
+            change = self._views[session, group] = ViewChange(data, self._views.get((session, group)))
+            data = {**data, "members": [asdict(member) for member in change.view().members]}
+            self.rules[group].on_view(node.me, session, data)
+            for each in data["members"]:
                 assert each.get("data") == _data(each["session"], data["group"]), f"wrong data: {each}"
 
     # -- the end ----------------------------------------------------------------------------
@@ -127,11 +144,14 @@ class GroupPlugin(Plugin):
     def settled(self, cluster: SimCluster) -> str:
         for (node, _), (session, verb, group) in self._asked.items():
             return f"session {session} of node {node} waits for its {verb} in group {group!r}"
-        waiting = [n.id for n in cluster.nodes.values() if n.up and n.core.groups._downs]
+        if behind := [n.id for n in cluster.nodes.values() if n.up and n.core.groups.backlog.queues]:
+            return f"node {behind[0]} has deferred work on groups"
+        waiting = [n.id for n in cluster.nodes.values() if n.up and n.core.groups.clients.unsent]
         return f"node {waiting[0]} has not said which of its sessions ended" if waiting else ""
 
     def finish(self, cluster: SimCluster) -> None:
-        self.rules.finish()
+        for rules in self.rules.values():
+            rules.finish()
         lists = {
             node.id: {
                 name: [(row["node"], row["session"]) for row in rows]
@@ -144,7 +164,7 @@ class GroupPlugin(Plugin):
             for session, groups in sessions.items():
                 for group in groups:
                     expected.setdefault(group, set()).add((node, session))
-        self.rules.check_lists(lists, expected)
+        GroupRules.check_lists(lists, expected)
 
 
 def _data(session: int, group: str) -> bytes | None:
@@ -152,18 +172,30 @@ def _data(session: int, group: str) -> bytes | None:
 
 
 def _tap(node: SimNode) -> None:
-    """Have the node report its place in the agreed order before its group service handles a message or a view."""
+    """Have the node report the place of each group in the agreed order, when that group comes to it."""
     core: Any = node.core
-    inner: Callable[..., None] = core.groups.deliver
-    inner_view: Callable[[View, int], None] = core.groups.view
-    me: Member = node.me
+    service, backlog, me = core.groups, core.groups.backlog, node.me
+    inner, inner_view, add, sweep = service.deliver, service.view, backlog.add, backlog.sweep
+    place = -1
+
+    def report(position: int, view: View | None, job: Job | None, group: str) -> Iterator[int]:
+        core.event(NOTE, event=Place(me, group, position, view))
+        return job(group) if job else iter((-1,))  # a report alone takes nothing from the portion
+
+    def reporting(job: Job) -> Job:
+        return job if place < 0 else partial(report, place, None, job)
 
     def deliver(origin: Member, position: int, payload: bytes, installing: bool, now: int) -> None:
-        core.event(NOTE, event=Place(me, position))
+        nonlocal place
+        place = position
         inner(origin, position, payload, installing, now)
+        place = -1
+        sweep(NAMES, partial(report, position, None, None), now)
 
     def view(new: View, now: int) -> None:
-        core.event(NOTE, event=Place(me, -1, new))
+        sweep(NAMES, partial(report, -1, new, None), now)
         inner_view(new, now)
 
-    core.groups.deliver, core.groups.view = deliver, view
+    service.deliver, service.view = deliver, view
+    backlog.add = lambda group, job, *more: add(group, reporting(job), *more)
+    backlog.sweep = lambda groups, job, now: sweep(groups, reporting(job), now)

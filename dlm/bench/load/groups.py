@@ -1,0 +1,112 @@
+"""The rows of the load table about many process groups, and about many members of one."""
+
+from __future__ import annotations
+
+import contextlib
+import resource
+import threading
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import vsync
+from dlm.bench.load.watching import WAIT_S, LoadRow, Watched, watched
+from dlm.bench.measuring import Bench
+from vsync.errors import VsyncError
+
+__all__ = ["many_groups", "many_members"]
+
+GROUPS = (100, 2000, 20_000)
+MEMBERS = (20, 200, 1000)
+AT_ONCE = 100  #: joins under way
+
+
+class _Joiner:
+    """A session in many groups. It counts the members that leave by their reason."""
+
+    def __init__(self, client: vsync.Client, count: int) -> None:
+        self.client = client
+        self._count = count
+        self._seen: Counter[str] = Counter()
+        self._all = {reason: threading.Event() for reason in ("nodedown", "procdown")}
+        client.channel.on_push("group", self._on_view, quick=True)
+
+    def join(self) -> None:
+        start = self.client.channel.start
+        for first in range(0, self._count, AT_ONCE):
+            numbers = range(first, min(first + AT_ONCE, self._count))
+            for reply in [start("group", "join", {"group": f"group/{n}", "changes": True}) for n in numbers]:
+                reply.result(WAIT_S)
+
+    def wait(self, reason: str) -> None:
+        if not self._all[reason].wait(WAIT_S):
+            raise VsyncError(f"only {self._seen[reason]} of {self._count} groups have reported {reason}")
+
+    def _on_view(self, kind: str, view: Mapping[str, Any]) -> None:
+        for process in view["left"]:
+            self._seen[process["reason"]] += 1
+            if self._seen[process["reason"]] == self._count:
+                self._all[process["reason"]].set()
+
+
+def many_groups(bench: Bench) -> Iterator[LoadRow]:
+    """Yield the rows. Each group has a member at each of three nodes. Raises ``VsyncError``."""
+    for count in GROUPS if bench.options.full else GROUPS[:1]:
+        with watched(bench.transport) as scene, contextlib.ExitStack() as stack:
+            clients = [stack.enter_context(vsync.connect(scene.cluster[name].url, "joiner")) for name in "abc"]
+            yield from _group_rows(scene, count, *(_Joiner(client, count) for client in clients))
+
+
+def _group_rows(scene: Watched, count: int, a: _Joiner, b: _Joiner, c: _Joiner) -> Iterator[LoadRow]:
+    with scene.measure("groups: join at three nodes", count) as row:
+        for joiner in (c, b, a):
+            joiner.join()
+    yield row
+    with scene.measure("groups: list", count) as row:
+        a.client.groups()
+    yield row
+    with scene.measure("groups: status", count) as row:
+        a.client.status()
+    yield row
+    with scene.measure("groups: a node dies", count, ring=False) as row:
+        scene.cluster.kill("c")
+        a.wait("nodedown")
+        b.wait("nodedown")
+    yield row
+    with scene.measure("groups: it starts and lists them", count, ring=False) as row:
+        scene.cluster.restart("c")
+        scene.cluster.wait_view("abc")
+        with vsync.connect(scene.cluster["c"].url) as new:
+            scene.cluster.wait(
+                lambda: sum(map(len, new.groups().values())) == 2 * count, "groups are missing", WAIT_S
+            )
+    yield row
+    with scene.measure("groups: a session ends", count) as row:
+        b.client.close()
+        a.wait("procdown")
+    yield row
+
+
+def many_members(bench: Bench) -> Iterator[LoadRow]:
+    """Yield the rows. The members are sessions of this process, at three nodes. Raises ``VsyncError``."""
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    for count in MEMBERS if bench.options.full else MEMBERS[:1]:
+        with watched(bench.transport) as scene, contextlib.ExitStack() as stack:
+            urls = [scene.cluster["abc"[number % 3]].url for number in range(count)]
+            clients = [stack.enter_context(vsync.connect(url, "member")) for url in urls]
+            with scene.measure("members: join one after the other", count) as row:
+                first, *_ = [client.join("crowd") for client in clients]
+                _read_until(first, count)
+                row.note = f"{count * (count + 1) // 2} views"
+            yield row
+            with scene.measure("members: end one after the other", count) as row:
+                for client in clients[1:]:
+                    client.close()
+                _read_until(first, 1)
+            yield row
+
+
+def _read_until(group: vsync.Group, members: int) -> None:
+    while group.view is None or len(group.view.members) != members:
+        next(group)

@@ -1,0 +1,19 @@
+"""Named process groups over one ring. Each group is one ordered stream of views and messages, equal at every
+member.
+
+A process joins and leaves by ordered messages, so all members see it at the same place of the stream. A process
+whose connection breaks leaves exactly once, with its reason. When rings merge, the *first* message of each node in
+the new ring lists its local processes; it goes ahead of all that waits. So a message never comes from a process
+that its receivers do not know.
+
+One view may concern thousands of groups, and one message thousands of members. So ``service`` only notes which
+groups an event concerns. ``table`` applies it to each of them when ``backlog`` says so: in portions, and for each
+group in the agreed order. What this node must tell the others cannot wait for that; ``clients`` has it at once.
+
+Reasons, in CPG's words: ``join``, ``leave``, ``procdown``, ``nodedown``, ``nodeup``.
+"""
+
+from vsync.services.groups.messages import TAG
+from vsync.services.groups.service import DATA_LIMIT, GROUP_DATA_LIMIT, GroupService
+
+__all__ = ["DATA_LIMIT", "GROUP_DATA_LIMIT", "TAG", "GroupService"]

@@ -1,0 +1,172 @@
+"""The memberships and watches of this node's sessions, their limits, and the messages that announce them.
+
+All here is as of the last delivered message, however far the table is behind.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+
+from vsync.errors import Backpressure, RequestFailed
+from vsync.limits import GROUPS, WATCHES, Shares
+from vsync.service import Credentials, Host
+from vsync.services.groups.access import Access
+from vsync.services.groups.messages import ACCESS, DATA, DOWN, HEAD, JOIN, LEAVE, LIST, encode, encode_rows, pack
+from vsync.types import MAX_MESSAGE
+
+__all__ = ["Client", "Clients", "Membership", "Watch"]
+
+
+@dataclass(slots=True)
+class Membership:
+    """A local session in a group, from its request on."""
+
+    session: int
+    who: Credentials
+    changes: bool  #: it takes views without ``members``
+    join: int  #: the request
+    leave: int | None = None  #: the request; 0 if the node has decided it
+    rows: dict[int, bytes] = field(default_factory=dict)  #: by kind of message
+    size: int = 0  #: of the longest row
+    data_size: int = 0
+    listed: bool = False  #: its JOIN has been delivered
+    admitted: bool = False  #: it has been given its first view, and not its last
+    refusal: str = ""  #: the reply to ``join``, when the others know that it is no member
+
+
+@dataclass(slots=True)
+class Watch:
+    """A local session that gets the views of a group."""
+
+    session: int
+    who: Credentials
+    changes: bool
+    number: int
+
+
+@dataclass(slots=True)
+class Client:
+    """A local session, until the other nodes know of its end."""
+
+    session: int
+    who: Credentials
+    open: bool = True
+    memberships: dict[str, Membership] = field(default_factory=dict)
+    watches: dict[str, set[int]] = field(default_factory=dict)
+
+
+class Clients:
+    """The local sessions."""
+
+    def __init__(self, host: Host, owner: int) -> None:
+        self._host = host
+        self.by_session: dict[int, Client] = {}
+        self.unsent: deque[bytes] = (
+            deque()
+        )  #: messages that cannot be refused, as a request can: they wait for room
+        self.joining_data: dict[str, int] = {}  #: by group: bytes of data that are not in the table yet
+        self._bytes, self._watches = Shares(GROUPS, owner), Shares(WATCHES, owner)
+        self._size = HEAD
+        #: Once a node has sent rows of a kind, it sends that kind without rows, too: others may keep outdated ones.
+        self._kinds: set[int] = set()
+
+    def membership(self, session: int, group: str) -> Membership | None:
+        """Return what this session is in this group."""
+        client = self.by_session.get(session)
+        return client.memberships.get(group) if client else None
+
+    def join(self, group: str, new: Membership, data: bytes | None, access: Access | None) -> None:
+        """Submit the JOIN. Raises ``RequestFailed`` beyond a limit, and ``Backpressure``."""
+        session, who = new.session, new.who
+        program = who.name or f"pid {who.pid}", who.pid
+        new.rows[LIST] = pack(group, session, *program)
+        if data is not None:
+            new.rows[DATA], new.data_size = pack(session, group, data), len(data)
+        if access is not None:
+            new.rows[ACCESS] = pack(session, group, *access)
+        new.size = max(map(len, new.rows.values()))
+        self._bytes.check(who.uid, new.size)
+        if self._size + new.size > MAX_MESSAGE:  # all of them must fit into one message when rings merge
+            raise RequestFailed("too_many", "the processes of this node are in too many groups")
+        self._kinds.update(new.rows)
+        self._announce((DATA, ACCESS), [new], urgent=False)
+        self._host.submit(encode(JOIN, group, session, program))
+        self.by_session[session].memberships[group] = new
+        self._count(who, new.size)
+        self.count_data(group, new.data_size)
+
+    def count_data(self, group: str, size: int) -> None:
+        """Add to ``joining_data``."""
+        if total := self.joining_data.pop(group, 0) + size:
+            self.joining_data[group] = total
+
+    def expel(self, group: str, membership: Membership) -> None:
+        """Let a member leave that has not asked for it."""
+        if membership.leave is None:
+            membership.leave = 0
+            self.unsent.append(encode(LEAVE, group, membership.session, None))
+            self.send_unsent()
+
+    def left(self, session: int, group: str) -> Membership | None:
+        """The LEAVE of a local session has been delivered."""
+        if membership := self.membership(session, group):
+            del self.by_session[session].memberships[group]
+            self._count(membership.who, -membership.size)
+        return membership
+
+    def close(self, client: Client) -> None:
+        """A session has ended."""
+        self._watches.add(client.who.uid, -sum(map(len, client.watches.values())))
+        client.open, client.watches = False, {}
+        if client.memberships:
+            self.unsent.append(encode(DOWN, "", client.session, None))
+            self.send_unsent()
+        else:
+            del self.by_session[client.session]
+
+    def down(self, session: int) -> None:
+        """The DOWN of a local session has been delivered."""
+        if (client := self.by_session.get(session)) and not client.open:
+            del self.by_session[session]
+            self._count(client.who, -sum(membership.size for membership in client.memberships.values()))
+
+    def watch(self, client: Client, group: str, number: int) -> None:
+        """Count a watch. Raises ``RequestFailed`` beyond the user's share."""
+        self._watches.check(client.who.uid)
+        self._watches.add(client.who.uid)
+        client.watches.setdefault(group, set()).add(number)
+
+    def unwatch(self, session: int, group: str, number: int) -> None:
+        """Forget a watch, if it exists."""
+        if (client := self.by_session.get(session)) and number in client.watches.get(group, ()):
+            self._watches.add(client.who.uid, -1)
+            client.watches[group].remove(number)
+            if not client.watches[group]:
+                del client.watches[group]
+
+    def send_list(self) -> None:
+        """Tell the members from other rings of the local processes, ahead of all that waits."""
+        every = [each for _, client in sorted(self.by_session.items()) for each in client.memberships.values()]
+        self._announce((LIST,), [each for each in every if each.listed], urgent=True)
+        self._announce((DATA, ACCESS), every, urgent=True)  # they go ahead of the list
+
+    def send_unsent(self) -> None:
+        """Submit what there is room for."""
+        while self.unsent:
+            try:
+                self._host.submit(self.unsent[0])
+            except Backpressure:
+                return
+            self.unsent.popleft()
+
+    def _announce(self, kinds: Iterable[int], memberships: Sequence[Membership], urgent: bool) -> None:
+        for kind in kinds:
+            if kind in self._kinds:
+                rows = [each.rows[kind] for each in memberships if kind in each.rows]
+                self._host.submit(encode_rows(kind, rows), urgent=urgent)
+
+    def _count(self, who: Credentials, size: int) -> None:
+        self._size += size
+        self._bytes.add(who.uid, size)

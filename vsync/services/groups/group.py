@@ -1,0 +1,74 @@
+"""One group: its members in the whole cluster, and the local sessions that get its events."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from vsync.services.groups.access import Access
+from vsync.services.groups.clients import Membership, Watch
+
+__all__ = ["Group", "Key", "Process"]
+
+Key = tuple[int, int]  #: node and session. A view removes the processes of an incarnation before the next one comes
+
+
+class Process(NamedTuple):
+    """One member of a group: a session of a node. Ordered by node, so that every node lists the members alike."""
+
+    node: int
+    session: int
+    name: str
+    pid: int
+    data: bytes | None = None
+    access: Access | None = None
+
+    def describe(self) -> dict[str, Any]:
+        """Return the process as clients see it."""
+        return {"node": self.node, "session": self.session, "name": self.name, "pid": self.pid}
+
+    def in_view(self) -> dict[str, Any]:
+        """Return the same with its data."""
+        return self.describe() if self.data is None else {**self.describe(), "data": self.data}
+
+
+@dataclass(slots=True)
+class Group:
+    """A group as of the last job that was run for it."""
+
+    name: str
+    members: dict[Key, Process] = field(default_factory=dict)
+    local: dict[int, Membership] = field(default_factory=dict)  #: by session: those that were admitted
+    watches: dict[tuple[int, int], Watch] = field(default_factory=dict)  #: by session and number
+    carried: dict[Access, int] = field(default_factory=dict)  #: how many members carry these permissions
+    data_size: int = 0
+
+    def add(self, process: Process) -> None:
+        """Add a member, or replace it."""
+        if process[:2] in self.members:
+            self.remove(process[:2])
+        self.members[process[:2]] = process
+        self._count(process, 1)
+
+    def remove(self, key: Key) -> Process:
+        """Remove a member."""
+        process = self.members.pop(key)
+        self._count(process, -1)
+        return process
+
+    def listed(self) -> list[dict[str, Any]]:
+        """Return the members for a listing."""
+        return [process.describe() for process in sorted(self.members.values())]
+
+    def conflict(self, asked: Access | None) -> str:
+        """Return why a program that wants these permissions would not get them here, or nothing."""
+        if asked is None or not self.members or any(access.serves(asked) for access in self.carried):
+            return ""
+        has = f"with {min(self.carried)}" if self.carried else "and is open to all users"
+        return f"the group {self.name!r} exists {has}, so it cannot get {asked}"
+
+    def _count(self, process: Process, step: int) -> None:
+        if process.data:
+            self.data_size += step * len(process.data)
+        if process.access and (count := self.carried.pop(process.access, 0) + step):
+            self.carried[process.access] = count

@@ -1,0 +1,210 @@
+"""The groups, and the jobs that change one of them and tell its local sessions.
+
+Each job takes the name of the group last, and yields its units of work (``backlog``). Only jobs change a group, so
+one that is interrupted finds it as it was. ``ring`` is the view of the cluster in which the job was added.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from typing import Any
+
+from vsync.service import Host
+from vsync.services.groups.access import READ, USE, Rules
+from vsync.services.groups.clients import Clients, Membership, Watch
+from vsync.services.groups.group import Group, Key, Process
+
+__all__ = ["ROWS_PER_UNIT", "Ring", "Table"]
+
+ROWS_PER_UNIT = 8  #: members that are looked at or sent
+BYTES_PER_UNIT = 8192
+STEP = 32  #: units of pushes after which a job may be interrupted
+
+Ring = Mapping[str, Any]
+
+
+class Table:
+    """All groups that have members or local watchers."""
+
+    def __init__(self, host: Host, clients: Clients, rules: Rules) -> None:
+        self.groups: dict[str, Group] = {}
+        self._host = host
+        self._clients = clients
+        self._rules = rules
+
+    def get(self, name: str) -> Group:
+        """Return a group; an empty one that is not in the table if there is none."""
+        return self.groups.get(name) or Group(name)
+
+    def hand_out(
+        self, key: Key, kind: str, body: dict[str, Any], size: int, waits: tuple[int, int] | None, name: str
+    ) -> Iterator[int]:
+        """Push messages to the local members, if the sender is a member. Then reply to the send that waits."""
+        group, units = self.groups.get(name), 0
+        if group and group.local and (sender := group.members.get(key)):
+            body["sender"] = sender.describe()
+            for session in group.local:
+                self._host.push(session, "group", kind, body)
+                units += 1 + size // BYTES_PER_UNIT
+                if units >= STEP:
+                    yield units
+                    units = 0
+        if waits:
+            self._host.reply(*waits, {})
+        yield units
+
+    def join(self, ring: Ring, process: Process, local: Membership | None, name: str) -> Iterator[int]:
+        """Add a member. If it is a local one that has lost a race for the permissions, it leaves again."""
+        group = self.groups[name] = self.get(name)
+        if process[:2] in group.members:
+            return
+        if local:
+            self._clients.count_data(name, -local.data_size)
+            local.refusal = self._rules.refusal(local.who, USE, name, group.carried) or group.conflict(
+                process.access
+            )
+            if local.refusal:
+                self._clients.expel(name, local)
+            else:
+                local.admitted, group.local[local.session] = True, local
+        group.add(process)
+        if len(group.members) == 1:
+            yield from self._enforce(ring, group)
+        yield from self._push_view(ring, group, "join", [process], (), whole=[local.session] if local else ())
+        if local and not local.refusal:
+            self._host.reply(local.session, local.join, {})
+
+    def leave(self, ring: Ring, key: Key, reason: str, local: Membership | None, name: str) -> Iterator[int]:
+        """Remove one member."""
+        if (group := self.groups.get(name)) and key in group.members:
+            yield from self._remove(ring, group, [key], reason)
+            self._tidy(group)
+        if local and local.refusal:
+            self._host.refuse(local.session, local.join, "denied", local.refusal)
+        elif local and local.leave:
+            self._host.reply(local.session, local.leave, {})
+
+    def new_ring(self, ring: Ring, gone: Container[int], name: str) -> Iterator[int]:
+        """Remove the processes of nodes that are gone. The sessions get a view even if there are none."""
+        if group := self.groups.get(name):
+            yield from self._remove(ring, group, [key for key in group.members if key[0] in gone], "nodedown")
+            self._tidy(group)
+            yield len(group.members) // ROWS_PER_UNIT
+
+    def replace(self, ring: Ring, node: int, processes: Iterable[Process], name: str) -> Iterator[int]:
+        """These are the processes of a node, as its LIST says."""
+        group = self.groups[name] = self.get(name)
+        there = {process[:2]: process for process in processes}
+        if gone := [key for key in group.members if key[0] == node and key not in there]:
+            yield from self._remove(ring, group, gone, "procdown")
+        # A session may have left and joined with other data while only its own node knew of a division.
+        changed = sorted(process for key, process in there.items() if group.members.get(key) != process)
+        new = [process for process in changed if process[:2] not in group.members]
+        for process in changed:
+            group.add(process)
+        yield from self._enforce(ring, group)
+        if changed:
+            yield from self._push_view(ring, group, "nodeup", new, (), whole=() if new == changed else None)
+        self._tidy(group)
+        yield len(there) + len(group.members) // ROWS_PER_UNIT
+
+    def watch(self, ring: Ring, watch: Watch, rid: int, name: str) -> Iterator[int]:
+        """Begin a watch with the current view."""
+        group = self.get(name)
+        if why := self._rules.refusal(watch.who, READ, name, group.carried):
+            self._clients.unwatch(watch.session, name, watch.number)
+            self._host.refuse(watch.session, rid, "denied", why)
+            return
+        self.groups[name], group.watches[watch.session, watch.number] = group, watch
+        view = _with_members(_change(ring, name, "", (), ()), group)
+        self._host.push(watch.session, "group", "watched", {**view, "watch": watch.number})
+        self._host.reply(watch.session, rid, {})
+        yield _units(view, group)
+
+    def unwatch(self, session: int, numbers: Mapping[str, Iterable[int]], rid: int, name: str) -> Iterator[int]:
+        """End watches of a session."""
+        group = self.get(name)
+        for number in numbers[name]:
+            group.watches.pop((session, number), None)
+            yield 1
+        self._tidy(group)
+        if rid:
+            self._host.reply(session, rid, {})
+
+    def _tidy(self, group: Group) -> None:
+        if not group.members and not group.watches:
+            self.groups.pop(group.name, None)
+
+    def _remove(self, ring: Ring, group: Group, keys: list[Key], reason: str) -> Iterator[int]:
+        yield from self._push_view(ring, group, reason, (), [group.remove(key) for key in sorted(keys)])
+        for node, session in keys:
+            if node == self._host.me.node and (local := group.local.pop(session, None)):
+                local.admitted = False
+        yield len(keys) // ROWS_PER_UNIT
+
+    def _enforce(self, ring: Ring, group: Group) -> Iterator[int]:
+        """The group may have got permissions: end the local watches and memberships that these do not allow."""
+        if not group.carried:
+            return
+        name, push = group.name, self._host.push
+        for watch in list(group.watches.values()):
+            if why := self._rules.refusal(watch.who, READ, name, group.carried):
+                del group.watches[watch.session, watch.number]
+                self._clients.unwatch(watch.session, name, watch.number)
+                push(watch.session, "group", "denied", {"group": name, "watch": watch.number, "message": why})
+            yield 1
+        for session, local in list(group.local.items()):
+            if why := self._rules.refusal(local.who, USE, name, group.carried):
+                del group.local[session]
+                local.admitted = False
+                self._clients.expel(name, local)
+                last = _change(ring, name, "leave", (), [group.members[self._host.me.node, session]])
+                push(session, "group", "view", {**last, "members": []})
+                push(session, "group", "denied", {"group": name, "message": why})
+            yield 1
+
+    def _push_view(
+        self, ring: Ring, group: Group, reason: str, joined: Sequence[Process], left: Sequence[Process],
+        whole: Container[int] | None = (),
+    ) -> Iterator[int]:  # fmt: skip
+        """``whole``: the sessions for which the change alone would not do; ``None`` stands for all."""
+        receivers: list[Watch | Membership] = [*group.watches.values(), *group.local.values()]
+        if not receivers:
+            return
+        change, full, units = _change(ring, group.name, reason, joined, left), None, 1
+        for receiver in receivers:
+            if receiver.changes and whole is not None and receiver.session not in whole:
+                view = change
+            else:
+                view = full = full or _with_members(change, group)
+            if isinstance(receiver, Watch):
+                self._host.push(receiver.session, "group", "watched", {**view, "watch": receiver.number})
+            else:
+                self._host.push(receiver.session, "group", "view", view)
+            units += _units(view, group)
+            if units >= STEP:
+                yield units
+                units = 0
+        yield units
+
+
+def _change(
+    ring: Ring, name: str, reason: str, joined: Iterable[Process], left: Iterable[Process]
+) -> dict[str, Any]:
+    return {
+        "group": name,
+        "view": ring,
+        "joined": [{**process.in_view(), "reason": reason} for process in joined],
+        "left": [{**process.in_view(), "reason": reason} for process in left],
+    }
+
+
+def _with_members(change: dict[str, Any], group: Group) -> dict[str, Any]:
+    return {**change, "members": [process.in_view() for process in sorted(group.members.values())]}
+
+
+def _units(view: dict[str, Any], group: Group) -> int:
+    units = 1 + (len(view["joined"]) + len(view["left"])) // ROWS_PER_UNIT
+    if "members" in view:
+        units += len(group.members) // ROWS_PER_UNIT + group.data_size // BYTES_PER_UNIT
+    return units
