@@ -7,7 +7,7 @@ import itertools
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from typing import Any, NamedTuple
 
@@ -90,8 +90,10 @@ class Waiter:
 class Holder:
     """A session that holds many locks, without an object for each of them."""
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, space: str = "default") -> None:
         self._channel = ipc.connect(url, "bench")
+        self._channel.call("dlm", "space_open", {"space": space}, WAIT_S)
+        self._space = space
         self._h = 1
         self.lock([PIN], NL)
 
@@ -100,13 +102,25 @@ class Holder:
         under_way: deque[tuple[int, Future[Any]]] = deque()
         for start in range(0, len(names), BATCH):
             rows = [(PIN, NL)] * shared + [(name, mode) for name in names[start : start + BATCH]]
-            request = self._channel.start("dlm", "lock_all", {"h": self._h, "locks": rows})
+            request = self._channel.start("dlm", "lock_all", {"h": self._h, "locks": rows, "space": self._space})
             under_way.append((self._h, request))
             self._h += len(rows)
             if len(under_way) == UNDER_WAY:
                 self._granted(*under_way.popleft(), shared)
         for each in under_way:
             self._granted(*each, shared)
+
+    def lock_persistent(self, names: Iterable[str]) -> None:
+        """Lock these names so that the locks outlast the session."""
+        under_way: deque[Future[Any]] = deque()
+        for name in names:
+            args = {"h": self._h, "name": name, "mode": EX, "persistent": True, "space": self._space}
+            under_way.append(self._channel.start("dlm", "lock", args))
+            self._h += 1
+            if len(under_way) == BATCH:
+                under_way.popleft().result(WAIT_S)
+        for request in under_way:
+            request.result(WAIT_S)
 
     def fill(self, prefix: str, count: int) -> list[str]:
         """Lock so many names. Return the second half of them, which are shared."""

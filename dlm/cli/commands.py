@@ -78,14 +78,18 @@ for _command in (
 
 @program.command("ls")
 @click.argument("prefix", default="")
+@click.option("--limit", type=click.IntRange(1, 10**9), metavar="N", help="Only the first N names; default: all.")
 @in_space
 @fresh_option
 @json_option
 @click.pass_obj
-def ls(url: str | None, prefix: str, space_name: str, fresh: bool, as_json: bool) -> None:
+def ls(url: str | None, prefix: str, limit: int | None, space_name: str, fresh: bool, as_json: bool) -> None:
     """List the names that have locks and begin with PREFIX."""
     with dlm.connect(url, space=space_name, create=False) as locks:
-        rows, waiting = locks.ls(prefix, fresh=fresh), locks.waiting()
+        rows, waiting = locks.ls(prefix, limit and limit + 1, fresh=fresh), locks.waiting()
+    rows, more = rows[:limit], limit is not None and len(rows) > limit
+    if more:
+        say(f"dlm: there are more names than these {limit}; without --limit all are listed", err=True)
     if as_json:
         print_json(locks=[row.to_json() for row in rows], waiting=[each.to_json() for each in waiting])
     else:

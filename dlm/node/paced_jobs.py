@@ -26,6 +26,11 @@ class PacedJobs:
         """True if ``run`` has something to do now."""
         return bool(self._ready or (self._waiting and self._outbox.passed(self._waiting[0][0])))
 
+    @property
+    def unfinished(self) -> bool:
+        """True if there is a job, also one that waits."""
+        return bool(self._ready or self._waiting)
+
     def start(self, job: Iterator[int]) -> None:
         """Do a short job at once. Of a long one the rest follows turn by turn."""
         self._continue(job, budget.TURN_BUDGET)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+import sys
 from dataclasses import replace
 from typing import Any
 
@@ -23,6 +25,8 @@ __all__ = [
 
 LS_LIMIT = 10_000  #: names
 
+_log = logging.getLogger("dlm")
+
 
 async def show(self: LockClient[Any], name: str | bytes, *, fresh: bool = False) -> LockInfo | None:
     """Return who holds ``name`` in the cluster and who waits for it; ``None`` if nobody does.
@@ -42,14 +46,26 @@ async def show(self: LockClient[Any], name: str | bytes, *, fresh: bool = False)
 
 
 async def ls(
-    self: LockClient[Any], prefix: str | bytes = b"", limit: int = LS_LIMIT, *, fresh: bool = False
+    self: LockClient[Any], prefix: str | bytes = b"", limit: int | None = LS_LIMIT, *, fresh: bool = False
 ) -> list[LockInfo]:
     """Return what ``show`` returns for each name that has locks and begins with ``prefix``, sorted by name.
 
-    The list ends after ``limit`` names. It does not show one moment: locks may change while it is made.
+    The list ends after ``limit`` names; ``None`` is no limit. If the default limit leaves names out, a warning is
+    logged. The list does not show one moment: locks may change while it is made.
     """
+    if limit != LS_LIMIT:
+        return await _first(self, prefix, sys.maxsize if limit is None else limit, fresh)
+    found = await _first(self, prefix, LS_LIMIT, fresh)
+    if len(found) == limit and await _first(self, prefix, 1, fresh, found[-1].name):
+        _log.warning("ls() has left out all but the first %d names; ls(limit=None) returns all", limit)
+    return found
+
+
+async def _first(
+    self: LockClient[Any], prefix: str | bytes, limit: int, fresh: bool, after: bytes = b""
+) -> list[LockInfo]:
     found: list[LockInfo] = []
-    args, after = {"prefix": name_bytes(prefix), "limit": limit}, b""
+    args = {"prefix": name_bytes(prefix), "limit": limit, **({"after": after} if after else {})}
     while len(found) < limit:  # a long list comes in several replies
         try:
             rows = await self.call("ls_fresh" if fresh else "ls", args)
@@ -115,8 +131,8 @@ async def locked(self: LockClient[Any], name: bytes) -> bool:
 
 
 async def snapshot(self: LockClient[Any], *, fresh: bool = False) -> dict[bytes, LockInfo]:
-    """Return everything that ``ls`` returns, in a dictionary by name."""
-    return {info.name: info for info in await ls(self, fresh=fresh)}
+    """Return what ``ls`` returns without a limit, in a dictionary by name."""
+    return {info.name: info for info in await ls(self, limit=None, fresh=fresh)}
 
 
 async def history(

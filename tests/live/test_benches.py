@@ -151,3 +151,14 @@ def test_growth(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPa
         ("lock-shared", "2 nodes", 2, "bare hop"),
         ("lock-shared", "4 nodes", 4, "bare hop"),
     ]
+
+
+@pytest.mark.long
+def test_the_load_table_of_locks(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dlm.bench.load.locks.LOCKS", (600,))
+    monkeypatch.setattr("dlm.bench.load.locks.PERMITS", (6,))
+    assert dlm_main([*SMALL, "--only", "load-locks", "--only", "load-permits"]) == 0
+    found = json.loads(capsys.readouterr().out)["rows"]
+    assert [row["size"] for row in found] == [6] + [600] * 6
+    assert all(row["seconds"] > 0 and row["pause_ms"] > 0 for row in found)
+    assert all(row["view_changes"] for row in found if "joins" in row["case"])

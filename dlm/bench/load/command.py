@@ -8,7 +8,7 @@ from dataclasses import asdict
 
 from dlm.bench.load.clients import many_clients, overload
 from dlm.bench.load.groups import many_groups, many_members
-from dlm.bench.load.locks import many_locks
+from dlm.bench.load.locks import many_locks, many_permits
 from dlm.bench.load.watching import LoadRow
 from dlm.bench.measuring import Bench
 from vsync.bench.report.options import Options, Tell
@@ -21,6 +21,7 @@ __all__ = ["LOAD", "PARTS", "load"]
 LOAD = "load"  #: all parts
 #: Each part yields its rows: of all sizes with ``bench.options.full``, else of the smallest.
 PARTS: dict[str, Callable[[Bench], Iterator[LoadRow]]] = {
+    "load-permits": many_permits,
     "load-locks": many_locks,
     "load-clients": many_clients,
     "load-overload": overload,

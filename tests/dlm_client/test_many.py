@@ -1,0 +1,49 @@
+"""What programs notice of many names, locks and permits."""
+
+from __future__ import annotations
+
+import json
+from contextlib import ExitStack
+from typing import Any
+
+import pytest
+
+import dlm
+from dlm.cli import main
+from dlm.session.session import Session
+
+
+@pytest.mark.long
+def test_a_permit_costs_few_requests_however_many_there_are(three: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    locks, verbs, request = three.client("a"), [], Session.request
+    monkeypatch.setattr(Session, "request", lambda *args: verbs.append(args[1]) or request(*args))
+    with ExitStack() as stack:
+        permits = [stack.enter_context(locks.semaphore("crowd", 200).acquire(60)) for _ in range(200)]
+        assert len({permit.number for permit in permits}) == 200
+        assert len(verbs) < 40 * 200
+        assert locks.semaphore("crowd", 200).try_acquire() is None
+
+
+def test_a_list_says_what_it_leaves_out(three: Any, monkeypatch: Any, caplog: Any, capsys: Any) -> None:
+    locks, *others = (three.client("a") for _ in range(3))
+    monkeypatch.setattr(dlm, "connect", lambda *_, **__: others.pop())
+    with locks.lock("cut/1"), locks.lock("cut/2"), locks.lock("cut/3"):
+        for limit, more in (3, False), (2, True):
+            monkeypatch.setattr("dlm.session.inspection.LS_LIMIT", limit)
+            assert len(locks.ls("cut/", limit)) == limit
+            assert ("left out" in caplog.text) == more
+            assert len(locks.ls("cut/", None)) == 3
+            assert main(["ls", "cut/", "--limit", str(limit), "--json"]) == 0
+            shown = capsys.readouterr()
+            assert len(json.loads(shown.out)["locks"]) == limit
+            assert ("more names" in shown.err) == more
+
+
+def test_one_push_ends_all_locks_of_a_lockspace(channel: Any, locks: dlm.Client) -> None:
+    held = locks.acquire("one")
+    channel.push("space_lost", space="other", reason="released")
+    assert held.valid
+    channel.push("space_lost", space="default", reason="released")
+    assert not held.valid
+    assert held.lost_reason == "released"
+    held.abandon()
