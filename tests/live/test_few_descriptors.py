@@ -89,3 +89,17 @@ def test_a_closed_session_keeps_no_descriptor(cluster):
     with vsync.connect(cluster["b"].url) as client:
         assert client.status()
     assert pages() <= before
+
+
+def test_a_daemon_lives_on_that_loses_its_spare_descriptor(cluster):
+    """Another thread or, on a full host, another process may take it. The client waits until there is room."""
+    b = cluster["b"]
+    soft, hard = resource.prlimit(b.pid, resource.RLIMIT_NOFILE)
+    with vsync.connect(b.url) as operator, socket.socket(socket.AF_UNIX) as late:
+        resource.prlimit(b.pid, resource.RLIMIT_NOFILE, (12, hard))
+        late.connect(str(b.socket))
+        late.sendall(encode(["vsync", 1, {"name": "late", "pid": 1}]))
+        until(lambda: "accept_failed" in b.log.read_text(), "an attempt to accept")
+        assert operator.status()
+        resource.prlimit(b.pid, resource.RLIMIT_NOFILE, (soft, hard))
+        assert first_frame(late)[0] == "welcome"

@@ -146,6 +146,8 @@ class Server:
         else:
             self._logged.clear()
             self.sweep_at = now + SWEEP_US if self._room.silent or self._room.lagging else None
+        if self._spare < 0:
+            self._take_spare()
 
     def flush(self, session: SocketSession, writable: bool = False) -> None:
         """Send what is queued for one session. A client that lets too much wait is disconnected."""
@@ -210,7 +212,8 @@ class Server:
         self.path.unlink(missing_ok=True)
         shutil.rmtree(self._pages, ignore_errors=True)
         os.close(self._lock)
-        os.close(self._spare)
+        if self._spare >= 0:
+            os.close(self._spare)
 
     def _drop_in_child(self) -> None:
         """Called in a forked child: close the descriptors.
@@ -254,7 +257,16 @@ class Server:
             os.close(self._spare)
             with contextlib.suppress(OSError):
                 self._listener.accept()[0].close()
+            self._take_spare()
+
+    def _take_spare(self) -> None:
+        """Another thread or process may have been quicker. New clients then wait until a sweep gets one."""
+        try:
             self._spare = os.open(os.devnull, os.O_RDONLY)
+        except OSError:
+            self._spare = -1
+            self._sweep_soon()
+        self._epoll.modify(self._listener, select.EPOLLIN if self._spare >= 0 else 0)
 
     def _receive(self, session: SocketSession) -> bool:
         """Read from the socket once. Return false at its end."""
