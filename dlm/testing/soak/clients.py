@@ -5,6 +5,7 @@ After SIGTERM each client ends its round. SIGUSR1 writes the stacks of the threa
 
 from __future__ import annotations
 
+import gc
 import random
 import signal
 import sys
@@ -24,6 +25,7 @@ __all__ = ["main"]
 
 #: What a program must expect during faults. Any other exception is a problem.
 EXPECTED = (dlm.LockLost, dlm.NotConnected, vsync.NotConnected, TimeoutError)
+COLLECT_S = 10.0
 SIGNALS = {signal.SIGTERM, signal.SIGUSR1}
 
 
@@ -43,6 +45,7 @@ def main(folder: Path, process: int, life: int, urls: list[str]) -> None:
         arguments = (place, plan.pace, board, folder, stopping)
         threads.append(threading.Thread(target=_do_rounds, args=arguments, name=f"client {index}"))
         threads[-1].start()
+    threading.Thread(target=_collect_garbage, args=(stopping,), name="garbage").start()
     while signal.sigwait(SIGNALS) != signal.SIGTERM:
         _print_stacks()
     stopping.set()
@@ -63,6 +66,12 @@ def _do_rounds(place: Place, pace: float, board: Board, folder: Path, stopping: 
         except Exception:  # noqa: BLE001 - it is in the verdict, and the soak goes on
             append(folder / PROBLEMS, ["error", f"{place.book.client} at {boot_us()}: {traceback.format_exc()}"])
         board.end(place.index, served)
+
+
+def _collect_garbage(stopping: threading.Event) -> None:
+    """Python lets old garbage lie for minutes, which looks like growth."""
+    while not stopping.wait(COLLECT_S):
+        gc.collect()
 
 
 def _print_stacks() -> None:
