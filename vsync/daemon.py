@@ -4,8 +4,8 @@ Start-up errors – configuration, state directory, port, socket – are one lin
 SIGINT leave the ring gracefully; a second signal ends the process at once. SIGUSR2 writes a flight recording.
 
 SIGHUP does the same as SIGTERM if the daemon was started on a terminal, as it means that this was closed. Otherwise
-it comes from a service manager, a script or logrotate: then the daemon reads its log level again and goes on. If it
-is ignored from the start, as under nohup, it stays ignored. Exit codes: 0 left, 1 error, 2 usage.
+it comes from a service manager, a script or logrotate: then the daemon reads log level and keys again and goes on.
+If it is ignored from the start, as under nohup, it stays ignored. Exit codes: 0 left, 1 error, 2 usage.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from collections.abc import Sequence
 
 import vsync
 from vsync.config.file import DEFAULT_CONFIG, Settings, load, with_paths
+from vsync.config.service_user import check_as_service
 from vsync.errors import VsyncError
 from vsync.logs import configure, get_logger
 from vsync.plugins import load_services
@@ -35,7 +36,7 @@ __all__ = ["main"]
 
 ENDED = "ended"
 RECORD = "SIGUSR2"  #: writes a flight recording
-RELOAD = "SIGHUP"  #: reads the log level again, if the daemon has no terminal
+RELOAD = "SIGHUP"  #: reads log level and cluster keys again, if the daemon has no terminal
 SAME_SIGNAL_S = 0.5  #: a second signal within this time repeats the first one
 
 _log = get_logger("vsync.daemon")
@@ -43,11 +44,15 @@ _log = get_logger("vsync.daemon")
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the program. Return the exit code."""
-    args = _parser().parse_args(argv)
+    parser = _parser()
+    args = parser.parse_args(argv)
+    if args.user is not None and not args.check_config:
+        parser.error("--user belongs to --check-config: start the daemon itself as that user")
     try:
-        settings = with_paths(load(args.config, args.node), args.socket, args.state_dir)
+        settings = load(args.config, args.node, any_owner=args.check_config and os.geteuid() == 0)
+        settings = with_paths(settings, args.socket, args.state_dir)
         if args.check_config:
-            return _check(args.config, settings)
+            return _check(args.config, settings, args.user)
         configure(args.log_level or settings.daemon.log_level, settings.daemon.log_format)
         return _serve(settings, args)
     except VsyncError as e:
@@ -75,7 +80,7 @@ def _parser() -> argparse.ArgumentParser:
         prog="vsyncd",
         description="Run one node of a vsync cluster in the foreground.",
         epilog="SIGTERM and SIGINT leave the cluster in order, and so does the end of the terminal. Without a "
-        "terminal SIGHUP reads log_level again. Exit codes: 0 left the cluster, 1 error, 2 usage.",
+        "terminal SIGHUP reads log_level and the keys again. Exit codes: 0 left the cluster, 1 error, 2 usage.",
     )
     parser.add_argument(
         "-c", "--config", metavar="FILE", default=os.environ.get("VSYNC_CONFIG", str(DEFAULT_CONFIG)),
@@ -86,13 +91,18 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--state-dir", metavar="PATH", help="use this instead of [daemon] state_dir")
     parser.add_argument("--log-level", choices=("debug", "info", "warning", "error"))
     parser.add_argument("--check-config", action="store_true", help="check the configuration and exit")
+    parser.add_argument(
+        "--user", metavar="NAME",
+        help="--check-config as root: the service's user (default: the owner of the state directory or the key)",
+    )  # fmt: skip
     parser.add_argument("--version", action="version", version=f"vsyncd {vsync.__version__}")
     return parser
 
 
-def _check(file: str, settings: Settings) -> int:
+def _check(file: str, settings: Settings, user: str | None) -> int:
     """Check everything that can be known without opening anything. Host names are looked up."""
     cluster, daemon = settings.cluster, settings.daemon
+    user = check_as_service(file, daemon.state_dir, user)
     services = [complete(service) for service in load_services(cluster)]
     names = ", ".join(service.name for service in services) or "none"
     key = settings.transport.key
@@ -101,6 +111,8 @@ def _check(file: str, settings: Settings) -> int:
         f"transport {settings.transport.kind}, key {key.fingerprint if key else 'none'}, "
         f"socket {daemon.socket}, state {daemon.state_dir}, services: {names}"
     )
+    if user is not None:
+        print(one_line(f"{file}: it and its key files were read as user {user}"))
     of_services = [text for service in services for text in service.advice()]
     for advice in name_warnings(cluster, settings.transport) + of_services:
         print(one_line(f"{file}: {advice}"))
@@ -128,7 +140,7 @@ def _serve(settings: Settings, args: argparse.Namespace) -> int:
         if cause == RECORD:
             node.record(RECORD)
         else:
-            _reload(args)
+            _reload(node, args)
     if cause != ENDED:
         _log.info("leaving", signal=cause)
         node.leave()  # first, as the other nodes wait for it
@@ -151,13 +163,17 @@ def _has_terminal() -> bool:
     return True
 
 
-def _reload(args: argparse.Namespace) -> None:
-    """Read the configuration again, for the log level alone."""
+def _reload(node: Node, args: argparse.Namespace) -> None:
+    """Read the configuration again, for the log level and the cluster keys."""
     try:
         level = args.log_level or load(args.config, args.node).daemon.log_level
     except VsyncError as e:
         _log.error("not_reloaded", error=str(e))
         return
+    try:
+        node.reload_keys()
+    except VsyncError as e:
+        _log.error("keys_not_changed", error=str(e))
     _log.info("reloaded", log_level=level, all_else="takes a restart")
     logging.getLogger().setLevel(level.upper())
 

@@ -69,7 +69,7 @@ class Settings:
             low, high = limits_ms(key.removeprefix("timing."))
             if key.startswith("timing.") and not low <= value <= high:
                 raise ValueError(f"{key} must be between {low} and {high}, not {value!r}")
-        known.update(values)
+        known.update({key: value.lower() if isinstance(value, str) else value for key, value in values.items()})
         timers = {name: round(known[f"timing.{name}_ms"] * 1000) for name in _TIMERS}
         return Settings(Timing(**timers), QuorumConfig(**{name: known[f"quorum.{name}"] for name in _RULES}))
 

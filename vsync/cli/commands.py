@@ -14,6 +14,7 @@ import click
 import vsync
 from vsync.cli import render
 from vsync.cli.config import config
+from vsync.cli.keys import keys
 from vsync.cli.nodes import nodes
 from vsync.cli.options import EXIT_NOT_PRIMARY, SCHEMA, daemon_options, print_json
 from vsync.client.client import connect
@@ -115,6 +116,7 @@ def bootstrap(url: str | None, as_json: bool, override: bool, yes: bool) -> int:
 
 cli.add_command(nodes)
 cli.add_command(config)
+cli.add_command(keys)
 
 
 @cli.group(invoke_without_command=True)
@@ -196,7 +198,7 @@ def keygen(output: str, show: str | None, as_json: bool) -> int:
     """Make the cluster's key. Copy the file to every node, owned by who runs vsyncd, and set [cluster] key."""
     from vsync.transport.cluster_key import create_key_file, load_key
 
-    key = load_key(show) if show else create_key_file(output)
+    key = load_key(show, any_owner=True) if show else create_key_file(output)
     if as_json:
         print_json({"file": show or output, "fingerprint": key.fingerprint})
     elif show:

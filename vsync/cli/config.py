@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tomllib
 from collections.abc import Mapping
 from typing import Any
 
@@ -10,6 +9,7 @@ import click
 
 from vsync.cli.options import EXIT_ERROR, daemon_options, print_json
 from vsync.client.client import connect
+from vsync.config.toml import parse_toml
 from vsync.ipc.framing import encode
 from vsync.text import setting
 from vsync.text_table import say, show
@@ -87,7 +87,7 @@ def _pair(text: str) -> tuple[str, Any]:
     if not equals or not key or not value:
         raise click.UsageError(f"{text!r} is not KEY=VALUE, as in timing.lease_ms=3000")
     try:
-        parsed = tomllib.loads(f"value = {value}")["value"]
+        parsed = parse_toml(f"value = {value}")["value"]
         encode([parsed])
     except (ValueError, TypeError, OverflowError):  # a word, or what cannot be sent: a date, a huge number
         return key, value

@@ -38,6 +38,8 @@ def status(answer: Mapping[str, Any]) -> None:
         say(f"Refused node {row['node']}: {row['why']}")
     for row in answer.get("transport", {}).get("refused", ()):
         say(f"Refused {row['source']}: {row['why']}")
+    if any(row["next_key"] or row["previous_key"] for row in answer.get("transport", {}).get("keys", ())):
+        say("Keys    two keys are accepted until their change is finished: see vsync keys show")
     for warning in answer.get("transport", {}).get("warnings", ()):
         say(f"Network {warning}")
     say(f"Ring    {ring['state']}  delivered {ring['delivered']}  waiting {ring['queue']}")

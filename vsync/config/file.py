@@ -9,22 +9,25 @@ belongs to that service (``ClusterConfig.sections``). See ``configs/three-nodes.
 from __future__ import annotations
 
 import os
-import tomllib
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
 from vsync.config.groups import read_groups
 from vsync.config.table import Section, meant
+from vsync.config.toml import read_toml
 from vsync.errors import ConfigError
-from vsync.node_list import MAX_NODE, MAX_VOTES, parse_address
+from vsync.node_list import MAX_BYTES, MAX_NODE, MAX_VOTES, NodeList, parse_address
 from vsync.plugins import service_names
 from vsync.timing import Timing, limits_ms
-from vsync.transport.cluster_key import ClusterKey, load_key
+from vsync.transport.cluster_key import load_key
 from vsync.transport.config import TRANSPORTS, TransportConfig, check_addresses
+from vsync.transport.key_change import Keys
 from vsync.types import POLICIES, ClusterConfig, Peer, QuorumConfig
 
-__all__ = ["DEFAULT_CONFIG", "DEFAULT_SOCKET", "DaemonConfig", "Settings", "load", "with_paths"]
+__all__ = [
+    "DEFAULT_CONFIG", "DEFAULT_SOCKET", "DaemonConfig", "Settings", "key_files", "load", "load_keys", "with_paths",
+]  # fmt: skip
 
 DEFAULT_CONFIG = Path("/etc/vsync/vsyncd.toml")
 DEFAULT_SOCKET = Path("/run/vsync/vsyncd.sock")
@@ -60,29 +63,40 @@ class Settings:
     transport: TransportConfig = field(default_factory=TransportConfig)
 
 
-def load(path: str | os.PathLike[str], node: str | int | None = None) -> Settings:
+def load(path: str | os.PathLike[str], node: str | int | None = None, *, any_owner: bool = False) -> Settings:
     """Read and check ``path``. ``node`` (name or id) overrides the file's ``[node]``.
+
+    ``any_owner``: the key files may belong to another user.
 
     Raises ``ConfigError`` if the file is missing, is no TOML, or is wrong in any key.
     """
-    where = os.fspath(path)
-    try:
-        text = Path(path).read_text(encoding="utf-8")
-    except OSError as e:
-        raise ConfigError(f"{where}: cannot be read: {e.strerror}; give the right file with --config") from e
-    except UnicodeDecodeError as e:
-        raise ConfigError(f"{where}: is not UTF-8 text ({e.reason} at byte {e.start})") from e
-    try:
-        data = tomllib.loads(text)
-    except tomllib.TOMLDecodeError as e:
-        raise ConfigError(f"{where}: is not valid TOML: {e}") from e
-    return _settings(Section(where, "", data), node)
+    return _settings(_root(os.fspath(path)), node, any_owner)
 
 
-def _settings(root: Section, node: str | int | None) -> Settings:
+def load_keys(file: str) -> Keys:
+    """Read a configuration file again, for its keys alone. Raises ``ConfigError``."""
+    if os.path.exists(file) and not os.path.isfile(file):
+        raise ConfigError(f"{file}: cannot be read again, as it is not a file; give a file with --config")
+    cluster = _root(file).table("cluster", required=True)
+    cluster.know("name")
+    keys = _transport(cluster, any_owner=False).keys
+    cluster.end()
+    return keys
+
+
+def key_files(file: str) -> list[Path]:
+    """Return the key files that a configuration file names. Raises ``ConfigError``."""
+    return list(_key_files(_root(file).table("cluster")).values())
+
+
+def _root(file: str) -> Section:
+    return Section(file, "", read_toml(file))
+
+
+def _settings(root: Section, node: str | int | None, any_owner: bool) -> Settings:
     cluster = root.table("cluster", required=True)
     name = cluster.name("name")
-    transport = _transport(cluster)
+    transport = _transport(cluster, any_owner)
     cluster.end()
     peers = _peers(root)
     me, listen = _own_peer(root, peers, node)
@@ -100,17 +114,35 @@ def _settings(root: Section, node: str | int | None) -> Settings:
     return Settings(config, daemon, transport)
 
 
-def _transport(table: Section) -> TransportConfig:
+def _transport(table: Section, any_owner: bool) -> TransportConfig:
     kind = table.choice("transport", TRANSPORTS, "zmq")
     mtu = table.integer("mtu", 576, 65535, default=0)
-    path = table.text("key", default="")
-    key: ClusterKey | None = None
-    if path:
+    keys = {}
+    for name, path in _key_files(table).items():
         try:
-            key = load_key(Path(table.file).parent / Path(path).expanduser())
+            keys[name] = load_key(path, any_owner=any_owner)
         except ConfigError as e:
-            table.fail("key", str(e))
-    return TransportConfig(kind, key, mtu=mtu)
+            table.fail(name, str(e))
+        if name != "key" and keys[name] == keys["key"]:
+            table.fail(name, "is the same secret as key; name the other key file, or remove this line")
+    file = str(Path(table.file).absolute())
+    return TransportConfig(kind, keys.get("key"), (), mtu, keys.get("next_key"), keys.get("previous_key"), file)
+
+
+def _key_files(table: Section) -> dict[str, Path]:
+    texts = {name: text for name in ("key", "next_key", "previous_key") if (text := _path(table, name))}
+    if texts and "key" not in texts:
+        table.fail("key", f"is missing beside {next(iter(texts))}; name the key that this node uses")
+    if "next_key" in texts and "previous_key" in texts:
+        table.fail("next_key", "stands beside previous_key; finish one change of the key before the next")
+    return {name: Path(table.file).parent / _expand_home(text) for name, text in texts.items()}
+
+
+def _path(table: Section, key: str, default: str = "") -> str:
+    text = table.text(key, default=default)
+    if "\0" in text:
+        table.fail(key, "has the character U+0000, which no path may have; remove it")
+    return text
 
 
 def _peers(root: Section) -> tuple[Peer, ...]:
@@ -135,7 +167,11 @@ def _peers(root: Section) -> tuple[Peer, ...]:
         peers.append(peer)
     if not any(p.votes for p in peers):
         root.fail("nodes", "no node has a vote, so no view could ever be primary; give votes = 1 to some")
-    return tuple(sorted(peers, key=lambda p: p.node))
+    node_list = NodeList.of_file(peers)
+    if (size := len(node_list.packed)) > MAX_BYTES:
+        remedy = "list fewer nodes, or shorten their names and addresses"
+        root.fail("nodes", f"these {len(peers)} nodes take {size} bytes, and the limit is {MAX_BYTES}; {remedy}")
+    return node_list.peers
 
 
 def _addresses(table: Section) -> tuple[str, ...]:
@@ -200,10 +236,10 @@ def _quorum(table: Section) -> QuorumConfig:
 
 def _daemon(table: Section, node: str) -> DaemonConfig:
     default = DaemonConfig()
-    runtime = table.text("runtime_dir", default="")
+    runtime = _path(table, "runtime_dir")
     config = DaemonConfig(
-        socket=_expand(table.text("socket", default=str(default.socket)), node),
-        state_dir=_expand(table.text("state_dir", default=str(default.state_dir)), node),
+        socket=_expand(_path(table, "socket", str(default.socket)), node),
+        state_dir=_expand(_path(table, "state_dir", str(default.state_dir)), node),
         runtime_dir=_expand(runtime, node) if runtime else None,
         recorder_mb=table.integer("recorder_mb", 0, _MAX_RECORDER_MB, default.recorder_mb),
         history=table.integer("history", 1, _MAX_HISTORY, default.history),
@@ -226,7 +262,14 @@ def _sections(root: Section) -> dict[str, dict[str, Any]]:
 
 
 def _expand(text: str, node: str) -> Path:
-    return Path(text.replace("{node}", node)).expanduser()
+    return _expand_home(text.replace("{node}", node))
+
+
+def _expand_home(text: str) -> Path:
+    try:
+        return Path(text).expanduser()
+    except RuntimeError:
+        raise ConfigError(f"{text}: that user has no home directory; write the whole path") from None
 
 
 def with_paths(settings: Settings, socket: str | None = None, state_dir: str | None = None) -> Settings:

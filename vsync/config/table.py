@@ -96,11 +96,12 @@ class Section:
         return tuple(texts)
 
     def choice(self, key: str, allowed: tuple[str, ...], default: str) -> str:
-        """One of a few words."""
+        """One of a few words, in any letter case."""
         value = self.text(key, default)
-        if value not in allowed:
-            self.fail(key, f"{value!r} is not one of {', '.join(allowed)}{meant(value, list(allowed))}")
-        return value
+        for word in allowed:
+            if word.lower() == value.lower():
+                return word
+        self.fail(key, f"{value!r} is not one of {', '.join(allowed)}{meant(value, list(allowed))}")
 
     def yes_or_no(self, key: str) -> bool:
         """true or false; false if absent."""

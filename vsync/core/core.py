@@ -131,6 +131,7 @@ class Core:
         self.bootstrap: frozenset[Member] = frozenset()
         self.override = False
         self.io_status: Callable[[], dict[str, Any]] = dict
+        self.reload_keys: Callable[[bool], None] = lambda force: None
         self.now = 0
 
     # ------------------------------------------------------------ inputs

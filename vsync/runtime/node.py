@@ -147,6 +147,14 @@ class Node:
         """Return the status, as ``vsync status --json`` shows it. Raises ``NotConnected``."""
         return self._own_client().status()
 
+    def reload_keys(self, force: bool = False) -> None:
+        """Use the cluster keys that the configuration file names now, as ``vsync keys reload`` does.
+
+        Raises ``RequestFailed`` if they stay as they were, ``NotConnected``.
+        """
+        with Client(self.channel("node")) as client:
+            client.channel.call("node", "reload_keys", {"force": bool(force)})
+
     def views(self) -> Iterator[ClusterView]:
         """Return the views of the cluster: the current one first, then every change. The end raises
         ``NotConnected``.

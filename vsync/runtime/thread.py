@@ -7,13 +7,15 @@ import threading
 from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from vsync.clock import first_ring_seq
+from vsync.config.file import load_keys
 from vsync.core.core import Core
 from vsync.core.flight_recorder import Recorder
-from vsync.errors import StateDirectoryError
+from vsync.errors import ConfigError, RequestFailed, StateDirectoryError, TransportError
 from vsync.ipc.channel import Channel
 from vsync.ipc.local import LocalChannel
 from vsync.logs import get_logger
@@ -25,6 +27,7 @@ from vsync.runtime.state_directory import MemoryStorage, StateDirectory, Storage
 from vsync.service import Service
 from vsync.transport import Transport
 from vsync.transport.config import TransportConfig, check_addresses, open_transport
+from vsync.transport.redundant import RedundantLinks
 from vsync.types import ClusterConfig
 
 if TYPE_CHECKING:
@@ -84,6 +87,7 @@ class NodeThread:
                 raise StateDirectoryError(
                     f"state directory {settings.state_dir}: the record cannot be used: {e}"
                 ) from e
+            core.reload_keys = partial(_reload_keys, settings.transport, transport)
             self._loop = Loop(core, transport, storage, recordings)
             opened.callback(self._loop.discard)
             if settings.socket is not None:
@@ -153,3 +157,13 @@ class NodeThread:
         if self._settings.state_dir is None:
             return MemoryStorage()
         return StateDirectory(self._settings.state_dir, self.config.cluster, self.config.node)
+
+
+def _reload_keys(options: Transport | TransportConfig, transport: Transport, force: bool) -> None:
+    """Give the transport the keys that the configuration file names now. Called by the node's thread."""
+    if not (isinstance(options, TransportConfig) and options.file and isinstance(transport, RedundantLinks)):
+        raise RequestFailed("invalid", "this node's keys are not from a configuration file: restart it with others")
+    try:
+        transport.change_keys(load_keys(options.file), force)
+    except (ConfigError, TransportError) as e:
+        raise RequestFailed("invalid", f"the keys stay as they were: {e}") from e

@@ -28,6 +28,7 @@ class NodeHost(Host, Protocol):
     bootstrap: frozenset[Member]  #: an operator: these may vote, although they have not been in a primary view
     override: bool  #: an operator: the next view is primary, whatever the votes
     io_status: Callable[[], dict[str, Any]]  #: what the event loop adds to the status: its transport and counters
+    reload_keys: Callable[[bool], None]  #: read the cluster keys again, by force or not; raises ``RequestFailed``
 
     @property
     def node_list(self) -> NodeList:

@@ -47,7 +47,7 @@ class StatusService(Service):
         self._watchers.discard(session)
 
     def request(self, session: int, rid: int, verb: str, args: Mapping[str, Any], now: int) -> None:
-        """``status``, ``members``, ``groups``, ``watch``, ``bootstrap``, ``record``."""
+        """``status``, ``members``, ``groups``, ``watch``, ``bootstrap``, ``record``, ``reload_keys``."""
         host = self.host
         if verb not in VERBS:
             raise RequestFailed("unknown_verb", f"the node knows {', '.join(VERBS)}, not {verb!r}")
@@ -66,6 +66,10 @@ class StatusService(Service):
         elif verb == "bootstrap":
             check_administrator(host, session)
             self._bootstrap(session, rid, bool(args.get("override")))
+        elif verb == "reload_keys":
+            check_administrator(host, session)
+            host.reload_keys(args.get("force") is True)
+            host.reply(session, rid, {})
         elif verb == "record":
             check_administrator(host, session)
             host.record(session, rid)

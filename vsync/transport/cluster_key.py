@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import base64
 import binascii
+import codecs
 import hashlib
 import os
 import secrets
@@ -89,11 +90,12 @@ def create_key_file(path: str | os.PathLike[str]) -> ClusterKey:
     return key
 
 
-def load_key(path: str | os.PathLike[str]) -> ClusterKey:
+def load_key(path: str | os.PathLike[str], *, any_owner: bool = False) -> ClusterKey:
     """Read a key file.
 
     Raises ``ConfigError``, with what to do, if the file is missing, is not a key file, can be read by other users,
-    or belongs to another user, who could have put any key there.
+    or belongs to another user, who could have put any key there. A file of root may be read by its group.
+    ``any_owner``: the key is only looked at, so it may be that of another user's node.
     """
     path = Path(path)
     try:
@@ -101,20 +103,22 @@ def load_key(path: str | os.PathLike[str]) -> ClusterKey:
     except FileNotFoundError:
         _fail(path, "is missing; copy the cluster's key file there, or make one with: vsync keygen -o FILE")
     except OSError as e:
-        _fail(path, f"cannot be read: {e.strerror}; it must belong to the user who runs the node")
+        _fail(path, f"cannot be read: {e.strerror}; give it to the node's user, or to root:GROUP with mode 0640")
     try:
         state = os.fstat(fd)
         if not stat.S_ISREG(state.st_mode):
             _fail(path, "is not a file")
-        if state.st_uid not in (0, os.geteuid()):
-            _fail(path, f"belongs to user {state.st_uid}, not to the one who runs the node; chown it")
-        if state.st_mode & 0o077:
+        if state.st_uid not in (0, os.geteuid()) and not any_owner:
+            remedy = "run the node as that user, or chown the file"
+            _fail(path, f"belongs to user {state.st_uid}, not to the one who runs the node; {remedy}")
+        if state.st_mode & (0o077 if state.st_uid else 0o037):
             mode = stat.S_IMODE(state.st_mode)
-            _fail(path, f"may be accessed by other users (mode {mode:04o}); do: chmod 600 {path}")
+            right = 640 if state.st_gid and not state.st_uid else 600  # the node may read it by its group
+            _fail(path, f"may be accessed by other users (mode {mode:04o}); do: chmod {right} {path}")
         raw = os.read(fd, _MAX_FILE + 1)
     finally:
         os.close(fd)
-    return _parse(path, raw)
+    return _parse(path, raw.removeprefix(codecs.BOM_UTF8))
 
 
 def _parse(path: Path, raw: bytes) -> ClusterKey:

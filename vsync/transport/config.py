@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from vsync.errors import ConfigError
 from vsync.node_list import MAX_LINKS, parse_address
@@ -10,6 +10,7 @@ from vsync.transport import Transport
 from vsync.transport.address import check_loopback, ip_version
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.host_names import HostNames
+from vsync.transport.key_change import Keys
 from vsync.types import ClusterConfig
 
 __all__ = ["TRANSPORTS", "TransportConfig", "check_addresses", "name_warnings", "open_transport"]
@@ -25,6 +26,14 @@ class TransportConfig:
     key: ClusterKey | None = None  #: without one only loopback addresses are accepted
     listen: tuple[str, ...] = ()  #: listen here instead of at the node's own addresses, one for each of them
     mtu: int = 0  #: udp: the largest packet to send, even if the path allows more; 0: no such limit
+    next_key: ClusterKey | None = None  #: accepted beside ``key`` before the nodes use it
+    previous_key: ClusterKey | None = None  #: accepted beside ``key`` until no node uses it
+    file: str = field(default="", compare=False)  #: the configuration file that names the keys, if there is one
+
+    @property
+    def keys(self) -> Keys:
+        """Those with which the node starts."""
+        return Keys(self.key, self.next_key, self.previous_key) if self.key else Keys()
 
 
 def open_transport(config: ClusterConfig, options: TransportConfig, incarnation: int) -> Transport:

@@ -12,12 +12,14 @@ import struct
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Iterable, Sequence
+from dataclasses import asdict
 from typing import Any, ClassVar
 
 from vsync.clock import boot_us
 from vsync.errors import ConfigError
 from vsync.logs import get_logger
 from vsync.transport import new_counters
+from vsync.transport.key_change import Fingerprints, Keys, decode_notice, encode_notice, obstacle
 from vsync.transport.link_monitor import NEVER, LinkState, LinkTiming, PeerLinks
 from vsync.transport.refusals import Refusals
 from vsync.transport.routes import Routes, Sockets
@@ -30,6 +32,8 @@ BATCH = 32  #: the most frames that one ``receive`` returns
 LINK_MAGIC = b"VL"
 RECENT = 64  #: frames that are kept in case their link turns out to be broken
 RECENT_BYTES = 4 << 20
+TELL_KEYS_US = 1_900_000  #: after this time the next ping to a peer is followed by the fingerprints of the keys
+KEYS_KNOWN_US = 10_000_000  #: what a peer has said about its keys counts for this time
 
 _PING, _PONG, _TOUCH, _TROUBLE = 1, 2, 3, 4  # no reply to a touch; trouble: that link fails to another node
 _FRAME = struct.Struct("!2sBBQIBI")  # magic, version, kind, cluster tag, sender, link, number
@@ -47,6 +51,13 @@ class RemotePeer:
         self.woken = False  #: something was sent since the last tick
         self.recent: deque[tuple[int, bytes]] | None = deque() if count > 1 else None
         self.recent_bytes = 0
+        self.tell_keys_at = 0
+        self.said_keys: tuple[int, Fingerprints | None] = 0, None  #: when, and which
+
+    def keys(self, now: int) -> Fingerprints | None:
+        """Return the keys that it has, if it has said so of late."""
+        at, keys = self.said_keys
+        return keys if now - at < KEYS_KNOWN_US else None
 
     def remember(self, wire: bytes, now: int) -> None:
         """Keep a frame that was sent, in case its link turns out to be broken."""
@@ -63,13 +74,14 @@ class RedundantLinks(Sockets, ABC):
     SINGLE: ClassVar[LinkTiming]  #: for a peer with one link
     REDUNDANT: ClassVar[LinkTiming]
 
-    def __init__(self, config: ClusterConfig, listen: Sequence[str], counters: Iterable[str]) -> None:
+    def __init__(self, config: ClusterConfig, listen: Sequence[str], keys: Keys, counters: Iterable[str]) -> None:
         me = config.peer(config.node)
         if me is None:
             raise ConfigError(f"node {config.node} is not among the configured nodes")
         self.me = me
         self.counters = new_counters(*counters)
         self._listen_at = listen
+        self._keys, self._fingerprints = keys, keys.fingerprints
         self._refusals = Refusals()
         self._routes = Routes(self)
         self._tag = cluster_tag(config.cluster)
@@ -93,6 +105,26 @@ class RedundantLinks(Sockets, ABC):
             self._refusals.forget(node)
         self._routes.update(self._own_addresses(), after, now)
         self._plan()
+
+    def change_keys(self, keys: Keys, force: bool = False) -> None:
+        """Use and accept these keys from now on, and no others.
+
+        Raises ``ConfigError`` and changes nothing if this node may lose a peer by that, unless ``force``.
+        """
+        if keys == self._keys:
+            return
+        if keys.key is None or self._keys.key is None:
+            raise ConfigError("a running node cannot get its first key or lose its last one: restart all nodes")
+        now, after = boot_us(), keys.fingerprints
+        for remote in () if force else self._peers.values():
+            theirs = remote.keys(now)
+            if (theirs or remote.links.alive) and (why := obstacle(self._fingerprints, after, theirs)):
+                raise ConfigError(f"node {remote.peer.name} {why}")
+        self._use_keys(keys)
+        self._keys, self._fingerprints = keys, after
+        _log.info("keys_changed", **asdict(after), forced=force)
+        for remote in self._peers.values():
+            self._tell_keys(remote, now)
 
     def send(self, to: Sequence[int], frame: bytes) -> None:
         """Send ``frame`` to each of these nodes over the links in use, or drop it. Never blocks."""
@@ -120,6 +152,9 @@ class RedundantLinks(Sockets, ABC):
         if not self._gone:
             return self._gone
         gone, self._gone = self._gone, []
+        for node, _ in gone:
+            if node in self._peers:
+                self._peers[node].said_keys = 0, None
         return gone
 
     def next_deadline(self) -> int | None:
@@ -147,7 +182,18 @@ class RedundantLinks(Sockets, ABC):
         ]
         return {"links": links, "refused": self._refusals.rows(boot_us()), "warnings": self._routes.warnings}
 
+    def key_status(self) -> dict[str, Any]:
+        """Return the fingerprint of the key in use, and one row for each node with those of its keys."""
+        now, own = boot_us(), self._fingerprints
+        nodes = [(self.me, own), *((r.peer, r.keys(now) or Fingerprints()) for r in self._peers.values())]
+        rows = [{"node": peer.node, "name": peer.name, **asdict(keys)} for peer, keys in nodes if own.key]
+        return {"key": own.key, "keys": sorted(rows, key=lambda row: row["node"])}
+
     # ------------------------------------------------------------ for the subclass
+
+    @abstractmethod
+    def _use_keys(self, keys: Keys) -> None:
+        """Go over from ``_keys`` to these. Raises ``TransportError``; nothing has changed then."""
 
     def _wrap(self, node: int, frame: bytes) -> bytes:
         """Return ``frame`` as it travels to ``node``, over whichever link."""
@@ -172,6 +218,7 @@ class RedundantLinks(Sockets, ABC):
     def _link_frame(self, frame: bytes) -> None:
         """A ping or a reply to one has come. Frames that make no sense are ignored."""
         if len(frame) != _FRAME.size:
+            self._hear_keys(frame)
             return
         _, version, kind, tag, node, link, number = _FRAME.unpack(frame)
         remote = self._peers.get(node)
@@ -191,6 +238,7 @@ class RedundantLinks(Sockets, ABC):
 
     def _link_made(self, node: int, link: int, now: int) -> None:
         self._peers[node].links.made(link, now)
+        self._peers[node].tell_keys_at = 0
         self._plan()
 
     def _link_broke(self, node: int, link: int, now: int) -> None:
@@ -257,7 +305,23 @@ class RedundantLinks(Sockets, ABC):
         if remote.links.touch(now) and not pings:
             for link in remote.links.use:
                 self._put_link_frame(remote.node, link, _TOUCH)
+        if pings and now >= remote.tell_keys_at and self._keys.key is not None:
+            self._tell_keys(remote, now)
         self._moved(remote)
+
+    def _tell_keys(self, remote: RemotePeer, now: int) -> None:
+        wire = self._wrap(remote.node, encode_notice(self._tag, self.me.node, self._fingerprints))
+        sent = [self._put(remote.node, link, wire) for link in remote.links.use]
+        remote.tell_keys_at = now + TELL_KEYS_US if any(sent) else 0
+
+    def _hear_keys(self, frame: bytes) -> None:
+        """A peer says which keys it has. One that is new here is told the same."""
+        notice = decode_notice(self._tag, frame)
+        if notice is not None and (remote := self._peers.get(notice[0])) is not None:
+            now = boot_us()
+            if remote.keys(now) is None:
+                self._tell_keys(remote, now)
+            remote.said_keys = now, notice[1]
 
     def _suspect(self, link: int) -> None:
         """Another node reports that this link fails: perhaps a whole network is down."""

@@ -28,6 +28,7 @@ from vsync.logs import get_logger
 from vsync.node_list import parse_address
 from vsync.transport.address import Target, join_address, not_bound, target_of
 from vsync.transport.config import TransportConfig
+from vsync.transport.key_change import Keys
 from vsync.transport.link_monitor import LinkTiming
 from vsync.transport.redundant import BATCH, LINK_MAGIC, RedundantLinks
 from vsync.transport.refusals import USES_UDP, USES_ZMQ, other_transport, transport_notice
@@ -51,6 +52,7 @@ ENOUGH = 1 << 20  #: a smaller one is logged as a warning
 DEFAULT_MTU = 1500
 TOUCH_US = 95_000  #: a peer in use is sent something this often: if it is dead, its port refuses
 MIN_PAYLOAD = 400
+READS = 8 * BATCH  #: from one socket at a time, so that datagrams that are dropped cannot keep the loop
 _HEADERS = {socket.AF_INET: 28, socket.AF_INET6: 48}
 _MTU_OPTION = {socket.AF_INET: (socket.IPPROTO_IP, 14), socket.AF_INET6: (socket.IPPROTO_IPV6, 24)}
 _SO_RCVBUFFORCE, _SO_SNDBUFFORCE = 33, 32
@@ -100,7 +102,8 @@ class UdpTransport(RedundantLinks):
     REDUNDANT = LinkTiming(touch=TOUCH_US)
 
     def __init__(self, config: ClusterConfig, options: TransportConfig, incarnation: int) -> None:
-        super().__init__(config, options.listen, ("frames_repeated", "auth_failures", "frames_duplicate"))
+        counters = "frames_repeated", "auth_failures", "frames_duplicate"
+        super().__init__(config, options.listen, options.keys, counters)
         self._options = options
         self._life = config.node, incarnation, new_salt()
         self._raises_left = _RAISES
@@ -108,6 +111,7 @@ class UdpTransport(RedundantLinks):
         #: Kept as long as ``_life``: a new one for the same node would use nonces again.
         self._encryptors: dict[int, Encryptor] = {}
         self._decryptor = Decryptor(options.key, config.node, frozenset(self._peers))
+        self._decryptor.accept(self._keys.accepted)
         self._buffer = bytearray(1 << 16)
         self._view = memoryview(self._buffer)
         self._endpoints: dict[int, _Endpoint] = {}  # by descriptor
@@ -156,8 +160,7 @@ class UdpTransport(RedundantLinks):
 
     def status(self) -> dict[str, Any]:
         """Return name, key, size of packets and links."""
-        key = self._options.key.fingerprint if self._options.key is not None else None
-        return {"name": "udp", "key": key, "packet_bytes": self.packet_bytes, **self.link_status()}
+        return {"name": "udp", **self.key_status(), "packet_bytes": self.packet_bytes, **self.link_status()}
 
     def close(self) -> None:
         """Close every socket. Idempotent."""
@@ -167,10 +170,15 @@ class UdpTransport(RedundantLinks):
 
     # ------------------------------------------------------------ sending
 
+    def _use_keys(self, keys: Keys) -> None:
+        self._decryptor.accept(keys.accepted)
+        for encryptor in self._encryptors.values():
+            encryptor.use(keys.accepted[0])
+
     def _wrap(self, node: int, frame: bytes) -> bytes:
         channel = _TOKEN if frame[_KIND_AT : _KIND_AT + 1] in _TOKENS and frame[:2] != LINK_MAGIC else _DATA
         if node not in self._encryptors:
-            self._encryptors[node] = Encryptor(self._options.key, *self._life, node)
+            self._encryptors[node] = Encryptor(self._keys.key, *self._life, node)
         return self._encryptors[node].seal(frame, channel)
 
     def _put(self, node: int, link: int, wire: bytes) -> bool:
@@ -217,7 +225,9 @@ class UdpTransport(RedundantLinks):
 
     def _drain(self, endpoint: _Endpoint, frames: list[bytes]) -> None:
         receive, buffer, view, decryptor = endpoint.socket.recvfrom_into, self._buffer, self._view, self._decryptor
-        while len(frames) < BATCH:
+        reads = READS
+        while reads and len(frames) < BATCH:
+            reads -= 1
             try:
                 size, source = receive(buffer)
             except BlockingIOError:

@@ -12,6 +12,9 @@ The header names the sender's incarnation *and* 64 random bits. So even a node t
 whose clock was set back, does not use a key again. The counter is the nonce; it never repeats within an
 incarnation. A receiver follows the youngest incarnation of each sender, and drops datagrams of older ones.
 
+Counters and windows go on when the cluster key is changed. So a change that is taken back repeats no nonce, and
+lets no datagram in again.
+
 Without a cluster key (magic ``vu``) the header is the same and nothing is protected. That is allowed on the
 loopback only.
 """
@@ -20,6 +23,7 @@ from __future__ import annotations
 
 import secrets
 import struct
+from collections.abc import Sequence
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
@@ -40,6 +44,7 @@ _TAG = 16
 OVERHEAD = _BODY + _TAG  #: bytes a datagram has besides its frame
 WINDOW = 4096
 STRANGERS = 16  #: the most senders that are not nodes of the cluster; the ring refuses their frames
+SALTS = 16  #: the most starts of one node with the same incarnation whose windows are kept
 _ZEROS = b"\0\0\0\0"
 
 
@@ -79,13 +84,18 @@ class ReplayWindow:
 class Encryptor:
     """Encrypts what one incarnation of ``sender`` sends to ``receiver``."""
 
-    __slots__ = ("_aead", "_counter", "_magic", "_prefix")
+    __slots__ = ("_aead", "_counter", "_magic", "_prefix", "_receiver")
 
     def __init__(self, key: ClusterKey | None, sender: int, incarnation: int, salt: int, receiver: int) -> None:
         self._prefix = _LIFE.pack(sender, incarnation, salt)
         self._aead = _aead(key, self._prefix, receiver) if key is not None else None
         self._magic = ENCRYPTED if key is not None else PLAIN
         self._counter = 0
+        self._receiver = receiver
+
+    def use(self, key: ClusterKey) -> None:
+        """Go on with another cluster key."""
+        self._aead = _aead(key, self._prefix, self._receiver)
 
     def seal(self, frame: bytes, channel: bytes) -> bytes:
         """Return a datagram for ``channel``, which is one byte that anyone can read."""
@@ -98,12 +108,12 @@ class Encryptor:
 
 
 class _Sender:
-    __slots__ = ("aead", "incarnation", "node", "prefix", "window")
+    __slots__ = ("ciphers", "incarnation", "node", "prefix", "window")
 
-    def __init__(self, prefix: bytes, aead: ChaCha20Poly1305 | None) -> None:
+    def __init__(self, prefix: bytes, ciphers: list[ChaCha20Poly1305]) -> None:
         self.prefix = prefix
         self.node, self.incarnation, _ = _LIFE.unpack(prefix)
-        self.aead = aead
+        self.ciphers = ciphers  #: one for each accepted key
         self.window = ReplayWindow()
 
 
@@ -111,7 +121,7 @@ class Decryptor:
     """Decrypts what ``me`` receives from ``senders``, and from a few other nodes that have the key."""
 
     def __init__(self, key: ClusterKey | None, me: int, senders: frozenset[int]) -> None:
-        self._key = key
+        self._keys: Sequence[ClusterKey] = [key] if key is not None else []
         self._me = me
         self._magic = ENCRYPTED if key is not None else PLAIN
         self._senders = senders
@@ -124,6 +134,12 @@ class Decryptor:
         """From now on these are the nodes of the cluster."""
         self._senders = senders
 
+    def accept(self, keys: Sequence[ClusterKey]) -> None:
+        """From now on these are the cluster keys, also for senders that are known."""
+        self._keys = keys
+        for life in self._lives.values():
+            life.ciphers = self._ciphers(life.prefix)
+
     def open(self, datagram: memoryview) -> tuple[int, bytes] | None:
         """Return (sender, frame), or ``None`` for a datagram that came twice or is of an older incarnation.
 
@@ -133,44 +149,54 @@ class Decryptor:
             raise AuthenticationFailed(self._stranger(bytes(datagram[:2])))
         prefix = bytes(datagram[_HEAD:_COUNTER_AT])
         life = self._lives.get(prefix) or self._meet(prefix)
-        if life is None:
-            return None
         (counter,) = _COUNTER.unpack_from(datagram, _COUNTER_AT)
         if not life.window.fresh(counter):
             return None
-        if life.aead is None:
+        if not life.ciphers:
             frame = bytes(datagram[_BODY:])
         else:
             header = bytes(datagram[:_BODY])
-            try:
-                frame = life.aead.decrypt(_ZEROS + header[_COUNTER_AT:], datagram[_BODY:], header)
-            except InvalidTag:
+            for cipher in life.ciphers:
+                try:
+                    frame = cipher.decrypt(_ZEROS + header[_COUNTER_AT:], datagram[_BODY:], header)
+                    break
+                except InvalidTag:
+                    continue
+            else:
                 raise AuthenticationFailed(
                     "it is not sealed with this cluster's key: every node needs the same key file; compare the "
                     "fingerprints (vsync keygen --show FILE)"
-                ) from None
+                )
         life.window.take(counter)
-        if prefix not in self._lives:
-            self._follow(life)
+        if prefix not in self._lives and not self._follow(life):
+            return None
         return life.node, frame
 
-    def _meet(self, prefix: bytes) -> _Sender | None:
+    def _meet(self, prefix: bytes) -> _Sender:
         """An incarnation that is not known yet. It is kept if the datagram turns out to be authentic."""
-        node, incarnation, _ = _LIFE.unpack(prefix)
+        node, _, _ = _LIFE.unpack(prefix)
         strangers = len(self._by_node.keys() - self._senders)
         if node == self._me or (node not in self._senders and strangers >= STRANGERS and node not in self._by_node):
             raise AuthenticationFailed(f"it says that it is node {node}, which is not configured here")
-        known = self._by_node.get(node)
-        if known is not None and incarnation < known.incarnation:
-            self.outdated[node] = known.incarnation
-            return None
-        return _Sender(prefix, _aead(self._key, prefix, self._me) if self._key is not None else None)
+        return _Sender(prefix, self._ciphers(prefix))
 
-    def _follow(self, life: _Sender) -> None:
-        former = self._by_node.get(life.node)
-        if former is not None:
-            del self._lives[former.prefix]
+    def _ciphers(self, prefix: bytes) -> list[ChaCha20Poly1305]:
+        return [_aead(key, prefix, self._me) for key in self._keys]
+
+    def _follow(self, life: _Sender) -> bool:
+        """Keep an authentic sender, unless a younger incarnation of its node is known.
+
+        Of two starts with the same incarnation it is unknown which is the later one, so both keep their windows.
+        """
+        youngest = self._by_node.get(life.node, life).incarnation
+        if life.incarnation < youngest:
+            self.outdated[life.node] = youngest
+            return False
+        former = [prefix for prefix, each in self._lives.items() if each.node == life.node]
+        for prefix in former if life.incarnation > youngest else former[: 1 - SALTS]:
+            del self._lives[prefix]
         self._by_node[life.node] = self._lives[life.prefix] = life
+        return True
 
     def _stranger(self, magic: bytes) -> str:
         if magic == ENCRYPTED:

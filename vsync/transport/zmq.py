@@ -17,6 +17,7 @@ Everything is polled by the node's loop: sockets, monitors, the handler of authe
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import select
 from collections.abc import Callable
@@ -26,15 +27,17 @@ from typing import Any
 import zmq
 
 from vsync.clock import boot_us
+from vsync.errors import TransportError
 from vsync.forked import close_in_child
 from vsync.node_list import parse_address
 from vsync.transport import MAX_FRAME
 from vsync.transport.address import ip_version, not_bound
 from vsync.transport.config import TransportConfig
+from vsync.transport.key_change import Keys
 from vsync.transport.link_monitor import NEVER, LinkTiming
 from vsync.transport.redundant import BATCH, LINK_MAGIC, RedundantLinks
 from vsync.transport.refusals import USES_UDP, USES_ZMQ, other_transport, transport_notice
-from vsync.transport.zmq_auth import FAILURES, Curve, reason
+from vsync.transport.zmq_auth import FAILURES, Curve, open_handler, other_key, reason
 from vsync.transport.zmq_connection import EVENTS, Connection, read_events
 from vsync.types import ClusterConfig
 
@@ -58,15 +61,16 @@ class ZmqTransport(RedundantLinks):
     REDUNDANT = LinkTiming()
 
     def __init__(self, config: ClusterConfig, options: TransportConfig) -> None:
-        super().__init__(config, options.listen, ("frames_repeated", "auth_failures"))
+        super().__init__(config, options.listen, options.keys, ("frames_repeated", "auth_failures"))
         self.packet_bytes = MAX_FRAME  #: TCP has no packets
         self._handlers: dict[int, Callable[[], None]] = {}
         self._retry = NEVER  # when a connection has to be probed
         self._connections: dict[tuple[int, int], Connection] = {}  # by node and link
         self._bound: dict[str, str] = {}  # where this node listens, and libzmq's name for that
+        self._listeners: dict[str, int] = {}  # the same, and the descriptor, which belongs to libzmq
         self._dead: set[int] = set()  # reported as dead, and not connected since
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context(io_threads=1)
-        self._curve = Curve(options.key) if options.key is not None else None
+        self._curves = [Curve(key) for key in self._keys.accepted]  # it listens with the first
         self._epoll = select.epoll()
         try:
             self._pull = self._receiver()
@@ -78,9 +82,9 @@ class ZmqTransport(RedundantLinks):
         close_in_child(self._drop_in_child)
 
     def send_once(self, node: int, address: str, frame: bytes) -> None:
-        """Send it over a connection of its own, which is closed after a moment."""
-        for at in self._numeric(address):
-            with contextlib.suppress(zmq.ZMQError), self._sender() as push:
+        """Send it over a connection of its own for each key, which is closed after a moment."""
+        for at, key in itertools.product(self._numeric(address), range(len(self._curves) or 1)):
+            with contextlib.suppress(zmq.ZMQError), self._sender(key) as push:
                 push.setsockopt(zmq.IMMEDIATE, 0)
                 push.setsockopt(zmq.LINGER, _ONCE_MS)
                 push.connect(f"tcp://{at}")
@@ -122,8 +126,7 @@ class ZmqTransport(RedundantLinks):
 
     def status(self) -> dict[str, Any]:
         """Return name, key and links."""
-        key = self._curve.fingerprint if self._curve is not None else None
-        return {"name": "zmq", "key": key, **self.link_status()}
+        return {"name": "zmq", **self.key_status(), **self.link_status()}
 
     def close(self) -> None:
         """Close every socket. Queued frames have a moment to leave. Idempotent."""
@@ -163,8 +166,12 @@ class ZmqTransport(RedundantLinks):
         except zmq.ZMQError as e:
             raise not_bound(at, e, "ss -ltnp") from e
         self._bound[at] = self._pull.getsockopt_string(zmq.LAST_ENDPOINT)
+        events = read_events(self._pull_monitor)
+        self._listeners[at] = dict(events)[zmq.EVENT_LISTENING]
+        self._refused_clients(events)
 
     def unbind(self, link: int, at: str) -> None:
+        del self._listeners[at]
         with contextlib.suppress(zmq.ZMQError):
             self._pull.unbind(self._bound.pop(at))
 
@@ -172,7 +179,8 @@ class ZmqTransport(RedundantLinks):
         try:
             with contextlib.ExitStack() as opened:
                 push = opened.enter_context(self._sender())
-                connection = Connection(node, link, self._peers[node].peer.addresses[link], at, push)
+                address = self._peers[node].peer.addresses[link]
+                connection = Connection(node, link, address, at, push, self._curves)
                 opened.enter_context(connection.monitor)
                 opened.callback(push.disable_monitor)
                 read_events(connection.monitor)  # a zmq descriptor is not readable before it was once found empty
@@ -217,27 +225,63 @@ class ZmqTransport(RedundantLinks):
             return False
         return True
 
+    def _use_keys(self, keys: Keys) -> None:
+        curves = [Curve(key) for key in keys.accepted]
+        if keys.key != self._keys.key:
+            self._listen_with(curves[0])
+        self._curves = curves
+        for connection in self._connections.values():
+            connection.use_keys(curves)
+        self._plan_retry()
+
+    def _listen_with(self, curve: Curve) -> None:
+        """Close all connections that were accepted, and accept new ones with another key.
+
+        libzmq gets copies of its listening sockets back. So the ports never refuse, which would tell the peers
+        that this process is dead.
+        """
+        copies: dict[str, int] = {}
+        try:
+            for at, fd in self._listeners.items():
+                copies[at] = os.dup(fd)
+        except OSError as e:
+            for fd in copies.values():
+                os.close(fd)
+            raise TransportError(f"{e.strerror}: raise the daemon's limit of descriptors, or end clients") from e
+        curve.guard(self._pull)
+        for at, fd in copies.items():
+            os.set_blocking(fd, False)  # for a moment two listeners may want the same connection
+            self.unbind(0, at)
+            self._pull.setsockopt(zmq.USE_FD, fd)
+            self.bind(0, at)
+        self._pull.setsockopt(zmq.USE_FD, -1)
+
     def _receiver(self) -> zmq.Socket[bytes]:
         pull = self._socket(zmq.PULL)
-        if self._curve is not None:
-            door, answer = self._curve.guard(self._context, pull), self._curve.answer
-            self._watch(_descriptor(door), lambda: answer(door))
-            answer(door)
-        monitor: zmq.Socket[bytes] = pull.get_monitor_socket(EVENTS)
-        self._watch(_descriptor(monitor), lambda: self._refused_clients(monitor))
-        self._refused_clients(monitor)
+        if self._curves:
+            handler = open_handler(self._context)
+            self._curves[0].guard(pull)
+            self._watch(_descriptor(handler), lambda: self._curves[0].answer(handler))
+            self._curves[0].answer(handler)
+        monitor: zmq.Socket[bytes] = pull.get_monitor_socket(EVENTS | zmq.EVENT_LISTENING)
+        self._pull_monitor = monitor
+        self._watch(_descriptor(monitor), lambda: self._refused_clients(read_events(monitor)))
+        read_events(monitor)
         return pull
 
-    def _refused_clients(self, monitor: zmq.Socket[bytes]) -> None:
+    def _refused_clients(self, events: list[tuple[int, int]]) -> None:
         """A host connected and was refused. libzmq does not say which; the connection to a peer names that one."""
-        for kind, value in read_events(monitor):
-            if kind in FAILURES and kind != zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL:
-                self._refuse("peer_refused", "a host that connected to this node", reason(kind, value, self._curve))
+        for kind, value in events:
+            if len(self._curves) > 1 and other_key(kind, value):
+                self.counters["auth_failures"] += 1  # no warning, as peers find the right key by trying
+            elif kind in FAILURES and kind != zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL:
+                why = reason(kind, value, bool(self._curves))
+                self._refuse("peer_refused", "a host that connected to this node", why)
 
-    def _sender(self) -> zmq.Socket[bytes]:
+    def _sender(self, key: int = 0) -> zmq.Socket[bytes]:
         push = self._socket(zmq.PUSH)
-        if self._curve is not None:
-            self._curve.present(push)
+        if self._curves:
+            self._curves[key].present(push)
         return push
 
     def _watch(self, fd: int, handler: Callable[[], None], events: int = select.EPOLLIN) -> None:
@@ -258,10 +302,12 @@ class ZmqTransport(RedundantLinks):
                 self._routes.broke(connection.node, connection.link, now)
                 self._link_broke(connection.node, connection.link, now)
                 self._probe(connection)
-            elif kind in FAILURES and (self._curve is not None or kind != zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL):
+            elif kind in FAILURES and (self._curves or kind != zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL):
                 connection.failed(now)
+                if connection.trying_keys:
+                    continue
                 if kind != zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL or connection.hung_up(now):
-                    why = reason(kind, value, self._curve)
+                    why = reason(kind, value, bool(self._curves))
                     self._refuse("peer_refused", connection.address, why, connection.node)
         self._plan_retry()
 

@@ -4,6 +4,9 @@ clients.
 A client must know the server's public key to connect. That key is never sent in the clear, so the client needs the
 cluster key to derive it. The server in turn accepts one client key only, the same one. libzmq asks a handler about
 that (ZAP), which is a REP socket that the node's loop polls.
+
+A CURVE server has one key pair only. So a node with two cluster keys listens with the one that it uses, and
+connects with whichever of the two the peer takes.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ from zmq.utils import z85
 
 from vsync.transport.cluster_key import ClusterKey
 
-__all__ = ["FAILURES", "Curve", "reason"]
+__all__ = ["FAILURES", "Curve", "open_handler", "other_key", "reason"]
 
 FAILURES = (
     zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL,
@@ -31,21 +34,15 @@ class Curve:
     """What the sockets of a cluster with a key need."""
 
     def __init__(self, key: ClusterKey) -> None:
-        self.fingerprint = key.fingerprint
+        self.key = key
         self._secret = z85.encode(key.derive("zmq-curve"))
         self._public = zmq.curve_public(self._secret)
 
-    def guard(self, context: zmq.Context[zmq.Socket[bytes]], server: zmq.Socket[bytes]) -> zmq.Socket[bytes]:
-        """Make ``server`` refuse clients without the key. Call this before it is bound. Return the socket to
-        ``answer``.
-        """
-        handler = context.socket(zmq.REP)
-        handler.setsockopt(zmq.LINGER, 0)
-        handler.bind(_ZAP)
+    def guard(self, server: zmq.Socket[bytes]) -> None:
+        """Make ``server`` refuse clients without the key, at the addresses to which it is bound after this."""
         server.setsockopt(zmq.CURVE_SERVER, 1)
         server.setsockopt(zmq.CURVE_SECRETKEY, self._secret)
         server.setsockopt(zmq.ZAP_DOMAIN, _DOMAIN)
-        return handler
 
     def present(self, client: zmq.Socket[bytes]) -> None:
         """Make ``client`` prove that it has the key, and demand the same of the server. Call this before it
@@ -67,13 +64,26 @@ class Curve:
             return
 
 
-def reason(kind: int, value: int, curve: Curve | None) -> str:
+def open_handler(context: zmq.Context[zmq.Socket[bytes]]) -> zmq.Socket[bytes]:
+    """Return the socket to ``answer``."""
+    handler = context.socket(zmq.REP)
+    handler.setsockopt(zmq.LINGER, 0)
+    handler.bind(_ZAP)
+    return handler
+
+
+def other_key(kind: int, value: int) -> bool:
+    """True if a handshake has failed because the keys of its ends differ."""
+    return kind == zmq.EVENT_HANDSHAKE_FAILED_AUTH or value == _CRYPTOGRAPHIC
+
+
+def reason(kind: int, value: int, has_key: bool) -> str:
     """Return what a failed handshake means, and what to do."""
     if kind == zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL and value == _MECHANISM:
-        if curve is None:
+        if not has_key:
             return "it uses a cluster key and this node has none: set [cluster] key here, too"
         return "it uses no cluster key, this node does: set [cluster] key there, too"
-    if kind == zmq.EVENT_HANDSHAKE_FAILED_AUTH or value == _CRYPTOGRAPHIC:
+    if other_key(kind, value):
         return f"its cluster key is another one; {_COMPARE}"
     if kind == zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL:
         return f"it ended the connection before it knew us: probably its cluster key is another one; {_COMPARE}"

@@ -14,17 +14,19 @@ from __future__ import annotations
 import contextlib
 import errno
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from socket import SO_ERROR, SOCK_CLOEXEC, SOCK_DGRAM, SOCK_NONBLOCK, SOCK_STREAM, SOL_SOCKET, socket
 
 import zmq
 
 from vsync.transport.address import target_of
 from vsync.transport.link_monitor import NEVER
+from vsync.transport.zmq_auth import Curve
 
 __all__ = ["EVENTS", "Connection", "read_events"]
 
 RECONNECT_US = 1_000_000  #: after a handshake that failed
+OTHER_KEY_US = (0, 10_000, 50_000, 200_000)  #: the same if there is another key to try, by the attempts so far
 SILENT_US = 1_000_000  #: a handshake that ends after this time was not answered
 TRIES_US = (0, 5_000, 15_000, 40_000, 100_000)  #: after the break
 EVENTS = (
@@ -52,9 +54,14 @@ def read_events(monitor: zmq.Socket[bytes]) -> list[tuple[int, int]]:
 
 
 class Connection:
-    """A PUSH socket to ``address`` of ``node``, which leads to ``at``. Raises ``OSError``."""
+    """A PUSH socket to ``address`` of ``node``, which leads to ``at``. It has the first of ``curves``.
 
-    def __init__(self, node: int, link: int, address: str, at: str, push: zmq.Socket[bytes]) -> None:
+    Raises ``OSError``.
+    """
+
+    def __init__(
+        self, node: int, link: int, address: str, at: str, push: zmq.Socket[bytes], curves: Sequence[Curve] = ()
+    ) -> None:
         self.node = node
         self.link = link
         self.address = address
@@ -71,11 +78,21 @@ class Connection:
         self._broke = 0
         self._tries = len(TRIES_US)  # made since it broke
         self._reconnect_at: int | None = None
+        self._curves = list(curves)  # the one that the socket has comes first
+        self._attempts = 0  # to connect again, since it last worked
+
+    def use_keys(self, curves: Sequence[Curve]) -> None:
+        """Go on with these keys. A connection that was made with another one is closed."""
+        key = self._curves[0].key
+        self._curves = sorted(curves, key=lambda curve: curve.key != key)
+        if self._curves[0].key != key:
+            self.connected = False
+            self._connect_again()
 
     def made(self) -> None:
         """libzmq has connected, and the handshake has succeeded."""
         self.connected, self.refused = True, False
-        self._hang_ups = 0
+        self._hang_ups = self._attempts = 0
         self._close_udp()
         self._reconnect_at = None
         self._tries = len(TRIES_US)
@@ -95,7 +112,13 @@ class Connection:
         configuration.
         """
         if self._reconnect_at is None:
-            self._reconnect_at = now + RECONNECT_US
+            soon = OTHER_KEY_US[min(self._attempts, len(OTHER_KEY_US) - 1)]
+            self._reconnect_at = now + (soon if len(self._curves) > 1 else RECONNECT_US)
+
+    @property
+    def trying_keys(self) -> bool:
+        """True while a failed handshake may only mean that the peer uses the other one of two keys."""
+        return len(self._curves) > 1 and self._attempts < len(OTHER_KEY_US)
 
     def hung_up(self, now: int) -> bool:
         """A handshake has ended without a reason. True if the peer refuses this node.
@@ -118,12 +141,19 @@ class Connection:
         return answer
 
     def reconnect(self, now: int) -> None:
-        """Connect again, if it is time to."""
+        """Connect again if it is time to, with the other key if there are two."""
         if self._reconnect_at is not None and self._reconnect_at <= now:
-            self._reconnect_at = None
-            with contextlib.suppress(zmq.ZMQError):  # it may have given up, or not
-                self.push.disconnect(self.url)
-            self.push.connect(self.url)
+            self._attempts += 1
+            self._curves.reverse()
+            self._connect_again()
+
+    def _connect_again(self) -> None:
+        self._reconnect_at = None
+        with contextlib.suppress(zmq.ZMQError):  # it may have given up, or not
+            self.push.disconnect(self.url)
+        if self._curves:
+            self._curves[0].present(self.push)
+        self.push.connect(self.url)
 
     @property
     def deadline(self) -> int:

@@ -1,0 +1,66 @@
+"""Checks as root that the user of the service can use the configuration and its key files."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import pwd
+from collections.abc import Iterator
+from pathlib import Path
+
+from vsync.config.file import key_files, load_keys
+from vsync.errors import ConfigError
+
+__all__ = ["check_as_service"]
+
+
+def check_as_service(file: str, state_dir: Path, user: str | None) -> str | None:
+    """Read the files as ``user``; by default as the owner of the state directory, or else of the key file.
+
+    Return the user's name unless it is that of this process. Raises ``ConfigError``.
+    """
+    if user is None and (os.geteuid() != 0 or not os.path.isfile(file)):  # a pipe cannot be read again
+        return None
+    name, uid, groups = _owner(state_dir, *key_files(file)) if user is None else _named(user)
+    if uid == os.geteuid():
+        load_keys(file)
+        return None
+    try:
+        with _acting_as(uid, groups):
+            load_keys(file)
+    except OSError as e:
+        raise ConfigError(f"cannot check as user {name}: {e.strerror}; run the check as that user") from e
+    except ConfigError as e:
+        raise ConfigError(f"as user {name} (another one: --user NAME): {e}") from e
+    return name
+
+
+def _named(user: str) -> tuple[str, int, list[int]]:
+    try:
+        entry = pwd.getpwuid(int(user)) if user.isdecimal() else pwd.getpwnam(user)
+    except (KeyError, ValueError):
+        raise ConfigError(f"--user: there is no user {user!r}; give the one who runs the service") from None
+    return entry.pw_name, entry.pw_uid, [entry.pw_gid, *os.getgrouplist(entry.pw_name, entry.pw_gid)]
+
+
+def _owner(*paths: Path) -> tuple[str, int, list[int]]:
+    """Return the owner of the first of them that exists, or else root."""
+    for path in filter(os.path.exists, paths):
+        state = path.stat()
+        with contextlib.suppress(ConfigError):
+            return _named(str(state.st_uid))
+        return str(state.st_uid), state.st_uid, [state.st_gid]
+    return "root", 0, [0]
+
+
+@contextlib.contextmanager
+def _acting_as(uid: int, groups: list[int]) -> Iterator[None]:
+    own_groups, own_gid, own_uid = os.getgroups(), os.getegid(), os.geteuid()
+    with contextlib.ExitStack() as back:
+        os.setgroups(groups)
+        back.callback(os.setgroups, own_groups)
+        os.setegid(groups[0])
+        back.callback(os.setegid, own_gid)
+        os.seteuid(uid)
+        back.callback(os.seteuid, own_uid)
+        yield
