@@ -7,6 +7,7 @@ import json
 import re
 import signal
 import socket
+import subprocess
 
 import pytest
 
@@ -15,14 +16,14 @@ import vsync
 from tests.live.helpers import log_lines, status, until, view_ids, works
 from vsync.cli import run
 from vsync.node_list import parse_address
-from vsync.testing.local_cluster import LocalCluster
+from vsync.testing.local_cluster import LocalCluster, die_with_parent
 from vsync.transport.cluster_key import create_key_file
 from vsync.transport.udp import UdpTransport
 from vsync.transport.udp_encryption import CHANNEL_AT
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
-CALM = {"token_ms": 10_000, "consensus_ms": 2000, "lease_ms": 20_000}  # a busy machine changes no view
+CALM = {"token_ms": 3500, "consensus_ms": 1000, "lease_ms": 4600}  # a busy machine changes no view
 STEPS = {
     1: 'key = "cluster.key"\nnext_key = "new.key"\n',
     2: 'key = "new.key"\nprevious_key = "cluster.key"\n',
@@ -65,15 +66,24 @@ def test_the_key_is_changed_without_a_view_change_or_a_lost_lock(kind, capsys):
         assert not any(each.lost.is_set() for each in held)
 
 
+class Service(LocalCluster):
+    """Daemons as a service manager starts them: without a terminal, and not under nohup."""
+
+    def _start(self, node):
+        tie = die_with_parent()
+        with node.log.open("ab") as log:
+            node.process = subprocess.Popen(
+                self._command(node), stderr=log, start_new_session=True,
+                preexec_fn=lambda: (tie(), signal.signal(signal.SIGHUP, signal.SIG_DFL)),
+            )  # fmt: skip
+
+
 def test_sighup_reads_the_keys_and_a_missing_file_changes_nothing():
-    before = signal.signal(signal.SIGHUP, signal.SIG_DFL)  # under nohup the daemon would ignore it
-    with contextlib.ExitStack() as opened:
-        opened.callback(signal.signal, signal.SIGHUP, before)
-        cluster = opened.enter_context(LocalCluster(1))
+    with Service(1) as cluster:
         a = cluster["a"]
         write(a, 1)
         a.process.send_signal(signal.SIGHUP)
-        assert "new.key is missing" in until(lambda: log_lines(a, "keys_not_changed"), "the refusal")[0]
+        assert "new.key is missing" in until(lambda: log_lines(a, "not_reloaded"), "the refusal")[0]
         new = create_key_file(cluster.folder / "new.key")
         a.process.send_signal(signal.SIGHUP)
         until(lambda: status(cluster, "a")["transport"]["keys"][0]["next_key"] == new.fingerprint, "the next key")
@@ -120,12 +130,12 @@ class Recorded:
         """Add one to a counter at each node, which fails if a released lock has come back."""
         values = []
         for node in self.nodes.values():
-            with dlm.Client(node) as locks:
-                values.append(locks.counter("n").add(timeout=60))
+            with dlm.Client(node) as locks, locks.counter("n") as counter:
+                values.append(counter.add(timeout=60))
         return values
 
     def check_that_a_replay_has_no_effect(self):
-        with dlm.Client(self.nodes["a"]) as locks, locks.lock("held", timeout=60) as held:
+        with dlm.Client(self.nodes["a"]) as locks, locks.lock("held", timeout=60) as held, locks.counter("n"):
             last, view = self.count()[-1], self.cluster.wait_view(self.nodes)
             refused = self.nodes["a"].status()["io"]["auth_failures"]
             self.replay()
@@ -157,7 +167,7 @@ def test_replayed_and_forged_datagrams_have_no_effect_across_restarts_and_a_key_
 def test_datagrams_of_a_node_that_is_gone_have_no_effect_on_nodes_that_have_restarted(monkeypatch):
     with contextlib.closing(Recorded(monkeypatch)) as recorded:
         recorded.start("abc")
-        recorded.count()
         recorded.stop("cba")
         recorded.start("ab")
         recorded.check_that_a_replay_has_no_effect()
+        assert recorded.nodes["a"].status()["transport"]["keys"][2]["key"] is None

@@ -15,8 +15,8 @@ from vsync.types import ClusterConfig, Member, QuorumResult, View
 
 __all__ = ["StatusService"]
 
-VERBS = ("status", "members", "groups", "watch", "bootstrap", "record")
 BRIEF_GROUPS = 50  #: in a brief status
+VERBS = ("status", "members", "groups", "watch", "bootstrap", "record", "reload_keys")
 TOO_EARLY = "this node has just started and does not know yet who is absent: look at vsync status, and try again"
 
 

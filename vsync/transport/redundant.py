@@ -51,7 +51,7 @@ class RemotePeer:
         self.woken = False  #: something was sent since the last tick
         self.recent: deque[tuple[int, bytes]] | None = deque() if count > 1 else None
         self.recent_bytes = 0
-        self.tell_keys_at = 0
+        self.challenge_at = self.tell_keys_at = 0  #: not before these times
         self.said_keys: tuple[int, Fingerprints | None] = 0, None  #: when, and which
 
     def keys(self, now: int) -> Fingerprints | None:
@@ -250,6 +250,17 @@ class RedundantLinks(Sockets, ABC):
     def _link_up(self, node: int, link: int) -> bool:
         """True if the link's pings are answered."""
         return self._peers[node].links.links[link].state is not LinkState.DOWN
+
+    def _ping(self, link: int, number: int) -> bytes:
+        """Return a ping whose reply comes over ``link`` and repeats ``number``."""
+        return _FRAME.pack(LINK_MAGIC, _VERSION, _PING, self._tag, self.me.node, link, number)
+
+    def _replies_to(self, number: int, frame: bytes) -> bool:
+        """True if ``frame`` is the reply to a ping with this number."""
+        if len(frame) != _FRAME.size:
+            return False
+        magic, _, kind, _, _, _, repeated = _FRAME.unpack(frame)
+        return (magic, kind, repeated) == (LINK_MAGIC, _PONG, number)
 
     def _ask(self, node: int, link: int) -> None:
         """Send an extra ping now. No timeout depends on its reply."""

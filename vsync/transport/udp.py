@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import secrets
 import select
 import socket
 import struct
@@ -28,7 +29,7 @@ from vsync.logs import get_logger
 from vsync.node_list import parse_address
 from vsync.transport.address import Target, join_address, not_bound, target_of
 from vsync.transport.config import TransportConfig
-from vsync.transport.key_change import Keys
+from vsync.transport.key_change import Keys, decode_notice
 from vsync.transport.link_monitor import LinkTiming
 from vsync.transport.redundant import BATCH, LINK_MAGIC, RedundantLinks
 from vsync.transport.refusals import USES_UDP, USES_ZMQ, other_transport, transport_notice
@@ -59,11 +60,13 @@ _SO_RCVBUFFORCE, _SO_SNDBUFFORCE = 33, 32
 _DATA, _TOKEN = b"\0", b"\1"
 _CHANNELS = (0, 1)
 _KIND_AT = 3  # in frames of the ring
+_TAG_AT = slice(4, 12)
 _TOKENS = (bytes([FrameType.TOKEN]), bytes([FrameType.COMMIT]))
 _LOCAL = (errno.EAGAIN, errno.ENOBUFS, errno.EMSGSIZE)  # says nothing about the way to the peer
 _EVIDENCE = "port unreachable, twice"
 _OUTDATED = struct.Struct("!2sQ")  # magic, incarnation; a release that does not know it drops it for its size
 _TELL_US = 20_000  # between two of these
+_CHALLENGE_US = 20_000  # between two challenges to one peer
 _RAISES = 3  # of the own incarnation, or two processes with one id could outbid each other for ever
 
 _log = get_logger("vsync.transport")
@@ -102,12 +105,13 @@ class UdpTransport(RedundantLinks):
     REDUNDANT = LinkTiming(touch=TOUCH_US)
 
     def __init__(self, config: ClusterConfig, options: TransportConfig, incarnation: int) -> None:
-        counters = "frames_repeated", "auth_failures", "frames_duplicate"
+        counters = "frames_repeated", "auth_failures", "frames_duplicate", "frames_unproven"
         super().__init__(config, options.listen, options.keys, counters)
         self._options = options
         self._life = config.node, incarnation, new_salt()
         self._raises_left = _RAISES
         self._told_at = 0
+        self._challenge = 1 << 31 | secrets.randbits(31)  # other pings count from 1
         #: Kept as long as ``_life``: a new one for the same node would use nonces again.
         self._encryptors: dict[int, Encryptor] = {}
         self._decryptor = Decryptor(options.key, config.node, frozenset(self._peers))
@@ -247,6 +251,9 @@ class UdpTransport(RedundantLinks):
                 self._tell_outdated()
                 continue
             node, frame = opened
+            if decryptor.unproven is not None and not self._passes_unproven(endpoint, source, node, frame):
+                self.counters["frames_unproven"] += 1
+                continue
             if not endpoint.node and not endpoint.channel:
                 self._routes.heard(node, endpoint.link, join_address(*source[:2]), boot_us())
             if (node, endpoint.link) in self._out:
@@ -259,6 +266,34 @@ class UdpTransport(RedundantLinks):
                 self._raise_incarnation(_OUTDATED.unpack(frame)[1])
             else:
                 self._link_frame(frame)
+
+    def _passes_unproven(self, endpoint: _Endpoint, source: tuple[Any, ...], node: int, frame: bytes) -> bool:
+        """A frame may have been recorded before this node started. True if it is new after all, or harmless.
+
+        The ring only refuses strangers and other clusters, and takes a node list only if it is newer than its own.
+        The senders of all three may be unable to answer a challenge.
+        """
+        remote, now = self._peers.get(node), boot_us()
+        if remote is None:
+            return True
+        if self._replies_to(self._challenge, frame):
+            self._decryptor.prove()
+            self._tell_keys(remote, now)
+            return True
+        if now >= remote.challenge_at:
+            remote.challenge_at = now + _CHALLENGE_US
+            self._send_challenge(endpoint, source, node)
+        if frame[:2] == LINK_MAGIC:
+            return decode_notice(self._tag, frame) is None
+        return int.from_bytes(frame[_TAG_AT]) != self._tag or frame[_KIND_AT] == FrameType.NODE_LIST
+
+    def _send_challenge(self, endpoint: _Endpoint, source: tuple[Any, ...], node: int) -> None:
+        """Ping over every link, and also to where the datagram came from, as the node may have moved."""
+        for link in self._peers[node].links.links:
+            self._put(node, link.index, self._wrap(node, self._ping(link.index, self._challenge)))
+        if not endpoint.node:
+            with contextlib.suppress(OSError):
+                endpoint.socket.sendto(self._wrap(node, self._ping(endpoint.link, self._challenge)), source)
 
     def _tell_outdated(self) -> None:
         """Tell the nodes whose datagrams are dropped for their incarnation which one is remembered here."""

@@ -15,6 +15,9 @@ incarnation. A receiver follows the youngest incarnation of each sender, and dro
 Counters and windows go on when the cluster key is changed. So a change that is taken back repeats no nonce, and
 lets no datagram in again.
 
+A receiver that has restarted has no windows, so it cannot tell a recorded datagram from a new one. It marks those
+of a sender as ``unproven`` until the sender has answered a challenge, and for ever those from before the answer.
+
 Without a cluster key (magic ``vu``) the header is the same and nothing is protected. That is allowed on the
 loopback only.
 """
@@ -108,13 +111,14 @@ class Encryptor:
 
 
 class _Sender:
-    __slots__ = ("ciphers", "incarnation", "node", "prefix", "window")
+    __slots__ = ("ciphers", "incarnation", "node", "prefix", "proven_from", "window")
 
     def __init__(self, prefix: bytes, ciphers: list[ChaCha20Poly1305]) -> None:
         self.prefix = prefix
         self.node, self.incarnation, _ = _LIFE.unpack(prefix)
         self.ciphers = ciphers  #: one for each accepted key
         self.window = ReplayWindow()
+        self.proven_from = 1 << 64 if ciphers else 0  #: the first counter that is known not to be recorded
 
 
 class Decryptor:
@@ -129,6 +133,14 @@ class Decryptor:
         self._by_node: dict[int, _Sender] = {}
         #: by node: its youngest incarnation, if a datagram of an older one has come. The caller takes them out
         self.outdated: dict[int, int] = {}
+        #: sender and counter of the datagram that was opened last, if it may be older than this receiver
+        self.unproven: tuple[_Sender, int] | None = None
+
+    def prove(self) -> None:
+        """The datagram that was opened last answers a challenge. So it is new, and so are all after it."""
+        if self.unproven is not None:
+            life, counter = self.unproven
+            life.proven_from = counter
 
     def admit(self, senders: frozenset[int]) -> None:
         """From now on these are the nodes of the cluster."""
@@ -170,6 +182,7 @@ class Decryptor:
         life.window.take(counter)
         if prefix not in self._lives and not self._follow(life):
             return None
+        self.unproven = (life, counter) if counter < life.proven_from else None
         return life.node, frame
 
     def _meet(self, prefix: bytes) -> _Sender:

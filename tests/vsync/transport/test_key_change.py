@@ -20,6 +20,8 @@ from vsync.errors import ConfigError, TransportError
 from vsync.transport.config import TransportConfig, open_transport
 from vsync.transport.key_change import Keys, obstacle
 from vsync.transport.udp_encryption import AuthenticationFailed
+from vsync.types import Member
+from vsync.wire.frames import FrameType, cluster_tag, encode_header
 
 STEPS = [Keys(OLD), Keys(OLD, next_key=NEW), Keys(NEW, previous_key=OLD), Keys(NEW)]
 both_kinds = pytest.mark.parametrize("kind", ["zmq", "udp"])
@@ -56,6 +58,7 @@ def talk(a, b):
 
 @both_kinds
 @pytest.mark.parametrize("links", [1, 2])
+@pytest.mark.long
 def test_frames_pass_at_every_step_there_and_back_and_no_node_seems_dead(kind, links):
     with pair(kind, links=links) as (a, b):
         for step, one in itertools.product((1, 2, 3, 2, 1, 0), (a, b)):
@@ -84,6 +87,7 @@ def test_beside_a_node_that_does_not_tell_its_keys_one_can_only_be_added():
 
 
 @both_kinds
+@pytest.mark.long
 def test_the_old_key_is_worthless_on_connections_that_were_open(kind):
     with pair(kind) as (a, b):
         for keys in STEPS[1:]:
@@ -187,3 +191,17 @@ def test_a_recorded_connection_cannot_be_played_again_not_even_after_a_restart()
             again.sendall(recorded)
             until(lambda b=b: b.counters["auth_failures"], b)
             assert b.counters["frames_received"] == 0
+
+
+def test_after_a_restart_the_ring_gets_no_datagram_from_before_it():
+    one, two = free_ports(2)
+    header = encode_header(FrameType.JOIN, cluster_tag("test"), Member(1, 1))
+    with closing(a := opened("udp", 1, 0, [one], [two])), socket.socket(type=socket.SOCK_DGRAM) as sender:
+        recorded, frames = [a._wrap(2, header + b"old") for _ in range(2)], []
+        with closing(b := opened("udp", 2, 0, [one], [two])):
+            for index, datagram in enumerate(recorded):  # before the challenge is answered, and after it
+                sender.sendto(datagram, ("127.0.0.1", two))
+                new = header + b"new%d" % index
+                until(lambda new=new: a.send((2,), new) or frames.extend(turn(a, b)[1]) or new in frames)
+            assert header + b"old" not in frames
+            assert b.counters["frames_unproven"] >= 2
