@@ -6,8 +6,10 @@ from typing import Any
 
 import pytest
 
+from vsync.services.groups.backlog import Backlog
 from vsync.testing import Options, run
 from vsync.testing.groups_rules import GroupRules
+from vsync.testing.mutants import Mutant
 from vsync.testing.violation import Violation
 from vsync.types import NO_RING, Member, QuorumResult, RingId, View
 
@@ -167,3 +169,11 @@ def test_groups_in_a_run() -> None:
     result = run(options)
     assert result.violation is None
     assert any("group message" in event.text() for event in result.trace.events)
+
+
+def test_a_run_notices_a_message_that_overtakes_deferred_work() -> None:
+    options = Options(seed=3, chaos=4_000_000, crash=1, partition=1, fault_interval=400_000, group_interval=15_000)
+    with Mutant("overtakes", "CPG-G2", (Backlog.add, ".append((job, size))", ".insert(1, (job, size))")).alive():
+        violation = run(options).violation
+    assert violation is not None
+    assert violation.rule.startswith("CPG")

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import resource
+import signal
 import threading
 from collections import Counter
 from collections.abc import Iterator, Mapping
@@ -12,6 +14,7 @@ from typing import Any
 import vsync
 from dlm.bench.load.watching import WAIT_S, LoadRow, Watched, watched
 from dlm.bench.measuring import Bench
+from vsync.bench.worker_processes import Handler, Workers
 from vsync.errors import VsyncError
 
 __all__ = ["many_groups", "many_members"]
@@ -88,25 +91,28 @@ def _group_rows(scene: Watched, count: int, a: _Joiner, b: _Joiner, c: _Joiner) 
 
 
 def many_members(bench: Bench) -> Iterator[LoadRow]:
-    """Yield the rows. The members are sessions of this process, at three nodes. Raises ``VsyncError``."""
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    """Yield the rows. The members are sessions of one process, at three nodes. Raises ``VsyncError``."""
     for count in MEMBERS if bench.options.full else MEMBERS[:1]:
         with watched(bench.transport) as scene, contextlib.ExitStack() as stack:
             urls = [scene.cluster["abc"[number % 3]].url for number in range(count)]
-            clients = [stack.enter_context(vsync.connect(url, "member")) for url in urls]
+            views = stack.enter_context(vsync.connect(urls[0], "watcher")).watch("crowd")
+            crowd = stack.enter_context(Workers([(_crowd, (urls,))]))
             with scene.measure("members: join one after the other", count) as row:
-                first, *_ = [client.join("crowd") for client in clients]
-                _read_until(first, count)
+                crowd.each("crowd")
+                next(view for view in views if len(view.members) == count)
                 row.note = f"{count * (count + 1) // 2} views"
             yield row
-            with scene.measure("members: end one after the other", count) as row:
-                for client in clients[1:]:
-                    client.close()
-                _read_until(first, 1)
+            with scene.measure("members: all die at once", count) as row:
+                os.kill(crowd.pids[0], signal.SIGKILL)
+                next(view for view in views if not view.members)
             yield row
 
 
-def _read_until(group: vsync.Group, members: int) -> None:
-    while group.view is None or len(group.view.members) != members:
-        next(group)
+@contextlib.contextmanager
+def _crowd(urls: list[str]) -> Iterator[Handler]:
+    """The body of the members' process. Its command is the name of a group to join."""
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(vsync.connect(url, "member")) for url in urls]
+        yield lambda group: len([client.join(group) for client in clients])

@@ -70,6 +70,7 @@ class GroupService(Service):
 
     name = "group"
     tag = TAG
+    releasing = frozenset({"leave", "unwatch"})
 
     def __init__(self, configured: Args | None = None, owner: int = 0, services: Iterable[Service] = ()) -> None:
         self.backlog = Backlog()
