@@ -5,7 +5,9 @@ from __future__ import annotations
 import contextlib
 import os
 import resource
+import selectors
 import signal
+import socket
 import threading
 from collections import Counter
 from collections.abc import Iterator, Mapping
@@ -16,6 +18,7 @@ from dlm.bench.load.watching import WAIT_S, LoadRow, Watched, watched
 from dlm.bench.measuring import Bench
 from vsync.bench.worker_processes import Handler, Workers
 from vsync.errors import VsyncError
+from vsync.ipc.framing import PROTOCOL_VERSION, Decoder, encode
 
 __all__ = ["many_groups", "many_members"]
 
@@ -110,9 +113,36 @@ def many_members(bench: Bench) -> Iterator[LoadRow]:
 
 @contextlib.contextmanager
 def _crowd(urls: list[str]) -> Iterator[Handler]:
-    """The body of the members' process. Its command is the name of a group to join."""
+    """The body of the members' process. Its command is the name of a group to join.
+
+    One thread reads all sockets. A ``Client`` has a thread each, and hundreds that wake at once starve the daemons.
+    """
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    with contextlib.ExitStack() as stack:
-        clients = [stack.enter_context(vsync.connect(url, "member")) for url in urls]
-        yield lambda group: len([client.join(group) for client in clients])
+
+    def join(group: str) -> None:
+        for url in urls:
+            member = stack.enter_context(socket.socket(socket.AF_UNIX))
+            member.connect(url.removeprefix("unix://"))
+            member.sendall(encode(["vsync", PROTOCOL_VERSION, {"name": "member", "pid": os.getpid()}]))
+            member.sendall(encode([1, "group", "join", {"group": group, "changes": True}]))
+            selector.register(member, selectors.EVENT_READ, Decoder())
+            while not _read(selector):
+                pass
+
+    with contextlib.ExitStack() as stack, selectors.DefaultSelector() as selector:
+        yield join
+
+
+def _read(selector: selectors.BaseSelector) -> bool:
+    """Read what the members are sent. True if a reply is among it."""
+    replied = False
+    for key, _ in selector.select():
+        if not (data := os.read(key.fd, 1 << 16)):
+            raise VsyncError("a daemon has closed the session of a member")
+        key.data.feed(data)
+        for frame in iter(key.data.next, None):
+            if frame[0] == "error" or frame[1] is False:
+                raise VsyncError(f"a member is refused: {frame[2]}")
+            replied |= frame[0] == 1
+    return replied
