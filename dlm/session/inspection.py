@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import sys
 from dataclasses import replace
 from typing import Any
 
@@ -53,10 +52,12 @@ async def ls(
     The list ends after ``limit`` names; ``None`` is no limit. If the default limit leaves names out, a warning is
     logged. The list does not show one moment: locks may change while it is made.
     """
-    if limit != LS_LIMIT:
-        return await _first(self, prefix, sys.maxsize if limit is None else limit, fresh)
-    found = await _first(self, prefix, LS_LIMIT, fresh)
-    if len(found) == limit and await _first(self, prefix, 1, fresh, found[-1].name):
+    found = await _first(self, prefix, LS_LIMIT if limit is None else limit, fresh)
+    part = found
+    while limit is None and len(part) == LS_LIMIT:
+        part = await _first(self, prefix, LS_LIMIT, fresh, found[-1].name)
+        found += part
+    if len(found) == limit == LS_LIMIT and await _first(self, prefix, 1, fresh, found[-1].name):
         _log.warning("ls() has left out all but the first %d names; ls(limit=None) returns all", limit)
     return found
 
