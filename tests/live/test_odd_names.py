@@ -39,7 +39,7 @@ OTHERS = [
     "dlm ls @", "dlm ls a @", "dlm ls --space @2", "dlm show @", "dlm history @", "dlm history @ --at 1 --space @",
     "dlm space create @", "dlm space set @2 --recovery", "dlm space release @", "dlm recovered @ 1", "dlm fences",
     "dlm fence-ack @", "dlm fence-check @", "dlm record @/@", "dlm replay @", "dlm --url @ ls", "dlm --@",
-    "dlm run --@ a --", "vsync config diff",
+    "dlm run --@ a --", "vsync config diff", "vsync keys show", "vsync keys reload",
 ]  # fmt: skip
 
 
