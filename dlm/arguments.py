@@ -38,10 +38,10 @@ from dlm.modes import (
 )
 
 __all__ = [
-    "FLAGS", "MAX_NAME", "MAX_RECIPE_NAME", "MAX_SPACE_NAME", "MAX_VALUE_LIMIT", "PERMISSIONS", "VALUE_LIMIT",
-    "BadArgument", "cached", "check_convert", "check_lock", "check_together", "check_unlock", "deadline", "fails",
-    "fences", "flags", "locks", "mode", "name", "number", "permissions", "prefix", "space", "split_by_size",
-    "value", "value_limit",
+    "FLAGS", "MAX_DELAY_MS", "MAX_NAME", "MAX_RECIPE_NAME", "MAX_SPACE_NAME", "MAX_VALUE_LIMIT", "PERMISSIONS",
+    "VALUE_LIMIT", "BadArgument", "cached", "check_convert", "check_lock", "check_together", "check_unlock",
+    "deadline", "fails", "fences", "flags", "locks", "mode", "name", "number", "permissions", "prefix", "space",
+    "split_by_size", "value", "value_limit",
 ]  # fmt: skip
 
 #: Bytes. Nodes of release 78ab309 keep any name, but their reply to ``ls`` has no room for much longer ones.
@@ -51,6 +51,7 @@ MAX_SPACE_NAME = 64  #: bytes
 PERMISSIONS = 0o660  #: the default of a lockspace
 VALUE_LIMIT = 1024  #: the default of a lockspace, in bytes
 MAX_VALUE_LIMIT = 1 << 16
+MAX_DELAY_MS = 3_600_000  #: the longest lock delay of a lockspace
 VALUES = 1 << 19  #: bytes of value blocks in one message that releases several locks
 
 R = TypeVar("R")
@@ -137,7 +138,7 @@ def number(args: Mapping[str, Any], key: str, least: int, default: int | None = 
     """Read a whole number of at least ``least``."""
     found = args.get(key, default)
     if type(found) is not int or not least <= found < 1 << 63:
-        raise BadArgument(f"{key} must be a number of at least {least}")
+        raise BadArgument(f"{key} must be a number of at least {least}, and below 2**63")
     return found
 
 

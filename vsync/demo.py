@@ -21,6 +21,7 @@ from typing import Any
 from vsync.client import client
 from vsync.client.events import ClusterView
 from vsync.errors import NotConnected, RequestFailed, VsyncError
+from vsync.option_types import whole
 from vsync.testing.local_cluster import ClusterError, LocalCluster
 
 __all__ = ["ACTS", "Act", "ActFailed", "Stage", "main"]
@@ -77,7 +78,9 @@ def main(arguments: Sequence[str]) -> int:
 def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="vsync demo", description=(__doc__ or "").split("\n")[0])
     parser.add_argument("--keep", action="store_true", help="leave a cluster running until Ctrl-C")
-    parser.add_argument("--nodes", type=int, default=3, metavar="N", help=f"2 to {MAX_NODES}; default 3")
+    parser.add_argument(
+        "--nodes", type=whole(1, MAX_NODES), default=3, metavar="N", help=f"2 to {MAX_NODES}; default 3"
+    )
     parser.add_argument("--json", action="store_true", help="with --keep: one line when it is ready")
     options = parser.parse_args(list(arguments))
     if options.json and not options.keep:

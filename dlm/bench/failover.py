@@ -35,6 +35,7 @@ from vsync.bench.ordering.bare_hop import BareHop
 from vsync.bench.report.rows import Row, machine, sample_ms
 from vsync.clock import boot_us
 from vsync.errors import VsyncError
+from vsync.option_types import whole
 from vsync.testing.local_cluster import LocalCluster
 from vsync.text_table import show
 from vsync.timing import Timing
@@ -222,7 +223,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
         prog="python -m dlm.bench.failover", description="How long locks are out of reach when a node fails."
     )
-    parser.add_argument("--rounds", type=int, default=6, help="each hurts another node (default 6)")
+    parser.add_argument("--rounds", type=whole(1, 10_000), default=6, help="each hurts another node (default 6)")
     parser.add_argument("--transport", choices=("zmq", "udp"), default="zmq", help="default: zmq")
     parser.add_argument("--no-stable", action="store_true", help='leave answer = "stable" out')
     parser.add_argument("--json", action="store_true", help="with all single times")

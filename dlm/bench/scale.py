@@ -35,6 +35,7 @@ from dlm.modes import NL
 from vsync.bench.report.rows import Row, machine, sample_ms
 from vsync.clock import boot_us
 from vsync.errors import VsyncError
+from vsync.option_types import whole
 from vsync.testing.local_cluster import LocalCluster
 from vsync.text_table import show
 from vsync.timing import Timing
@@ -212,9 +213,13 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
         prog="python -m dlm.bench.scale", description="What many names cost when a node dies and when one joins."
     )
-    parser.add_argument("--names", type=int, default=500_000, help="in the table that a node joins (500000)")
-    parser.add_argument("--locks", type=int, default=100_000, help="of the node that is killed (100000)")
-    parser.add_argument("--rounds", type=int, default=3, help="of kills; each hurts another node (3)")
+    parser.add_argument(
+        "--names", type=whole(0, 10**8), default=500_000, help="in the table that a node joins (500000)"
+    )
+    parser.add_argument(
+        "--locks", type=whole(0, 10**8), default=100_000, help="of the node that is killed (100000)"
+    )
+    parser.add_argument("--rounds", type=whole(1, 10_000), default=3, help="of kills; each hurts another node (3)")
     parser.add_argument("--only", choices=("purge", "join"), help="one of the two parts")
     parser.add_argument("--json", action="store_true", help="with all single values")
     args = parser.parse_args(argv)

@@ -14,6 +14,7 @@ import click
 import dlm
 from dlm.cli.connection import connection
 from dlm.cli.output import json_option, print_json, print_table
+from vsync.node_list import MAX_NODE
 from vsync.text import one_line
 from vsync.text_table import say
 
@@ -44,7 +45,7 @@ def failures(url: str | None, as_json: bool) -> None:
 
 @click.command("recovered")
 @click.argument("space")
-@click.argument("node", type=click.IntRange(1))
+@click.argument("node", type=click.IntRange(1, MAX_NODE))
 @click.pass_obj
 def recovered(url: str | None, space: str, node: int) -> None:
     """Report that SPACE is recovered from the failure of NODE.

@@ -6,6 +6,7 @@ import click
 
 import dlm
 from dlm.cli.output import in_space, json_option, print_json, print_table
+from vsync.option_types import MAX_COUNT
 from vsync.text_table import say
 
 __all__ = ["COLUMNS", "cells", "history"]
@@ -16,7 +17,9 @@ COLUMNS = ("POSITION", "AGO", "EVENT", "NODE", "PID", "PROGRAM", "MODE", "FENCE"
 @click.command("history")
 @click.argument("name")
 @in_space
-@click.option("--at", "position", type=click.IntRange(0), metavar="N", help="Show who held it at position N.")
+@click.option(
+    "--at", "position", type=click.IntRange(0, MAX_COUNT), metavar="N", help="Show who held it at position N."
+)
 @click.option("--limit", "-n", type=click.IntRange(1, 1000), default=100, show_default=True, help="Most events.")
 @json_option
 @click.pass_obj

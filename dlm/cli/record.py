@@ -6,6 +6,7 @@ import os
 import queue
 import signal
 import time
+from argparse import ArgumentTypeError
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -25,7 +26,9 @@ from dlm.table.messages import key_of
 from dlm.types.history import LockEvent
 from dlm.types.names import name_text
 from vsync.errors import RecordingError
+from vsync.files import MAX_RECORDING_MIB, read_file
 from vsync.ipc import socket_channel as ipc
+from vsync.option_types import MAX_COUNT, duration
 from vsync.text_table import say
 
 __all__ = ["record", "replay"]
@@ -33,9 +36,16 @@ __all__ = ["record", "replay"]
 STOP = "stop"  #: in the queue of rows: this program has to stop
 
 
+def _seconds(text: str) -> float:
+    try:
+        return duration()(text)
+    except ArgumentTypeError as error:
+        raise click.BadParameter(f"{error}; leave it out to record until Ctrl-C") from None
+
+
 @click.command("record")
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
-@click.option("--seconds", type=click.FloatRange(0), metavar="S", help="Stop after S seconds instead of at Ctrl-C.")
+@click.option("--seconds", type=_seconds, metavar="S", help="Stop after S seconds instead of at Ctrl-C.")
 @click.pass_obj
 def record(url: str | None, file: Path, seconds: float | None) -> None:
     """Record the lock table of this host's node in FILE.
@@ -109,15 +119,17 @@ def _follow(rows: queue.SimpleQueue[Any], out: IO[bytes], limit: float | None) -
 
 @click.command("replay")
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
-@click.option("--until", type=click.IntRange(0), metavar="N", help="Stop after position N.")
+@click.option("--until", type=click.IntRange(0, MAX_COUNT), metavar="N", help="Stop after position N.")
 @click.option("--name", help="Print only the events of this name.")
 @click.option("--space", "space_name", default="default", metavar="SPACE", help="Lockspace of --name and --state.")
 @click.option("--state", is_flag=True, help="Print the lock table at the end instead of the events.")
 def replay(file: Path, until: int | None, name: str | None, space_name: str, state: bool) -> int:
     """Run a recorded lock table again. Exit code 1 if the result differs from the recording, or breaks a rule."""
     try:
-        rows, torn = read(file.read_bytes(), str(file))
+        rows, torn = read(read_file(file, MAX_RECORDING_MIB), str(file))
         run = Replay(rows, str(file))
+    except OSError as error:
+        raise dlm.DLMError(f"{file}: cannot be read: {error.strerror}; give a file of dlm record") from error
     except RecordingError as error:
         raise dlm.DLMError(str(error)) from error
     key = None if name is None else key_of(space_name, os.fsencode(name))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import os
-import threading
 from collections.abc import Sequence
 from functools import partial
 
@@ -12,6 +11,7 @@ import dlm
 from dlm.cli.locked_command import LOCK_LOST, NOT_ACQUIRED, LockedCommand, Options
 from dlm.modes import NAMES
 from dlm.types.names import name_bytes, name_text
+from vsync.option_types import duration, whole
 from vsync.text import one_line
 
 __all__ = ["main", "parse"]
@@ -55,10 +55,14 @@ def parse(arguments: Sequence[str]) -> tuple[Options, str | None]:
     """Return the options and the URL. Exits with 2 and a message if the usage is wrong."""
     parser = _parser()
     before, command = _split(list(arguments))
+    name = None
+    if command and command[0].startswith("-") and command[1:2] == ["--"]:  # dlm run -- -NAME -- CMD
+        name, command, before = command[0], command[2:], [*before, "NAME"]
     known, unknown = parser.parse_known_args(before)
     if unknown:
         parser.error(f"unrecognized arguments: {one_line(' '.join(unknown))}")
     found = vars(known)
+    found["name"] = name or found["name"]
     script = found.pop("script")
     del found["close"]
     if command is None:
@@ -90,7 +94,8 @@ def _split(arguments: list[str]) -> tuple[list[str], list[str] | None]:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="dlm run",
-        usage="dlm run [options] NAME -- CMD [ARGUMENT ...]\n       dlm run [options] NAME -c STRING",
+        usage="dlm run [options] NAME -- CMD [ARGUMENT ...]\n       dlm run [options] NAME -c STRING\n"
+        "       dlm run [options] -- -NAME -- CMD [ARGUMENT ...]    (a name that begins with -)",
         description="Run CMD while holding the lock NAME.",
         epilog=EPILOG,
         formatter_class=argparse.RawDescriptionHelpFormatter,
@@ -108,37 +113,23 @@ def _parser() -> argparse.ArgumentParser:
     mode.add_argument("--exclusive", "-x", "-e", action="store_const", const="EX", dest="mode", help="the default")
     wait = partial(parser.add_mutually_exclusive_group().add_argument, dest="wait_s")
     limit = "give up after S seconds, and wait so long for a daemon that is away; default: no limit for the lock"
-    wait("--wait", "--timeout", "-w", type=_seconds, metavar="S", help=limit)
+    wait("--wait", "--timeout", "-w", type=duration(), metavar="S", help=limit)
     wait("--no-wait", "--nonblock", "--nb", "-n", action="store_const", const=0, help="give up at once")
     fork = partial(parser.add_mutually_exclusive_group().add_argument, action="store_true")
     fork("--close", "-o", help="the default: processes that the command leaves behind do not keep the lock")
     fork("--no-fork", "-F", help="the command replaces this process; it and its children keep the lock")
-    code = partial(add, type=_code, metavar="N")
+    code = partial(add, type=whole(0, 255, "an exit code"), metavar="N")
     code("--conflict-exit-code", "-E", dest="not_acquired_code", default=NOT_ACQUIRED,
          help="code if not granted; 75")  # fmt: skip
     code("--lost-exit-code", dest="lost_code", default=LOCK_LOST, help="code if the lock is lost; 76")
     add("--on-lost", choices=("kill", "warn", "ignore"), default="kill", help="when the lock is lost; default kill")
     kill = "lock lost: send SIGKILL S seconds after SIGTERM; default 0"
-    add("--kill-after", dest="kill_after_s", type=_seconds, default=0.0, metavar="S", help=kill)
+    add("--kill-after", dest="kill_after_s", type=duration(), default=0.0, metavar="S", help=kill)
     add("--verbose", "-v", action="store_true", help="print how long the lock was waited for")
     return parser
-
-
-def _seconds(text: str) -> float:
-    value = float(text)
-    if not 0 <= value <= threading.TIMEOUT_MAX:
-        raise argparse.ArgumentTypeError(f"{text!r} is not a number of seconds")
-    return value
 
 
 def _text(text: str) -> str:
     if name_text(name_bytes(text)) != text:
         raise argparse.ArgumentTypeError("the name of a lockspace is text in UTF-8")
     return text
-
-
-def _code(text: str) -> int:
-    value = int(text)
-    if not 0 <= value <= 255:
-        raise argparse.ArgumentTypeError(f"{text!r} is not an exit code, 0 to 255")
-    return value

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import grp
 import pwd
 import re
@@ -14,6 +15,7 @@ import dlm
 from dlm.arguments import MAX_VALUE_LIMIT, PERMISSIONS, VALUE_LIMIT
 from dlm.cli.output import json_option, print_json, print_table
 from dlm.table.lockspace_options import ANSWERS, MAX_DELAY_MS
+from vsync.option_types import MAX_COUNT
 
 __all__ = ["space"]
 
@@ -123,10 +125,10 @@ def release(url: str | None, name: str, force: int) -> None:
 
 
 def _octal(text: str) -> int:
-    try:
-        return int(text, 8)
-    except ValueError:
-        raise click.BadParameter(f"{text!r} is not an octal number", param_hint="--mode") from None
+    with contextlib.suppress(ValueError):
+        if abs(mode := int(text, 8)) <= MAX_COUNT:  # the node judges what a request can carry
+            return mode
+    raise click.BadParameter(f"{text!r} is not an octal number from 0 to 777", param_hint="--mode")
 
 
 def _cells(one: dlm.SpaceInfo) -> tuple[object, ...]:

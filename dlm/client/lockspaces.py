@@ -5,7 +5,8 @@ from __future__ import annotations
 import copy
 from typing import Any, Literal, TypeVar
 
-from dlm.arguments import PERMISSIONS, VALUE_LIMIT
+from dlm.arguments import MAX_DELAY_MS, PERMISSIONS, VALUE_LIMIT
+from dlm.errors import InvalidRequest
 from dlm.session.lock_client import LockClient
 from dlm.session.requests import WhenNoQuorum
 from dlm.types.lockspaces import SpaceInfo
@@ -97,5 +98,14 @@ async def spaces(self: LockClient[Any]) -> list[SpaceInfo]:
 def _options(answer: Answer | None, delay: float | None, fencing: bool | None, recovery: bool | None) -> Any:
     """Return the arguments for options of a lockspace, without those that are ``None``."""
     said = {"answer": answer, "fencing": fencing, "recovery": recovery}
-    delays = {} if delay is None else {"lock_delay_ms": round(delay * 1000)}
+    delays = {} if delay is None else {"lock_delay_ms": _milliseconds(delay)}
     return {key: value for key, value in said.items() if value is not None} | delays
+
+
+def _milliseconds(delay: float) -> int:
+    if not hasattr(delay, "__float__"):
+        raise TypeError(f"lock_delay is a number of seconds, not {delay!r}")
+    if not 0 <= delay <= MAX_DELAY_MS / 1000:
+        limit = f"0 .. {MAX_DELAY_MS // 1000} seconds (lock_delay_ms 0 .. {MAX_DELAY_MS})"
+        raise InvalidRequest(f"lock_delay must be {limit}, not {delay!r}")
+    return round(delay * 1000)

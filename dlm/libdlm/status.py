@@ -10,6 +10,7 @@ from dlm.errors import DLMError
 from dlm.types.locks import Mode, Outcome
 from dlm.types.names import name_text
 from vsync.errors import RequestFailed
+from vsync.timeouts import seconds_to_wait
 
 __all__ = ["Lksb", "Status", "status_of"]
 
@@ -103,7 +104,7 @@ class Lksb:
     def wait(self, timeout: float | None = None) -> Status:
         """Wait for the outcome and return it; return ``EINPROGRESS`` after ``timeout`` seconds."""
         try:
-            return self._over.result(timeout)
+            return self._over.result(seconds_to_wait(timeout))
         except TimeoutError:
             return Status.EINPROGRESS
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import math
-import threading
 import time
 from datetime import timedelta
 from typing import SupportsFloat
+
+from vsync.timeouts import MAX_SECONDS
 
 __all__ = ["FOREVER", "GRACE_S", "TRY_PATIENCE_S", "Deadline", "Timeout", "checked_timeout"]
 
@@ -27,8 +28,8 @@ def checked_timeout(timeout: Timeout) -> float | None:
     seconds = timeout if isinstance(timeout, int) else float(timeout)
     if seconds == math.inf:
         return None
-    if not 0 <= seconds <= threading.TIMEOUT_MAX:
-        raise ValueError(f"timeout is None, 0 or a number of seconds, not {timeout!r}")
+    if not 0 <= seconds <= MAX_SECONDS:
+        raise ValueError(f"timeout is None, 0 or a number of seconds up to {MAX_SECONDS}, not {timeout!r}")
     return seconds
 
 

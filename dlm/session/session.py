@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Self
 
 from dlm.arguments import VALUE_LIMIT
-from dlm.errors import ForkedProcess, NotConnected
+from dlm.errors import ForkedProcess, InvalidRequest, NotConnected
 from dlm.session import replies
 from dlm.session.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Timeout
 from dlm.session.janitor import Note
@@ -154,7 +154,11 @@ class Session:
     async def call(self, verb: str, args: Mapping[str, Any], name: bytes = b"") -> Any:
         """Send a request and return its result; see ``answer``."""
         self.check_process()
-        return await self.answer(self.request(verb, args), name)
+        try:
+            reply = self.request(verb, args)
+        except OverflowError:
+            raise InvalidRequest(f"the numbers of {verb} must be at least 0, and below 2**63") from None
+        return await self.answer(reply, name)
 
     async def answer(self, reply: Reply, name: bytes = b"") -> Any:
         """Wait for a reply as long as the daemon runs. Return its result, or raise the exception for a refusal."""

@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
-from dlm.arguments import MAX_SPACE_NAME, MAX_VALUE_LIMIT, PERMISSIONS, VALUE_LIMIT, BadArgument
+from dlm.arguments import MAX_DELAY_MS, MAX_SPACE_NAME, MAX_VALUE_LIMIT, PERMISSIONS, VALUE_LIMIT, BadArgument
 from vsync.config.table import Section
 from vsync.types import ClusterConfig
 
@@ -23,7 +23,6 @@ __all__ = [
 
 FENCING, RECOVERY, DELAY = 1, 2, 4  #: what a failure can need, as bits
 ANSWERS = ("delivery", "stable")
-MAX_DELAY_MS = 3_600_000
 SECTION = "dlm"  #: of the configuration
 
 Changes = tuple[bool | None, int | None, bool | None, bool | None]  #: of ``Options``; ``None``: no change

@@ -280,7 +280,8 @@ def whole(recording: Recording) -> bytes:
 
 def test_a_missing_file(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--replay", "/nowhere/at/all"], "vsync.testing", lambda seed: ()) == 1
-    assert capsys.readouterr().out == "vsync.testing: /nowhere/at/all: cannot be read: No such file or directory\n"
+    why = "cannot be read: No such file or directory; give a file of vsync record dump"
+    assert capsys.readouterr().out == f"vsync.testing: /nowhere/at/all: {why}\n"
 
 
 def test_nothing_foreign_is_made_of_a_file() -> None:

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from statistics import median, quantiles
 
 from vsync.bench.ordering.ring_load import Measurement, Nodes
+from vsync.option_types import duration, whole
 from vsync.text_table import show
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig
@@ -33,9 +34,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Return the exit code. Raises ``VsyncError``."""
     text = (__doc__ or "").partition(": ")[2]
     parser = argparse.ArgumentParser(prog="python -m vsync.bench.accelerated", description=text)
-    parser.add_argument("-n", "--turns", type=int, default=7, help="default: 7")
+    parser.add_argument("-n", "--turns", type=whole(1, 10_000), default=7, help="default: 7")
     parser.add_argument("-t", "--network", choices=NETWORKS, action="append", help="default: all")
-    parser.add_argument("--seconds", type=float, default=0.4, help="of each measurement; default: 0.4")
+    parser.add_argument("--seconds", type=duration(0.001), default=0.4, help="of each measurement; default: 0.4")
     args = parser.parse_args(argv)
     for name in args.network or NETWORKS:
         kind, mtu = NETWORKS[name]

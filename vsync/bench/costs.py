@@ -17,6 +17,7 @@ from vsync.bench.ordering.embedded_ring import configs
 from vsync.bench.worker_processes import cpu_s
 from vsync.clock import boot_us
 from vsync.errors import VsyncError
+from vsync.option_types import duration, whole
 from vsync.testing.local_cluster import LocalCluster, free_ports
 from vsync.text_table import show
 from vsync.transport import Transport
@@ -35,8 +36,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Return the exit code. Raises ``VsyncError``."""
     text = (__doc__ or "").partition(": ")[2]
     parser = argparse.ArgumentParser(prog="python -m vsync.bench.costs", description=text)
-    parser.add_argument("-n", "--batches", type=int, default=200, help="of 20 frames each; default: 200")
-    parser.add_argument("--idle-seconds", type=float, default=10.0, help="0: leave that out; default: 10")
+    parser.add_argument(
+        "-n", "--batches", type=whole(1, 10**6), default=200, help="of 20 frames each; default: 200"
+    )
+    parser.add_argument("--idle-seconds", type=duration(), default=10.0, help="0: leave that out; default: 10")
     args = parser.parse_args(argv)
     rows = []
     for kind in TRANSPORTS:

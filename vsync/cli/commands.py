@@ -19,6 +19,7 @@ from vsync.cli.nodes import nodes
 from vsync.cli.options import EXIT_NOT_PRIMARY, SCHEMA, daemon_options, print_json
 from vsync.client.client import connect
 from vsync.errors import VsyncError
+from vsync.option_types import MAX_COUNT
 from vsync.text_table import say
 
 __all__ = ["cli"]
@@ -77,7 +78,7 @@ def groups(url: str | None, as_json: bool) -> int:
 
 @cli.command()
 @daemon_options
-@click.option("-n", "--count", type=click.IntRange(1), help="Stop after so many views.")
+@click.option("-n", "--count", type=click.IntRange(1, MAX_COUNT), help="Stop after so many views.")
 def watch(url: str | None, as_json: bool, count: int | None) -> int:
     """Print the present view and then every change, until interrupted. With --json: one object a line."""
     with connect(url, "vsync") as client:

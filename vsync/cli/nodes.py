@@ -11,7 +11,7 @@ import click
 from vsync.cli.options import EXIT_ERROR, daemon_options, print_json
 from vsync.client.client import Client, connect
 from vsync.errors import RequestFailed
-from vsync.node_list import MAX_VOTES
+from vsync.node_list import MAX_NODE, MAX_VOTES
 from vsync.text import word
 from vsync.text_table import say, show
 
@@ -54,7 +54,7 @@ def ls(url: str | None, as_json: bool) -> int:
 @daemon_options
 @click.argument("name")
 @click.argument("addresses", nargs=-1, required=True)
-@click.option("--id", "node", type=click.IntRange(1), help="Default: one more than the highest so far.")
+@click.option("--id", "node", type=click.IntRange(1, MAX_NODE), help="Default: one more than the highest so far.")
 @_votes("1")
 def add(url: str | None, as_json: bool, node: int | None, **what: Any) -> int:
     """Take in a new node: NAME at ADDRESS (host:port; one for each link, in the order of the others').

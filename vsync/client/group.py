@@ -15,6 +15,7 @@ from vsync.client.send_buffer import KINDS, SendBuffer
 from vsync.client.view_changes import ViewChange
 from vsync.errors import NotConnected, NotMember, RequestFailed, VsyncError
 from vsync.ipc.channel import Channel, OnReply
+from vsync.timeouts import seconds_to_wait
 
 __all__ = ["Group"]
 
@@ -60,6 +61,8 @@ class Group:
         Raises ``MessageTooLarge``, ``Backpressure`` (no room within ``timeout`` seconds, or, with ``wait``, at the
         node: try again), ``NotMember``, ``NotConnected``, ``TimeoutError``. The cause may be an earlier message.
         """
+        if timeout is not None:
+            timeout = seconds_to_wait(timeout)
         if not wait:
             self._send_buffer.add(bytes(data), order, timeout)
             return

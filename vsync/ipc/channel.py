@@ -24,6 +24,7 @@ from typing import Any
 from vsync.errors import ForkedProcess, NotConnected, ProtocolError, RequestFailed
 from vsync.forked import close_in_child
 from vsync.ipc.reply import Reply, wait_until
+from vsync.timeouts import seconds_to_wait
 
 __all__ = ["Channel", "OnReply", "ThreadChannel", "report"]
 
@@ -170,6 +171,8 @@ class ThreadChannel(Channel):
     """A channel whose frames a thread of its own reads."""
 
     def call(self, service: str, verb: str, args: Mapping[str, Any], timeout: float | None = None) -> Any:
+        if timeout is not None:
+            timeout = seconds_to_wait(timeout)
         reply = Reply()
         self.request(service, verb, args, reply.settle)
         if threading.get_ident() == self._reader.ident:

@@ -19,6 +19,7 @@ from vsync.ipc.channel import Channel
 from vsync.runtime.process import NodeProcess
 from vsync.runtime.thread import LaunchSettings, NodeThread
 from vsync.service import Service
+from vsync.timeouts import seconds_to_wait
 from vsync.transport import Transport
 from vsync.transport.config import TransportConfig
 from vsync.types import ClusterConfig
@@ -133,7 +134,7 @@ class Node:
 
     def wait(self, timeout: float | None = None) -> bool:
         """Wait until the node has ended, for whatever reason. Return false after ``timeout`` seconds."""
-        return self._own is None or self._own.wait(timeout)
+        return self._own is None or self._own.wait(seconds_to_wait(timeout))
 
     def channel(self, name: str = "embedded") -> Channel:
         """Open a session with this node. Raises ``NotConnected`` when it is not running."""

@@ -21,6 +21,7 @@ from types import CodeType
 from typing import Any
 
 from vsync.core.core import Core
+from vsync.option_types import MAX_COUNT, SEED, whole
 from vsync.quorum import counted_node_list, node_changes, policy
 from vsync.ring.engine import Engine
 from vsync.ring.membership import admission, commit, gather, interrupted, recovery
@@ -123,8 +124,10 @@ def main(
     known_ones = MUTANTS if mutants is None else mutants
     parser = argparse.ArgumentParser(prog=prog, description=__doc__.splitlines()[0])
     parser.add_argument("words", nargs="*", metavar="WORD", help="only mutants with such a name or origin")
-    parser.add_argument("--seeds", type=int, default=LIMIT, metavar="N", help=f"at most so many (default {LIMIT})")
-    parser.add_argument("--first", type=int, metavar="SEED", help="begin with this seed, not with the known one")
+    parser.add_argument(
+        "--seeds", type=whole(1, MAX_COUNT), default=LIMIT, metavar="N", help=f"at most so many (default {LIMIT})"
+    )
+    parser.add_argument("--first", type=SEED, metavar="SEED", help="begin with this seed, not with the known one")
     args = parser.parse_args(argv)
     words = args.words or [""]
     chosen = [m for m in known_ones if any(word in m.name or word in m.origin.split(", ") for word in words)]

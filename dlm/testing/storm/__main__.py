@@ -22,6 +22,7 @@ from dlm.testing.linear import Verdict
 from dlm.testing.storm.faults import FAULTS
 from dlm.testing.storm.run import Plan, Storm
 from vsync.errors import VsyncError
+from vsync.option_types import MAX_COUNT, SEED, duration, number, whole
 from vsync.testing.network_namespaces import missing
 
 
@@ -91,13 +92,23 @@ def parse(
         description="Real daemons, real clients, faults of every kind; every history judged.",
         epilog="Exit codes: 0 everything held, 1 something broke, 2 usage. Namespaces need root.",
     )
-    parser.add_argument("--seed", type=int, default=1, help="of clients and faults (default %(default)s)")
-    parser.add_argument("--seconds", type=float, default=60.0, help="begin no fault after so long (%(default)s)")
-    parser.add_argument("--rounds", type=float, default=math.inf, help="nor after so many grants")
-    parser.add_argument("--nodes", type=int, default=3, help="default %(default)s")
-    parser.add_argument("--clients", type=int, default=5, help="number of clients (default %(default)s)")
-    parser.add_argument("--names", type=int, default=3, help="names that all clients lock (default %(default)s)")
-    parser.add_argument("--pace", type=float, default=0.01, help="mean pause of a client in seconds (%(default)s)")
+    parser.add_argument("--seed", type=SEED, default=1, help="of clients and faults (default %(default)s)")
+    parser.add_argument(
+        "--seconds", type=duration(endless=True), default=60.0, help="begin no fault after so long (%(default)s)"
+    )
+    parser.add_argument(
+        "--rounds", type=number(1, MAX_COUNT, endless=True), default=math.inf, help="nor after so many grants"
+    )
+    parser.add_argument("--nodes", type=whole(1, 250), default=3, help="default %(default)s")
+    parser.add_argument(
+        "--clients", type=whole(1, 10_000), default=5, help="number of clients (default %(default)s)"
+    )
+    parser.add_argument(
+        "--names", type=whole(1, 10**7), default=3, help="names that all clients lock (default %(default)s)"
+    )
+    parser.add_argument(
+        "--pace", type=duration(1e-9), default=0.01, help="mean pause of a client in seconds (%(default)s)"
+    )
     parser.add_argument("--fast", action="store_true", help="short timers: more trouble in less time")
     parser.add_argument("--rough", action="store_true", help="faults on top of each other, often to all nodes")
     parser.add_argument("--stable", action="store_true", help='with answer = "stable"')
@@ -109,8 +120,6 @@ def parse(
     parser.add_argument("--folder", help="work here and keep everything (default: a temporary one)")
     parser.set_defaults(**defaults)
     args = parser.parse_args(argv)
-    if min(args.nodes, args.clients, args.names, args.rounds) < 1 or args.pace <= 0:
-        parser.error("--nodes, --clients, --names and --rounds must be at least 1, --pace more than 0")
     for fault in args.fault:
         if FAULTS[fault].nodes > args.nodes:
             parser.error(f"{fault!r} needs {FAULTS[fault].nodes} nodes")

@@ -6,6 +6,7 @@ import argparse
 import time
 from collections.abc import Sequence
 
+from vsync.option_types import SEED, duration, whole
 from vsync.testing.simulator.options import SECOND, Options, draw
 from vsync.testing.simulator.run import Result, run
 from vsync.testing.tools import replay
@@ -83,20 +84,26 @@ def _parse(argv: Sequence[str] | None, prog: str) -> argparse.Namespace:
         description="Whole clusters under a virtual clock: chaos, healing, and checkers after every event.",
     )
     which = parser.add_mutually_exclusive_group()
-    which.add_argument("--seed", type=int, default=1, help="run this seed (default 1)")
+    which.add_argument("--seed", type=SEED, default=1, help="run this seed (default 1)")
     which.add_argument("--seeds", type=_range, metavar="A..B", help="run the seeds A to B, both included")
     which.add_argument("--options", type=_options, metavar="K=V,...", help="a run as --shrink spells it")
     which.add_argument("--replay", nargs="+", metavar="FILE", help="run dumps of the flight recorder again")
-    parser.add_argument("--nodes", type=int, default=5, help="number of nodes, 1 to 16 (default 5)")
-    parser.add_argument("--seconds", type=float, help="virtual seconds of chaos (default: drawn from the seed)")
-    parser.add_argument("--budget-seconds", type=float, help="start no further seed after so much real time")
-    parser.add_argument("--jobs", type=int, default=1, help="with --seeds: so many processes (default 1)")
+    parser.add_argument("--nodes", type=whole(1, 16), default=5, help="number of nodes, 1 to 16 (default 5)")
+    parser.add_argument(
+        "--seconds", type=duration(), help="virtual seconds of chaos (default: drawn from the seed)"
+    )
+    parser.add_argument(
+        "--budget-seconds", type=duration(endless=True), help="start no further seed after so much real time"
+    )
+    parser.add_argument(
+        "--jobs", type=whole(1, 1024), default=1, help="with --seeds: so many processes (default 1)"
+    )
     parser.add_argument("--keep-going", action="store_true", help="with --seeds: go on after a failure")
     parser.add_argument("--coverage", action="store_true", help="print which frames met a nested fault")
     parser.add_argument("--bounds", action="store_true", help="with --seeds: how close the runs came to each bound")
     parser.add_argument(
         "--shrink",
-        type=float,
+        type=duration(endless=True),
         nargs="?",
         const=60.0,
         metavar="SECONDS",
@@ -104,18 +111,13 @@ def _parse(argv: Sequence[str] | None, prog: str) -> argparse.Namespace:
     )
     parser.add_argument("--trace", action="store_true", help="print every event, frames too")
     parser.add_argument("--verbose", action="store_true", help="with --seeds: one line per seed")
-    args = parser.parse_args(argv)
-    if not 1 <= args.nodes <= 16:
-        parser.error("--nodes must be between 1 and 16")
-    if args.jobs < 1:
-        parser.error("--jobs must be at least 1")
-    return args
+    return parser.parse_args(argv)
 
 
 def _options(text: str) -> Options:
     try:
         return parse(text)
-    except ValueError as error:
+    except (ValueError, OverflowError) as error:
         raise argparse.ArgumentTypeError(str(error)) from error
 
 
@@ -127,7 +129,7 @@ def _range(text: str) -> tuple[int, int]:
         low, high = 1, 0
     if not separator or low > high:
         raise argparse.ArgumentTypeError(f"{text!r} is not a range like 1..200")
-    return low, high
+    return SEED(first), SEED(last)
 
 
 def _tell(result: Result, prog: str, again: str) -> None:

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any, NoReturn
 from zlib import crc32
 
@@ -20,6 +19,7 @@ from vsync.core import flight_recorder as recorder
 from vsync.core.commit_entry import decode_payload
 from vsync.core.flight_recorder import Recording
 from vsync.errors import Backpressure, MessageTooLarge, RecordingError
+from vsync.files import MAX_RECORDING_MIB, read_file
 from vsync.node_list import NodeList
 from vsync.quorum import policy as quorum
 from vsync.ring import Deliver, Install, LogEvent
@@ -277,9 +277,9 @@ def main(files: Sequence[str], lines: int = 60) -> int:
 
 def _bytes(file: str) -> bytes:
     try:
-        return Path(file).read_bytes()
+        return read_file(file, MAX_RECORDING_MIB)
     except OSError as e:
-        raise RecordingError(f"{file}: cannot be read: {e.strerror}") from e
+        raise RecordingError(f"{file}: cannot be read: {e.strerror}; give a file of vsync record dump") from e
 
 
 def _line(recording: Recording, run: Rerun, file: str) -> str:
