@@ -43,7 +43,7 @@ TOP = {"testing", "bench", "cli", "demo"}
 PURE = (
     "vsync.wire", "vsync.quorum", "vsync.ring", "vsync.services", "vsync.core", "vsync.config.table",
     "vsync.errors", "vsync.node_list", "vsync.service", "vsync.settings", "vsync.text", "vsync.timing",
-    "vsync.types", "vsync.limits",
+    "vsync.types", "vsync.limits", "vsync.shapes",
     "dlm.modes", "dlm.types", "dlm.errors", "dlm.arguments", "dlm.table", "dlm.replication", "dlm.node",
 )  # fmt: skip
 FORBIDDEN = {

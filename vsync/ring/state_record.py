@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import reprlib
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 import msgpack
 
 from vsync.node_list import NodeList
+from vsync.shapes import COUNT, PAIR, either, fits
 from vsync.types import NO_RING, ClusterConfig, RingId, VoterSet, VoterSets
 from vsync.wire.frames import MAX_RING_SEQ, pack
 
@@ -15,6 +17,9 @@ __all__ = ["PendingView", "StateRecord", "stored_lease"]
 
 VERSION = 6
 READABLE = (5, VERSION)  #: in 5, node lists have no settings
+_PLACE = either(int, None)  #: of a node list
+_VIEW = (PAIR, COUNT, [PAIR], bool, _PLACE)
+_RECORD = (int, range(MAX_RING_SEQ), [_VIEW], PAIR, COUNT, [(PAIR, [PAIR])], _PLACE, [bytes], bool)
 
 
 class PendingView(NamedTuple):
@@ -64,7 +69,7 @@ class StateRecord:
     def decode(cls, stored: bytes) -> StateRecord:
         """Read the bytes that ``encode`` made. Raises ``ValueError`` for anything else."""
         try:
-            version, seq, views, *last_primary, place, packed, new_list = msgpack.unpackb(stored)
+            version, seq, views, *last_primary, place, packed, new_list = row = msgpack.unpackb(stored)
             node_lists = {number: NodeList.unpack(each) for number, each in enumerate(packed)} | {None: None}
             made = tuple(
                 PendingView(RingId(*ring), int(name), _pairs(votes), bool(certain), node_lists[at])
@@ -75,8 +80,8 @@ class StateRecord:
             record = cls(seq, made, *known, bool(new_list))
         except Exception as error:
             raise ValueError(f"the stored ring record is unreadable: {error!r}") from error
-        if version not in READABLE or type(seq) is not int or not 0 <= seq < MAX_RING_SEQ:
-            raise ValueError(f"the stored ring record has an unknown form: {(version, seq)!r}")
+        if version not in READABLE or not fits(row, _RECORD):
+            raise ValueError(f"the stored ring record has an unknown form: {reprlib.repr((version, seq))}")
         return record
 
 

@@ -77,6 +77,11 @@ class RecordFile:
             self._number -= 1
             self.write(self.body)
 
+    @property
+    def number(self) -> int:
+        """How many records were written, the present one included."""
+        return self._number
+
     def write(self, body: bytes) -> None:
         """Replace the record. It is on disk on return. After an ``OSError`` the old one counts."""
         if len(body) > SLOT - _SECTOR:

@@ -6,11 +6,13 @@
     <state_dir>/incarnation   the number of the node's latest incarnation
     <state_dir>/record        what the ring asked to persist: ring id, pending views, last primary view
     <state_dir>/leases        the lease of this incarnation, and longer ones of former ones while they matter
+    <state_dir>/written       how many records were written at least: it shows that a record is old or was wiped
 
 The record is on disk before the commit token leaves, so that no ring id is used twice. It is written in place
 (``vsync.runtime.record_file``). The other files are written beside the old ones, synced, and renamed over them.
 Each file names its owner, cluster and node id, and has a checksum. A file that is damaged or belongs to another
 node is refused: with it the node could forget a ring that it was in, or take part under another name.
+``docs/state-directory.md`` has the rule for each file.
 
 The pid in ``lock`` is for people. What counts is the lock on the file, which ends with the process.
 """
@@ -31,14 +33,22 @@ from vsync.errors import StateDirectoryError
 from vsync.forked import close_in_child
 from vsync.logs import get_logger
 from vsync.runtime.record_file import Damaged, RecordFile, blank
+from vsync.shapes import unpacked
 
 __all__ = ["MemoryStorage", "StateDirectory", "Storage", "remembered_leases"]
 
 SLOW_US = 200_000  #: a record that takes longer to write is logged
 _MAGIC = b"vsync-1\n"
 _REMEDY = "make it writable or set another state_dir"
+_START_ANEW = "remove the whole directory: the node then starts as one whose disk was replaced"
 _HEAD = struct.Struct(">8sII")  # magic, length of the body, CRC-32 of the body
+_LONGEST = 1 << 16  # bytes that are read of a file
+_LEASES = [(range(1, 1 << 60), range(1 << 62))]
 _log = get_logger("vsync.node")
+
+
+class _Torn(StateDirectoryError):
+    """A file is damaged."""
 
 
 class MemoryStorage:
@@ -74,13 +84,15 @@ class StateDirectory:
     def __init__(self, path: str | os.PathLike[str], cluster: str, node: int) -> None:
         self.path = Path(path)
         self._owner = [cluster, node]
-        self._lock_fd = self._dir_fd = -1
+        self._lock_fd = self._dir_fd = self._written_fd = -1
         self._record_file: RecordFile | None = None
         try:
             self._lock()
             self._record_file = self._open_record()
-            self.record = self._owned(self._record_file.body) if self._record_file.body is not None else None
+            body = self._record_file.body
+            self.record = None if body is None else self._owned("record", body)
             self.incarnation = self._next_incarnation()
+            self._check_age(self._record_file.number)
         except BaseException:
             self.close()
             raise
@@ -94,6 +106,8 @@ class StateDirectory:
             self._record_file.write(msgpack.packb([*self._owner, record]))
         except OSError as e:
             raise self._error(f"record cannot be written: {e.strerror or e}") from e
+        with contextlib.suppress(OSError):  # not synced either: a lower number refuses no record that is right
+            os.pwrite(self._written_fd, self._sealed(self._record_file.number.to_bytes(8, "big")), 0)
         took = boot_us() - began
         if took > SLOW_US:  # the ring has waited for it, and other nodes may have gone on without this one
             _log.warning("slow_disk", path=str(self.path), ms=took // 1000)
@@ -105,8 +119,7 @@ class StateDirectory:
         A longer lease is kept for twice its time after the last incarnation that had it, by the wall clock, so
         several quick restarts do not forget it. Raises ``StateDirectoryError``.
         """
-        stored = self._load("leases")
-        known: list[list[int]] = msgpack.unpackb(stored) if stored else []
+        known = self._load_leases()
         leases = remembered_leases(known, lease, wall_us())
         if known != leases:
             try:
@@ -124,10 +137,10 @@ class StateDirectory:
         """Release the lock. Idempotent."""
         if self._record_file is not None:
             self._record_file.close()
-        for fd in (self._lock_fd, self._dir_fd):
+        for fd in (self._lock_fd, self._dir_fd, self._written_fd):
             if fd >= 0:
                 os.close(fd)
-        self._lock_fd = self._dir_fd = -1
+        self._lock_fd = self._dir_fd = self._written_fd = -1
 
     def _lock(self) -> None:
         try:
@@ -150,6 +163,8 @@ class StateDirectory:
 
     def _open_record(self) -> RecordFile:
         if not (self.path / "record").exists():
+            if any((self.path / name).exists() for name in ("incarnation", "leases", "written")):
+                raise self._error(f"record is missing; {_START_ANEW}")  # it is made before these
             self._replace("record", blank())
         try:
             fd = os.open("record", os.O_RDWR, dir_fd=self._dir_fd)
@@ -163,11 +178,47 @@ class StateDirectory:
         except Damaged as e:
             raise self._torn("record") from e
 
+    def _check_age(self, number: int) -> None:
+        """Refuse the record with this number if a later one was written."""
+        try:
+            written = self._load_number("written")
+        except _Torn:
+            written = None
+        if written is None:
+            self._repaired("written", "the record is taken for the newest one")
+        elif number < written:
+            raise self._error(f"record is old or was wiped: it is number {number} of {written}; {_START_ANEW}")
+        if written != number:
+            self._store("written", number.to_bytes(8, "big"))
+        try:
+            self._written_fd = os.open("written", os.O_WRONLY, dir_fd=self._dir_fd)
+        except OSError as e:
+            raise self._error(f"written cannot be used: {e.strerror}") from e
+
+    def _repaired(self, name: str, rule: str) -> None:
+        if self.record is not None:  # otherwise the directory is new
+            _log.warning("state_repaired", path=str(self.path / name), rule=rule)
+
+    def _load_leases(self) -> list[list[int]]:
+        stored = self._load("leases")
+        if stored is None:
+            self._repaired("leases", "no former lease was longer than that of the record or the configuration")
+            return []
+        try:
+            return [list(row) for row in unpacked(stored, _LEASES)]
+        except ValueError as e:
+            raise self._torn("leases") from e
+
+    def _load_number(self, name: str) -> int | None:
+        stored = self._load(name)
+        if stored is not None and (len(stored) != 8 or stored[0] & 0x80):
+            raise self._torn(name)
+        return None if stored is None else int.from_bytes(stored, "big")
+
     def _next_incarnation(self) -> int:
-        stored = self._load("incarnation")
-        if stored is not None and len(stored) != 8:
-            raise self._torn("incarnation")
-        last = int.from_bytes(stored, "big") if stored else 0
+        last = self._load_number("incarnation") or 0
+        if not last:
+            self._repaired("incarnation", "the number is taken from the clock")
         # The wall clock makes the number new after the disk was lost; the stored one, after the clock was set back.
         number = max(last + 1, wall_us())
         self.store_incarnation(number)
@@ -175,7 +226,8 @@ class StateDirectory:
 
     def _load(self, name: str) -> bytes | None:
         try:
-            data = (self.path / name).read_bytes()
+            with open(self.path / name, "rb") as file:
+                data = file.read(_LONGEST)
         except FileNotFoundError:
             return None
         except OSError as e:
@@ -186,11 +238,14 @@ class StateDirectory:
         body = data[_HEAD.size :]
         if magic != _MAGIC or length != len(body) or zlib.crc32(body) != checksum:
             raise self._torn(name)
-        return self._owned(body)
+        return self._owned(name, body)
 
-    def _owned(self, body: bytes) -> bytes:
+    def _owned(self, name: str, body: bytes) -> bytes:
         """Return the content of a file, if it belongs to this node."""
-        cluster, node, content = msgpack.unpackb(body)
+        try:
+            cluster, node, content = unpacked(body, (str, int, bytes))
+        except ValueError as e:
+            raise self._torn(name) from e
         if [cluster, node] != self._owner:
             raise self._error(
                 f"belongs to node {node} of cluster {cluster!r}, not to node {self._owner[1]} of cluster "
@@ -199,8 +254,11 @@ class StateDirectory:
         return bytes(content)
 
     def _store(self, name: str, content: bytes) -> None:
-        body = msgpack.packb([*self._owner, content])
-        self._replace(name, _HEAD.pack(_MAGIC, len(body), zlib.crc32(body)) + body)
+        self._replace(name, self._sealed(content))
+
+    def _sealed(self, content: bytes) -> bytes:
+        body: bytes = msgpack.packb([*self._owner, content])
+        return _HEAD.pack(_MAGIC, len(body), zlib.crc32(body)) + body
 
     def _replace(self, name: str, data: bytes) -> None:
         """Write a file beside the old one and rename it, so that there is never half of it."""
@@ -217,10 +275,7 @@ class StateDirectory:
             raise self._error(f"{name} cannot be written: {e.strerror or e}") from e
 
     def _torn(self, name: str) -> StateDirectoryError:
-        return self._error(
-            f"{name} is damaged (bad magic, length or checksum); restore it, or remove the whole directory: "
-            "the node then starts as one whose disk was replaced"
-        )
+        return _Torn(*self._error(f"{name} is damaged (bad magic, length or checksum); {_START_ANEW}").args)
 
     def _error(self, text: str) -> StateDirectoryError:
         return StateDirectoryError(f"state directory {self.path} {text}")

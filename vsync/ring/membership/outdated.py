@@ -12,12 +12,13 @@ from vsync.ring.engine_state import EngineState
 from vsync.ring.outputs import Outdated
 from vsync.ring.states import State
 from vsync.types import Member
-from vsync.wire.frames import MAX_U64, FrameType
+from vsync.wire.frames import FrameType
 from vsync.wire.membership_frames import Join, encode_join
 
 __all__ = ["refuse_younger_self", "tell"]
 
 SPREAD = 1 << 24  #: processes that are told the same number take different ones, up to this much higher
+HIGHEST = 1 << 62  #: no clock gives this number, and a state directory can count on from it
 
 
 def tell(e: EngineState, node: int) -> None:
@@ -41,7 +42,7 @@ def refuse_younger_self(e: EngineState, sender: Member, join: Join) -> None:
     if youngest <= e.me:
         return
     higher = youngest.incarnation + 1 + e.me.incarnation % SPREAD
-    if youngest in join.failed and higher < MAX_U64:
+    if youngest in join.failed and higher < HIGHEST:
         e.output(Outdated(sender.node, higher))
     raise FrameError(
         f"node {sender.node} at {join.info.address} knows a younger incarnation of node id {e.me.node}: "
