@@ -106,6 +106,7 @@ class NodeList:
             numbers = (version, *removed_ids, *node_list.added, *(n for p in peers for n in (p.node, p.votes)))
             texts = [text for p in peers for text in (p.name, *p.addresses)]
             good = all(type(n) is int and n >= 0 for n in numbers) and all(type(t) is str for t in texts)
+            good = good and all(0 < peer.node <= MAX_NODE and peer.addresses for peer in peers)
         except Exception as error:
             raise ValueError(f"a node list is unreadable: {error!r}") from error
         ids = [peer.node for peer in peers]

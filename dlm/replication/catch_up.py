@@ -24,12 +24,14 @@ import msgpack
 
 from dlm.replication.surviving_state import HeldMessage
 from dlm.table.messages import Kind, Message, decode, encode
+from vsync.shapes import unpacked
 from vsync.types import Member, RingId
 
 __all__ = ["PIECE", "CatchUpReceiver", "CatchUpSender", "ReplayLog"]
 
 PIECE = 256 * 1024  #: bytes in one message
 WINDOW = 4  #: pieces in flight at once
+_ROWS = [(int, int, bytes)]
 
 
 class ReplayLog(deque[tuple[int, Member, Message]]):
@@ -145,7 +147,7 @@ class CatchUpReceiver:
         self._pieces.append(piece)
         if len(self._pieces) < total:
             return None
-        applied, before, after = msgpack.unpackb(b"".join(self._pieces), use_list=False)
+        applied, before, after = unpacked(b"".join(self._pieces), (int, _ROWS, _ROWS))
         if applied > self._applied:
             raise ValueError(f"the loan begins at position {applied}, this node stands at {self._applied}")
         return _held(before[self._applied - applied :]), _held(after)

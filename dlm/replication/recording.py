@@ -31,6 +31,7 @@ from dlm.table.messages import TAG, Message
 from dlm.table.snapshot import Damage
 from dlm.table.table import Table
 from vsync.errors import RecordingError
+from vsync.shapes import fits, unpacked
 from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
 
 __all__ = ["MAGIC", "Replay", "frame", "header", "message_row", "read"]
@@ -94,7 +95,10 @@ def read(data: bytes, where: str) -> tuple[list[Any], str]:
             if packed is not None and begin + 8 + len(packed) < len(data):
                 raise RecordingError(f"{where}: is damaged at byte {begin}")
             return rows, f"the file ends within a record, at byte {begin} of {len(data)}: that one is left out"
-        rows.append(msgpack.unpackb(packed, use_list=False))
+        try:
+            rows.append(unpacked(packed, (str, ...)))
+        except ValueError as error:
+            raise RecordingError(f"{where}: the record at byte {begin} has an unknown form") from error
     return rows, ""
 
 
@@ -115,11 +119,11 @@ class Replay:
 
     def __init__(self, rows: Sequence[Any], where: str) -> None:
         """Raise ``RecordingError`` if the file ends before the table is complete."""
-        if not rows or rows[0][0] != "head":
+        if not rows or rows[0][0] != "head" or not fits(rows[0], (str, {"node": int, "now": int})):
             raise RecordingError(f"{where}: has no head: nothing was recorded")
         self.head: dict[str, Any] = rows[0][1]
         size = 1
-        while size < len(rows) and rows[size][0] == "table":
+        while size < len(rows) and rows[size][0] == "table" and fits(rows[size], (str, bytes)):
             size += 1
         snapshot = b"".join(row[1] for row in rows[1:size])
         self._rows = rows[size:]
@@ -139,7 +143,11 @@ class Replay:
         for row in self._rows:
             if self.problems or (until is not None and self.table.applied >= until and row[0] != "mark"):
                 return
-            self._step(row)
+            try:
+                self._step(row)
+            except Exception as error:  # noqa: BLE001 - a row that no node wrote, or the bug that was recorded
+                self.problems.append(f"position {self.table.applied}: a record cannot be run: {error!r}")
+                return
             for each in self.table.history.shared:
                 if on_event is not None:
                     on_event(Event(*each))
@@ -180,3 +188,5 @@ class Replay:
             self.table.invariants()
         except AssertionError as error:
             self.problems.append(f"position {self.table.applied}: {error}")
+        except Exception as error:  # noqa: BLE001 - the rows may have put anything into the table
+            self.problems.append(f"position {self.table.applied}: the table cannot be checked: {error!r}")

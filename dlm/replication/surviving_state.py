@@ -17,6 +17,7 @@ from dlm.table.lockspace_options import PLAIN, Options
 from dlm.table.messages import TAG, Message
 from dlm.table.table import Effects, Membership, Table
 from vsync.quorum.policy import newest_primary
+from vsync.shapes import PAIR, unpacked
 from vsync.types import NO_RING, Entry, Member, RingId, View
 
 __all__ = [
@@ -32,6 +33,7 @@ __all__ = [
 ]
 
 NOTHING = 1 << 62  #: a position that no state reaches: this member can replay nothing
+_SUMMARY = (PAIR, int, bool, PAIR, bool, [PAIR], int, (bool, int, bool, bool), bool, [int], [int])
 
 HeldMessage = tuple[Member, Message]  #: a message with its sender, held back while a view is installed
 
@@ -68,10 +70,11 @@ class StateSummary:
 
     @classmethod
     def decode(cls, data: bytes) -> StateSummary:
-        """Reverse ``encode``. No bytes (a node without the service) mean a node without state."""
-        if not data:
+        """Reverse ``encode``. No bytes (a node without the service) and nonsense mean a node without state."""
+        try:
+            row = unpacked(data, _SUMMARY)
+        except ValueError:
             return cls()
-        row = msgpack.unpackb(data, use_list=False)
         ring, applied, complete, admitted, waiting, members, kept, options, *more = row
         who = tuple(Member(*member) for member in members)
         return cls(

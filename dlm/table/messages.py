@@ -44,6 +44,8 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from dlm.modes import EX, NL, NONE
+from vsync.shapes import either, fits
 from vsync.types import RingId
 
 __all__ = ["TAG", "Kind", "Message", "Op", "decode", "encode", "key_of", "keys_of", "prefix_of", "split_key"]
@@ -113,6 +115,54 @@ class Op(NamedTuple):
     multilock: tuple[bytes, ...] = ()  #: of a member of a multi-lock: all names, sorted
 
 
+def _is_key(key: Any) -> bool:
+    """Raises ``ValueError`` if the name of its lockspace is no text."""
+    return type(key) is bytes and _SEPARATOR in key and bool(split_key(key))
+
+
+def _is_value(value: Any) -> bool:
+    return value is None or type(value) is bytes
+
+
+_OPERATIONS = frozenset({Kind.LOCK, Kind.CONVERT, Kind.UNLOCK, Kind.CANCEL, Kind.IN_USE})
+_REQUESTER = (int, str, int, int)
+_REQUESTERS = frozenset(_REQUESTER[:size] for size in range(5))  #: ``Op`` has defaults for the rest
+_MODE, _ANY_MODE, _FLAGS = range(NL, EX + 1), range(NONE, EX + 1), range(1 << 32)
+_NUMBER, _SWITCH = either(int, None), either(bool, None)
+#: What ``Lock.encode`` returns.
+_LOCK = (
+    int, int, int, _ANY_MODE, _ANY_MODE, int, _is_value, int,
+    int, str, int, _ANY_MODE, int, int, int, int, [_is_key],
+)  # fmt: skip
+_LISTED = {queue: [{"since_us": int}] for queue in ("holders", "converting", "waiters")}
+_ANSWER = (_is_key, either(None, _LISTED), either(None, [((int, int, int), int)]))
+#: Shapes (``vsync.shapes``) of the other bodies.
+_BODIES: dict[int, Any] = {
+    Kind.END: (int, [(bytes, int)]),
+    Kind.PUBLISH: (bytes, int, (_is_value, bool, [_LOCK], [_LOCK], [_LOCK])),
+    Kind.YIELD: (bytes, int),
+    Kind.GIVE_BACK: ([(bytes, int)],),
+    Kind.REFILL: (bytes, int),
+    Kind.CHUNK: (int, int, int, bool, bytes),
+    Kind.PURGE: (int, int, ...),
+    Kind.LOCK_ALL: (int, range(1 << 63), [(_is_key, _MODE, _FLAGS)], *_REQUESTER),
+    Kind.UNLOCK_ALL: (int, [(bytes, int, _FLAGS, _is_value)]),
+    Kind.CANCEL_ALL: (int, _FLAGS, [(bytes, int)]),
+    Kind.SPACE_CREATE: (str, int, int, int, int, int, int, int, (bool, int, bool, bool)),
+    Kind.SPACE_RELEASE: (str, int, int, int),
+    Kind.SPACE_ANSWER: (str, int, bool),
+    Kind.CHECK: (int, int, int, int),
+    Kind.VOTE: (int, int, int, _NUMBER),
+    Kind.CATCH_UP: (int, int, int, int, bytes),
+    Kind.SPACE_SET: (str, int, int, (_SWITCH, _NUMBER, _SWITCH, _SWITCH)),
+    Kind.CLEARED: either((int, int, str, int, str), (int, int, str, int, str, _NUMBER)),
+    Kind.FENCE_TRIED: (int, int, int, _NUMBER, str, bool),
+    Kind.LOOK: ([bytes],),
+    Kind.QUESTION: (int, bool, int, [(int, [_is_key])], ...),
+    Kind.ANSWER: (int, int, int, int, [_ANSWER], ...),
+}
+
+
 def encode(kind: int, ring: RingId, serial: int, body: tuple[Any, ...]) -> bytes:
     """Return the payload to submit."""
     packed: bytes = msgpack.packb((int(kind), ring[0], ring[1], serial, *body))
@@ -122,7 +172,20 @@ def encode(kind: int, ring: RingId, serial: int, body: tuple[Any, ...]) -> bytes
 def decode(payload: bytes) -> Message:
     """Reverse ``encode``. Raise ``ValueError`` for anything else."""
     row = msgpack.unpackb(payload[1:], use_list=False)
-    if not isinstance(row, tuple) or len(row) < 4:
+    match row:  # most messages are operations on one lock, which are checked without a call for each field
+        case (kind, seq, rep, serial, key, session, h, mode, flags, value, *whose) if (
+            type(kind) is type(seq) is type(rep) is type(serial) is int
+            and type(session) is type(h) is type(mode) is type(flags) is int
+            and kind in _OPERATIONS
+        ):
+            named = (type(key) is bytes and key[:1] == _SEPARATOR) or _is_key(key)
+            sound = named and NL <= mode <= EX and flags in _FLAGS and (value is None or type(value) is bytes)
+            sound = sound and (not whose or tuple(map(type, whose)) in _REQUESTERS)
+        case (int(kind), int(), int(), int(), *body) if kind > 0 and kind not in _OPERATIONS:
+            sound = kind not in _BODIES or fits(body, _BODIES[kind])  # later releases may have more kinds
+        case _:
+            sound = False
+    if not sound:
         raise ValueError("not a message of the lock manager")
     return Message(row[0], RingId(row[1], row[2]), row[3], row[4:])
 

@@ -29,7 +29,7 @@ def filled(count: int) -> Outbox:
     outbox = Outbox()
     outbox.begin(RING)
     for i in range(count):
-        outbox.add(Kind.CANCEL, (b"n", 1, i), (b"n",))
+        outbox.add(Kind.CANCEL, (b"\0n", 1, i, 0, 0, None), (b"n",))
     return outbox
 
 
@@ -78,7 +78,7 @@ def test_names_under_way_are_counted() -> None:
 
 
 def test_messages_round_trip() -> None:
-    body = (b"\xff\x00", 1, 2, 5, 0, None, 7, "prog")
+    body = (b"\x00\xff\x00", 1, 2, 5, 0, None, 7, "prog")
     message = decode(encode(Kind.LOCK, RING, 9, body))
     assert (message.kind, message.ring, message.serial, message.body) == (Kind.LOCK, RING, 9, body)
     for broken in (b"\x01", b"\x01\x01", b"\x01\x93\x01\x02\x03"):

@@ -72,12 +72,12 @@ def decode_payload(raw: bytes) -> tuple[Any, ...]:
         votes, announcements, expected, (seq, rep), cluster_id, voter_sets, *rest, names, pending = row
         read = tuple((RingId(*ring), tuple((node, vote) for node, vote in base)) for ring, base in voter_sets)
         pairs = (number for ring, base in read for pair in (ring, *base) for number in pair)
-        named = tuple((RingId(*ring), bytes(digest)) for ring, digest in names)
+        named = tuple((RingId(*ring), digest) for ring, digest in names)
         marks = (number for ring, _ in named for number in ring)
-        numbers = (votes, expected, seq, rep, cluster_id, *rest, *pairs, *marks, pending)
-        if len(rest) == 4 and named and all(type(n) is int and n >= 0 for n in numbers):
-            said = {int(k): bytes(v) for k, v in announcements.items()}
-            return votes, said, expected, RingId(seq, rep), cluster_id, read, *rest, named, pending
+        numbers = (votes, expected, seq, rep, cluster_id, *rest, *pairs, *marks, pending, *announcements)
+        packed = all(type(each) is bytes for each in (*announcements.values(), *(digest for _, digest in named)))
+        if len(rest) == 4 and named and packed and all(type(n) is int and n >= 0 for n in numbers):
+            return votes, announcements, expected, RingId(seq, rep), cluster_id, read, *rest, named, pending
     except Exception:  # noqa: BLE001 - whatever a peer's bytes do to the decoder
         pass
     return (0, {})

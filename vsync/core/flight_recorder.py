@@ -37,6 +37,7 @@ from vsync.ring import Deliver, Engine, LogEvent, Persist, Send
 from vsync.ring import checkpoint as snapshot
 from vsync.ring.engine_state import ComposePayload
 from vsync.ring.outputs import Output
+from vsync.shapes import fits
 from vsync.timing import Timing
 from vsync.types import ClusterConfig, Peer, QuorumConfig
 
@@ -257,6 +258,8 @@ class Recording:
         head, *records, end = unpacker
         if end != [END, len(records)] or records[0][0] != CHECKPOINT:
             raise ValueError("it does not begin with a checkpoint and end with its end")
+        if not fits(head, {"cluster": str, "node": int, "name": str, "incarnation": int}):
+            raise ValueError("its head does not say whose it is")
         return cls(head, [tuple(record) for record in records])
 
     @property

@@ -66,7 +66,8 @@ class Change:
         """Return the change that a row describes; ``None`` for anything else."""
         match row:
             case ["configure", dict(settings)] if settings and all(type(key) is str for key in settings):
-                return cls("configure", 0, settings=settings)
+                if not any(isinstance(value, list | dict) for value in settings.values()):  # of any depth
+                    return cls("configure", 0, settings=settings)
             case [str(kind), int(node), str(name), list(addresses), None | int() as votes] if (
                 kind in NODE_KINDS + LINK_KINDS
                 and all(type(text) is str for text in addresses)

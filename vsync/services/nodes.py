@@ -11,6 +11,7 @@ it. If a change is lost with its view, the operator is told to repeat the comman
 
 from __future__ import annotations
 
+import reprlib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -110,11 +111,12 @@ class NodesService(Service):
             named = max((*node_list.nodes, *node_list.removed_ids)) + 1
         peer = next((p for p in node_list.peers if named in (p.node, p.name, str(p.node))), None)
         node = peer.node if peer is not None else named
-        if verb == "add" and peer is None and isinstance(node, str) and node.isdecimal():
+        if verb == "add" and peer is None and isinstance(node, str) and node.isdecimal() and len(node) < 20:
             node = int(node)
         if type(node) is not int:
-            raise RequestFailed("invalid", f"there is no node {named!r}: vsync nodes lists them")
-        change = Change.of([verb, node, args.get("name", ""), list(args.get("addresses", ())), args.get("votes")])
+            raise RequestFailed("invalid", f"there is no node {reprlib.repr(named)}: vsync nodes lists them")
+        addresses = list(given) if isinstance(given := args.get("addresses", ()), tuple) else given
+        change = Change.of([verb, node, args.get("name", ""), addresses, args.get("votes")])
         if change is None:
             raise RequestFailed("invalid", "node and votes are numbers, name is text, addresses is a list of texts")
         return change

@@ -79,7 +79,7 @@ class RedundantLinks(Sockets, ABC):
         if me is None:
             raise ConfigError(f"node {config.node} is not among the configured nodes")
         self.me = me
-        self.counters = new_counters(*counters)
+        self.counters = new_counters("link_frames_bad", *counters)
         self._listen_at = listen
         self._keys, self._fingerprints = keys, keys.fingerprints
         self._refusals = Refusals()
@@ -216,13 +216,14 @@ class RedundantLinks(Sockets, ABC):
         """Send over one link. Return false if that is not possible now."""
 
     def _link_frame(self, frame: bytes) -> None:
-        """A ping or a reply to one has come. Frames that make no sense are ignored."""
+        """A ping or a reply to one has come. Frames that make no sense are counted and dropped."""
         if len(frame) != _FRAME.size:
             self._hear_keys(frame)
             return
         _, version, kind, tag, node, link, number = _FRAME.unpack(frame)
         remote = self._peers.get(node)
         if remote is None or tag != self._tag or version != _VERSION or link >= len(remote.links.links):
+            self.counters["link_frames_bad"] += 1
             return
         if kind == _PING:
             self._put_link_frame(node, link, _PONG, number)

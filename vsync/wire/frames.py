@@ -193,7 +193,7 @@ def decode_token(frame: bytes) -> Token:
         bad("malformed token")
     ring_seq, rep, token_seq, seq, aru, aru_node, backlog, fcc, requests = fields
     for number in (*fields[:8], *requests):
-        if type(number) is not int or number < 0:
+        if type(number) is not int or not 0 <= number < 1 << 63:  # members add to them
             bad("token fields out of range")
     if aru > seq or len(requests) > MAX_REQUESTS:
         bad("token fields out of range")

@@ -9,7 +9,16 @@ from vsync.types import Member
 from vsync.wire.frames import MAX_RING_SEQ
 from vsync.wire.membership_frames import NodeInfo
 
-__all__ = ["acceptable"]
+__all__ = ["acceptable", "check_ring_seq"]
+
+RESERVE = 1 << 24  #: the last ring numbers; no frame makes a node leap into them
+STEP = 1 << 10  #: by which another node may be ahead there
+
+
+def check_ring_seq(e: EngineState, sender: Member, ring_seq: int) -> None:
+    """Raise ``FrameError`` for a ring number that would leave too few. All members would store it for good."""
+    if ring_seq >= MAX_RING_SEQ or ring_seq > max(MAX_RING_SEQ - RESERVE, e.ring_seq + STEP):
+        raise FrameError(f"node {sender.node} is at ring sequence {ring_seq}: too high to go on from")
 
 
 def acceptable(e: EngineState, sender: Member, info: NodeInfo, ring_seq: int) -> bool:
@@ -50,8 +59,7 @@ def acceptable(e: EngineState, sender: Member, info: NodeInfo, ring_seq: int) ->
             f"node {sender.node} at {info.address} has services {info.rules}, this node {e.info.rules}: "
             "install the same ones everywhere"
         )
-    if ring_seq >= MAX_RING_SEQ:
-        raise FrameError(f"node {sender.node} is at ring sequence {ring_seq}: too high to go on from")
+    check_ring_seq(e, sender, ring_seq)
     node_lists.send_if_newer(e, sender, info)
     if sender.incarnation < e.youngest.get(sender.node, 0):
         e.counters["rx_old_incarnation"] += 1

@@ -14,15 +14,16 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from vsync.errors import FrameError
 from vsync.node_list import NodeList
 from vsync.ring.engine_state import EngineState, Forming
-from vsync.ring.membership import interrupted, node_lists, recovery
+from vsync.ring.membership import admission, interrupted, node_lists, recovery
 from vsync.ring.ordering import token_visit
 from vsync.ring.ordering.window import RingWindow
 from vsync.ring.states import State, Timer
 from vsync.types import Member, RingId
 from vsync.wire.frames import FrameType, Token
-from vsync.wire.membership_frames import Commit, CommitEntry, encode_commit
+from vsync.wire.membership_frames import Commit, CommitEntry, decode_commit, encode_commit
 
 __all__ = ["on_commit", "start"]
 
@@ -41,11 +42,13 @@ def on_commit(e: EngineState, sender: Member, token: Commit, now: int) -> None:
     if e.state is State.GATHER:
         mine = tuple(sorted(e.gathering.candidates()))
         if token.members == mine and token.ring.seq > e.ring_seq and _first_lap_is_mine(e, token):
+            admission.check_ring_seq(e, sender, token.ring.seq)
             _accept(e, token, now)
         return
     forming = e.forming
     if forming is None or token.ring != forming.ring.id or token.hop <= forming.hop:
         return
+    _check_unchanged(e, forming, token)
     forming.hop = token.hop
     count = len(token.members)
     if e.state is State.COMMIT and None not in token.entries:
@@ -60,6 +63,16 @@ def on_commit(e: EngineState, sender: Member, token: Commit, now: int) -> None:
     elif e.state is State.RECOVERY and token.hop == 2 * count and e.me == token.members[0]:
         forming.commit_frame = None
         token_visit.visit(e, forming.ring, Token(token.ring, token_seq=1), now)
+
+
+def _check_unchanged(e: EngineState, forming: Forming, token: Commit) -> None:
+    """Raise ``FrameError`` if the token has come back with other members, or with another entry of this node."""
+    if token.members != forming.ring.members:
+        raise FrameError("commit token with other members than in its first lap")
+    if e.state is State.COMMIT and forming.commit_frame is not None:
+        place = token.members.index(e.me)
+        if token.entries[place] != decode_commit(forming.commit_frame).entries[place]:
+            raise FrameError("commit token with an entry that this node has not written")
 
 
 def _first_lap_is_mine(e: EngineState, token: Commit) -> bool:

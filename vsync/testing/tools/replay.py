@@ -58,7 +58,12 @@ class Rerun:
 
 def rerun(recording: Recording, where: str) -> Rerun:
     """Run a recording again. Raises ``Divergence``, or ``RecordingError`` if this release cannot replay it."""
-    return _Runner(recording, where).run()
+    try:
+        return _Runner(recording, where).run()
+    except (Divergence, RecordingError):
+        raise
+    except Exception as e:  # not of the engine: what that raises is part of the result
+        raise RecordingError(f"{where}: has a record of an unknown form: {e!r}") from e
 
 
 class _Runner:

@@ -1,0 +1,271 @@
+"""Targets for what comes from other nodes."""
+
+from __future__ import annotations
+
+import pickle
+from random import Random
+from unittest.mock import Mock
+
+from msgpack import packb
+
+from dlm.replication.catch_up import CatchUpReceiver, CatchUpSender
+from dlm.replication.lease import LeaseReport
+from dlm.replication.surviving_state import StateSummary
+from dlm.table import messages
+from dlm.table.messages import Kind
+from dlm.table.snapshot import Damage
+from dlm.table.table import Table
+from tests.fuzz.mutation import flipped, mutated
+from tests.fuzz.target import Target
+from tests.fuzz.traffic import NAME, SECOND, config, story
+from vsync.core.commit_entry import decode_payload
+from vsync.errors import FrameError
+from vsync.node_list import NodeList
+from vsync.ring.state_record import StateRecord
+from vsync.settings import Settings
+from vsync.transport import redundant
+from vsync.transport.cluster_key import ClusterKey
+from vsync.transport.link_monitor import LinkTiming
+from vsync.transport.udp_encryption import Decryptor, Encryptor
+from vsync.types import Member, RingId
+from vsync.wire import frames, membership_frames
+from vsync.wire.frames import HEADER_SIZE, FrameType, PacketFlag
+
+TAG = frames.cluster_tag(NAME)
+RING = RingId(1, 1)
+DATA_BODY = len(frames.encode_data(bytes(HEADER_SIZE), RING, frames.Packet(1, 1, 0, b"")))
+
+
+def _data(frame):
+    packet = frames.decode_data(frame)[1]
+    found = frames.decode_messages(packet.body)
+    return [frames.decode_packet(each) for each in found] if packet.flags & PacketFlag.ENCAPSULATED else found
+
+
+DECODERS = {
+    FrameType.DATA: _data,
+    FrameType.TOKEN: frames.decode_token,
+    FrameType.HOLD_CANCEL: frames.decode_hold_cancel,
+    FrameType.JOIN: membership_frames.decode_join,
+    FrameType.COMMIT: membership_frames.decode_commit,
+    FrameType.MERGE_DETECT: membership_frames.decode_merge_detect,
+    FrameType.NODE_LIST: membership_frames.decode_node_list,
+}
+
+
+def ordered_messages() -> list[bytes]:
+    """Return the messages of the story, and some that it has no occasion for."""
+    packets = [frames.decode_data(frame)[1] for frame in story().frames if frame[3] == FrameType.DATA]
+    found = [m for p in packets if p.flags in (0, PacketFlag.SAFE) for m in frames.decode_messages(p.body)]
+    rare = {
+        Kind.CLEARED: (3, SECOND, "*", 1, "root", 5), Kind.FENCE_TRIED: (3, SECOND, 1, 1, "no", False),
+        Kind.LOOK: ((b"\0a",),), Kind.CHECK: (*RING, 0, 1), Kind.VOTE: (*RING, 0, None), Kind.YIELD: (b"\0a", 1),
+        Kind.REFILL: (b"\0a", 1), Kind.GIVE_BACK: (((b"\0a", 1),),), Kind.SPACE_ANSWER: ("wéb", 1, False),
+        Kind.CATCH_UP: (*RING, 0, 1, b""), Kind.CANCEL_ALL: (1, 0, ((b"\0b", 2),)),
+        Kind.IN_USE: (b"\0a", 1, 1, 0, 0, None), Kind.END: (1, ((b"\0a", 1),)),
+    }  # fmt: skip
+    return [*found, *(messages.encode(kind, RING, 1, body) for kind, body in rare.items())]
+
+
+class Frames(Target):
+    inputs, errors, msgpack_at = 3_500_000, (FrameError,), HEADER_SIZE
+
+    def prepare(self):
+        self.seeds = list({(frame[3], len(frame) // 16): frame for frame in story().frames}.values())
+
+    def take(self, data):
+        frames.claimed_sender(data)
+        DECODERS[frames.decode_header(data, TAG)[0]](data)
+        return True
+
+
+class Datagrams(Target):
+    """With a key, nothing is taken but what was sealed. Nothing is taken twice."""
+
+    inputs, errors, msgpack_at = 1_000_000, (FrameError,), None
+
+    def prepare(self):
+        self.key = ClusterKey(bytes(32))
+        self.seeds = [Encryptor(key, 2, 5, 7, 1).seal(b"frame", b"\0") for key in (self.key, None)]
+
+    def take(self, data):
+        key = self.key if data[:2] == self.seeds[0][:2] else None
+        decryptor = Decryptor(key, 1, frozenset({2, 3}))
+        opened = decryptor.open(memoryview(data))
+        assert opened is None or key is None or data == self.seeds[0]
+        assert decryptor.open(memoryview(data)) is None
+        return opened is not None
+
+
+class _Links(redundant.RedundantLinks):
+    SINGLE = REDUNDANT = LinkTiming()
+
+    def _put(self, node, link, wire):
+        self.sent = wire
+        return True
+
+
+_Links.__abstractmethods__ = frozenset()  # it has no sockets
+
+
+class LinkFrames(Target):
+    """Pings and their replies, of both transports."""
+
+    inputs, msgpack_at = 800_000, None
+
+    def prepare(self):
+        self.links, peer = _Links(config(1), (), ()), _Links(config(2), (), ())
+        self.links._routes = Mock(answered=lambda *args: None)
+        self.seeds = [peer._put_link_frame(1, 0, kind) and peer.sent for kind in range(1, 5)]
+
+    def take(self, data):
+        self.links.counters["link_frames_bad"] = 0
+        self.links._link_frame(data)
+        return not self.links.counters["link_frames_bad"]
+
+
+class Announcements(Target):
+    """What members write into the commit token. The first byte chooses the decoder."""
+
+    inputs, msgpack_at = 1_000_000, 1
+
+    def prepare(self):
+        core = story().cluster.cores[1]
+        valid = core._commit_entry(), core.by_name["dlm"].announce(), packb((5, 6)), core.config.settings.encode()
+        self.seeds = [bytes([number]) + each for number, each in enumerate(valid)]
+        self.decoders = decode_payload, StateSummary.decode, LeaseReport.decode, Settings.decode
+        self.silence = None, (0, {}), StateSummary()
+
+    def take(self, data):
+        return self.decoders[sum(data[:1]) % 4](data[1:]) not in self.silence
+
+
+class NodeLists(Target):
+    inputs, errors = 300_000, (ValueError,)
+
+    def prepare(self):
+        self.seeds = [story().cluster.cores[1].node_list.packed, NodeList.of_file(config(1).peers).packed]
+
+    def take(self, data):
+        assert NodeList.unpack(data).packed == data
+        return True
+
+
+class LockMessages(Target):
+    inputs, errors, msgpack_at = 1_000_000, (ValueError,), 1
+
+    def prepare(self):
+        self.seeds = [each for each in ordered_messages() if each[0] == messages.TAG]
+
+    def take(self, data):
+        for key in messages.keys_of(messages.decode(data)):
+            assert type(key) is bytes
+        return True
+
+
+class CatchUp(Target):
+    inputs, errors = 200_000, (ValueError,)
+
+    def prepare(self):
+        held = [(Member(1, 1), messages.Message(Kind.YIELD, RING, 1, (b"\0a", 1)))]
+        self.seeds = [messages.decode(each).body[-1] for each in CatchUpSender(RING, 1, held * 2, held).due()]
+
+    def take(self, data):
+        piece = messages.Message(Kind.CATCH_UP, RING, 0, (*RING, 0, 1, data))
+        for part in CatchUpReceiver(RING, 2).on_piece(piece):
+            assert all(type(origin.node) is int for origin, _ in part)
+        return True
+
+
+class Snapshots(Target):
+    """A case is the stream behind the head of an array, so that its values can be changed."""
+
+    inputs, errors = 100_000, (Damage,)
+
+    def prepare(self):
+        tables = [each.cores[1].by_name["dlm"].table for each in (pickle.loads(story().prepared), story().cluster)]
+        self.digests = [table.digest() for table in tables]
+        self.seeds = [bytes([0x90 + len(table.names) + 2]) + table.encode() for table in tables]
+
+    def take(self, data):
+        assert Table.decode(0, data[1:], 0).digest() in self.digests
+        return True
+
+
+class Deliveries(Target):
+    """An ordered message of node 2 reaches the services of node 1. One of the lock service gets the next serial."""
+
+    inputs, msgpack_at = 40_000, 1
+
+    def prepare(self):
+        self.seeds = list({(each[:3], len(each)): each for each in ordered_messages()}.values())
+        cluster = pickle.loads(story().prepared)
+        self.origin, self.core = cluster.cores[2].me, pickle.dumps(cluster.cores[1])
+        self.sender = cluster.cores[1].by_name["dlm"].table.members[2]
+
+    def take(self, data):
+        core = pickle.loads(self.core)
+        service = core._by_tag.get(data[0]) if data else None
+        if service is None:
+            return False
+        service.deliver(self.origin, core.stable, self._next(data), False, core.now)
+        core.fire(core.now)
+        packb(core.status())
+        return not any("garbage" in getattr(output, "name", "") for output in core.take_outputs())
+
+    def _next(self, data):
+        try:
+            kind, _, _, body = messages.decode(data if data[0] == messages.TAG else b"")
+        except ValueError:
+            return data
+        return messages.encode(kind, self.sender.ring, self.sender.serial + 1, body)
+
+
+class Engine(Target):
+    """Three nodes go on from a moment of the story, and frames between them are changed.
+
+    The first byte of a case is the moment. Then three bytes say what happens to each frame. An input is one changed
+    frame; the valid ones in between are not counted.
+    """
+
+    inputs, msgpack_at = 1_000_000, None
+    FRAMES = 48
+    AFTERWARDS = 12  #: steps without a change, in which the last ones take effect
+
+    def prepare(self):
+        self.moments = story(locks=False).moments
+        self.seeds = [bytes([at]) + Random(at).randbytes(3 * self.FRAMES) for at in range(len(self.moments))]
+
+    def begin(self, moment):
+        return pickle.loads(self.moments[moment % len(self.moments)])
+
+    def run(self, data):
+        cluster = self.begin(sum(data[:1]))
+        for at in range(1, min(len(data), 3 * self.FRAMES), 3):
+            if not cluster.under_way:
+                cluster.fire()
+            if cluster.under_way:
+                self._pass_on(cluster, data[at], Random(int.from_bytes(data[at : at + 3])))
+        for _ in range(self.AFTERWARDS):
+            cluster.step()
+        for core in cluster.cores.values():
+            packb(core.status())
+        for record in cluster.disk.values():
+            StateRecord.decode(record)  # the node could start again
+
+    def _pass_on(self, cluster, how, dice):
+        node, frame = cluster.under_way.popleft()
+        if node not in cluster.cores:
+            return
+        start = DATA_BODY if frame[3] == FrameType.DATA else HEADER_SIZE
+        counters = cluster.cores[node].engine.counters
+        for _ in range(how % 4):
+            before = _drops(counters)
+            cluster.receive(node, mutated(frame, start, dice) if dice.random() < 0.8 else flipped(frame, dice))
+            self.counts["dropped" if _drops(counters) > before else "taken"] += 1
+        if how < 240:  # otherwise it is lost
+            cluster.receive(node, frame)
+
+
+def _drops(counters):
+    return sum(counters.get(f"rx_{what}", 0) for what in ("bad_frames", "msg_dropped", "token_dropped"))
