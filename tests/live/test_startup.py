@@ -166,7 +166,7 @@ def test_a_torn_record(file: Path, name: str) -> None:
     for torn in (whole[:10], b"", whole[:-1]):
         record.write_bytes(torn)
         assert f"state directory {file}.state {name} is damaged" in (line := refused(file))
-        assert "restore it, or remove the whole directory" in line
+        assert "; remove the whole directory" in line
         assert record.read_bytes() == torn  # it was not touched
     record.write_bytes(whole)
     runs(file)
