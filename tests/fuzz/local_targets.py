@@ -9,6 +9,7 @@ import pickle
 import socket
 import zlib
 from random import Random
+from types import SimpleNamespace
 
 import msgpack
 from msgpack import packb
@@ -20,9 +21,9 @@ from tests.fuzz.traffic import LAST_REQUESTS, NAME, REQUESTS, ROOT, USER, Cluste
 from vsync.core import flight_recorder
 from vsync.core.core import Push, Reply
 from vsync.errors import ConfigError, ProtocolError, RecordingError, StateDirectoryError
+from vsync.ipc import server
 from vsync.ipc.channel import Channel
 from vsync.ipc.framing import Decoder, encode
-from vsync.ipc.server import Server
 from vsync.ring.state_record import StateRecord
 from vsync.runtime import state_directory
 from vsync.runtime.record_file import SLOT
@@ -73,8 +74,10 @@ class IpcServer(Target):
     def prepare(self):
         self.seeds = [packb([["vsync", 1, {"name": "x", "pid": 1}], [1, "node", "status", {"a": 1}]])]
         self.new_session = itertools.count(1).__next__
-        self.session_opened = self.session_request = self.session_closed = lambda *args: None
-        self.server = Server(self.folder / "socket", self.folder, self)
+        self.session_opened = self.session_request = self.session_closed = self.session_reply = lambda *args: None
+        self.releasing = ()
+        server.time, server.boot_us = SimpleNamespace(monotonic=float), int  # clocks stand still: runs repeat
+        self.server = server.Server(self.folder / "socket", self.folder, self)
 
     def take(self, data):
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as client:

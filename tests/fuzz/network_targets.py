@@ -15,6 +15,7 @@ from dlm.table import messages
 from dlm.table.messages import Kind
 from dlm.table.snapshot import Damage
 from dlm.table.table import Table
+from tests.fuzz.freezing import frozen
 from tests.fuzz.mutation import flipped, mutated
 from tests.fuzz.target import Target
 from tests.fuzz.traffic import NAME, SECOND, config, story
@@ -25,6 +26,7 @@ from vsync.ring.state_record import StateRecord
 from vsync.settings import Settings
 from vsync.transport import redundant
 from vsync.transport.cluster_key import ClusterKey
+from vsync.transport.key_change import Fingerprints, Keys, encode_notice
 from vsync.transport.link_monitor import LinkTiming
 from vsync.transport.udp_encryption import Decryptor, Encryptor
 from vsync.types import Member, RingId
@@ -109,14 +111,15 @@ _Links.__abstractmethods__ = frozenset()  # it has no sockets
 
 
 class LinkFrames(Target):
-    """Pings and their replies, of both transports."""
+    """Pings, their replies and notices of keys, of both transports."""
 
     inputs, msgpack_at = 800_000, None
 
     def prepare(self):
-        self.links, peer = _Links(config(1), (), ()), _Links(config(2), (), ())
+        self.links, peer = _Links(config(1), (), Keys(), ()), _Links(config(2), (), Keys(), ())
         self.links._routes = Mock(answered=lambda *args: None)
         self.seeds = [peer._put_link_frame(1, 0, kind) and peer.sent for kind in range(1, 5)]
+        self.seeds.append(encode_notice(TAG, 2, Fingerprints("01020304")))
 
     def take(self, data):
         self.links.counters["link_frames_bad"] = 0
@@ -200,7 +203,7 @@ class Deliveries(Target):
     def prepare(self):
         self.seeds = list({(each[:3], len(each)): each for each in ordered_messages()}.values())
         cluster = pickle.loads(story().prepared)
-        self.origin, self.core = cluster.cores[2].me, pickle.dumps(cluster.cores[1])
+        self.origin, self.core = cluster.cores[2].me, frozen(cluster.cores[1])
         self.sender = cluster.cores[1].by_name["dlm"].table.members[2]
 
     def take(self, data):

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import copyreg
-import pickle
 from collections import Counter, deque
 from functools import cache
-from types import GeneratorType
 from typing import Any
 
 from msgpack import packb
 
 from dlm.node.service import DlmService
+from tests.fuzz.freezing import frozen
 from vsync.core.core import Core, Push, Reply
 from vsync.core.flight_recorder import Recorder
 from vsync.ring import LogEvent, Persist, Send
@@ -58,6 +56,9 @@ REQUESTS = [
     ("dlm", "recovered", {"space": "wéb", "node": 3, "position": 1}),
     *(("dlm", verb, {"node": 3}) for verb in ("fence_ack", "fence_check")),
     *(("dlm", verb, {}) for verb in ("space_ls", "failures", "fences", "stats")),
+    ("group", "join_owned", {"group": "o", "data": b"d", "permissions": 0o600, "changes": True}),
+    ("group", "ls", {"after": "g"}),
+    ("node", "status", {"brief": True}),
     ("group", "join_with", {"group": "h", "data": b"d"}),
     *(("group", verb, {"group": "g", "watch": 1}) for verb in ("watch", "unwatch", "accepted")),
     ("group", "send", {"group": "g", "data": b"d", "order": "safe", "wait": True}),
@@ -70,20 +71,13 @@ REQUESTS = [
 #: These would disturb the requests after them.
 LAST_REQUESTS = [
     *(("dlm", verb, {}) for verb in ("record", "record_read", "record_end")),
+    ("node", "reload_keys", {"force": True}),
     ("node", "bootstrap", {"override": True}),
     *(("nodes", verb, {"node": 3, **_NODE}) for verb in ("set", "replace")),
     ("nodes", "add", {"node": "4", **_NODE}),
     ("nodes", "remove", {"node": "n3"}),
     ("nodes", "add_link", {"addresses": {peer.name: f"127.0.0.2:{peer.node}000" for peer in PEERS}}),
 ]
-
-
-def _finished_job(job: Any) -> tuple[Any, ...]:
-    assert job.gi_frame is None, f"{job} still runs, so it cannot be pickled"
-    return iter, ((),)
-
-
-copyreg.pickle(GeneratorType, _finished_job)
 
 
 def config(node: int) -> ClusterConfig:
@@ -165,7 +159,7 @@ class Story:
         self._ask(PREPARED)
         self._lose_a_node()
         cluster.told.clear()
-        self.prepared = pickle.dumps(cluster)
+        self.prepared = frozen(cluster)
         cluster.start(3)
         self._run(SECOND)
         cluster.request(1, "dlm", "record", {})
@@ -211,7 +205,7 @@ class Story:
     def _keep_moment(self) -> None:
         if not self.cluster.locks:
             self.cluster.told.clear()
-            self.moments.append(pickle.dumps(self.cluster))
+            self.moments.append(frozen(self.cluster))
 
 
 @cache

@@ -334,6 +334,8 @@ class RedundantLinks(Sockets, ABC):
             if remote.keys(now) is None:
                 self._tell_keys(remote, now)
             remote.said_keys = now, notice[1]
+        else:
+            self.counters["link_frames_bad"] += 1
 
     def _suspect(self, link: int) -> None:
         """Another node reports that this link fails: perhaps a whole network is down."""

@@ -1,0 +1,31 @@
+"""Pickle cores, with their closures, for use in the same process. That is much faster than a deep copy."""
+
+from __future__ import annotations
+
+import io
+import pickle
+from types import CellType, FunctionType, GeneratorType
+from typing import Any
+
+_CLOSURES: list[FunctionType] = []
+
+
+def frozen(value: Any) -> bytes:
+    """Return bytes of which ``pickle.loads`` makes a copy."""
+    _Pickler(file := io.BytesIO()).dump(value)
+    return file.getvalue()
+
+
+class _Pickler(pickle.Pickler):
+    def reducer_override(self, value: Any) -> Any:
+        if type(value) is GeneratorType and value.gi_frame is None:  # a job that has ended
+            return iter, ((),)
+        if type(value) is FunctionType and "<" in value.__qualname__:
+            _CLOSURES.append(value)
+            return _closure, (len(_CLOSURES) - 1, *(cell.cell_contents for cell in value.__closure__ or ()))
+        return NotImplemented
+
+
+def _closure(number: int, *contents: Any) -> FunctionType:
+    like = _CLOSURES[number]
+    return FunctionType(like.__code__, like.__globals__, None, like.__defaults__, tuple(map(CellType, contents)))
