@@ -13,7 +13,7 @@ import pytest
 
 import dlm
 import vsync
-from tests.live.helpers import log_lines, status, until, view_ids, works
+from tests.live.helpers import counters, log_lines, status, until, view_ids, works
 from vsync.cli import run
 from vsync.node_list import parse_address
 from vsync.testing.local_cluster import LocalCluster, die_with_parent
@@ -106,7 +106,8 @@ class Recorded:
         for name in names:
             files, state = self.cluster[name], self.cluster.folder / name
             self.nodes[name] = vsync.Node(config=files.config, state_dir=state, socket=files.socket).start()
-        self.cluster.wait_view(self.nodes)
+        if len(self.nodes) > 1:
+            self.cluster.wait_view(self.nodes)
 
     def stop(self, names):
         for name in names:
@@ -166,7 +167,9 @@ def test_replayed_and_forged_datagrams_have_no_effect_across_restarts_and_a_key_
 
 def test_datagrams_of_a_node_that_is_gone_have_no_effect_on_nodes_that_have_restarted(monkeypatch):
     with contextlib.closing(Recorded(monkeypatch)) as recorded:
-        recorded.start("abc")
+        recorded.start("c")
+        until(lambda: counters(recorded.cluster, "c")["memb_merge_detect_tx"], "c looks for other rings")
+        recorded.start("ab")
         recorded.stop("cba")
         recorded.start("ab")
         recorded.check_that_a_replay_has_no_effect()
