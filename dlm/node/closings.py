@@ -111,7 +111,8 @@ class Closings(PacedJobs):
         self._sessions.closing[handles] = None
         yield from self._release_all(closing)
         del self._open[handles], self._sessions.closing[handles]
-        self._host.reply(handles.session, rid, {})
+        if rid:
+            self._host.reply(handles.session, rid, {})
 
     def _release_all(self, closing: _Closing) -> Iterator[int]:
         for handle in closing.handles.drain():

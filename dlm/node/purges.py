@@ -50,7 +50,7 @@ class Purges:
             yield 1
         if denied and not count and not own:
             self._replica.host.refuse(session, rid, "permission", OTHERS.format(pid), rule="P4")
-        else:
+        elif rid:
             self._replica.host.reply(session, rid, {"purged": count})
 
     def _drop_handles(self, session: int) -> Generator[int, None, int]:
