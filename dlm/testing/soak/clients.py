@@ -5,6 +5,7 @@ After SIGTERM each client ends its round. SIGUSR1 writes the stacks of the threa
 
 from __future__ import annotations
 
+import ctypes
 import gc
 import random
 import signal
@@ -69,9 +70,12 @@ def _do_rounds(place: Place, pace: float, board: Board, folder: Path, stopping: 
 
 
 def _collect_garbage(stopping: threading.Event) -> None:
-    """Python lets old garbage lie for minutes, which looks like growth."""
+    """Python lets old garbage lie for minutes, and glibc keeps what threads have freed. Both look like growth."""
+    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     while not stopping.wait(COLLECT_S):
         gc.collect()
+        if trim is not None:
+            trim(0)
 
 
 def _print_stacks() -> None:
