@@ -13,7 +13,7 @@ import traceback
 import zlib
 from pathlib import Path
 from random import Random
-from types import FunctionType
+from types import CodeType, FunctionType
 
 import atheris
 from atheris.instrument_bytecode import patch_code
@@ -47,12 +47,20 @@ class Hang(BaseException):
 
 def instrument() -> None:
     """Count branches. Comparisons are not traced: that is slow, and libFuzzer would see addresses."""
+    gc.collect()
     functions = [each for each in gc.get_objects() if type(each) is FunctionType]
-    named = {f"{each.__module__}.{each.__code__.co_qualname}": each for each in functions}
-    for name, function in sorted(named.items()):
-        if name.startswith(GUIDES) and function.__code__.co_filename == sys.modules[function.__module__].__file__:
-            function.__code__ = patch_code(function.__code__, trace_dataflow=False, nested=True)
+    patched: dict[tuple[str, CodeType], CodeType] = {}  # closures share their code
+    for function in sorted(functions, key=_place):
+        name, code = key = _place(function)[0], function.__code__
+        if name.startswith(GUIDES) and code.co_filename == sys.modules[function.__module__].__file__:
+            if key not in patched:
+                patched[key] = patch_code(code, trace_dataflow=False, nested=True)
+            function.__code__ = patched[key]
     gc.freeze()
+
+
+def _place(function: FunctionType) -> tuple[str, int]:
+    return f"{function.__module__}.{function.__code__.co_qualname}", function.__code__.co_firstlineno
 
 
 def fuzz(name: str, kind: type[Target], inputs: int, seed: int, findings: Path) -> bool:
