@@ -33,6 +33,20 @@ def flipped(data: bytes, dice: Random) -> bytes:
     return data[:at] if bit == 8 else data[:at] + bytes([data[at] ^ 1 << bit]) + data[at + 1 :]
 
 
+def spliced(data: bytes, dice: Random) -> bytes:
+    """Overwrite, insert or remove a few bytes, or flip a bit."""
+    how, at, size = dice.getrandbits(3), dice.randrange(len(data) + 1), dice.choice((1, 1, 1, 2, 4, 8))
+    if how < 2:
+        return flipped(data, dice)
+    if how == 2:
+        return data[:at] + data[at + size :]
+    if how == 3:
+        new = dice.choice((bytes(size), b"\xff" * size, data[dice.randrange(len(data) + 1) :][: 4 * size]))
+    else:
+        new = dice.randbytes(size)
+    return data[:at] + new + data[at if how == 4 else at + len(new) :]
+
+
 def at_each_place(whole: Any, value: Any) -> Iterator[Any]:
     """Yield copies of a map or an array that have ``value`` at one place, of any depth."""
     for at in whole if type(whole) is dict else range(len(whole)) if type(whole) is list else ():

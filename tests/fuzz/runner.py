@@ -18,7 +18,7 @@ from types import CodeType, FunctionType
 import atheris
 from atheris.instrument_bytecode import patch_code
 
-from tests.fuzz.mutation import mutated
+from tests.fuzz.mutation import mutated, spliced
 from tests.fuzz.target import Target
 
 #: Functions whose branches guide the search. None of them may branch on a clock, or runs would not repeat.
@@ -34,6 +34,7 @@ OPTIONS = (
     "-max_len=8192", "-len_control=0", "-rss_limit_mb=0", "-verbosity=0",
     "-timeout=86400", "-report_slow_units=86400",  # wall time says nothing on a busy machine; 0 would mean at once
     "-mutate_depth=2",  # little is still readable after more changes in a row
+    "-entropic=0",  # it depends on the numbers of the branches, which atheris gives anew in each process
 )  # fmt: skip
 COLUMNS = "taken", "dropped", "refused", "failed"
 HANG_S = 5  #: of CPU time for one case
@@ -105,7 +106,7 @@ class _Run:
             data = self.dice.choice(self.target.seeds)
         if start is not None and roll < (0.3 if self.target.inputs > 100_000 else 0.85):
             return mutated(data, start, self.dice)[:longest]
-        return atheris.Mutate(data, min(longest, len(data) + 32))
+        return spliced(data, self.dice)[:longest]  # not ``atheris.Mutate``: the seed alone decides
 
     def _case(self, data: bytes) -> None:
         self.cases += 1
