@@ -325,3 +325,11 @@ def test_a_watched_handle_need_not_be_kept(channel: Any, locks: dlm.Client) -> N
 def test_a_handle_that_nobody_can_release_any_more_says_so(locks: dlm.Client, caplog: Any) -> None:
     locks.acquire("dropped")
     until(lambda: "lock 'dropped' stays held" in caplog.text)
+
+
+def test_on_lost_names_the_end_of_the_node_before_its_last_frame_is_read(channel: Any, locks: dlm.Client) -> None:
+    told: list[str] = []
+    locks.acquire("x", on_lost=lambda _, reason: told.append(reason))
+    channel.page = (0, 0)
+    locks.watch.notice()
+    assert until(lambda: told) == ["daemon_gone"]
