@@ -6,7 +6,7 @@ has decided; ``outcomes`` gives each decision to the part that it concerns.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from dlm.node.answers import Answers
 from dlm.node.failures import FailureRecovery
@@ -84,7 +84,7 @@ class LockNode:
             self.replica, self.sessions, self.replies, self.operations, self.configured
         )
         self.purges = Purges(self.replica, self.sessions, self.operations)
-        self.replica.in_background = self.operations.closings.start
+        self.replica.in_background = self._free_table
         self.recovery = FailureRecovery(self.replica)
         self.fencing = Fencing(self.replica, self.agents)
         self.recorders = Recorders(self.replica, self.sessions)
@@ -148,6 +148,10 @@ class LockNode:
             elif effect.key[0] == me:
                 self.replies.outcome(effect)
         self.replies.send_callbacks()
+
+    def _free_table(self, job: Iterator[int]) -> None:
+        """Start the job that frees a table. It waits for the recorders' copies, so it shares their time."""
+        (self.recorders.chores.add if self.recorders.chores else self.operations.closings.start)(job)
 
     def tidy(self) -> None:
         """Do some of what an event has left to be done."""

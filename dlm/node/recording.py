@@ -86,6 +86,8 @@ class Recorders:
 
     def _copy(self, session: int, tape: Tape) -> Iterator[int]:
         """A job: write the copy down, a name at a time, unless the session goes meanwhile."""
+        if self.open.get(session) is not tape:
+            return
         for each in tape.objects:
             tape.ready.append(each)
             tape.size += len(each)

@@ -245,6 +245,8 @@ class TableState:
 
         The garbage collector would do that in one long pause, and in a daemon never (``vsync.runtime.gc_tuning``).
         """
+        while any(change.on_demand for change in self.deferred):  # a copy is still being written
+            yield ITEM_COST
         keys, self.keys = self.keys.walk(), SortedKeys()
         for key in keys:
             entry = self.names.pop(key)

@@ -87,6 +87,7 @@ def _group_rows(scene: Watched, count: int, a: _Joiner, b: _Joiner, c: _Joiner) 
                 lambda: sum(map(len, new.groups().values())) == 2 * count, "groups are missing", WAIT_S
             )
     yield row
+    scene.cluster.wait(lambda: not a.client.status()["services"]["dlm"]["grants_wait_ms"], "grants still wait")
     with scene.measure("groups: a session ends", count) as row:
         b.client.close()
         a.wait("procdown")
