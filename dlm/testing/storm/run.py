@@ -18,7 +18,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 import dlm
 from dlm.testing.calls import Note, Notebook, Problem, Result, Verb, What, read
@@ -222,7 +222,7 @@ class Storm:
             subprocess.run(["umount", "-l", self.folder / self.small_disk], check=False)
             self._mounted = False
 
-    def __enter__(self) -> Storm:
+    def __enter__(self) -> Self:
         try:
             self.start()
         except BaseException:
