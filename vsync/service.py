@@ -16,7 +16,25 @@ from typing import Any, Protocol
 from vsync.errors import RequestFailed
 from vsync.types import ClusterConfig, Member, View
 
-__all__ = ["Credentials", "Host", "Kill", "Service", "Spawn", "complete"]
+__all__ = ["SHARED_WORDS", "Credentials", "Host", "Kill", "Service", "SharedMemory", "Spawn", "complete"]
+
+SHARED_WORDS = 2048
+
+
+class SharedMemory:
+    """Words of 64 bits that a node and one of its clients both write. They begin as 0.
+
+    For a service they are an input, like the time, and as little to be trusted as a request. This class serves
+    within one process; ``vsync.ipc.shared_memory`` has the one for two.
+    """
+
+    def __init__(self) -> None:
+        self.words = memoryview(bytearray(8 * SHARED_WORDS)).cast("q")
+
+    def write_then_read(self, mine: int, value: int, other: int) -> int:
+        """Write one word, then return another. The other side can see the write before the read happens."""
+        self.words[mine] = value
+        return self.words[other]
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +45,7 @@ class Credentials:
     uid: int
     gid: int
     name: str = ""
+    shared: SharedMemory | None = field(default=None, compare=False, repr=False)  #: the lock service uses it
 
 
 class Host(Protocol):
@@ -68,8 +87,7 @@ class Host(Protocol):
         """
 
     def reply(self, session: int, rid: int, result: Any) -> None:
-        """Reply to request ``rid`` of a local session. ``result`` must fit into msgpack. Request 0 gets no reply.
-        """
+        """Reply to request ``rid`` of a local session. ``result`` must fit into msgpack. Request 0 gets none."""
 
     def refuse(self, session: int, rid: int, code: str, message: str, **more: Any) -> None:
         """Reply to request ``rid`` with an error: ``code`` is a stable word, ``message`` is for people."""
@@ -170,8 +188,7 @@ class Service:
         raise RequestFailed("unknown_verb", f"the service {self.name} takes no requests")
 
     def token(self, now: int) -> None:
-        """The node has just accepted a token, so ``lease_basis`` may have moved, and the send queue may have room.
-        """
+        """The node has just accepted a token: ``lease_basis`` may have moved, and the send queue may have room."""
 
     def fire(self, now: int) -> None:
         """The time of ``next_deadline`` has come. It may be called at any other time, too."""

@@ -115,7 +115,6 @@ class Client(ClientBase[Held, HeldAll], Recipes):
                 return node.channel() if name is None else node.channel(name)
 
         super().__init__(Connection(ThreadDriver, channel, patience, reconnect, dropped), space, create)
-        self.connection.caches_private = True
         if hasattr(node, "channel"):
             run(self._open_or_close())
 

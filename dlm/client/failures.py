@@ -69,8 +69,6 @@ async def purge(self: LockClient[Any], node: int | None = None, pid: int = 0) ->
     Users can drop orphans of their own processes and those in their own lockspaces. Root and the daemon's user
     can drop all, also those of other nodes. Raises ``PermissionDenied``.
     """
-    if self._session is not None:
-        self._session.cache.locks.clear()
     where = {} if node is None else {"node": node}
     purged: int | None = (await self.call("purge", {"pid": pid, **where}, repeat=False))["purged"]
     return purged

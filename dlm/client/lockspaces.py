@@ -6,7 +6,7 @@ import copy
 from typing import Any, Literal, TypeVar
 
 from dlm.arguments import MAX_DELAY_MS, PERMISSIONS, VALUE_LIMIT
-from dlm.errors import InvalidRequest
+from dlm.errors import InvalidRequest, SpaceBusy
 from dlm.session.lock_client import LockClient
 from dlm.session.requests import WhenNoQuorum
 from dlm.types.lockspaces import SpaceInfo
@@ -85,9 +85,13 @@ async def release_space(self: LockClient[Any], name: str, force: int = 0) -> Non
     Raises ``SpaceBusy``, ``NoSuchSpace``, ``PermissionDenied``, and ``NoQuorum`` if the node is not in the
     primary component.
     """
-    if self._session is not None:
-        self._session.cache.locks.clear(name)
-    await self.call("space_release", {"space": name, "force": force}, repeat=False)
+    try:
+        await self.call("space_release", {"space": name, "force": force}, repeat=False)
+    except SpaceBusy:
+        # Other nodes take back the idle locks of shared names when somebody looks at them.
+        if force or await self.call("ls", {"space": name, "limit": 1}):
+            raise
+        await self.call("space_release", {"space": name, "force": force}, repeat=False)
 
 
 async def spaces(self: LockClient[Any]) -> list[SpaceInfo]:

@@ -7,7 +7,7 @@ primary view is gone.
 
 from __future__ import annotations
 
-from dlm.modes import COMPATIBLE, NL, NONE, PR
+from dlm.modes import COMPATIBLE, NONE, PR
 from dlm.node.handles import Handle
 from vsync.service import Host
 
@@ -20,8 +20,7 @@ class BlockingCallbacks:
     def __init__(self, host: Host) -> None:
         self._host = host
         self.waiting: dict[tuple[int, int], Handle] = {}  #: still to be sent
-        #: Sent for cached locks, whose clients have not answered yet: with the time, oldest first.
-        self.unanswered: dict[tuple[int, int], tuple[int, Handle]] = {}
+        self.cached: dict[tuple[int, int], None] = {}  #: cached locks that block somebody: see ``idle_locks``
 
     def note(self, handle: Handle, mode: int) -> None:
         """The handle blocks a request for ``mode``. A callback that waits already is merged with this one."""
@@ -29,30 +28,17 @@ class BlockingCallbacks:
             handle.blocking = mode
         self.waiting[handle.session, handle.h] = handle
 
-    def ask_if_used(self, handle: Handle, now: int) -> None:
-        """Make the client release a cached lock, or confirm that it is in use. Mode NL says that nobody waits."""
-        key = handle.session, handle.h
-        if handle.cached and not handle.ending and key not in self.unanswered:
-            handle.advised = NL
-            self.unanswered[key] = now, handle
-            self._host.push(handle.session, "dlm", "blocking", {"h": handle.h, "mode": NL})
-
     def forget(self, handle: Handle) -> None:
         """The handle has ended, or wants no callbacks any more."""
         self.waiting.pop((handle.session, handle.h), None)
         handle.blocking = NONE
-        self.answered(handle)
-
-    def answered(self, handle: Handle) -> None:
-        """The client has confirmed that the lock is in use, or has ended it."""
-        self.unanswered.pop((handle.session, handle.h), None)
 
     def clear(self) -> None:
         """This node's membership has ended, and every handle with it."""
         self.waiting.clear()
-        self.unanswered.clear()
+        self.cached.clear()
 
-    def send(self, now: int) -> None:
+    def send(self) -> None:
         """Push what may be told now. Called when messages may leave."""
         for key, handle in list(self.waiting.items()):
             if handle.outcome is not None or handle.mode == NONE:
@@ -62,7 +48,7 @@ class BlockingCallbacks:
             if not handle.ending and not self._needless(handle, mode):
                 handle.advised = mode
                 if handle.cached:
-                    self.unanswered.setdefault(key, (now, handle))
+                    self.cached[key] = None
                 self._host.push(handle.session, "dlm", "blocking", {"h": handle.h, "mode": mode})
 
     @staticmethod

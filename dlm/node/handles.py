@@ -63,7 +63,7 @@ class Handle:
     xid: int = 0  #: the transaction it is for, 0 if none
     owner: int = 0  #: who in the session asks, for the search of deadlocks; 0: the session itself
     persistent: bool = False  #: stays when the session ends
-    cached: bool = False  #: its client may keep it unused, and has not said otherwise
+    cached: bool = False  #: its client may keep it unused, as far as the table knows
     mode: int = NONE
     fence: int = 0
     weight: int = 1  #: how many locks it counts for
@@ -80,10 +80,9 @@ class Handle:
 
     @property
     def resting(self) -> bool:
-        """True if the lock is granted and nothing is under way about it, nor awaited from its client."""
+        """True if the lock is granted and nothing is under way about it."""
         asked = self.request or self.outcome or self.multilock or self.ending or self.unlock_rid or self.cancel_rid
-        told = self.blocking != NONE or (self.cached and self.advised != NONE)
-        return self.sent and self.mode != NONE and not asked and not told
+        return self.sent and self.mode != NONE and not asked and self.blocking == NONE
 
 
 class MultiLock:
@@ -285,13 +284,12 @@ class HandleCounts:
 class Session:
     """A local client."""
 
-    __slots__ = ("caches_private", "handles", "spaces", "who")
+    __slots__ = ("handles", "spaces", "who")
 
     def __init__(self, number: int, who: Credentials) -> None:
         self.who = who
         self.spaces: dict[str, Space] = {DEFAULT.name: DEFAULT}  #: the lockspaces that it has open
         self.handles = Handles(number)
-        self.caches_private = False  #: it caches locks although its program has not asked for that
 
 
 class Sessions(dict[int, Session]):

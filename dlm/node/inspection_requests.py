@@ -39,7 +39,7 @@ def status(service: LockNode) -> dict[str, Any]:
         "shared": forms[Placement.SHARED],
         "handover": forms[Placement.HANDOVER],
         "spaces": len(table.spaces.by_name),
-        "handles": sum(len(session.handles) for session in service.sessions.values()),
+        "handles": sum(len(session.handles) for session in service.sessions.values()) - service.idle.count_idle(),
         "cleaning": service.operations.closings.unfinished or bool(table.pending_up_to),
         "outbox": len(service.replica.outbox),
         "sent": service.replica.outbox.sent,
@@ -75,6 +75,7 @@ def _show(service: LockNode, session: int, rid: int, args: Args, fresh: bool = F
 def _history(service: LockNode, session: int, rid: int, args: Args) -> None:
     space, table = service.lockspaces.seen(session, args), service.table
     key, first = key_of(space, arguments.name(args)), history_begins(table.spaces, service.sessions[session], space)
+    service.idle.make_way(key)
     position = arguments.number(args, "position", 0, table.applied)
     limit = arguments.number(args, "limit", 1, 100)
     answer = past.recent(table, key, position, min(limit, MAX_EVENTS))
@@ -85,6 +86,7 @@ def _history(service: LockNode, session: int, rid: int, args: Args) -> None:
 def _held_at(service: LockNode, session: int, rid: int, args: Args) -> None:
     space = service.lockspaces.seen(session, args)
     key, position = key_of(space, arguments.name(args)), arguments.number(args, "position", 0)
+    service.idle.make_way(key)
     try:
         answer = past.past(service.table, key, position)
     except ValueError as known:
@@ -97,6 +99,7 @@ def _held_at(service: LockNode, session: int, rid: int, args: Args) -> None:
 
 def _why(service: LockNode, session: int, rid: int, args: Args) -> None:
     key = key_of(service.lockspaces.seen(session, args), arguments.name(args))
+    service.idle.make_way(key)
     service.host.reply(session, rid, why.explain(service, service.sessions[session], key))
 
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from dlm import arguments
 from dlm.arguments import BadArgument
-from dlm.modes import CACHE, CANCEL, IVVALBLK, NONE, ORPHAN, PERSISTENT, PW, VALBLK
+from dlm.modes import CACHE, CANCEL, IVVALBLK, NONE, NOQUEUE, NOTIFY, ORPHAN, PERSISTENT, PW, VALBLK
 from dlm.node import failure_requests, inspection_requests, lockspace_requests, lockspaces, multilocks
 from dlm.node.handles import Handle, MultiLock, Request, Session
 from dlm.node.node import LockNode
@@ -60,10 +60,9 @@ def handle(service: LockNode, session: int, rid: int, verb: str, args: Args) -> 
 
 def _lock(service: LockNode, session: int, rid: int, args: Args) -> None:
     h, space = arguments.number(args, "h", 1), _entered(service, session, args)
-    name = arguments.name(args)
-    if args.get("cache") == "private":
-        service.sessions[session].caches_private = True
-        args = arguments.cached(args, service.owned.local(space.prefix + name) is not None)
+    key, cache = space.prefix + arguments.name(args), args.get("cache")
+    if cache == "private":
+        args = arguments.cached(args, key in service.idle.names or service.idle.may_cache(session, key, False))
     mode, flags, fails = arguments.mode(args), arguments.flags(args), arguments.fails(args)
     arguments.check_lock(args, mode, flags)
     if "fences" in args:
@@ -74,9 +73,23 @@ def _lock(service: LockNode, session: int, rid: int, args: Args) -> None:
     if h in _session(service, session).handles:
         raise BadArgument(f"handle {h} is in use", code="exists")
     _check_locking(service, session, 0 if flags & ORPHAN else 1)
-    if _adopts(service, session, rid, flags, space.prefix + name):
-        stays, cached = bool(flags & (PERSISTENT | ORPHAN)), bool(flags & CACHE)
-        service.operations.lock(Handle(session, h, space.prefix + name, request, *owner, stays, cached))
+    if key in service.idle.names:
+        service.idle.make_way(key, mode)
+    cached = bool(flags & CACHE) and _caches(service, session, h, key, request, cache != "private")
+    if _adopts(service, session, rid, flags, key):
+        stays = bool(flags & (PERSISTENT | ORPHAN))
+        service.operations.lock(Handle(session, h, key, request, *owner, stays, cached))
+
+
+def _caches(service: LockNode, session: int, h: int, key: bytes, request: Request, on_purpose: bool) -> bool:
+    """True if the client may cache this lock. Else the request becomes an ordinary one."""
+    if service.idle.may_cache(session, key, on_purpose):
+        service.idle.offer(session, h, key, request.mode, on_purpose)
+        return True
+    request.flags &= NOQUEUE | VALBLK | NOTIFY
+    if on_purpose:
+        service.idle.decline(session, h)
+    return False
 
 
 def _adopts(service: LockNode, session: int, rid: int, flags: int, key: bytes) -> bool:
@@ -108,6 +121,7 @@ def _lock_all(service: LockNode, session: int, rid: int, args: Args) -> None:
     handles: list[Handle] = []
     weight = multilocks.weight(space.prefix + name for name, _ in asked)
     for index, (name, mode) in enumerate(asked):
+        service.idle.make_way(space.prefix + name, mode)
         request = Request(Kind.LOCK, 0 if index else rid, mode, flags, None, fails, 0 if index else deadline)
         handles.append(Handle(session, h + index, space.prefix + name, request, *owner, weight=weight))
     service.operations.lock(*MultiLock(handles).handles)
@@ -170,12 +184,7 @@ def _unlock_all(service: LockNode, session: int, rid: int, args: Args) -> None:
 
 
 def _in_use(service: LockNode, session: int, rid: int, args: Args) -> None:
-    """A cached lock that blocks others is in use (``dlm.table.cached_locks``). Said once, this holds for
-    good.
-    """
-    found = _handle(service, session, args)
-    if found is not None:
-        service.owned.confirm_in_use(found)
+    """Clients without shared memory send this when they hear that a lock is wanted. The node knows it already."""
     service.host.reply(session, rid, {})
 
 
@@ -207,6 +216,7 @@ def _purge(service: LockNode, session: int, rid: int, args: Args) -> None:
     elif pid not in (0, caller.who.pid) and any(other.who.pid == pid for other in service.sessions.values()):
         raise BadArgument(f"process {pid} is connected: its locks are its own", "P4")
     else:
+        service.idle.of_session(session)
         service.purges.start(pid, uid, session, rid)
 
 

@@ -14,6 +14,7 @@ from typing import Any
 from dlm import arguments
 from dlm.modes import FORCEUNLOCK, IVVALBLK, NONE
 from dlm.node.handles import Handle, Sessions
+from dlm.node.idle_locks import IdleLocks
 from dlm.node.lockspace_owners import creation
 from dlm.node.lockspace_visibility import may_see
 from dlm.node.operations import Operations
@@ -61,8 +62,15 @@ class LockspaceAccess:
     """The lockspaces of one node's clients."""
 
     def __init__(
-        self, replica: Replica, sessions: Sessions, replies: Replies, operations: Operations, configured: Configured
+        self,
+        replica: Replica,
+        sessions: Sessions,
+        replies: Replies,
+        operations: Operations,
+        idle: IdleLocks,
+        configured: Configured,
     ) -> None:
+        self._idle = idle
         self._configured = configured
         self._replica = replica
         self._sessions = sessions
@@ -118,6 +126,7 @@ class LockspaceAccess:
             return
         if name != DEFAULT.name:
             del opened[name]
+        self._idle.of_session(session)
         self._operations.closings.close_space(session, space, rid)
 
     def release(self, session: int, rid: int, name: str, force: int) -> None:
@@ -127,6 +136,7 @@ class LockspaceAccess:
     def _release_later(self, session: int, rid: int, name: str, force: int) -> Iterator[int]:
         """A job: locks that are only waiting to be removed must not keep the lockspace."""
         if force <= FORCE_OTHERS:
+            yield from self._idle.of_lockspace(Space(name).prefix)
             yield from self._operations.closings.finish(Space(name).prefix)
         while not force and self._replica.table.pending_up_to:
             yield ITEM_COST - self._replica.table.apply_some(ITEM_COST)
@@ -242,6 +252,7 @@ class LockspaceAccess:
         """A job: tell all members whether this node has locks in a lockspace that is being released."""
         replica, prefix = self._replica, Space(asked.space).prefix
         membership = replica.outbox.ring
+        yield from self._idle.of_lockspace(prefix)
         yield from self._operations.closings.finish(prefix)
         if replica.outbox.ring == membership:
             busy = self._has_handles(prefix, lambda handle: bool(replica.table.own_locks(handle.key)))
@@ -250,6 +261,7 @@ class LockspaceAccess:
     def _ended(self, name: str) -> None:
         """The lockspace is no more: its locks are lost, and waiting requests are refused."""
         space = Space(name)
+        self._idle.gone(space.prefix)
         for number in self._operations.closings.lose_packed(space.prefix, "released"):
             self._replica.host.push(number, "dlm", "space_lost", {"space": name, "reason": "released"})
         for handle in list(self._sessions.busy(space.prefix)):

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from dlm.modes import NL
 from dlm.node.answers import Answers
 from dlm.node.failures import FailureRecovery
 from dlm.node.fence_agent_config import agents_of
 from dlm.node.fencing import Fencing
 from dlm.node.handles import Sessions
+from dlm.node.idle_locks import IdleLocks
 from dlm.node.lock_shares import LockShares
 from dlm.node.lockspaces import LockspaceAccess
 from dlm.node.notices import notices
@@ -49,6 +51,7 @@ from vsync.types import NO_RING, ClusterConfig, Member, View
 __all__ = ["HeldBack", "LockNode"]
 
 TRANSFERS = 3  #: that may come damaged in a row; then the next view must bring a better one
+_REQUESTS = frozenset({Kind.LOCK, Kind.LOCK_ALL})
 _QUESTIONS = frozenset({Kind.QUESTION, Kind.ANSWER})
 
 HeldBack = list[tuple[bool, Member, Message]]  #: (after the transitional view?, origin, message)
@@ -80,15 +83,16 @@ class LockNode:
         self.replies = Replies(self.replica, self.sessions)
         self.owned = OwnedNames(self.replica, self.replies)
         self.operations = Operations(self.replica, self.sessions, self.replies, self.owned)
+        self.idle = IdleLocks(self.replica, self.sessions, self.replies, self.owned, self.operations)
         self.lockspaces = LockspaceAccess(
-            self.replica, self.sessions, self.replies, self.operations, self.configured
+            self.replica, self.sessions, self.replies, self.operations, self.idle, self.configured
         )
         self.purges = Purges(self.replica, self.sessions, self.operations)
         self.replica.in_background = self._free_table
         self.recovery = FailureRecovery(self.replica)
         self.fencing = Fencing(self.replica, self.agents)
         self.recorders = Recorders(self.replica, self.sessions)
-        answers = Answers(self.replica, self.sessions, self.replies.callbacks)
+        answers = Answers(self.replica, self.idle)
         self.questions = Questions(self.replica, self.lockspaces, answers)
 
     @property
@@ -115,6 +119,9 @@ class LockNode:
             self._apply(origin, message, position)
 
     def _apply(self, origin: Member, message: Message, position: int) -> None:
+        if self.idle.names and message.kind in _REQUESTS and origin != self.host.me:
+            for key in keys_of(message):
+                self.idle.make_way(key, NL)  # while the name is still private, this takes no message
         if self.recorders.open:
             self.recorders.message(origin, message)
         effects = self.replica.apply(origin, message, position)
@@ -226,6 +233,7 @@ class LockNode:
         """What was held is lost, what waits will be asked for again."""
         self.replica.begin_anew(view.id if view is not None else NO_RING, table)
         self.replies.drop_all()
+        self.idle.gone()
         self.recovery.begin_anew()
         self.fencing.begin_anew()
         self.owned.clear()

@@ -6,6 +6,7 @@ message. ``replies`` says what the clients hear of it.
 
 from __future__ import annotations
 
+from dlm import idle_page
 from dlm.modes import FORCEUNLOCK, IVVALBLK, NONE, NOQUEUE, PERSISTENT, PW, TIMEOUT, VALBLK
 from dlm.node.closings import Closings
 from dlm.node.handles import LOCKS_PER_NAME, Handle, Request, Sessions
@@ -151,6 +152,8 @@ class Operations:
 
     def drop(self, handle: Handle, reason: str) -> None:
         """The lock ends although its client did not ask for that; it hears so."""
+        if handle.cached and (page := self._sessions[handle.session].who.shared) is not None:
+            idle_page.take_back(page, handle.h)
         if handle.mode != NONE:
             self._host.push(handle.session, "dlm", "lost", {"h": handle.h, "reason": reason})
         self.unlock(handle, 0, IVVALBLK, None)

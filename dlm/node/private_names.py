@@ -3,8 +3,6 @@
 A private name should not stay so for long if other nodes need it, or if it is not used. This node sees that first,
 since only it knows which requests wait there. What it does about that are ordered messages, so the table changes at
 one position everywhere.
-
-Clients that cache locks are looked after here as well: they confirm that a lock is in use when others want it.
 """
 
 from __future__ import annotations
@@ -27,16 +25,15 @@ from dlm.table.lock import Effect, Lock, What
 from dlm.table.messages import Kind
 from dlm.table.resource import Resource
 
-__all__ = ["GIVE_BACK_AFTER_US", "WORD_AFTER_US", "YIELD_AFTER_US", "OwnedNames"]
+__all__ = ["GIVE_BACK_AFTER_US", "YIELD_AFTER_US", "OwnedNames"]
 
 YIELD_AFTER_US = 200_000  #: a private name where a request has waited for so long becomes shared
 GIVE_BACK_AFTER_US = 10_000_000  #: a private name without locks for so long is given back
 GIVE_BACK_BATCH = 500  #: names in one GIVE_BACK message
 UNUSED_KEPT = 100_000  #: private names without locks; of more, the oldest are given back early
-AT_ONCE = 128  #: names with waiters, and unanswered callbacks, that are looked at in one turn
+AT_ONCE = 128  #: names with waiters that are looked at in one turn
 FEW_QUEUED = 16  #: more names with waiters are not looked at after each input ..
 LOOK_EVERY_US = 5_000  #: .. but in turns, so often
-WORD_AFTER_US = 1_000_000  #: a client that has not answered by then has its cached lock in use
 
 
 class OwnedNames:
@@ -52,7 +49,6 @@ class OwnedNames:
         self.fast = 0  #: operations done without a message
         self.yield_after = YIELD_AFTER_US  #: µs; the simulator draws others
         self.give_back_after = GIVE_BACK_AFTER_US
-        self.word_after = WORD_AFTER_US
 
     # -- operations ------------------------------------------------------------------------------------------
 
@@ -166,35 +162,24 @@ class OwnedNames:
     # -- cached locks ----------------------------------------------------------------------------------------
 
     def confirm_in_use(self, handle: Handle) -> None:
-        """The client's cached lock is in use, unless that is known already.
-
-        The client says so when its lock is in another's way. Who converts a lock uses it. And a client that has not
-        answered for too long is taken to use it, so that others do not wait for a stopped process.
-        """
+        """Make a cached lock an ordinary one, unless it is one already."""
         if handle.cached and not handle.ending and handle.mode != NONE:
             handle.cached = False
-            self._replies.callbacks.answered(handle)
             self.operate(Kind.IN_USE, handle.key, handle.session, handle.h, 0, 0, None)
 
     # -- time ------------------------------------------------------------------------------------------------
 
     def run(self, now: int) -> None:
         """Do what is due. Called only while messages may leave."""
-        for since, handle in list(islice(self._replies.callbacks.unanswered.values(), AT_ONCE)):
-            if now - since < self.word_after:
-                break  # oldest first
-            self._replies.callbacks.answered(handle)
-            self.confirm_in_use(handle)
         self._yield_contended(now)
         self._give_back_unused(now)
 
     def next_deadline(self) -> int | None:
         """When ``run`` has something to do."""
-        give_back, unanswered = self._next_give_back(), self._replies.callbacks.unanswered
-        if not self.queued and not unanswered:
+        give_back = self._next_give_back()
+        if not self.queued:
             return give_back
-        word = next(iter(unanswered.values()))[0] + self.word_after if unanswered else None
-        return min((time for time in (self._next_yield(), give_back, word) if time is not None), default=None)
+        return min((time for time in (self._next_yield(), give_back) if time is not None), default=None)
 
     def _next_yield(self) -> int | None:
         if len(self.queued) > FEW_QUEUED:

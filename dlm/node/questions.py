@@ -81,6 +81,7 @@ class Questions:
 
     def show_local(self, question: Question, key: bytes) -> None:
         """Reply at once with what this node knows of a name."""
+        self._answers.look(key)
         self._reply(question, listing.local_row(self._replica.table, key))
 
     def ls(self, question: Question, prefix: bytes, after: bytes, limit: int) -> None:
@@ -165,7 +166,7 @@ class Questions:
 
     def _look(self, question: Question, key: bytes) -> list[int]:
         """Note the row of a name if this node has all of it now. Return the nodes that have to be asked first."""
-        entry, resource = listing.look(self._replica.table, key)
+        entry, resource = self._answers.look(key)
         if entry is None:
             question.rows[key] = None
             return []
@@ -173,10 +174,10 @@ class Questions:
             return []
         if resource is None:
             nodes = {entry.owner}
-        elif self._answers.asks_clients(resource, question.fresh, question.began):
+        elif self._answers.unsettled(resource, question.began):
             return []
         else:
-            unsure = (one for one in resource.locks.values() if not one.dated or (one.cached and question.fresh))
+            unsure = (one for one in resource.locks.values() if not one.dated or one.cached)
             nodes = {lock.key[0] for lock in unsure if (key, lock.key[0]) not in question.heard}
         nodes &= self._others
         if not nodes:
@@ -268,11 +269,11 @@ class Questions:
             if Member(node, incarnation) == me:
                 self._answered(ticket, origin.node, time, answers)
             return
-        ticket, fresh, age, wanted, *_ = message.body
+        ticket, _, age, wanted, *_ = message.body
         if origin == me:
             self._answered(ticket, me.node, now, ())
         elif keys := dict(wanted).get(me.node):
-            self._send(Kind.ANSWER, (*origin, ticket, now, self._answers.about(keys, fresh, now - age)))
+            self._send(Kind.ANSWER, (*origin, ticket, now, self._answers.about(keys, now - age)))
 
     def _answered(self, ticket: int, node: int, time: int, answers: Sequence[Answer]) -> None:
         question = self.waiting.get(ticket)

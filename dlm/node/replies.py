@@ -305,7 +305,7 @@ class Replies:
     def send_callbacks(self) -> None:
         """Tell holders what they block, if that may be told now."""
         if self.callbacks.waiting and self._replica.open and not self._replica.installing:
-            self.callbacks.send(self._replica.now)
+            self.callbacks.send()
 
     def tell_suspended(self, suspended: bool) -> None:
         """The primary view is gone, or back: clients with locks hear so. That it is back only if it was gone."""

@@ -22,6 +22,7 @@ from dlm.node.failures import FailureRecovery
 from dlm.node.fence_agent_config import unfenced_peers
 from dlm.node.fencing import Fencing
 from dlm.node.handles import Session
+from dlm.node.idle_locks import IdleLocks
 from dlm.node.inspection_requests import status
 from dlm.node.lockspace_visibility import may_see_group
 from dlm.node.node import HeldBack, LockNode
@@ -41,7 +42,7 @@ __all__ = ["DlmService"]
 
 MAX_PROGRAM = 64  #: characters of a client's name that are kept with its locks
 
-_Timed = Timeouts | OwnedNames | FailureRecovery | Fencing | Donor | Questions
+_Timed = Timeouts | OwnedNames | IdleLocks | FailureRecovery | Fencing | Donor | Questions
 
 
 class DlmService(LockNode, Service):
@@ -144,6 +145,7 @@ class DlmService(LockNode, Service):
         self._at(now)
         self.recorders.close(session)
         self.questions.close(session)
+        self.idle.of_session(session)
         gone = self.sessions.pop(session, None)
         self.recovery.close(session)
         if gone is not None:
@@ -194,6 +196,8 @@ class DlmService(LockNode, Service):
             self.operations.run_timeouts()
         if replica.open and not replica.installing:
             self.owned.run(now)
+            if self.idle.names or self.idle.in_the_way:
+                self.idle.run(now)
         if self.questions.waiting:
             self.questions.run()
 
@@ -208,6 +212,8 @@ class DlmService(LockNode, Service):
         timed: tuple[_Timed, ...] = ()  # this is asked after every input, so: no list, no min()
         if not replica.installing:
             timed = (self.operations.timeouts, self.owned) if replica.open else (self.operations.timeouts,)
+            if replica.open and (self.idle.names or self.idle.in_the_way):
+                timed = (*timed, self.idle)
             if replica.open and replica.table.failures.all:
                 timed = (*timed, self.recovery, self.fencing)
         if replica.donor is not None and replica.catch_up_sender is None and not replica.frozen:
@@ -236,6 +242,7 @@ class DlmService(LockNode, Service):
         self._at(now)
         self.leaving_now = self._goodbye_due = True
         self.fencing.leaving()
+        self.idle.gone()
         self.operations.leave()
         self.replica.lease.running = False
 

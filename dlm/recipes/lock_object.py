@@ -75,7 +75,7 @@ class LockObject(ABC, Generic[T]):
         on_lost: OnLost | None = None,
         xid: int | None = None,
     ) -> None:
-        self.timeout = checked_timeout(timeout)
+        self.timeout = None if timeout is None else checked_timeout(timeout)
         self._client = client
         self._no_quorum: WhenNoQuorum = no_quorum
         self._on_lost = on_lost
@@ -146,7 +146,7 @@ class NamedLock(LockObject[T]):
     ) -> None:
         LockObject.__init__(self, client, timeout, no_quorum, on_lost, xid)
         self.name = name_bytes(name)
-        self.mode = Mode.of(mode)
+        self.mode = mode if type(mode) is Mode else Mode.of(mode)
         self._cache = cache
 
     async def _take(self, claims: Claims, timeout: Timeout) -> T:

@@ -34,8 +34,6 @@ FLUSH_S = 1.0  #: how long closing waits until the daemon has read the last requ
 class Connection:
     """Opens the sessions of a client and of its views. ``dlm.connect`` explains the options."""
 
-    caches_private = False  #: see ``LockCache.private``
-
     def __init__(
         self,
         new_driver: Callable[[], Driver],

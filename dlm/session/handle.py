@@ -306,8 +306,6 @@ class LockHandle(AnyHandle):
             due = session.cache.locks.drop(entry, self.user) and (self._at_node or self._granted)
         else:
             due = self._at_node
-            if self.user and not self._granted:  # an interrupt may have struck before the handle got its entry
-                session.cache.locks.lost(self.serial)
         unlocks = self._send_unlock("unlock", args, wait) if due else ()
         if due or not self.user or not self._granted:
             session.registered.pop(self.serial, None)
@@ -325,10 +323,6 @@ class LockHandle(AnyHandle):
         if self._value_dirty and self._mode in WRITERS:
             return {"h": self.serial, "valblk": True, "value": self._value}
         return {"h": self.serial}
-
-    def may_be_kept(self) -> bool:
-        """True if the lock can stay cached: nothing has happened to it, and its release has nothing to write."""
-        return self._granted and self.lost_reason is None and self._conversion is None and not self._value_dirty
 
     def end_use(self, over: bool = True) -> None:
         """Mark the handle as released, without a message; with ``over=False`` undo that."""

@@ -42,7 +42,6 @@ class LockHandles(AnyHandle, Sequence[H]):
         """Request all locks, and wait until they are granted."""
         session, ordered = self._session, sorted(self._parts, key=lambda part: part.serial)
         claims.append(self)
-        session.cache.make_room(session.space, self._by_name)
         args = request_args(session, deadline, no_quorum, xid)
         args |= {"h": ordered[0].serial, "locks": [(part.name, int(part.mode)) for part in ordered]}
         for part in ordered:

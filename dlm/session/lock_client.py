@@ -231,10 +231,9 @@ class LockClient(Generic[H]):
         For deadlock detection the lock belongs to the calling thread or task, or to the transaction ``xid``. The
         default is the ``transaction`` that the thread or task is in; 0 stands for none.
 
-        With ``cache=True`` the client keeps the lock after its release until somebody else wants it, or for some
-        seconds. Meanwhile the same thread can take it again without a message to the daemon (docs/locks.md). That
-        needs PR, PW or EX, and no flags. ``None`` caches only names that no other node uses, and only if the node
-        runs in this process and the client is for threads.
+        A lock that nobody else uses is cached: the same thread or task takes it again without a message to the
+        daemon (docs/locks.md). That needs PR, PW or EX, and no flags. ``cache=True`` also caches names that others
+        use, ``cache=False`` none.
 
         Raises ``LockTimeout``, ``NoQuorum``, ``NotConnected``, ``Deadlock``, ``InvalidRequest``, ``SessionLost``,
         and ``LockLost`` if the lock was lost before the call could return.
@@ -263,7 +262,7 @@ class LockClient(Generic[H]):
 
     def _cached(self, claims: Claims, name: bytes, mode: Mode, cache: bool | None) -> H | None:
         session = self._session
-        if session is None or not (cache or (cache is None and session.cache.private)):
+        if session is None or not (cache or cache is None):
             return None
         return session.cache.reuse(claims, self.handle_class, session, name, mode)
 

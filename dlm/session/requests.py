@@ -55,7 +55,7 @@ class LockRequest(Generic[H]):
         """``apart`` gives the request an owner of its own, so that deadlock detection never refuses it."""
         claims.append(held)
         session = held._session
-        self.held, self._deadline, self._cache = held, deadline, cache
+        self.held, self._deadline = held, deadline
         args = request_args(session, deadline, no_quorum, xid)
         self._holder = (args["xid"], args["owner"]) if claims.in_block else None
         args["h"], args["name"], args["mode"] = held.serial, held.name, held.mode._value_
@@ -67,8 +67,7 @@ class LockRequest(Generic[H]):
             args["blocking"] = True
         if apart:
             args |= {"xid": 0, "owner": APART + held.serial}
-        session.cache.make_room(held.space, (held.name,))
-        if cache or (cache is None and session.cache.private):
+        if cache or cache is None:
             session.cache.ask(held, cache, flags, args)
         held._at_node = True
         self.reply = session.request("lock", args)
@@ -85,7 +84,7 @@ class LockRequest(Generic[H]):
         if held.loss_now():
             await held._wait_for_lease(self._deadline)
         if held.entry is not None:
-            session.cache.granted(held, self._cache)
+            session.cache.granted(held)
         return held
 
     async def if_free(self, relied_on: bool = False) -> H | None:

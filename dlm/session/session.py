@@ -57,7 +57,7 @@ class Registration(Note):
             return
         if session.connection.dropped == "release":
             session.registered.pop(self.serial, None)
-            session.cache.locks.lost(self.serial)
+            session.cache.locks.end(self.serial, dropped=True)
             session.post("unlock", {"h": self.serial})
         elif not self.relied_on or self.told:
             session.registered.pop(self.serial, None)
@@ -211,11 +211,11 @@ class Session:
 
     def _on_push(self, kind: str, data: Any) -> None:
         if kind == "blocking":
-            self.cache.called(data["h"])
+            self.cache.locks.end(data["h"])
             if (note := self.registered.get(data["h"])) and (handle := note()):
                 handle.note_blocking(int(data["mode"]))
         elif kind == "lost":
-            self.cache.locks.lost(data["h"])
+            self.cache.locks.end(data["h"])
             if (note := self.registered.get(data["h"])) and (handle := note()):
                 handle.mark_lost(str(data.get("reason", "broken")))
         elif kind == "space_lost":  # so many locks that the push for each comes later
@@ -238,9 +238,8 @@ class Session:
         self.post("space_close", {"space": self.space})
 
     def end_all(self, reason: str) -> None:
-        """Mark all handles as lost. Idle cached locks are released, as the end would invalidate their values."""
+        """Mark all handles as lost."""
         reason = self.root._closed = self.closed or reason
-        self.cache.close()
         for handle in self.handles():
             handle.mark_lost(reason)
         self.connection.ended(self.root)
@@ -252,6 +251,5 @@ class Session:
 
     def _forked(self) -> None:
         self._closed = "forked"
-        self.cache.locks.closed = True
         self.cache.locks.idle.clear()
         self.changed.listeners.clear()

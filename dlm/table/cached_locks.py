@@ -1,9 +1,8 @@
 """Cached locks, and what they mean for NOQUEUE requests and for deadlock detection.
 
 With CACHE a client keeps a lock after its release until another client wants it (``dlm.session.cache_policy``).
-The table cannot see whether such a lock is in use. When somebody asks for it, the client gets a blocking callback,
-and either releases the lock or confirms that it is IN_USE; from then on it is a lock like any other. Until the
-client has answered
+The table cannot see whether such a lock is in use. When somebody asks for it, the client's node either releases the
+lock or confirms that it is IN_USE (``dlm.node.idle_locks``); from then on it is a lock like any other. Until then
 
 * a NOQUEUE request that conflicts only with cached locks waits instead of failing at once. It is refused as soon
   as it would have to wait for anything else;
@@ -50,7 +49,7 @@ def first_to_refuse(resource: Resource) -> Lock | None:
 
 
 def mark_in_use(resource: Resource, key: Key, out: LockEffects) -> None:
-    """The client of a cached lock has confirmed that it uses it: from now on others wait for it, or are refused."""
+    """A cached lock has turned out to be in use: from now on others wait for it, or are refused."""
     lock = resource.locks.get(key)
     if lock is None or not lock.cached:
         return

@@ -86,7 +86,7 @@ def enter_multilock(table: TableState, entering: list[Part], out: LockEffects) -
 
 
 def mark_in_use(table: TableState, resource: Resource, key: Key, out: LockEffects) -> None:
-    """The client of a cached lock has confirmed that it uses it: all who wait may now wait for this client, too."""
+    """A cached lock has turned out to be in use: all who wait may now wait for its client, too."""
     cached_locks.mark_in_use(resource, key, out)
     if resource.context.waits is None:
         for lock in (*resource.converting, *resource.waiting):

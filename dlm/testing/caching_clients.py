@@ -3,7 +3,7 @@
 
 ``dlm.session.lock_cache`` uses this cache with threads. Here its steps happen in random order: a client may take
 a cached lock again before it reads that the lock is lost, or that it blocks somebody. Each use of a cached lock is
-a handle of its own, so the rules for holders and fences apply to it.
+a handle of its own, so the rules for holders and fences apply to it. The node reads the client's idle page.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any
 
 from dlm.modes import EX, NONE
-from dlm.session.cache_policy import Key
+from dlm.session.cache_policy import Entry, Key
 from dlm.testing.simulated_clients import Client, Handle, Operation
 from vsync.testing.violation import Violation
 
@@ -45,23 +45,24 @@ class CachingClients:
         """Use a cached lock again, or request one that may be cached."""
         self._users += 1
         key: Key = (SPACE, name, mode, 0)
-        entry = client.cache.idle.get(key)
-        if entry is not None and client.cache.take(entry, self._users, client.lease(), client.clock()):
-            return self._again(client, entry.serial, name, mode)
-        self.make_room(client, name)
+        if (entry := client.cache.find(key)) is not None:
+            if client.cache.take(entry, self._users, client.lease(), client.clock()):
+                return self._again(client, entry, name, mode)
+            client.cache.drop(entry, self._users)
+            self._ask("unlock", Handle(client, entry.serial, b"", over=True), NONE, False, {})
         handle = client.new_handle(name)
-        handle.entry = entry = client.cache.ask(key, handle.h, self._users)
-        handle.user = self._users
-        more = {"name": name, "cache": True, "blocking": True, "fences": entry.fences}
+        handle.entry, handle.user = client.cache.ask(key, handle.h, self._users), self._users
+        more: dict[str, Any] = {"name": name, "blocking": True}
+        if handle.entry is not None:  # every third client has the library's default
+            more |= {"cache": True if client.session % 3 else "private", "fences": handle.entry.fences}
         self._ask("lock", handle, mode, noqueue, more)
         return handle
 
-    def _again(self, client: Client, serial: int, name: bytes, mode: int) -> Handle:
-        entry = client.cache.entries[serial]
-        handle = client.handles[serial] = Handle(client, serial, name, listens=True)
+    def _again(self, client: Client, entry: Entry, name: bytes, mode: int) -> Handle:
+        handle = client.handles[entry.serial] = Handle(client, entry.serial, name, listens=True)
         handle.entry, handle.user = entry, self._users
         handle.mode = handle.granted = mode
-        handle.first, handle.fence, handle.generation = client.firsts[serial], entry.fence, entry.generation
+        handle.first, handle.fence, handle.generation = entry.fence, entry.fence + entry.uses, entry.generation
         self._met["taken again"] += 1
         if not handle.valid():
             raise Violation("LEASE", f"{handle} of {name!r} is taken again, but its lease is over")
@@ -77,7 +78,7 @@ class CachingClients:
         if handle.operation is not None or handle.canceling or not handle.valid():
             self.drop(handle)
             return False
-        if not client.cache.store(entry, handle.user, client.clock()):
+        if not client.cache.store(entry, handle.user):
             return False
         client.drop(handle)
         return True
@@ -89,36 +90,15 @@ class CachingClients:
             handle.client.cache.drop(handle.entry, handle.user)
             handle.entry = None
 
-    def make_room(self, client: Client, name: bytes) -> None:
-        """Release the idle locks of this name, which would block a different request of the client."""
-        self._unlock(client, client.cache.make_room(SPACE, name))
-
-    def expire(self, client: Client) -> None:
-        """Release locks that were idle for long."""
-        self._unlock(client, client.cache.expire(client.clock()))
-
-    def give_back(self, client: Client) -> None:
-        """Release all idle locks."""
-        self._unlock(client, client.cache.clear())
-
-    # -- replies and callbacks
+    # -- replies
 
     def succeeded(self, operation: Operation, data: dict[str, Any]) -> None:
         """A lock was granted, and its handle has the fence."""
         handle = operation.handle
         handle.first, count = handle.fence, data.get("fences", 1)
         self._reserved(handle, count)
-        if handle.entry is not None:
-            handle.client.firsts[handle.h] = handle.fence
-            handle.client.cache.granted(handle.entry, handle.fence, count, handle.generation)
-
-    def called(self, client: Client, serial: int) -> None:
-        """A blocking callback has arrived: release the lock if it is idle, else confirm that it is in use."""
-        state = client.cache.call(serial)
-        if state == "idle":
-            self._unlock(client, [serial])
-        elif state == "used" and client.connected:
-            self._ask("in_use", Handle(client, serial, b""), NONE, False, {})
+        if (entry := handle.entry) is not None:
+            entry.fence, entry.given, entry.generation = handle.fence, count, handle.generation
 
     # -- rules
 
@@ -136,11 +116,6 @@ class CachingClients:
             block = handle.fence, handle.fence + count - 1, _lock_of(handle)
             self._blocks.setdefault(handle.name, []).append(block)
             self._met["blocks"] += 1
-
-    def _unlock(self, client: Client, serials: list[int]) -> None:
-        for serial in serials:
-            if client.connected:
-                self._ask("unlock", Handle(client, serial, b"", over=True), NONE, False, {})
 
 
 def _lock_of(handle: Handle) -> Lock:

@@ -53,7 +53,7 @@ class ClientRequests:
             client.other_clock = draw_clock(node, self.cluster.options.timing.lease, self._clock_rng)
         self.clients.append(client)
         self._by_session[(node.id, node.incarnation, client.session)] = client
-        node.open_session(client.session, f"client{client.session}")
+        node.open_session(client.session, f"client{client.session}", client.cache.page)
         return client
 
     def end(self, client: Client) -> None:
@@ -97,9 +97,8 @@ class ClientRequests:
         """Request a multi-lock; the operation has the first handle, and all of them in ``together``."""
         asked = sorted(asked)
         handles = tuple(client.new_handle(name) for name, _ in asked)
-        for handle, (name, mode) in zip(handles, asked, strict=True):
+        for handle, (_, mode) in zip(handles, asked, strict=True):
             handle.asked = mode
-            self.caching.make_room(client, name)
         return self.ask("lock_all", handles[0], NONE, noqueue, {"locks": asked, **more}, handles)
 
     def unlock_all(self, client: Client, handles: Sequence[Handle]) -> Operation:

@@ -18,6 +18,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from dlm import idle_page
 from dlm.modes import EX, MODES
 from dlm.node import deferred_replies
 from dlm.node.fencing import Fencing
@@ -247,8 +248,10 @@ MUTANTS = (
     _mutant("a client reads its daemon's deadline by its own clock", "K10",
         (lease_page.clock_shift, FIRST, "return 0"), (lease_page.clock_changed, FIRST, "return False"),
         stress=DEATHS, plugins=elsewhere),
-    _mutant("a kept lock that is called back may still be taken", "K11",
-        (CachedLocks.call, "self._give_up([entry])", "entry.ending = False"), stress=CALM, plugins=keeping),
+    _mutant("a node releases an idle lock without a word in the idle page", "K11",
+        (idle_page.take_back, "(slot, 0, ", "(slot, serial, "), stress=CALM, plugins=keeping_late),
+    _mutant("a client uses a cached lock without a word in the idle page", "K11",
+        (idle_page.begin_use, "-(now * _USES + use)", "serial"), stress=CALM, plugins=keeping),
     _mutant("a joiner works with a table that is not whole", "K15",
         (LockNode._begin_anew, FIRST, "full = frozenset()"), stress=DEATHS),
     _mutant("an agent whose result is unknown has fenced the node", "FENCED",

@@ -11,7 +11,8 @@ from random import Random
 from typing import Any
 
 from dlm.modes import EX, MODES, NL, PR, PW, QUECVT_FROM
-from dlm.node.private_names import GIVE_BACK_AFTER_US, WORD_AFTER_US, YIELD_AFTER_US
+from dlm.node.idle_locks import CACHED_FOR_US
+from dlm.node.private_names import GIVE_BACK_AFTER_US, YIELD_AFTER_US
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.testing.client_requests import ClientRequests
 from dlm.testing.node_failures import draw_options
@@ -43,7 +44,7 @@ class LockOptions:
     space: Options = PLAIN  #: options of lockspace ``default``
     sudden: float = 0.0  #: chance that a daemon crashes right after it has sent a grant
     caching: float = 0.0  #: share of requests for cached locks (``dlm.testing.caching_clients``)
-    word: int = WORD_AFTER_US  #: µs until a cached lock counts as in use if its client does not answer
+    cached_for: int = CACHED_FOR_US  #: µs until a node takes a cached lock back
     unheard: int = 0  #: mean µs between two faults of ``dlm.testing.unheard_node``; 0: none
     other_clocks: float = 0.0  #: share of clients whose clock is not their daemon's (``dlm.testing.client_clocks``)
     unknown: float = 0.0  #: share of fence agents whose result cannot be known
@@ -69,7 +70,7 @@ class LockOptions:
             sudden=rng.choice([0.0, 0.0, 0.03]),
             unheard=rng.choice([0, 0, 0, chaos // 4]),
             caching=rng.choice([0.0, 0.3, 0.9]),
-            word=rng.choice([WORD_AFTER_US, token, token // 10]),
+            cached_for=rng.choice([CACHED_FOR_US, token, token // 10]),
             other_clocks=reality.choice([0.0, 0.0, 0.5]),
             unknown=reality.choice([0.0, 0.5]),
         )
@@ -134,7 +135,6 @@ class RandomClients:
             self._clients.end(client)
             self._scheduler.after(rng.randint(1, 50_000), self._appear, client.node, client.incarnation)
             return
-        self._clients.caching.expire(client)
         handles = list(client.handles.values())
         if rng.random() < self._options.flags / 4:
             self._clients.purge(client, rng.choice(sorted(self._clients.cluster.nodes)))
@@ -164,7 +164,6 @@ class RandomClients:
         if options.caching and mode in CACHED and rng.random() < options.caching:
             self._clients.caching.lock(client, name, mode, noqueue)
             return
-        self._clients.caching.make_room(client, name)
         more |= self._flags(ANYWHERE if mode != NL or noqueue else (*ANYWHERE, "expedite"))
         orphans = [handle for handle in self._clients.orphans if handle.client.node is client.node]
         if orphans and rng.random() < 0.3:
@@ -236,13 +235,14 @@ class RandomClients:
     def drain(self) -> None:
         """Release all locks, also those with a conversion that may wait for ever."""
         requests, timing = self._clients, self._clients.cluster.options.timing
+        for locker in requests.lockers.values():
+            locker.idle.cached_for = 0
         for client in list(requests.clients):
             client.lag = 0
             while client.inbox:
                 self._read(client)
             if not client.connected:
                 continue
-            requests.caching.give_back(client)
             for handle in list(client.handles.values()):
                 operation = handle.operation
                 waited = self._scheduler.now - operation.since if operation is not None else 0

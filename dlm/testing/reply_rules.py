@@ -17,7 +17,6 @@ EXPECTED = {  #: error codes that a correct client may get, by verb
     "unlock": {"unknown", "lost"},
     "unlock_all": {"lost"},
     "cancel": set(),
-    "in_use": set(),
     "purge": set(),
 }
 OUTCOMES = {"demoted": DEMOTED, "altmode": ALTMODE, "valnotvalid": VALNOTVALID}

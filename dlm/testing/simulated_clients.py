@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from dlm.modes import CR, NL, NONE, is_down, is_middle
 from dlm.session.cache_policy import CachedLocks, Entry
+from vsync.service import SharedMemory
 
 if TYPE_CHECKING:
     from dlm.testing.client_clocks import OtherClock
@@ -110,8 +111,7 @@ class Client:
     next_handle: int = 0
     handles: dict[int, Handle] = field(default_factory=dict)
     pending: dict[int, Operation] = field(default_factory=dict)  #: by request number: those without a reply
-    cache: CachedLocks = field(default_factory=CachedLocks)
-    firsts: dict[int, int] = field(default_factory=dict)  #: of cached locks, see ``Handle.first``
+    cache: CachedLocks = field(default_factory=lambda: CachedLocks(SharedMemory()))
     inbox: deque[Callable[[], None]] = field(default_factory=deque)  #: the messages in its socket
 
     @property

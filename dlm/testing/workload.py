@@ -92,7 +92,7 @@ class LockPlugin(ClientRequests, Plugin):
         assert self.options is not None
         owned = self.lockers[node.id].owned
         owned.yield_after, owned.give_back_after = self.options.contended, self.options.idle
-        owned.word_after = self.options.word
+        self.lockers[node.id].idle.cached_for = self.options.cached_for
         watch_grants(node.id, self.lockers[node.id])
         self._random_clients.started(node)
 
@@ -151,10 +151,7 @@ class LockPlugin(ClientRequests, Plugin):
 
     def _read_push(self, client: Client, kind: str, data: Any) -> None:
         handle = client.handles.get(data["h"])
-        if kind == "blocking":
-            self.caching.called(client, data["h"])
-        else:
-            client.cache.lost(data["h"])
+        client.cache.end(data["h"])
         if handle is None:
             return
         if kind == "blocking":
@@ -216,11 +213,11 @@ class LockPlugin(ClientRequests, Plugin):
             if client.connected and client.handles and self._random_clients.over:
                 handle = next(iter(client.handles.values()))
                 return f"{handle} of {handle.name!r} is not released"
-            if client.connected and client.cache.entries and self._random_clients.over:
-                return f"a client of node {client.node.id} keeps a lock"
         for node, locker in self._running():
             if not locker.replica.complete:
                 return f"node {node} has no complete table"
+            if self._random_clients.over and locker.idle.names:
+                return f"a client of node {node} caches a lock"
             if self._random_clients.over and len(locker.replica.outbox):
                 return f"node {node} has messages under way"
         if self._random_clients.over and (left := self.with_orphans()):

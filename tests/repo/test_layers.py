@@ -25,11 +25,12 @@ MAY_IMPORT = {
         "types": {"modes"},
         "errors": {"modes", "types"},
         "arguments": {"modes"},
+        "idle_page": set(),
         "table": {"modes", "arguments"},
         "replication": {"modes", "arguments", "table"},
-        "node": {"modes", "types", "arguments", "table", "replication"},
+        "node": {"modes", "idle_page", "types", "arguments", "table", "replication"},
         "plugin": {"node"},
-        "session": {"modes", "types", "errors", "arguments"},
+        "session": {"modes", "idle_page", "types", "errors", "arguments"},
         "recipes": {"modes", "types", "errors", "arguments", "session"},
         "client": {"modes", "types", "errors", "arguments", "session", "recipes"},
         "aio": {"modes", "types", "errors", "arguments", "session", "recipes", "client"},
@@ -44,6 +45,7 @@ PURE = (
     "vsync.wire", "vsync.quorum", "vsync.ring", "vsync.services", "vsync.core", "vsync.config.table",
     "vsync.errors", "vsync.node_list", "vsync.service", "vsync.settings", "vsync.text", "vsync.timing",
     "vsync.types", "vsync.limits", "vsync.shapes",
+    "dlm.idle_page",
     "dlm.modes", "dlm.types", "dlm.errors", "dlm.arguments", "dlm.table", "dlm.replication", "dlm.node",
 )  # fmt: skip
 FORBIDDEN = {
@@ -149,9 +151,7 @@ def test_pure_packages_touch_nothing(path: Path) -> None:
     impure = {name for name in names if name.split(".")[0] in MAY_IMPORT and not is_pure(name)}
     assert not impure, f"{path} imports {impure}"
     calls = {
-        node.func.id
-        for node in nodes_of(path)
-        if isinstance(node, ast.Call) and isinstance(node.func, ast.Name)
+        node.func.id for node in nodes_of(path) if isinstance(node, ast.Call) and isinstance(node.func, ast.Name)
     }
     assert not calls & FORBIDDEN_CALLS, f"{path} calls {calls & FORBIDDEN_CALLS}"
 

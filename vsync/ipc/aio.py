@@ -86,8 +86,7 @@ class SocketLoopChannel(ipc.SocketBase, LoopChannel):
                 greeted = boot_us()
                 with contextlib.suppress(BrokenPipeError):  # the daemon has said why, or there is nothing to read
                     await self.loop.sock_sendall(self._socket, ipc.hello(name))
-                while not self._welcomed(await self.loop.sock_recv(self._socket, ipc.RECEIVE), greeted):
-                    pass
+                await self._await_welcome(greeted)
         self.loop.add_reader(self._socket, self._readable)
         self.loop.call_soon(self._handle_all, self._decoder.next)  # what came with the welcome
 
@@ -98,6 +97,19 @@ class SocketLoopChannel(ipc.SocketBase, LoopChannel):
                 return self._socket.connect(self._path)
             except BlockingIOError:
                 await asyncio.sleep(BACKLOG_POLL_S)
+
+    async def _await_welcome(self, greeted: int) -> None:
+        """``loop.sock_recv`` would drop the descriptor that comes with it."""
+        readable = asyncio.Event()
+        self.loop.add_reader(self._socket, readable.set)
+        try:
+            while await readable.wait():
+                readable.clear()
+                with contextlib.suppress(BlockingIOError):
+                    if self._welcomed(greeted):
+                        return
+        finally:
+            self.loop.remove_reader(self._socket)
 
     async def flushed(self, timeout: float) -> bool:
         if self._unsent:

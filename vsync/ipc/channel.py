@@ -24,6 +24,7 @@ from typing import Any
 from vsync.errors import ForkedProcess, NotConnected, ProtocolError, RequestFailed
 from vsync.forked import close_in_child
 from vsync.ipc.reply import Reply, wait_until
+from vsync.service import SharedMemory
 from vsync.timeouts import seconds_to_wait
 
 __all__ = ["Channel", "OnReply", "ThreadChannel", "report"]
@@ -38,6 +39,7 @@ class Channel(ABC):
     """
 
     local = False  #: the node is in this process
+    shared: SharedMemory | None = None  #: with the node
 
     def __init__(self) -> None:
         self.welcome: Mapping[str, Any] = {}  #: session, node, cluster, page, lease_us, services

@@ -117,7 +117,7 @@ class LeasePageReader:
             self.close()
             raise LeasePageError(f"{os.fspath(path)} is not a lease page: bad magic")
         self._lease = lease
-        self._compared = 0  #: the last version whose time was compared with the clock
+        self._last = -1, (0, 0)  #: the version that was read last, and what it says
         made = self._words[_WRITTEN]
         same_id = self._words[_CLOCK] == clock_id() != 0
         self._shift = clock_shift(greeted, made, boot_us(), same_id) if made else 0
@@ -128,17 +128,18 @@ class LeasePageReader:
         (0, 0) if no whole pair can be read, so that nothing counts as valid. Raises ``LeasePageError`` if the
         clock does not go with the daemon's any more.
         """
-        words = self._words
+        words, last = self._words, self._last
+        if words[_VERSION] == last[0]:
+            return last[1]
         for _ in range(_TRIES):
             version = words[_VERSION]
             if version & 1:  # a daemon of release 0.1.0 is writing
                 continue
             generation, deadline, check = words[_GENERATION], words[_DEADLINE], words[_CHECK]
             if words[_VERSION] == version and check == _check(version, generation, deadline):
-                if version != self._compared:
-                    self._compare(deadline)
-                    self._compared = version
-                return generation, deadline + self._shift
+                self._compare(deadline)
+                last = self._last = version, (generation, deadline + self._shift)
+                return last[1]
         return 0, 0
 
     def _compare(self, deadline: int) -> None:

@@ -17,7 +17,7 @@ from typing import Any
 from vsync.errors import NotConnected
 from vsync.ipc.channel import Channel, ThreadChannel
 from vsync.ipc.sessions import LocalHost, Session
-from vsync.service import Credentials
+from vsync.service import Credentials, SharedMemory
 
 __all__ = ["LocalBase", "LocalChannel", "LocalSession"]
 
@@ -60,7 +60,8 @@ class LocalBase(Channel):
         """
         self._loop = loop
         session = self._session = LocalSession(loop.new_session(), put)
-        who = Credentials(os.getpid(), os.getuid(), os.getgid(), name)
+        self.shared = SharedMemory()
+        who = Credentials(os.getpid(), os.getuid(), os.getgid(), name, self.shared)
         loop.adopt(session)
         loop.post(lambda: loop.session_opened(session, who))
 

@@ -376,7 +376,8 @@ class Server:
         del self._room.silent[session]
         session.queue = self._queues.setdefault((uid, True), UserQueue())
         self.sessions[number] = session
-        self._host.session_opened(session, Credentials(pid, uid, gid, name[:64]))
+        shared = session.share_memory() if frame[2].get("shared") is True else None
+        self._host.session_opened(session, Credentials(pid, uid, gid, name[:64], shared))
 
     def _close(self, session: SocketSession) -> None:
         if not session.open:

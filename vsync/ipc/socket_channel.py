@@ -18,6 +18,7 @@ from vsync.errors import NotConnected, ProtocolError
 from vsync.ipc.channel import Channel, ThreadChannel
 from vsync.ipc.framing import PROTOCOL_VERSION, Decoder, encode
 from vsync.ipc.lease_page import LeasePageError, LeasePageReader
+from vsync.ipc.shared_memory import POSSIBLE, MappedMemory
 from vsync.ipc.socket_writer import SocketWriter, hang_up
 
 __all__ = ["CONNECT_S", "DEFAULT_URL", "RECEIVE", "SocketBase", "SocketChannel", "connect", "hello", "url_of"]
@@ -89,8 +90,13 @@ class SocketBase(Channel):
                 raise refusal(self.url, e) from e
             raise
 
-    def _welcomed(self, data: bytes, greeted: int) -> bool:
-        """Take in what has come after the greeting. Return whether the welcome is whole."""
+    def _welcomed(self, greeted: int) -> bool:
+        """Read what has come after the greeting. Return whether the welcome is whole."""
+        data, descriptors, _, _ = socket.recv_fds(self._socket, RECEIVE, 1)
+        for descriptor in descriptors:
+            with contextlib.suppress(OSError):  # the session works without
+                self.shared = MappedMemory(descriptor)
+            os.close(descriptor)
         if not data:
             raise ProtocolError("the connection was closed before a welcome")
         self._decoder.feed(data)
@@ -151,7 +157,7 @@ class SocketChannel(SocketBase, ThreadChannel):
         greeted = boot_us()
         with contextlib.suppress(BrokenPipeError):  # the daemon has said why, or nothing is there to be read
             self._socket.sendall(hello(name))
-        while not self._welcomed(self._socket.recv(RECEIVE), greeted):
+        while not self._welcomed(greeted):
             pass
 
     def _transmit(self, rid: int, service: str, verb: str, args: Mapping[str, Any]) -> None:
@@ -183,7 +189,7 @@ def hello(name: str | None) -> bytes:
     """Return the first frame of a client called ``name``, by default after the program."""
     name = name or os.path.basename(sys.argv[0]) or "python"
     name = name.encode(errors="backslashreplace").decode()  # the name of a file need not be UTF-8
-    return encode(["vsync", PROTOCOL_VERSION, {"name": name, "pid": os.getpid()}])
+    return encode(["vsync", PROTOCOL_VERSION, {"name": name, "pid": os.getpid(), "shared": POSSIBLE}])
 
 
 def welcomed(frame: Any, greeted: int) -> tuple[dict[str, Any], LeasePageReader | None]:

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import select
 import socket
 import struct
 from collections import deque
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from vsync.errors import ProtocolError
 from vsync.ipc.framing import MAX_IPC_FRAME, Decoder, encode
 from vsync.ipc.sessions import Encoded, Session
+from vsync.ipc.shared_memory import POSSIBLE, MappedMemory, sealed_file
 from vsync.logs import get_logger
 
 if TYPE_CHECKING:
@@ -47,6 +50,7 @@ class SocketSession(Session):
         self.counted = 0  #: .. and those of them that count for its user
         self.partial = 0  #: bytes that have come of a request that is not whole yet
         self._server = server
+        self._memory: int | None = None  #: the descriptor that goes with the welcome
         self.unsent: deque[bytes | memoryview] = deque()  #: frames; a view is the rest of one
         self.unsent_size = 0
 
@@ -54,6 +58,25 @@ class SocketSession(Session):
     def buffered(self) -> int:
         """Bytes that the daemon keeps until the client reads, or writes on."""
         return self.unsent_size + self.partial
+
+    def share_memory(self) -> MappedMemory | None:
+        """Make memory to share with the client, if that is possible. ``welcome`` must follow."""
+        with contextlib.suppress(OSError):
+            if POSSIBLE:
+                self._memory = sealed_file()
+                return MappedMemory(self._memory)
+        return None
+
+    def welcome(self, body: Mapping[str, Any]) -> None:
+        super().welcome(body)
+        if self._memory is None:
+            return
+        # Only its first byte leaves now: the client must find its lease when it has the whole welcome.
+        with contextlib.suppress(OSError):  # the session works without the memory
+            frame = memoryview(self.unsent[0])
+            self.unsent_size -= socket.send_fds(self.connection, [frame[:1]], [self._memory])
+            self.unsent[0] = frame[1:]
+        os.close(self._memory)
 
     def reply(self, rid: int, ok: bool, data: Any) -> None:
         self.waiting -= 1

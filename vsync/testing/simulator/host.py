@@ -13,7 +13,7 @@ from vsync.core.core import Core, WriteRecording
 from vsync.ring.outputs import LogEvent, Persist, Send, SendOnce, Stopped, StoreLease, UpdatePeers
 from vsync.ring.state_record import StateRecord, stored_lease
 from vsync.runtime.state_directory import remembered_leases
-from vsync.service import Credentials, Kill, Service, Spawn
+from vsync.service import Credentials, Kill, Service, SharedMemory, Spawn
 from vsync.testing.bounds import check_buffers
 from vsync.testing.frame_faults import STATES, check_sent
 from vsync.testing.simulator.former_release import FormerCore
@@ -259,9 +259,9 @@ class SimNode:
         """Give the core a request; later if the process is stopped, never if it has ended."""
         self._input(lambda now: self.core.request(session, rid, service, verb, args, now))
 
-    def open_session(self, session: int, name: str) -> None:
+    def open_session(self, session: int, name: str, shared: SharedMemory | None = None) -> None:
         """A local client connects."""
-        self._input(lambda now: self.core.open_session(session, Credentials(session, 0, 0, name), now))
+        self._input(lambda now: self.core.open_session(session, Credentials(session, 0, 0, name, shared), now))
 
     def close_session(self, session: int) -> None:
         """A local client has gone."""

@@ -1,0 +1,175 @@
+"""The cached locks of this node's clients, and when the node takes them back.
+
+An idle lock must look like a free one. So the node takes a cached lock back before anybody requests its name or
+looks at it. It does not ask the client, but reads the idle page (``dlm.idle_page``). An idle lock is released. One
+in use becomes an ordinary lock, which its client releases.
+
+On a private name that takes no message. On a shared name the other nodes hear the result as UNLOCK or IN_USE; until
+then ``dlm.table.cached_locks`` applies.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterator
+from itertools import islice
+from typing import NamedTuple
+
+from dlm import idle_page
+from dlm.modes import COMPATIBLE, EX, NL, NONE
+from dlm.node.handles import Handle, Sessions
+from dlm.node.operations import Operations
+from dlm.node.private_names import OwnedNames
+from dlm.node.replies import Replies
+from dlm.replication.replica import Replica
+from dlm.table.budget import ITEM_COST
+from vsync.service import SharedMemory
+
+__all__ = ["CACHED_FOR_US", "MOST", "IdleLocks"]
+
+CACHED_FOR_US = 10_000_000  #: after its request
+MOST = 8192  #: cached locks of one node; of more, the oldest are taken back
+AT_ONCE = 128  #: taken back in one turn
+
+Which = tuple[int, int]  #: session and handle
+
+
+class _Offer(NamedTuple):
+    """A lock that its client may cache. It may have ended since."""
+
+    key: bytes
+    since: int
+    page: SharedMemory
+    beside: tuple[bool, ...]  #: by mode: it stays cached beside such a request
+
+
+_ALONE = (False,) * len(COMPATIBLE)
+
+
+class IdleLocks:
+    """The cached locks of one node's clients."""
+
+    def __init__(
+        self, replica: Replica, sessions: Sessions, replies: Replies, owned: OwnedNames, operations: Operations
+    ) -> None:
+        self._replica = replica
+        self._sessions = sessions
+        self._replies = replies
+        self._owned = owned
+        self._operations = operations
+        self._offers: OrderedDict[Which, _Offer] = OrderedDict()  #: oldest first
+        self.names: dict[bytes, dict[Which, _Offer]] = {}  #: the same by name
+        self.in_the_way = replies.callbacks.cached
+        self.cached_for = CACHED_FOR_US  #: µs; the simulator draws others
+
+    # -- requests
+
+    def may_cache(self, session: int, key: bytes, on_purpose: bool) -> bool:
+        """True if a new lock may be cached. Unless the program has asked for that, the name must be private and
+        free: then the lock keeps no value block alive, and no other lock has fencing tokens between its own.
+        """
+        if self._sessions[session].who.shared is None:
+            return False
+        return on_purpose or ((resource := self._owned.local(key)) is not None and not resource.locks)
+
+    def offer(self, session: int, h: int, key: bytes, mode: int, on_purpose: bool) -> None:
+        """Let the client cache the lock that it is requesting."""
+        page = self._sessions[session].who.shared
+        assert page is not None
+        self._take_back((session, idle_page.occupant(page, h)))
+        self._withdraw((session, h))
+        if len(self._offers) >= MOST:
+            self._take_back(next(iter(self._offers)))
+        offer = _Offer(key, self._replica.now, page, COMPATIBLE[mode] if on_purpose else _ALONE)
+        self._offers[session, h] = self.names.setdefault(key, {})[session, h] = offer
+        idle_page.offer(page, h)
+
+    def decline(self, session: int, h: int) -> None:
+        """Keep a client without shared memory from caching a lock: it hears that the lock is wanted."""
+        self._replica.host.push(session, "dlm", "blocking", {"h": h, "mode": NL})
+
+    # -- taking locks back
+
+    def make_way(self, key: bytes, mode: int = EX) -> None:
+        """Take back what a request in this mode must not find on a name; by default all."""
+        if key in self.names:
+            for which in [which for which, offer in self.names[key].items() if not offer.beside[mode]]:
+                self._take_back(which)
+
+    def of_session(self, session: int) -> None:
+        """Take back those of one session. Its end would mark their value blocks as not valid."""
+        found = self._sessions.get(session)
+        if self._offers and found is not None and found.who.shared is not None and found.handles:
+            for h in idle_page.occupants(found.who.shared):
+                self._take_back((session, h))
+
+    def of_lockspace(self, prefix: bytes) -> Iterator[int]:
+        """Steps of a job: take back those of one lockspace."""
+        for key in [key for key in self.names if key.startswith(prefix)]:
+            self.make_way(key)
+            yield 2 * ITEM_COST
+
+    def gone(self, prefix: bytes = b"") -> None:
+        """The locks of a lockspace, or all, are gone from the table. For an idle one that is no loss."""
+        for which in [which for which, offer in self._offers.items() if offer.key.startswith(prefix)]:
+            if self._withdraw(which) and (handle := self._cached(which)) is not None:
+                self._replies.forget(handle)
+
+    def _take_back(self, which: Which) -> None:
+        idle, handle = self._withdraw(which), self._cached(which)
+        if handle is None:
+            return
+        if idle:
+            self._operations.unlock(handle, 0, 0, None)
+        else:
+            self._note_present_use(handle)
+            self._owned.confirm_in_use(handle)
+
+    def _withdraw(self, which: Which) -> bool:
+        """Forbid further uses of a lock. True if it is idle."""
+        offer = self._offers.pop(which, None)
+        if offer is None:
+            return False
+        del self.names[offer.key][which]
+        if not self.names[offer.key]:
+            del self.names[offer.key]
+        return idle_page.take_back(offer.page, which[1])
+
+    def _cached(self, which: Which) -> Handle | None:
+        """Return the handle if its client has been granted it, and the table counts it as cached."""
+        handle = self._sessions.find(*which)
+        return handle if handle and handle.cached and handle.mode != NONE and not handle.ending else None
+
+    def _note_present_use(self, handle: Handle) -> None:
+        """Let people see the fencing token and the age of this use, not those of the first."""
+        replica, page = self._replica, self._sessions[handle.session].who.shared
+        resource = replica.table.local(handle.key)
+        lock = resource.locks.get((replica.me, handle.session, handle.h)) if resource is not None else None
+        if lock is not None and page is not None:
+            began, earlier = idle_page.present_use(page, handle.h)
+            lock.since = min(max(began, lock.since), replica.now)
+            lock.fence = handle.fence = lock.fence + earlier
+
+    def count_idle(self) -> int:
+        """Return how many handles are idle at this moment."""
+        idle = (which for which, offer in self._offers.items() if idle_page.is_idle(offer.page, which[1]))
+        return sum(session in self._sessions and h in self._sessions[session].handles for session, h in idle)
+
+    # -- time
+
+    def run(self, now: int) -> None:
+        """Take back some of those that block a request, or are old."""
+        for which in list(islice(self.in_the_way, AT_ONCE)):
+            del self.in_the_way[which]
+            self._take_back(which)
+        for _ in range(min(len(self._offers), AT_ONCE)):
+            which, offer = next(iter(self._offers.items()))
+            if offer.since + self.cached_for > now:
+                break
+            self._take_back(which)
+
+    def next_deadline(self) -> int | None:
+        """When ``run`` has something to do."""
+        if self.in_the_way:
+            return self._replica.now
+        return next(iter(self._offers.values())).since + self.cached_for if self._offers else None

@@ -1,0 +1,69 @@
+"""Memory that a daemon and one of its clients both write.
+
+The daemon makes it as a file without a name, and sends its descriptor with the welcome. The file is sealed: if the
+client could make it shorter, the kernel would kill the daemon at its next access.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import fcntl
+import mmap
+import os
+import weakref
+from _thread import RLock
+from types import MethodDescriptorType
+
+from vsync.service import SHARED_WORDS, SharedMemory
+
+__all__ = ["POSSIBLE", "MappedMemory", "sealed_file"]
+
+#: Python has no memory barrier. On x86 the acquire of a native mutex is one; on ARM a release and then an acquire.
+_X86, _ARM = (os.uname().machine == name for name in ("x86_64", "aarch64"))
+POSSIBLE = (_X86 or _ARM) and isinstance(RLock.acquire, MethodDescriptorType)
+
+_SIZE = 8 * SHARED_WORDS
+_FAILED = ctypes.c_void_p(-1).value
+
+# Python's own mmap keeps a descriptor open, which would cost the daemon a third of its clients.
+_libc = ctypes.PyDLL(None, use_errno=True)
+_libc.mmap.restype = ctypes.c_void_p
+_libc.mmap.argtypes = ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long
+_libc.munmap.argtypes = ctypes.c_void_p, ctypes.c_size_t
+
+
+def sealed_file() -> int:
+    """Return the descriptor of new memory, whose size nobody can change. Raises ``OSError``."""
+    descriptor = os.memfd_create("vsync-session", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+    try:
+        os.ftruncate(descriptor, _SIZE)
+        fcntl.fcntl(descriptor, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SEAL)
+    except OSError:
+        os.close(descriptor)
+        raise
+    return descriptor
+
+
+class MappedMemory(SharedMemory):
+    """The memory of a ``sealed_file``, whose descriptor the caller closes. Raises ``OSError``."""
+
+    def __init__(self, descriptor: int) -> None:
+        address = _libc.mmap(None, _SIZE, mmap.PROT_READ | mmap.PROT_WRITE, mmap.MAP_SHARED, descriptor, 0)
+        if address == _FAILED:
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        memory = (ctypes.c_char * _SIZE).from_address(address)
+        weakref.finalize(memory, _libc.munmap, address, _SIZE).atexit = False
+        self.words = memoryview(memory).cast("B").cast("q")
+
+    def write_then_read(self, mine: int, value: int, other: int) -> int:
+        barrier = RLock()  # a new one, as a signal handler may raise while it is held
+        if _X86:
+            self.words[mine] = value
+        else:  # ARM also reorders writes: those under the lock must come first
+            barrier.acquire()
+            barrier.release()
+            barrier.acquire()
+            self.words[mine] = value
+            barrier.release()
+        barrier.acquire()
+        return self.words[other]
