@@ -21,6 +21,8 @@ def checked_timeout(timeout: Timeout) -> float | None:
     """Return a time-out in seconds, or ``None``. Raises ``ValueError`` or ``TypeError`` if it is none."""
     if timeout is None:
         return None
+    if (type(timeout) is float or type(timeout) is int) and 0 <= timeout <= MAX_SECONDS:
+        return timeout
     if isinstance(timeout, timedelta):
         timeout = timeout.total_seconds()
     if not hasattr(timeout, "__float__"):

@@ -132,11 +132,11 @@ class Channel(ABC):
     def _handle(self, frame: list[Any]) -> None:
         """Handle a reply or a push. Raises ``ProtocolError`` for anything else."""
         match frame:
-            case [int(rid), True, result] if rid > 0:
+            case [rid, True, result] if type(rid) is int and rid > 0:  # a class pattern is slow
                 self._resolve(rid, result, None)
-            case [int(rid), False, {"code": str(code), "message": str(text), **more}] if rid > 0:
+            case [rid, False, {"code": str(code), "message": str(text), **more}] if type(rid) is int and rid > 0:
                 self._resolve(rid, None, RequestFailed(code, text, {str(k): v for k, v in more.items()}))
-            case [0, str(service), str(kind), data]:
+            case [0, service, kind, data] if type(service) is str and type(kind) is str:
                 if service in self._push_handlers:
                     self._push_handlers[service][0](kind, data)
             case ["error", str(code), str(text)]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from typing import Any
 
 import msgpack
@@ -14,6 +15,7 @@ MAX_IPC_FRAME = 2 << 20  #: bytes without the length; twice the largest message:
 PROTOCOL_VERSION = 1
 
 _HEAD = 4
+_length_at = struct.Struct(">I").unpack_from
 _LONG = 1 << 12  # bytes; fewer are copied more quickly than looked at through a view
 
 
@@ -47,7 +49,7 @@ class Decoder:
         rest = len(self._data) - self._at - _HEAD
         if rest < 0:
             return False
-        size = int.from_bytes(self._data[self._at : self._at + _HEAD], "big")
+        size: int = _length_at(self._data, self._at)[0]
         return rest >= size or size > MAX_IPC_FRAME
 
     def has_more_than(self, frames: int) -> bool:
@@ -64,7 +66,7 @@ class Decoder:
         start = self._at + _HEAD
         if len(self._data) < start:
             return None
-        size = int.from_bytes(self._data[self._at : start], "big")
+        (size,) = _length_at(self._data, self._at)
         if size > MAX_IPC_FRAME:
             raise _too_long(size)
         end = start + size

@@ -44,6 +44,7 @@ ACCEPTS_PER_TURN = 16
 ENDS_PER_TURN = 4  #: connections that end in one turn even if that takes longer than ``TURN_S``
 SWEEP_US = 500_000  #: how often silent and slow connections are looked at, while there are any
 _RECEIVE = 1 << 16
+_REQUEST = (int, str, str, dict)  # class patterns are slow
 _EVENTS = 512  #: connections looked at in one turn
 _TEXT = {str}
 _T = TypeVar("_T")
@@ -337,7 +338,7 @@ class Server:
             self._hello(session, frame)
             return
         match frame:
-            case [int(rid), str(service), str(verb), dict(args)] if rid >= 0 and type(rid) is int:
+            case [rid, service, verb, args] if tuple(map(type, frame)) == _REQUEST and rid >= 0:
                 if args and set(map(type, args)) != _TEXT:
                     raise ProtocolError("the keys of a request's arguments must be text")
                 if rid:
