@@ -7,7 +7,6 @@ one position everywhere.
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Iterable
 from itertools import islice
 from typing import Any
@@ -15,6 +14,7 @@ from typing import Any
 from dlm.modes import NONE
 from dlm.node.handles import Handle
 from dlm.node.replies import Replies
+from dlm.node.unused_names import UnusedNames
 from dlm.replication.replica import Replica
 from dlm.table import multilock
 from dlm.table.conversions import convert
@@ -25,12 +25,9 @@ from dlm.table.lock import Effect, Lock, What
 from dlm.table.messages import Kind
 from dlm.table.resource import Resource
 
-__all__ = ["GIVE_BACK_AFTER_US", "YIELD_AFTER_US", "OwnedNames"]
+__all__ = ["YIELD_AFTER_US", "OwnedNames"]
 
 YIELD_AFTER_US = 200_000  #: a private name where a request has waited for so long becomes shared
-GIVE_BACK_AFTER_US = 10_000_000  #: a private name without locks for so long is given back
-GIVE_BACK_BATCH = 500  #: names in one GIVE_BACK message
-UNUSED_KEPT = 100_000  #: private names without locks; of more, the oldest are given back early
 AT_ONCE = 128  #: names with waiters that are looked at in one turn
 FEW_QUEUED = 16  #: more names with waiters are not looked at after each input ..
 LOOK_EVERY_US = 5_000  #: .. but in turns, so often
@@ -43,12 +40,10 @@ class OwnedNames:
         self._replica = replica
         self._replies = replies
         self.queued: dict[bytes, None] = {}  #: names where requests wait
-        self.unused: OrderedDict[bytes, int] = OrderedDict()  #: names without locks, since when, oldest first
-        self._given_back = replica.outbox.mark()  #: behind the last large GIVE_BACK; the next one waits for it
+        self.unused = UnusedNames(replica)
         self._looked = 0  #: when names with waiters were looked at
         self.fast = 0  #: operations done without a message
         self.yield_after = YIELD_AFTER_US  #: µs; the simulator draws others
-        self.give_back_after = GIVE_BACK_AFTER_US
 
     # -- operations ------------------------------------------------------------------------------------------
 
@@ -142,8 +137,7 @@ class OwnedNames:
         if entry.resource.queued:
             self.queued[key] = None
         elif not entry.resource.locks:
-            self.unused.pop(key, None)
-            self.unused[key] = replica.now  # at the end: oldest first
+            self.unused.add(key)
         if entry.fences.is_low and not entry.fences.refill_requested:
             entry.fences.refill_requested = True
             replica.send(Kind.REFILL, (key, entry.epoch))  # it may be overtaken: it changes no lock
@@ -172,11 +166,11 @@ class OwnedNames:
     def run(self, now: int) -> None:
         """Do what is due. Called only while messages may leave."""
         self._yield_contended(now)
-        self._give_back_unused(now)
+        self.unused.run(now)
 
     def next_deadline(self) -> int | None:
         """When ``run`` has something to do."""
-        give_back = self._next_give_back()
+        give_back = self.unused.next_deadline()
         if not self.queued:
             return give_back
         return min((time for time in (self._next_yield(), give_back) if time is not None), default=None)
@@ -208,40 +202,6 @@ class OwnedNames:
         """The contents of a private name, unless they are packed: then it has locks, and no request waits."""
         entry = self._replica.table.names.get(key)
         return entry.resource if entry is not None and entry.placement is Placement.PRIVATE else None
-
-    def _give_back_unused(self, now: int) -> None:
-        """Names without locks for ``give_back_after`` are given back, many in one message."""
-        if not self.unused or not self._replica.outbox.passed(self._given_back):
-            return
-        batch: list[tuple[bytes, int]] = []
-        early = len(self.unused) > UNUSED_KEPT
-        for _ in range(min(len(self.unused), GIVE_BACK_BATCH)):
-            key = next(iter(self.unused))
-            resource = self._resource(key)
-            if resource is None or resource.locks:
-                del self.unused[key]
-            elif self.unused[key] + self.give_back_after > now and not early:
-                break  # oldest first
-            elif key in self._replica.outbox.under_way:
-                del self.unused[key]
-                self.unused[key] = now  # it is in use: look again later
-            else:
-                del self.unused[key]
-                batch.append((key, self._replica.table.names[key].epoch))
-        if batch:
-            self._replica.send(Kind.GIVE_BACK, (tuple(batch),), [key for key, _ in batch])
-        if len(batch) >= AT_ONCE:
-            self._given_back = self._replica.outbox.mark()
-
-    def _next_give_back(self) -> int | None:
-        first = next(iter(self.unused.items()), None)
-        if first is None:
-            return None
-        key, since = first
-        now, due = self._replica.now, since + self.give_back_after
-        if due > now and key in self._replica.table.names and len(self.unused) <= UNUSED_KEPT:
-            return due
-        return min(due, now) if self._replica.outbox.passed(self._given_back) else None
 
     def clear(self) -> None:
         """This node's membership has ended, and with it all that it owned."""

@@ -12,7 +12,8 @@ from typing import Any
 
 from dlm.modes import EX, MODES, NL, PR, PW, QUECVT_FROM
 from dlm.node.idle_locks import CACHED_FOR_US
-from dlm.node.private_names import GIVE_BACK_AFTER_US, YIELD_AFTER_US
+from dlm.node.private_names import YIELD_AFTER_US
+from dlm.node.unused_names import GIVE_BACK_AFTER_US
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.testing.client_requests import ClientRequests
 from dlm.testing.node_failures import draw_options

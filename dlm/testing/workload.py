@@ -91,7 +91,7 @@ class LockPlugin(ClientRequests, Plugin):
         """Set up the lock manager and let clients connect."""
         assert self.options is not None
         owned = self.lockers[node.id].owned
-        owned.yield_after, owned.give_back_after = self.options.contended, self.options.idle
+        owned.yield_after, owned.unused.give_back_after = self.options.contended, self.options.idle
         self.lockers[node.id].idle.cached_for = self.options.cached_for
         watch_grants(node.id, self.lockers[node.id])
         self._random_clients.started(node)

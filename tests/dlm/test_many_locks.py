@@ -16,7 +16,7 @@ import pytest
 from dlm.modes import EX, NL
 from dlm.node.handles import Handles
 from dlm.node.paced_jobs import WINDOW
-from dlm.node.private_names import GIVE_BACK_AFTER_US
+from dlm.node.unused_names import GIVE_BACK_AFTER_US
 from dlm.table.sorted_keys import SortedKeys
 from tests.dlm.bus import CLIENT, Bus
 
@@ -160,9 +160,9 @@ def test_unused_names_are_few_and_not_copied_in_each_turn(monkeypatch: pytest.Mo
         def __iter__(self) -> Iterator[bytes]:
             return (looks.append(key) or key for key in super().__iter__())
 
-    monkeypatch.setattr("dlm.node.private_names.UNUSED_KEPT", 1000)
+    monkeypatch.setattr("dlm.node.unused_names.UNUSED_KEPT", 1000)
     bus = Crowded(2000)
-    bus[1].service.owned.unused = Watched()
+    bus[1].service.owned.unused.since = Watched()
     session_end(bus)
     assert 0 < len(bus[2].table.names) <= 1000
     bus.advance(GIVE_BACK_AFTER_US)

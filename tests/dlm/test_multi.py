@@ -12,7 +12,8 @@ from dlm.modes import CR, EX, NL, PR, PW
 from dlm.node import listing as queries
 from dlm.node.handles import LOCKS_PER_NAME
 from dlm.node.multilocks import MAX_BATCH, weight
-from dlm.node.private_names import GIVE_BACK_AFTER_US, YIELD_AFTER_US
+from dlm.node.private_names import YIELD_AFTER_US
+from dlm.node.unused_names import GIVE_BACK_AFTER_US
 from dlm.table.lock import Lock, State
 from dlm.table.messages import Kind, encode, key_of
 from dlm.table.resource import Context, Resource

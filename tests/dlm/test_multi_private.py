@@ -7,7 +7,8 @@ import itertools
 import pytest
 
 from dlm.modes import NL, PR
-from dlm.node.private_names import GIVE_BACK_AFTER_US, YIELD_AFTER_US
+from dlm.node.private_names import YIELD_AFTER_US
+from dlm.node.unused_names import GIVE_BACK_AFTER_US
 from dlm.table import multilock as multi
 from dlm.table.directory import FENCE_BLOCK
 from dlm.table.messages import key_of

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from dlm.modes import EX, NL, PR
-from dlm.node.private_names import GIVE_BACK_AFTER_US, YIELD_AFTER_US
+from dlm.node.private_names import YIELD_AFTER_US
+from dlm.node.unused_names import GIVE_BACK_AFTER_US
 from dlm.table.directory import Placement
 from dlm.table.messages import Kind, key_of
 from dlm.table.table import Table
