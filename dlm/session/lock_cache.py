@@ -52,7 +52,7 @@ class LockCache:
         generation, deadline = session.lease()
         if entry is None or generation != entry.generation or session.clock_us() >= deadline:
             return False
-        if held.lost_reason is not None or held._value_dirty:
+        if held.lost_reason is not None or held._value_dirty or session.root._closed:
             return False
         session.registered.pop(held.serial, None)  # first, as the next use may begin at once
         return self.locks.store(entry, held.user)

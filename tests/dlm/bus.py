@@ -12,11 +12,12 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from dlm import idle_page
 from dlm.modes import COMPATIBLE, CR, CW, EX, NL, PR
 from dlm.node.service import DlmService
 from dlm.table.messages import TAG, Kind, decode
 from vsync.quorum.policy import evaluate
-from vsync.service import Credentials
+from vsync.service import Credentials, SharedMemory
 from vsync.types import NO_RING, ClusterConfig, Entry, Member, Peer, RingId, Timing, View
 
 LEASE = Timing().lease
@@ -179,7 +180,7 @@ class Bus:
         self.incarnations[node] = self.incarnations.get(node, 0) + 1
         fresh = self.nodes[node] = Node(self, node, self.incarnations[node])
         for session in (1, 2):
-            fresh.service.open(session, CLIENT, self.now)
+            fresh.service.open(session, replace(CLIENT, shared=SharedMemory()), self.now)
         return fresh
 
     def spawn(self, node: Node, ticket: int, argv: Sequence[str], stdin: bytes, timeout_us: int) -> None:
@@ -390,6 +391,15 @@ class Bus:
     def unlock_all(self, node: int, first: int, count: int, session: int = 1) -> int:
         """Release all locks of a multi-lock."""
         return self.call(node, "unlock_all", session, locks=[{"h": first + index} for index in range(count)])
+
+    def page(self, node: int, session: int = 1) -> Any:
+        """The memory that a session shares with its node."""
+        return self.nodes[node].service.sessions[session].who.shared
+
+    def end_use(self, node: int, h: int, session: int = 1) -> None:
+        """A client makes its cached lock idle."""
+        del self.handles[self.nodes[node].me, session, h]
+        assert idle_page.end_use(self.page(node, session), h)
 
     def result(self, rid: int) -> Any:
         """The answer of a request: a dict, an error code, or ``None`` if it still waits."""

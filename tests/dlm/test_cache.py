@@ -1,139 +1,108 @@
-"""Which locks a client keeps after their release, and when it gives them up (dlm/cache.py): pure."""
+"""Which locks a client keeps after their release, and with which fences (dlm/session/cache_policy.py): pure."""
 
 from __future__ import annotations
 
+from dlm import idle_page
+from dlm.idle_page import SLOTS
 from dlm.modes import EX, MAX_FENCES, PR
-from dlm.session.cache_policy import FIRST_FENCES, PATIENCE_US, CachedLocks, Entry, Key
+from dlm.session.cache_policy import FIRST_FENCES, CachedLocks, Entry, Key
+from vsync.service import SharedMemory
 
-SPACE = "default"
 GOOD = (1, 1_000_000_000)
 
 
-def key(name: bytes = b"x", mode: int = EX, owner: int = 1) -> Key:
-    return SPACE, name, mode, owner
+def key(name: bytes = b"x", mode: int = EX, owner: int = 1, space: str = "default") -> Key:
+    return space, name, mode, owner
 
 
 class Session:
-    """Serials and users, and a daemon that grants whatever it is asked for."""
+    """Serials and users, and a node that grants whatever it is asked for."""
 
-    def __init__(self, cache: CachedLocks | None = None) -> None:
-        self.cache = cache or CachedLocks()
+    def __init__(self) -> None:
+        self.page = SharedMemory()
+        self.cache = CachedLocks(self.page)
         self.serial = self.user = 0
-        self.fence = 100
 
-    def lock(self, of: Key, generation: int = 1) -> tuple[Entry, int]:
+    def lock(self, of: Key) -> Entry:
         """A new lock, in use."""
         self.serial += 1
         self.user += 1
         entry = self.cache.ask(of, self.serial, self.user)
-        self.cache.granted(entry, self.fence, entry.fences, generation)
-        self.fence += entry.fences
-        return entry, self.user
-
-    def idle(self, of: Key, now: int = 0) -> Entry:
-        entry, user = self.lock(of)
-        assert self.cache.store(entry, user, now)
+        idle_page.offer(self.page, self.serial)
+        entry.given, entry.generation = entry.fences, 1
         return entry
 
-    def again(self, of: Key, lease: tuple[int, int] = GOOD, now: int = 0) -> int | None:
-        """The fence of another use, if there is one without the daemon."""
-        entry = self.cache.idle.get(of)
+    def store(self, entry: Entry) -> bool:
+        return self.cache.store(entry, entry.user)
+
+    def idle(self, of: Key) -> Entry:
+        entry = self.lock(of)
+        assert self.store(entry)
+        return entry
+
+    def again(self, of: Key, lease: tuple[int, int] = GOOD, now: int = 0) -> bool:
+        """True if another use begins without the node."""
+        entry = self.cache.find(of)
         self.user += 1
-        return entry.fence if entry is not None and self.cache.take(entry, self.user, lease, now) else None
+        return entry is not None and self.cache.take(entry, self.user, lease, now)
+
+    def use_up(self) -> list[int]:
+        """The places in its block of all uses of a new lock."""
+        entry, seen = self.lock(key()), [0]
+        while self.store(entry) and self.again(key()):
+            seen.append(entry.uses)
+        return seen
 
 
-def test_each_use_has_a_number_of_its_own_until_the_block_is_used_up() -> None:
+def test_each_use_has_a_number_of_its_own_and_blocks_double_up_to_a_limit() -> None:
     s = Session()
-    entry, user = s.lock(key())
-    seen = [entry.fence]
-    while s.cache.store(entry, user, 0) and (fence := s.again(key())) is not None:
-        seen.append(fence)
-        user = s.user
-    assert seen == list(range(100, 100 + FIRST_FENCES))
-    assert s.cache.make_room(SPACE, b"x") == [entry.serial]
-    entry, _ = s.lock(key())
-    assert entry.fence == 100 + FIRST_FENCES
-    assert entry.fences == 2 * FIRST_FENCES
-
-
-def test_blocks_double_up_to_a_limit() -> None:
-    s = Session()
-    sizes = []
-    for _ in range(9):
-        entry, user = s.lock(key())
-        sizes.append(entry.fences)
-        entry.fence = entry.end - 1
-        s.cache.store(entry, user, 0)
-        assert s.again(key()) is None
-        s.cache.make_room(SPACE, b"x")
-    assert sizes == [16, 32, 64, 128, 256, 512, 1024, MAX_FENCES, MAX_FENCES]
+    for size in (FIRST_FENCES, 32, 64, 128, 256, 512, 1024, MAX_FENCES):
+        assert s.use_up() == list(range(size))
 
 
 def test_blocks_of_which_little_is_used_become_smaller_again() -> None:
     s = Session()
-    for size in (16, 32, 64):
-        entry, user = s.lock(key())
-        assert entry.fences == size
-        entry.fence = entry.end - 1
-        s.cache.store(entry, user, 0)
-        assert s.again(key()) is None
-        s.cache.make_room(SPACE, b"x")
-    sizes = []
-    for _ in range(5):
-        sizes.append(s.idle(key()).fences)
-        s.cache.make_room(SPACE, b"x")
-    assert sizes == [128, 64, 32, 16, 16]
-    entry, user = s.lock(key(b"y"))
-    assert entry.fences == FIRST_FENCES, "each key has its own size"
+    for _ in range(3):
+        s.use_up()
+    assert s.lock(key(b"y")).fences == FIRST_FENCES, "each key has its own size"
+    assert [s.idle(key()).fences for _ in range(5)] == [128, 64, 32, 16, 16]
 
 
 def test_nothing_is_taken_from_a_lease_that_has_run_out_or_belongs_to_another_life() -> None:
     s = Session()
     s.idle(key())
-    assert s.again(key(), (1, 50), 50) is None
-    assert s.again(key(), (2, 1000), 0) is None
-    assert s.again(key(), (0, 0), 0) is None
-    assert s.again(key(), (1, 51), 50) is not None
+    assert not s.again(key(), (1, 50), 50)
+    assert not s.again(key(), (2, 1000), 0)
+    assert not s.again(key(), (0, 0), 0)
+    assert s.again(key(), (1, 51), 50)
 
 
 def test_only_the_same_mode_and_owner_take_it_again() -> None:
     s = Session()
     s.idle(key())
-    for other in (key(mode=PR), key(owner=2), key(b"y"), ("other", b"x", EX, 1)):
-        assert s.again(other) is None
-    assert s.again(key()) is not None
+    assert not any(map(s.again, (key(mode=PR), key(owner=2), key(b"y"), key(space="other"))))
+    assert s.again(key())
 
 
-def test_an_idle_lock_that_is_called_back_is_released_at_once_and_one_in_use_at_its_release() -> None:
+def test_what_the_node_has_taken_back_is_neither_used_nor_stored() -> None:
     s = Session()
-    entry = s.idle(key())
-    assert s.cache.call(entry.serial) == "idle"
-    assert s.again(key()) is None
-    assert s.cache.call(entry.serial) == ""
-    entry, user = s.lock(key())
-    assert s.cache.call(entry.serial) == "used"
-    assert s.cache.call(entry.serial) == "", "the daemon is told once"
-    assert not s.cache.store(entry, user, 0)
-    assert not s.cache.entries
-
-
-def test_a_lock_that_is_called_back_before_it_is_used_is_not_kept() -> None:
-    s = Session()
-    entry = s.cache.ask(key(), 1, 1)
-    assert s.cache.call(1) == "used"
-    s.cache.granted(entry, 5, 16, 1)
-    assert not s.cache.store(entry, 1, 0)
+    idle, used = s.idle(key()), s.lock(key(b"y"))
+    assert s.cache.find(key()) is idle
+    assert idle_page.take_back(s.page, idle.serial)
+    assert s.cache.find(key()) is None
+    assert not s.cache.take(idle, 9, GOOD, 0)
+    assert not idle_page.take_back(s.page, used.serial)
+    assert not s.store(used)
 
 
 def test_an_earlier_use_ends_nothing() -> None:
     s = Session()
-    entry, first = s.lock(key())
-    s.cache.store(entry, first, 0)
-    assert s.again(key()) is not None
-    assert not s.cache.store(entry, first, 0)
+    entry, first = s.idle(key()), s.user
+    assert s.again(key())
+    assert not s.cache.store(entry, first)
     assert not s.cache.drop(entry, first)
-    assert entry.user == s.user
-    assert s.cache.store(entry, s.user, 0)
+    assert not idle_page.is_idle(s.page, entry.serial)
+    assert s.cache.store(entry, s.user)
 
 
 def test_an_idle_lock_is_taken_once() -> None:
@@ -143,76 +112,51 @@ def test_an_idle_lock_is_taken_once() -> None:
     assert not s.cache.take(entry, 8, GOOD, 0)
 
 
-def test_of_two_locks_of_one_key_one_is_kept() -> None:
+def test_of_two_locks_of_one_key_one_is_left_to_the_node() -> None:
     s = Session()
-    one, first = s.lock(key(mode=PR))
-    two, second = s.lock(key(mode=PR))
-    assert s.cache.store(one, first, 0)
-    assert not s.cache.store(two, second, 0)
-    assert list(s.cache.entries) == [one.serial]
+    one, two = s.lock(key(mode=PR)), s.lock(key(mode=PR))
+    assert s.store(one)
+    assert s.store(two)
+    assert s.again(key(mode=PR))
+    assert not s.again(key(mode=PR))
+    assert idle_page.take_back(s.page, one.serial)
 
 
-def test_idle_locks_of_a_name_make_room_for_another_request_and_those_in_use_do_not() -> None:
+def test_a_new_lock_gets_the_slot_of_an_idle_one_but_not_of_one_in_use() -> None:
     s = Session()
-    mine, other = s.idle(key()), s.idle(key(owner=2, mode=PR))
-    s.lock(key(owner=3, mode=PR))
-    s.idle(key(b"y"))
-    assert s.cache.make_room(SPACE, b"x") == [mine.serial, other.serial]
-    assert s.cache.make_room(SPACE, b"x") == []
-    assert s.again(key(b"y")) is not None
+    idle, used = s.idle(key()), s.lock(key(b"y"))
+    assert s.cache.ask(key(b"z"), used.serial + SLOTS, 8) is None
+    assert s.store(used)
+    assert s.cache.ask(key(b"z"), idle.serial + SLOTS, 9) is not None
+    assert not s.cache.take(idle, 10, GOOD, 0)
 
 
-def test_those_idle_longest_go_first_when_there_are_too_many() -> None:
-    s = Session(CachedLocks(limit=2))
-    entries = [s.idle(key(bytes([97 + n]))) for n in range(2)]
-    assert s.cache.spare() == []
-    assert s.again(key(b"a")) is not None
-    s.cache.store(entries[0], s.user, 0)
-    s.idle(key(b"c"))
-    assert s.cache.spare() == [entries[1].serial]
-    assert s.again(key(b"a")) is not None
-
-
-def test_an_idle_lock_goes_after_some_seconds() -> None:
+def test_a_client_remembers_a_limited_number_of_locks_and_requests() -> None:
     s = Session()
-    first = s.idle(key(b"a"), 0)
-    second = s.idle(key(b"b"), 5)
-    assert s.cache.expire(PATIENCE_US - 1) == []
-    assert s.cache.expire(PATIENCE_US) == [first.serial]
-    assert s.again(key(b"b"), now=6) is not None
-    assert s.cache.expire(3 * PATIENCE_US) == []
-    s.cache.store(second, s.user, 3 * PATIENCE_US)
-    assert s.cache.expire(4 * PATIENCE_US) == [second.serial]
+    assert [s.cache.repeats(key()) for _ in range(2)] == [False, True]
+    for owner in range(2, 2 * SLOTS):
+        assert not s.cache.repeats(key(owner=owner))
+        s.idle(key(owner=owner))
+    assert len(s.cache.idle) == SLOTS
+    assert not s.cache.repeats(key())
 
 
-def test_what_is_lost_is_not_there_any_more() -> None:
+def test_what_is_lost_or_wanted_is_not_used_again() -> None:
     s = Session()
-    idle = s.idle(key(b"a"))
-    used, user = s.lock(key(b"b"))
-    for entry in (idle, used):
-        s.cache.lost(entry.serial)
-    s.cache.lost(77)
-    assert s.again(key(b"a")) is None
-    assert not s.cache.store(used, user, 0)
-    assert not s.cache.entries
+    idle, used, other = s.idle(key(b"a")), s.lock(key(b"b")), s.idle(key())
+    for serial in (idle.serial, used.serial, other.serial + SLOTS, 77):
+        s.cache.end(serial)
+    assert not s.again(key(b"a"))
+    assert not s.store(used)
+    assert s.again(key())
 
 
 def test_nothing_of_a_lockspace_that_is_closed_is_kept() -> None:
     s = Session()
-    other = s.idle(key())
-    idle = s.idle(("other", b"x", EX, 1))
-    used, user = s.lock(("other", b"y", EX, 1))
-    assert s.cache.leave("other") == [idle.serial]
-    assert not s.cache.store(used, user, 0)
-    assert list(s.cache.entries) == [other.serial]
-
-
-def test_a_lockspace_is_given_back_and_a_session_ends() -> None:
-    s = Session()
-    here, there = s.idle(key()), s.idle(("other", b"x", EX, 1))
-    assert s.cache.clear("other") == [there.serial]
-    used, user = s.lock(key(b"y"))
-    assert s.cache.clear() == [here.serial]
-    s.cache.close()
-    assert not s.cache.store(used, user, 0)
-    assert not s.cache.entries
+    s.idle(key())
+    s.idle(key(space="other"))
+    used = s.lock(key(b"y", space="other"))
+    s.cache.leave("other")
+    assert not s.store(used)
+    assert not s.again(key(space="other"))
+    assert s.again(key())

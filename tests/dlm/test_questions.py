@@ -12,7 +12,6 @@ from dlm.arguments import MAX_NAME, MAX_VALUE_LIMIT
 from dlm.modes import EX, NL, PR
 from dlm.node import questions
 from dlm.node.handles import LOCKS_PER_NAME
-from dlm.node.private_names import WORD_AFTER_US
 from dlm.node.service import MAX_PROGRAM
 from dlm.table.messages import Kind
 from tests.dlm.bus import LEASE, MS, Bus
@@ -195,21 +194,22 @@ def test_a_closed_lockspace_stays_closed(bus: Bus, verb: str) -> None:
 
 
 @pytest.mark.parametrize("shared", [False, True])
-@pytest.mark.parametrize("reply", ["unlock", "in_use", None])
-def test_a_fresh_question_asks_whether_a_cached_lock_is_in_use(shared: bool, reply: str | None) -> None:
+@pytest.mark.parametrize("idle", [False, True])
+@pytest.mark.parametrize("verb", ["show", "show_fresh"])
+@pytest.mark.parametrize("node", [1, 2])
+def test_a_question_shows_a_cached_lock_only_if_it_is_in_use(
+    shared: bool, idle: bool, verb: str, node: int
+) -> None:
     bus = Bus()
     _, h = bus.lock(1, cache=True, blocking=True)
     if shared:
         bus.call(3, "unlock", h=bus.lock(3, mode=NL)[1])
     bus.run()
-    assert ask(bus, 2)["holders"][0]["cached"]
-    rid = bus.call(2, "show_fresh", name=b"R")
-    bus.advance(WORD_AFTER_US // 2)
-    assert [data for _, kind, data in bus[1].pushes if kind == "blocking"] == [{"h": h, "mode": NL}]
-    if reply:
-        bus.call(1, reply, h=h)
-    row = answer(bus, rid)
-    assert row == "unknown" if reply == "unlock" else not row["holders"][0]["cached"]
+    if idle:
+        bus.end_use(1, h)
+    row = ask(bus, node, verb)
+    assert row == "unknown" if idle else not row["holders"][0]["cached"]
+    assert not bus[1].pushes
 
 
 @pytest.mark.parametrize("seed", range(12))

@@ -1,5 +1,5 @@
-"""Locks that their clients may have idle: tries wait for their word, the search for deadlocks leaves them out until
-then, and each has a block of fence numbers for itself (dlm/tries.py, K14).
+"""Cached locks in the table: a try waits until their node has looked at them, the search for deadlocks leaves them
+out until then, and each has a block of fence numbers for itself (dlm/table/cached_locks.py, K14).
 """
 
 from __future__ import annotations
@@ -9,10 +9,9 @@ from typing import Any
 import pytest
 
 from dlm.modes import EX, NL, PR, PW
-from dlm.node.private_names import WORD_AFTER_US
 from dlm.table.directory import FENCE_BLOCK, FenceReserve, Placement
 from dlm.table.messages import key_of
-from tests.dlm.bus import LEASE, MS, Bus
+from tests.dlm.bus import LEASE, Bus
 from tests.dlm.scene import A, B, Scene
 
 CACHED: dict[str, Any] = {"cache": True, "blocking": True, "fences": 16}
@@ -42,42 +41,28 @@ def other(form: str) -> dict[str, int]:
     return {"node": 1, "session": 2} if form == "private" else {"node": 2, "session": 1}
 
 
-def word(bus: Bus, verb: str, h: int, node: int = 1) -> None:
-    bus.call(node, verb, h=h)
+def unlock(bus: Bus, h: int) -> None:
+    bus.call(1, "unlock", h=h)
     bus.run()
 
 
-def told(bus: Bus, h: int, node: int = 1) -> list[int]:
-    """Modes of the blocking callbacks of a handle."""
-    return [data["mode"] for _, kind, data in bus[node].pushes if kind == "blocking" and data["h"] == h]
+def deliver(bus: Bus) -> None:
+    """All have the requests, but no node has had a turn to look at its idle pages."""
+    bus.sequence()
+    bus.deliver()
 
 
 @pytest.mark.parametrize("form", FORMS)
-@pytest.mark.parametrize(("says", "outcome"), [("unlock", "granted"), ("in_use", "again")])
-def test_a_try_of_a_cached_lock_waits_for_the_word_of_its_client(form: str, says: str, outcome: str) -> None:
+@pytest.mark.parametrize("idle", [True, False])
+def test_a_try_gets_a_cached_lock_if_that_is_idle(form: str, idle: bool) -> None:
     bus = bus_with(form)
     _, h = held(bus)
+    if idle:
+        bus.end_use(1, h)
     asked, _ = bus.lock(**other(form), noqueue=True)
     bus.run()
-    assert bus.result(asked) is None
-    assert told(bus, h) == [EX]
-    word(bus, says, h)
-    assert bus.granted(asked) if outcome == "granted" else bus.result(asked) == outcome
+    assert bus.granted(asked) if idle else bus.result(asked) == "again"
     assert bus[1].table.names[KEY].placement is (Placement.PRIVATE if form == "private" else Placement.SHARED)
-
-
-@pytest.mark.parametrize("form", FORMS)
-def test_a_client_that_does_not_say_so_has_it_in_use(form: str) -> None:
-    bus = bus_with(form)
-    held(bus)
-    asked, _ = bus.lock(**other(form), noqueue=True)
-    bus.advance(WORD_AFTER_US - 100 * MS)
-    assert bus.result(asked) is None
-    bus.advance(300 * MS)
-    assert bus.result(asked) == "again"
-    again, _ = bus.lock(**other(form), noqueue=True)
-    bus.run()
-    assert bus.result(again) == "again", "the word is asked for once"
 
 
 @pytest.mark.parametrize("form", FORMS)
@@ -92,12 +77,10 @@ def test_a_try_that_meets_an_ordinary_lock_is_refused_at_once(form: str) -> None
 def test_a_try_is_refused_when_one_of_two_readers_is_in_use() -> None:
     bus = bus_with("shared")
     _, one = held(bus, 1, PR)
-    _, two = held(bus, 3, PR)
+    held(bus, 3, PR)
+    bus.end_use(1, one)
     asked, _ = bus.lock(2, noqueue=True)
     bus.run()
-    word(bus, "unlock", one)
-    assert bus.result(asked) is None
-    word(bus, "in_use", two, 3)
     assert bus.result(asked) == "again"
 
 
@@ -107,59 +90,56 @@ def test_tries_behind_each_other_have_the_outcome_that_they_would_have_without_t
     reader, _ = bus.lock(2, mode=PR, noqueue=True)
     second, _ = bus.lock(3, mode=PR, noqueue=True)
     writer, _ = bus.lock(3, mode=EX, noqueue=True)
-    bus.run()
+    deliver(bus)
     assert bus.result(writer) == "again"
-    word(bus, "unlock", h)
+    bus.end_use(1, h)
+    bus.run()
     assert bus.granted(reader)
     assert bus.granted(second)
 
 
 def test_a_refused_try_holds_nobody_back() -> None:
     bus = bus_with("shared")
-    _, h = held(bus, mode=PW)
+    held(bus, mode=PW)
     tried, _ = bus.lock(2, mode=EX, noqueue=True)
     behind, _ = bus.lock(3, mode=1)  # CR, behind the try
-    bus.run()
+    deliver(bus)
     assert bus.result(behind) is None
-    word(bus, "in_use", h)
+    bus.run()
     assert bus.result(tried) == "again"
     assert bus.granted(behind)
 
 
-def test_a_conversion_that_is_only_tried_waits_for_the_word_too() -> None:
+@pytest.mark.parametrize("node", [1, 2])
+@pytest.mark.parametrize("idle", [True, False])
+def test_a_conversion_that_is_only_tried_gets_past_an_idle_lock(node: int, idle: bool) -> None:
     bus = bus_with("shared")
     _, h = held(bus, mode=PR)
-    _, mine = bus.lock(2, mode=PR)
+    _, mine = bus.lock(node, mode=PR)
     bus.run()
-    for says, outcome in (("in_use", "again"), ("unlock", "granted")):
-        asked = bus.call(2, "convert", h=mine, mode=EX, noqueue=True)
-        bus.run()
-        if says == "in_use":
-            assert bus.result(asked) is None
-        word(bus, says, h)
-        if outcome == "again":
-            assert bus.result(asked) == "again"
-    last = bus.call(2, "convert", h=mine, mode=EX, noqueue=True)
+    if idle:
+        bus.end_use(1, h)
+    asked = bus.call(node, "convert", h=mine, mode=EX, noqueue=True)
     bus.run()
-    assert bus.granted(last)
+    assert bus.granted(asked) if idle else bus.result(asked) == "again"
 
 
-@pytest.mark.parametrize(("says", "outcome"), [("unlock", "granted"), ("in_use", "again")])
+@pytest.mark.parametrize("idle", [True, False])
 @pytest.mark.parametrize("form", FORMS)
-def test_a_multi_lock_that_is_only_tried_waits_for_the_word_too(form: str, says: str, outcome: str) -> None:
+def test_a_multi_lock_that_is_only_tried_gets_past_an_idle_lock(form: str, idle: bool) -> None:
     bus = bus_with(form)
     _, h = held(bus)
+    if idle:
+        bus.end_use(1, h)
     who = other(form)
     asked, _ = bus.lock_all(who["node"], b"Q", b"R", session=who["session"], noqueue=True)
     bus.run()
-    assert bus.result(asked) is None
-    word(bus, says, h)
-    assert bus.granted(asked) if outcome == "granted" else bus.result(asked) == outcome
+    assert bus.granted(asked) if idle else bus.result(asked) == "again"
 
 
 def test_a_multi_lock_is_refused_if_another_of_its_names_is_in_use() -> None:
     bus = bus_with("shared")
-    held(bus)
+    bus.end_use(1, held(bus)[1])
     bus.lock(3, b"Q")
     bus.run()
     asked, _ = bus.lock_all(2, b"Q", b"R", noqueue=True)
@@ -167,28 +147,25 @@ def test_a_multi_lock_is_refused_if_another_of_its_names_is_in_use() -> None:
     assert bus.result(asked) == "again"
 
 
-def test_the_word_of_a_cached_lock_is_wanted_once_and_a_conversion_gives_it() -> None:
+def test_in_use_is_sent_once_also_for_a_conversion() -> None:
     bus = bus_with("shared")
     _, h = held(bus, mode=PR)
     asked, _ = bus.lock(2, noqueue=True)
-    bus.run()
+    deliver(bus)
     sent = bus.submitted
     bus.call(1, "convert", h=h, mode=PR, blocking=True)
     bus.run()
     assert bus.result(asked) == "again"
     assert bus.submitted == sent + 2
-    word(bus, "in_use", h)
-    assert bus.submitted == sent + 2
 
 
-def test_the_word_survives_a_view_in_which_the_node_was_not_primary() -> None:
+def test_a_try_is_answered_after_a_view_in_which_the_node_was_not_primary() -> None:
     bus = bus_with("shared")
-    _, h = held(bus)
+    held(bus)
     asked, _ = bus.lock(2, noqueue=True)
-    bus.run()
+    deliver(bus)
     bus.view([1], primary=False)
     bus.view([2], primary=False)
-    bus.call(1, "in_use", h=h)
     bus.view([1, 2, 3])
     bus.advance(LEASE)
     assert bus.result(asked) == "again"
@@ -201,11 +178,10 @@ def test_a_lock_that_may_be_idle_makes_no_circle() -> None:
     s = Scene(b"AB")
     _, idle = s.lock("a", A, **CACHED)
     _, used = s.lock("b", B)
-    waits = s.lock("b", A)
+    s.bus.end_use(1, idle)
     back = s.lock("a", B)
-    assert s.result(back) is None, "b waits for what a may have idle"
+    waits = s.lock("b", A)
     assert s.found == {0}
-    s.unlock("a", idle)
     assert s.result(waits) == "granted"
     s.unlock("b", used)
     assert s.result(back) == "granted"
@@ -213,34 +189,24 @@ def test_a_lock_that_may_be_idle_makes_no_circle() -> None:
 
 def test_a_circle_is_found_when_the_lock_turns_out_to_be_in_use() -> None:
     s = Scene(b"AB")
-    _, h = s.lock("a", A, **CACHED)
+    s.lock("a", A, **CACHED)
     s.lock("b", B)
-    first = s.lock("b", A)
-    last = s.lock("a", B)
-    word(s.bus, "in_use", h)
+    first = s.send("b", A)
+    deliver(s.bus)
+    last = s.send("a", B)
+    deliver(s.bus)
+    assert s.found == {0}
+    s.bus.run()
     assert s.result(last) == "deadlock"
     assert s.cycle(last) == [(b"B", 1, None, "EX"), (b"A", 2, None, "EX")]
     assert s.result(first) is None
     assert s.found == {1}
 
 
-def test_a_circle_is_found_although_the_client_is_silent() -> None:
-    s = Scene(b"AB")
-    s.lock("a", A, **CACHED)
-    s.lock("b", B)
-    s.lock("b", A)
-    last = s.lock("a", B)
-    s.bus.advance(WORD_AFTER_US + 200 * MS)
-    assert s.result(last) == "deadlock"
-
-
 def test_who_waits_for_its_own_cached_lock_in_a_private_name_is_refused_when_that_is_in_use() -> None:
     bus = Bus(2)
-    _, h = held(bus, owner=7)
+    held(bus, owner=7)
     asked, _ = bus.lock(1, owner=7)
-    bus.run()
-    assert bus.result(asked) is None
-    word(bus, "in_use", h)
     assert bus.result(asked) == "deadlock"
 
 
@@ -278,7 +244,7 @@ def test_the_block_of_a_waiter_is_taken_at_its_grant() -> None:
     first, waiting = bus.lock(2, **CACHED)
     second, _ = bus.lock(3)
     bus.run()
-    word(bus, "unlock", h)
+    unlock(bus, h)
     bus.call(2, "unlock", h=waiting)
     bus.run()
     assert block(bus, second)[0] == block(bus, first)[-1] + 1
@@ -296,7 +262,7 @@ def test_a_joiner_and_a_new_view_go_on_above_the_block() -> None:
     third, _ = bus.lock(3, b"S", PR, **CACHED)
     bus.run()
     assert block(bus, third)[0] > block(bus, after)[-1]
-    word(bus, "unlock", h)
+    unlock(bus, h)
     last, _ = bus.lock(3)
     bus.run()
     assert block(bus, last)[0] > block(bus, rid)[-1]
@@ -367,9 +333,9 @@ def test_a_conversion_is_not_cached() -> None:
     assert bus.result(bus.call(1, "convert", h=h, mode=PR, blocking=True, cache=True)) == "invalid"
 
 
-def test_people_see_that_a_lock_is_cached_until_it_is_said_to_be_in_use() -> None:
+def test_another_nodes_table_has_a_lock_as_cached_until_somebody_wants_it() -> None:
     bus = bus_with("shared")
-    _, h = held(bus)
+    held(bus)
 
     def row() -> dict[str, Any]:
         answer: Any = bus.result(bus.call(2, "show", name=b"R", local=True))
@@ -378,5 +344,4 @@ def test_people_see_that_a_lock_is_cached_until_it_is_said_to_be_in_use() -> Non
     assert row()["cached"]
     bus.lock(2)
     bus.run()
-    word(bus, "in_use", h)
     assert not row()["cached"]

@@ -12,8 +12,10 @@ from typing import Any
 import pytest
 
 import dlm
+from dlm import idle_page
 from tests.dlm_client.three import Three
 from vsync.errors import NotConnected, RequestFailed
+from vsync.service import SharedMemory
 
 PENDING = object()
 HOUR_US = 3_600_000_000
@@ -33,6 +35,7 @@ class FakeChannel:
 
     PENDING = PENDING
     local = False
+    shared: SharedMemory | None = None
 
     def __init__(self) -> None:
         self.welcome: Mapping[str, Any] = {"session": 7, "node": {"id": 1, "name": "a", "incarnation": 5}}
@@ -153,6 +156,20 @@ class FakeChannel:
             future.set_exception(result)
         else:
             future.set_result(result)
+
+
+class CachingChannel(FakeChannel):
+    """Lets the client cache each lock that it wants to, with as many fences as it asks for."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.shared = SharedMemory()
+        self._fences = itertools.count(1 << 32, 2048)
+
+    def grant(self, args: Mapping[str, Any]) -> dict[str, Any]:
+        if args.get("cache"):
+            idle_page.offer(self.shared, args["h"])
+        return {**super().grant(args), "fences": args.get("fences", 1)}
 
 
 class InThread(threading.Thread):

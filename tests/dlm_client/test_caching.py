@@ -9,26 +9,16 @@ from typing import Any
 import pytest
 
 import dlm
-from dlm import Flag, Mode
-from dlm.node.private_names import WORD_AFTER_US
-from dlm.session.deadline import TRY_PATIENCE_S
-from dlm.session.lock_cache import LockCache
+from dlm import Flag, Mode, idle_page
+from tests.dlm_client.conftest import CachingChannel
 from tests.vsync.support import until
 
 BLOCK = 16
 
 
 @pytest.fixture
-def channel(channel: Any) -> Any:
-    """Grants come with as many fences as were asked for."""
-    numbers = iter(range(1 << 32, 1 << 40, 2 * 1024))
-    plain = channel.grant
-
-    def grant(args: dict[str, Any]) -> dict[str, Any]:
-        return {**plain(args), "fence": next(numbers), "fences": args.get("fences", 1)}
-
-    channel.script["lock"] = grant
-    return channel
+def channel() -> CachingChannel:
+    return CachingChannel()
 
 
 def twice(locks: dlm.Client, **more: Any) -> dlm.Held:
@@ -63,35 +53,42 @@ def test_when_the_block_is_used_up_the_lock_is_asked_for_anew(channel: Any, lock
     for _ in range(BLOCK + 1):
         with locks.lock("x", cache=True) as held:
             fences.append(held.fence)
-    assert channel.verbs() == ["lock", "unlock", "lock"]
+    assert channel.verbs() == ["lock", "lock"]
     assert channel.last("lock")["fences"] == 2 * BLOCK
     assert fences == sorted(set(fences))
 
 
-def test_by_default_nothing_is_kept(channel: Any, locks: dlm.Client) -> None:
-    locks.acquire("x").release()
-    locks.acquire("x").release()
-    assert channel.verbs() == ["lock", "unlock"] * 2
+def test_by_default_a_repeated_request_leaves_it_to_the_node(channel: Any, locks: dlm.Client) -> None:
+    for _ in range(5):
+        locks.acquire("x").release()
+    assert channel.verbs() == ["lock", "unlock", "lock"]
+    assert [args.get("cache") for _, args in channel.sent] == [None, None, "private"]
+
+
+@pytest.mark.parametrize("cache", [None, True])
+def test_without_shared_memory_nothing_is_cached(channel: Any, cache: bool | None) -> None:
+    channel.shared = None
+    with dlm.Client.over(channel, clock_us=lambda: channel.now) as locks:
+        for _ in range(3):
+            locks.acquire("x", cache=cache).release()
+    assert channel.verbs() == ["lock", "unlock"] * 3
     assert "cache" not in channel.last("lock")
 
 
-def test_an_idle_lock_is_given_back_when_it_is_in_the_way(channel: Any, locks: dlm.Client) -> None:
+def test_an_idle_lock_is_taken_back_without_the_client(channel: Any, locks: dlm.Client) -> None:
     held = locks.acquire("x", cache=True)
     held.release()
-    channel.push("blocking", h=held.serial, mode=5)
-    assert channel.verbs() == ["lock", "unlock"]
-    assert channel.last("unlock")["h"] == held.serial
+    assert idle_page.take_back(channel.shared, held.serial)
     assert locks.acquire("x", cache=True).serial != held.serial
+    assert channel.verbs() == ["lock", "lock"]
 
 
-def test_a_lock_in_use_is_said_to_be_so_and_given_back_at_its_release(channel: Any, locks: dlm.Client) -> None:
+def test_a_lock_that_the_node_finds_in_use_is_given_back_at_its_release(channel: Any, locks: dlm.Client) -> None:
     held = twice(locks)
-    for _ in range(2):
-        channel.push("blocking", h=held.serial, mode=5)
-    assert channel.verbs() == ["lock", "in_use"]
+    assert not idle_page.take_back(channel.shared, held.serial)
     assert held.valid
     held.release()
-    assert channel.verbs() == ["lock", "in_use", "unlock"]
+    assert channel.verbs() == ["lock", "unlock"]
 
 
 def test_the_holder_is_told_as_ever(channel: Any, locks: dlm.Client) -> None:
@@ -108,6 +105,7 @@ def test_what_others_have_to_know_goes_to_the_daemon(channel: Any, locks: dlm.Cl
     if how == "write":
         held.value = b"v"
     if how == "convert":
+        channel.script["convert"] = lambda args: {**channel.grant(args), "fence": 1 << 32}
         held.convert(Mode.PR)
         assert held.fence == (1 << 32) + 1, "a conversion downwards keeps the number, whatever the grant had"
     held.release(wait=how == "wait", invalidate=how == "invalidate")
@@ -142,7 +140,7 @@ def test_a_lock_that_is_lost_in_use_is_told_and_not_kept(channel: Any, locks: dl
     with pytest.raises(dlm.LockLost):
         held.release()
     assert channel.verbs()[-1] == "unlock"
-    assert not locks.session.cache.locks.entries
+    assert all(entry.dropped for entry in locks.session.cache.locks._slots.values())
 
 
 @pytest.mark.parametrize("page", [(1, 0), (2, 1 << 60)])
@@ -171,26 +169,6 @@ def test_a_release_outside_of_the_lease_is_no_idle_lock(channel: Any, locks: dlm
         held.release()
     channel.page = good
     assert channel.verbs() == ["lock", "unlock"]
-
-
-def test_a_request_of_another_kind_finds_no_own_idle_lock_in_its_way(channel: Any, locks: dlm.Client) -> None:
-    def grant_all(args: dict[str, Any]) -> dict[str, Any]:
-        rows = enumerate(args["locks"], args["h"])
-        return {"locks": [{"h": h, **channel.grant({"mode": mode})} for h, (_, mode) in rows]}
-
-    channel.script["lock_all"] = grant_all
-    for ask in (
-        lambda: locks.acquire("x", Mode.PR, cache=True),
-        lambda: locks.acquire("x"),
-        lambda: locks.acquire_all("x", "y"),
-        lambda: locks.try_lock("x"),
-    ):
-        held = locks.acquire("x", cache=True)
-        held.release()
-        channel.sent.clear()
-        other: Any = ask()
-        assert channel.sent[0] == ("unlock", {"h": held.serial})
-        other.release(wait=True)
 
 
 def test_a_lock_belongs_to_its_thread_and_a_transaction_keeps_none(
@@ -229,15 +207,14 @@ def test_a_handle_released_by_two_threads_is_released_once(locks: dlm.Client, in
         assert refused == 1
 
 
-def test_closing_gives_back_what_is_idle_first(channel: Any, locks: dlm.Client) -> None:
+def test_closing_leaves_what_is_idle_to_the_node(channel: Any, locks: dlm.Client) -> None:
     held = locks.acquire("x", cache=True)
     for name in "yz":
         locks.acquire(name, cache=True).release()
     used = locks.acquire("w", cache=True)
     held.release()
     locks.close()
-    assert channel.verbs()[4:] == ["unlock_all"]
-    assert {row["h"] for row in channel.last("unlock_all")["locks"]} == {1, 2, 3}
+    assert [idle_page.is_idle(channel.shared, h) for h in (1, 2, 3, 4)] == [True, True, True, False]
     assert used.lost_reason == "session_closed"
     with pytest.raises(dlm.NotConnected):
         locks.acquire("x", cache=True)
@@ -246,7 +223,6 @@ def test_closing_gives_back_what_is_idle_first(channel: Any, locks: dlm.Client) 
 def test_a_lost_session_leaves_nothing_to_take(channel: Any, locks: dlm.Client) -> None:
     locks.acquire("x", cache=True).release()
     channel.end("the daemon has gone")
-    assert not locks.session.cache.locks.idle
     with pytest.raises(dlm.NotConnected):
         locks.acquire("x", cache=True)
 
@@ -260,10 +236,10 @@ def test_a_lockspace_that_is_closed_keeps_nothing(channel: Any, locks: dlm.Clien
     locks.acquire("x", cache=True).release()
     channel.sent.clear()
     other.close()
-    assert channel.verbs() == ["unlock", "space_close"]
+    assert channel.verbs() == ["space_close"]
     with pytest.raises(dlm.LockLost):
         used.release()
-    assert [entry.key[0] for entry in locks.session.cache.locks.entries.values()] == ["default"]
+    assert [key[0] for key, entry in locks.session.cache.locks.idle.items() if not entry.ending] == ["default"]
 
 
 def test_a_child_of_the_process_has_nothing_of_it(locks: dlm.Client) -> None:
@@ -283,38 +259,6 @@ def test_a_child_of_the_process_has_nothing_of_it(locks: dlm.Client) -> None:
     held.release()
 
 
-def test_what_is_idle_for_long_is_given_back_and_then_no_thread_is_left(
-    channel: Any, locks: dlm.Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    kept: LockCache = locks.session.cache
-    monkeypatch.setattr(kept.locks, "patience", 20_000)
-    before = set(threading.enumerate())
-
-    def workers() -> list[threading.Thread]:
-        return [t for t in set(threading.enumerate()) - before if t.name == "dlm-cache" and t.is_alive()]
-
-    held = locks.acquire("x", cache=True)
-    held.release()
-    thread = until(workers)[0]
-    channel.now += 19_999
-    thread.join(0.1)
-    assert channel.verbs() == ["lock"]
-    channel.now += 1
-    channel.wait_sent("unlock")
-    thread.join(20)
-    assert not thread.is_alive()
-    locks.acquire("x", cache=True).release()
-    until(workers)
-
-
-def test_there_is_a_limit_of_idle_locks(channel: Any, locks: dlm.Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(locks.session.cache.locks, "limit", 2)
-    for name in "abc":
-        locks.acquire(name, cache=True).release()
-    assert channel.verbs() == ["lock"] * 3 + ["unlock"]
-    assert channel.last("unlock")["h"] == 1
-
-
 def test_who_waits_for_the_end_of_a_handle_hears_of_it(locks: dlm.Client, in_thread: Any) -> None:
     held = twice(locks)
     waiting = in_thread(lambda: held.lost.wait(20))
@@ -328,7 +272,7 @@ def test_a_request_that_fails_leaves_nothing(channel: Any, locks: dlm.Client, re
     assert locks.try_lock("x") is None
     with pytest.raises(dlm.LockTimeout):
         locks.acquire("x", timeout=0, cache=True)
-    assert not locks.session.cache.locks.entries
+    assert all(entry.dropped for entry in locks.session.cache.locks._slots.values())
 
 
 def test_an_interrupt_leaves_no_lock_behind(
@@ -369,12 +313,8 @@ def test_a_reentrant_lock_can_be_kept(channel: Any, locks: dlm.Client) -> None:
     assert channel.verbs() == ["lock"]
 
 
-def test_a_try_has_more_patience_than_the_daemon_with_a_silent_holder() -> None:
-    assert TRY_PATIENCE_S * 1e6 > 2 * WORD_AFTER_US
-
-
 def test_threads_never_share_a_use(channel: Any, locks: dlm.Client, in_thread: Any) -> None:
-    """Callbacks fall between the uses of four threads; a lock that was given back is never in use."""
+    """The node looks between the uses of four threads; a lock that was given back is never in use."""
     guard = threading.Lock()
     used: dict[int, int] = {}  # serial: by how many
     gone: set[int] = set()
@@ -405,8 +345,9 @@ def test_threads_never_share_a_use(channel: Any, locks: dlm.Client, in_thread: A
 
     def call_back() -> None:
         while not over.is_set():
-            for serial in list(locks.session.cache.locks.entries):
-                channel.push("blocking", h=serial, mode=5)
+            for serial in idle_page.occupants(channel.shared):
+                if idle_page.take_back(channel.shared, serial):
+                    unlock({"h": serial})
                 over.wait(0.001)
 
     caller = in_thread(call_back)

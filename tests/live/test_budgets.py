@@ -8,7 +8,6 @@ these make to built-in ones; versions of Python differ a little in them, so the 
 from __future__ import annotations
 
 import gc
-import itertools
 import sys
 from collections import deque
 from collections.abc import Callable
@@ -23,7 +22,7 @@ import pytest
 import dlm
 import vsync
 from dlm.node.service import DlmService
-from tests.dlm_client.conftest import FakeChannel
+from tests.dlm_client.conftest import CachingChannel
 from tests.live.cores import Cores
 from tests.vsync.engine.harness import Talk
 from vsync.client.events import messages_of
@@ -194,11 +193,7 @@ def test_steps_of_a_message_among_many() -> None:
 
 def client_pairs(count: int, cache: bool) -> Callable[[], None]:
     """So many pairs of a program, at its side of the session."""
-    channel, fences = FakeChannel(), itertools.count(1 << 32, 4096)
-    plain = channel.script["lock"]
-    channel.script["lock"] = lambda args: {
-        **plain(args), "fence": next(fences), "fences": args.get("fences", 1)
-    }  # fmt: skip
+    channel = CachingChannel()
     locks = dlm.Client.over(channel, clock_us=lambda: channel.now)
 
     def act() -> None:

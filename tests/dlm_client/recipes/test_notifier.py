@@ -25,6 +25,7 @@ class Groups:
     """A channel that knows groups only. ``answers`` are given to requests in turn; ``None``: when told."""
 
     local = False
+    shared = None
 
     def __init__(self) -> None:
         self.welcome: Mapping[str, Any] = {"session": 7, "node": {"id": 1}}

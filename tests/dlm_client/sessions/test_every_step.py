@@ -30,6 +30,7 @@ def cached(locks, kept):
 
 
 def acquire_and_release(locks, kept):
+    """Its request is a repeated one, so the lock is cached by default."""
     kept.append(locks.acquire("x", timeout=LONG_S))
     kept[0].release()
 
@@ -106,7 +107,7 @@ def test_19_an_exception_at_every_step(host, work, stride):
     assert where is None, "interrupts leave something that makes each call longer"
     assert step > 500
     assert_all_free(locks, other, "the last step")
-    until(lambda: not locks.session.cache.locks.entries, "an empty cache")
+    until(lambda: not other.session.channel.call("dlm", "stats", {})["handles"], "a node without handles")
 
 
 @pytest.mark.parametrize("stride", [197, pytest.param(1, marks=pytest.mark.long)])
