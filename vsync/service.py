@@ -16,7 +16,9 @@ from typing import Any, Protocol
 from vsync.errors import RequestFailed
 from vsync.types import ClusterConfig, Member, View
 
-__all__ = ["SHARED_WORDS", "Credentials", "Host", "Kill", "Service", "SharedMemory", "Spawn", "complete"]
+__all__ = [
+    "SHARED_WORDS", "Credentials", "Host", "Kill", "Service", "SharedMemory", "Spawn", "complete", "overriding",
+]  # fmt: skip
 
 SHARED_WORDS = 2048
 
@@ -232,6 +234,11 @@ def complete(service: Any) -> Service:
         if not name.startswith("_") and hasattr(service, name):
             setattr(whole, name, getattr(service, name))
     return whole
+
+
+def overriding(services: Sequence[Service], method: str) -> list[Service]:
+    """Return the services that have their own version of this method. The others need not be called."""
+    return [s for s in services if getattr(getattr(s, method), "__func__", None) is not getattr(Service, method)]
 
 
 @dataclass(slots=True)

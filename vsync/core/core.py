@@ -21,14 +21,15 @@ from vsync.errors import Backpressure, MessageTooLarge, RequestFailed
 from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import node_list_of
 from vsync.quorum.policy import MemberFlags, cluster_id_of, voter_set_of
-from vsync.ring import Configuration, Deliver, Engine, Install, LogEvent, Persist, Send, State, Stopped
+from vsync.ring import Configuration, Deliver, Engine, Install, LogEvent, Persist, Send, Stopped
 from vsync.ring.outputs import Outdated, SendOnce, StoreLease, UpdatePeers
 from vsync.ring.state_record import PendingView
-from vsync.service import Credentials, Kill, Service, Spawn, complete
+from vsync.ring.states import OPERATIONAL, STOPPED
+from vsync.service import Credentials, Kill, Service, Spawn, complete, overriding
 from vsync.services.groups import GroupService
 from vsync.services.nodes import NodesService
 from vsync.services.status import StatusService
-from vsync.types import ClusterConfig, Member, View, position
+from vsync.types import INDEX_BITS, ClusterConfig, Member, View
 
 __all__ = ["Core", "CoreOutput", "Push", "Reply", "StoreIncarnation", "WriteRecording"]
 
@@ -111,6 +112,8 @@ class Core:
         self._by_tag = {s.tag: s for s in self.services}
         if len(self.by_name) <= len(self.services) or len(self._by_tag) < len(self.services):
             raise ValueError("two services have the same name or tag")
+        self._on_token, self._on_fire = overriding(self.services, "token"), overriding(self.services, "fire")
+        self._timed = overriding(self.services, "next_deadline")
         rules = tuple(sorted((s.name, s.rule_version) for s in self.services))
         self.recorder = recorder
         make = Engine if recorder is None else partial(RecordedEngine, recorder)
@@ -158,7 +161,7 @@ class Core:
         self.now = now
         self.engine.fire(now)
         self._drain(now)
-        for service in self.services:
+        for service in self._on_fire:
             service.fire(now)
         self._drain(now)
 
@@ -169,7 +172,7 @@ class Core:
             return first  # at once, whatever the others say
         if self._leave_by is not None and (first is None or self._leave_by < first):
             first = self._leave_by
-        for service in self.services:
+        for service in self._timed:
             deadline = service.next_deadline()
             if deadline is not None and (first is None or deadline < first):
                 first = deadline
@@ -229,7 +232,7 @@ class Core:
     def leave(self, now: int) -> None:
         """Leave gracefully: services send their last messages, then the others are told. Ends with ``Stopped``."""
         self.now = now
-        if self._leave_by is None and self.engine.state is not State.STOPPED:
+        if self._leave_by is None and self.engine.state is not STOPPED:
             self._leave_by = now + LEAVE_PATIENCE
             for service in self.services:
                 service.leaving(now)
@@ -252,7 +255,7 @@ class Core:
 
     @property
     def lease_basis(self) -> int | None:
-        return self.engine.lease_basis if self.engine.state is State.OPERATIONAL else None
+        return self.engine.lease_basis if self.engine.state is OPERATIONAL else None
 
     @property
     def last_token(self) -> int:
@@ -260,7 +263,7 @@ class Core:
 
     @property
     def stable(self) -> int:
-        return position(self.engine.ring.stable + 1, 0)
+        return self.engine.ring.stable + 1 << INDEX_BITS
 
     def submit(self, payload: bytes, urgent: bool = False, safe: bool = False) -> None:
         if self.engine.queue and self._asking in self.sessions:
@@ -336,34 +339,36 @@ class Core:
 
     def _drain(self, now: int) -> None:
         """Hand the engine's outputs on, in order, until nothing more comes of it."""
+        engine = self.engine
         while True:
-            if self._tokens != self.engine.tokens and self.engine.state is State.OPERATIONAL:
-                self._tokens = self.engine.tokens
-                self._dispatch(self.engine.take_outputs(), now)
-                for service in self.services:
-                    service.token(now)
-            outputs = self.engine.take_outputs()
-            if not outputs:
+            visited = self._tokens != engine.tokens and engine.state is OPERATIONAL
+            if visited:
+                self._tokens = engine.tokens
+            elif not engine.outputs:
                 break
-            self._dispatch(outputs, now)
-        self._maybe_leave(now)
-
-    def _dispatch(self, outputs: Sequence[Any], now: int) -> None:
-        for output in outputs:
-            if type(output) is Deliver:
-                self._deliver(output, now)
-            elif type(output) is Install:
-                self._install(output.configuration, now)
-            elif type(output) is Outdated:
-                self._outdated = output
-            else:
-                self._out.append(output)
+            for output in engine.take_outputs():
+                if type(output) is Send:
+                    self._out.append(output)
+                elif type(output) is Deliver:
+                    self._deliver(output, now)
+                elif isinstance(output, Install):
+                    self._install(output.configuration, now)
+                elif isinstance(output, Outdated):
+                    self._outdated = output
+                else:
+                    self._out.append(output)
+            if visited:
+                for service in self._on_token:
+                    service.token(now)
+        if self._leave_by is not None and (now >= self._leave_by or all(s.may_leave() for s in self.services)):
+            self._leave_by = None
+            engine.leave(now)
+            self._drain(now)
 
     def _deliver(self, packet: Deliver, now: int) -> None:
-        for index, message in enumerate(packet.messages):
-            service = self._by_tag.get(message[0]) if message else None
-            if service is not None:
-                service.deliver(packet.origin, position(packet.seq, index), message, packet.installing, now)
+        for position, message in enumerate(packet.messages, packet.seq << INDEX_BITS):
+            if message and message[0] in self._by_tag:
+                self._by_tag[message[0]].deliver(packet.origin, position, message, packet.installing, now)
 
     def _install(self, c: Configuration, now: int) -> None:
         view = as_view(c)
@@ -448,9 +453,3 @@ class Core:
         others = ", ".join(f"{p.name} ({p.addresses[0]})" for p in self.config.peers if p.node != self.me.node)
         why = f"no ring with {others}: they are not running or not reachable, or refuse this node (see their logs)"
         self.event("alone", why=why)
-
-    def _maybe_leave(self, now: int) -> None:
-        if self._leave_by is not None and (now >= self._leave_by or all(s.may_leave() for s in self.services)):
-            self._leave_by = None
-            self.engine.leave(now)
-            self._dispatch(self.engine.take_outputs(), now)

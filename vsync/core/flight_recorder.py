@@ -93,14 +93,18 @@ class RecordedEngine(Engine):
 
     def submit(self, payload: bytes, now: int, urgent: bool = False, safe: bool = False) -> None:
         self.recorder.input(self, (SUBMIT, now, payload, urgent, safe), len(payload))
-        super().submit(payload, now, urgent, safe)
+        Engine.submit(self, payload, now, urgent, safe)
+
+    def fire(self, now: int) -> None:
+        self.recorder.input(self, (FIRE, now))
+        Engine.fire(self, now)
 
     def take_incarnation(self, incarnation: int) -> None:
         super().take_incarnation(incarnation)
         self.recorder.begin(self)  # a recording is that of one member
 
     def take_outputs(self) -> list[Output]:
-        out, self._out = self._out, []  # not by way of ``super``: several times a frame
+        out, self.outputs = self.outputs, []  # not by way of ``super``: several times a frame
         if out:
             recorder = self.recorder
             recorder.records.append((OUT, len(out), digest(out)))
@@ -120,7 +124,7 @@ def _recorded(name: str) -> Callable[..., None]:
     return method
 
 
-for _name in INPUTS.keys() - {"receive", "submit"}:  # these two refer to messages, and come often
+for _name in INPUTS.keys() - {"receive", "submit", "fire"}:  # these come often
     setattr(RecordedEngine, _name, _recorded(_name))
 
 
@@ -156,7 +160,8 @@ class Recorder:
         """An input is about to be handled."""
         if self.used > self.full:
             self.checkpoint(engine)
-        self.add(record, size)
+        self.records.append(record)
+        self.used += size + RECORD_BYTES
 
     def add(self, record: tuple[Any, ...], size: int = 0) -> None:
         """One more record, which refers to ``size`` bytes."""
@@ -290,10 +295,10 @@ def digest(outputs: Iterable[Output]) -> int:
     """A number that tells one list of outputs from another. Of frames only the first ``HEAD`` bytes count."""
     code = 0
     for output in outputs:
-        if isinstance(output, Send):
+        if type(output) is Send:
             frame = output.frame
             code = crc32(frame[:HEAD], code * 31 + len(frame) + output.to[0] & 0xFFFFFFFF)
-        elif isinstance(output, Deliver):
+        elif type(output) is Deliver:
             numbers = output.seq + (output.origin.node << 16) + (len(output.messages) << 8) + output.installing
             code = code * 31 + numbers & 0xFFFFFFFF
         elif isinstance(output, Persist):

@@ -11,7 +11,7 @@ an unknown type raises ``TypeError``; a test captures engines in every state.
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from dataclasses import is_dataclass, replace
 from enum import Enum
 from types import ModuleType
@@ -88,6 +88,8 @@ def _copy(value: Any) -> Any:
         return cls([_copy(v) for v in value])
     if cls in (dict, Counter):
         return cls({k: _copy(v) for k, v in value.items()})
+    if cls is defaultdict:  # of counts
+        return value.copy()
     _known(cls)
     copied: Any = object.__new__(cls)
     for name, inner in _attributes(value):
@@ -104,7 +106,7 @@ def _attributes(value: Any) -> list[tuple[str, Any]]:
 
 _CONTAINERS: dict[type, str] = {list: "l", tuple: "t", deque: "q", set: "s", frozenset: "f"}
 _BY_TAG: dict[str, type] = {tag: cls for cls, tag in _CONTAINERS.items()}
-_MAPPINGS: dict[str, type] = {"d": dict, "c": Counter}
+_MAPPINGS: dict[str, Any] = {"d": dict, "c": Counter, "z": lambda counts: defaultdict(int, counts)}
 
 
 def encode(value: Any) -> Any:
@@ -118,8 +120,8 @@ def encode(value: Any) -> Any:
     if cls in _CONTAINERS:
         ordered = sorted(value) if cls in (set, frozenset) else value
         return [_CONTAINERS[cls], [encode(v) for v in ordered]]
-    if cls in (dict, Counter):
-        tag = "d" if cls is dict else "c"
+    if cls in (dict, Counter, defaultdict):
+        tag = {dict: "d", Counter: "c", defaultdict: "z"}[cls]
         return [tag, [[encode(k), encode(v)] for k, v in value.items()]]
     if isinstance(value, Enum):
         return ["e", _known(cls), value.name]

@@ -17,6 +17,7 @@ Not thread-safe: one thread calls all methods.
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import lru_cache
 from typing import Any
 
 from vsync.errors import Backpressure, FrameError, MessageTooLarge
@@ -25,11 +26,24 @@ from vsync.ring.engine_state import DELIVERIES, NOTE_EVERY, EngineState, Gatheri
 from vsync.ring.membership import admission, commit, gather, merge_detect, node_lists, outdated
 from vsync.ring.ordering import delivery, token_hold, token_visit
 from vsync.ring.outputs import Output, Stopped
-from vsync.ring.states import Reason, State, Timer
+from vsync.ring.states import (
+    HOLD_TIMER,
+    OPERATIONAL,
+    RECOVERY,
+    RETRANSMIT_TIMER,
+    STOPPED,
+    TOKEN_TIMER,
+    Reason,
+    State,
+    Timer,
+)
 from vsync.types import MAX_MESSAGE, Member, RingId, VoterSet, VoterSets
 from vsync.wire.frames import (
+    DATA,
+    HEADER_SIZE,
+    SAFE,
+    TOKEN,
     FrameType,
-    PacketFlag,
     claimed_sender,
     decode_data,
     decode_header,
@@ -43,6 +57,8 @@ __all__ = ["Engine"]
 
 MAX_LARGE = 64  #: waiting messages beyond which no message larger than a packet is accepted, to limit the memory
 REFUSED = 8  #: refusals that the status shows
+
+_read_header = lru_cache(maxsize=1024)(decode_header)  # a member sends the same few headers again and again
 
 
 class Engine(EngineState):
@@ -67,18 +83,20 @@ class Engine(EngineState):
     def receive(self, frame: bytes, now: int) -> None:
         """Handle a frame. Read the clock for ``now`` after receiving it, not before. Never raises."""
         self._at(now)
-        if self.state is not State.STOPPED:
+        if self.state is not STOPPED:
             self._handle(frame, now)
-            self._run(now)
+            if self._self:
+                self._run(now)
 
     def fire(self, now: int) -> None:
         """Act on the timers that are due. Harmless if none is."""
         self._at(now)
-        for _, _, timer in sorted((at, timer.name, timer) for timer, at in self.timers.items() if at <= now):
+        for _, _, timer in sorted([(at, timer._name_, timer) for timer, at in self.timers.items() if at <= now]):
             if self.timers.get(timer, now + 1) <= now:  # acting on an earlier one may have stopped or moved it
                 del self.timers[timer]
                 self._expired(timer, now)
-        self._run(now)
+        if self._self:
+            self._run(now)
 
     def submit(self, payload: bytes, now: int, urgent: bool = False, safe: bool = False) -> None:
         """Multicast ``payload`` in agreed order. It is delivered to this node, too.
@@ -91,19 +109,19 @@ class Engine(EngineState):
         ``MAX_MESSAGE`` bytes.
         """
         self._at(now)
-        if len(payload) > MAX_MESSAGE:
-            raise MessageTooLarge(f"message of {len(payload)} bytes; the limit is {MAX_MESSAGE}")
-        entry = (int(PacketFlag.SAFE) if safe else 0, payload)
+        size = len(payload)
+        if size > MAX_MESSAGE:
+            raise MessageTooLarge(f"message of {size} bytes; the limit is {MAX_MESSAGE}")
+        entry = (SAFE if safe else 0, payload)
         if urgent:
             self.queue.appendleft(entry)
         elif len(self.queue) >= self.config.send_queue:
             raise Backpressure(f"{len(self.queue)} messages wait for the token")
-        elif len(payload) > self.config.packet_bytes and len(self.queue) >= MAX_LARGE:
+        elif size > self.config.packet_bytes and len(self.queue) >= MAX_LARGE:
             raise Backpressure(f"{len(self.queue)} messages wait for the token, too many to take in a large one")
         else:
             self.queue.append(entry)
         token_visit.wake(self, now)
-        self._run(now)
 
     def peer_gone(self, node: int, evidence: str, now: int) -> None:
         """The transport reports that the process of this node has ended: its connections are refused."""
@@ -114,28 +132,28 @@ class Engine(EngineState):
     def leave(self, now: int) -> None:
         """Leave the ring. The other members are told, so they form a new ring at once. Ends with ``Stopped``."""
         self._at(now)
-        if self.state is not State.STOPPED:
+        if self.state is not STOPPED:
             gather.send_leave(self)
-            self.enter(State.STOPPED)
+            self.enter(STOPPED)
             self.forming = None
-            self._out.append(Stopped("left"))
+            self.outputs.append(Stopped("left"))
 
     def start_membership_change(self, reason: str, now: int) -> None:
         """Form a new ring with every node that can be reached."""
         self._at(now)
-        if self.state is State.OPERATIONAL:
+        if self.state is OPERATIONAL:
             gather.enter(self, Reason.ASKED, now, why=reason)
             self._run(now)
 
     @property
     def isolated(self) -> bool:
         """True if this node shares no ring with another: none that is installed, being formed or recovered."""
-        return self.state in (State.GATHER, State.OPERATIONAL) and self.ring.alone and not self.recovered
+        return self.state in (State.GATHER, OPERATIONAL) and self.ring.alone and not self.recovered
 
     def isolate(self, now: int) -> None:
         """Form a ring of this node alone, unless it is isolated already."""
         self._at(now)
-        if not self.isolated and self.state is not State.STOPPED:
+        if not self.isolated and self.state is not STOPPED:
             self.gathering = Gathering({self.me})
             gather.enter(self, Reason.ASKED, now, why="this node needs a higher incarnation")
             self._run(now)
@@ -173,7 +191,7 @@ class Engine(EngineState):
             node_lists.learn(self, node_list, view, cluster_id)
         self.update_settings()
         self.introduce()
-        here = view == self.ring.id and self.state is State.OPERATIONAL
+        here = view == self.ring.id and self.state is OPERATIONAL
         if here and node_list is not None and node_lists.exclude_removed(self, node_list):
             gather.enter(self, Reason.NODES, now, version=node_list.version)
 
@@ -183,7 +201,7 @@ class Engine(EngineState):
         The caller stores ``record`` before anything else leaves this node.
         """
         node_lists.apply(self, node_list)
-        if self.state is State.OPERATIONAL:
+        if self.state is OPERATIONAL:
             gather.enter(self, Reason.NODES, now, version=node_list.version)
 
     def non_primary_installed(self, view: RingId, now: int) -> None:
@@ -205,7 +223,7 @@ class Engine(EngineState):
 
     def take_outputs(self) -> list[Output]:
         """Return what is to be done, in this order, and forget it."""
-        out, self._out = self._out, []
+        out, self.outputs = self.outputs, []
         return out
 
     def status(self) -> dict[str, Any]:
@@ -238,8 +256,8 @@ class Engine(EngineState):
 
         If a deadline is overdue by half a token timeout, this process did not run.
         """
-        due = self.next_deadline()
-        if due is not None and now - max(due, self.now) > self.timing.token // 2 and self.now:
+        pause = self.timing.token // 2
+        if now - self.now > pause and self.now and (due := self.next_deadline()) is not None and now - due > pause:
             self.counters["process_pauses"] += 1
             self.log("process_pause", paused_ms=(now - self.now) // 1000)
         self.now = now
@@ -259,10 +277,11 @@ class Engine(EngineState):
 
     def _handle(self, frame: bytes, now: int) -> None:
         try:
-            kind, sender = decode_header(frame, self._tag)
-            if kind is FrameType.DATA:
-                token_visit.on_data(self, sender, *decode_data(frame))
-            elif kind is FrameType.TOKEN:
+            kind, sender = _read_header(frame[:HEADER_SIZE], self._tag)
+            if kind is DATA:
+                ring_id, packet = decode_data(frame)
+                token_visit.on_data(self, sender, ring_id, packet)
+            elif kind is TOKEN:
                 stalled = token_visit.on_token(self, sender, decode_token(frame), now)
                 if stalled is not None:
                     gather.give_up(self, stalled, Reason.STALLED, now)
@@ -289,16 +308,16 @@ class Engine(EngineState):
     # ------------------------------------------------------------ timers
 
     def _expired(self, timer: Timer, now: int) -> None:
-        if timer is Timer.JOIN:
+        if timer is HOLD_TIMER:
+            token_visit.pass_held_token(self, now)
+        elif timer is Timer.JOIN:
             gather.on_join_interval(self, now)
         elif timer is Timer.CONSENSUS:
             gather.on_consensus_timeout(self, now)
-        elif timer is Timer.TOKEN:
+        elif timer is TOKEN_TIMER:
             self._token_lost(now)
-        elif timer is Timer.RETRANSMIT:
+        elif timer is RETRANSMIT_TIMER:
             self._retransmit(now)
-        elif timer is Timer.HOLD:
-            token_visit.pass_held_token(self, now)
         elif timer is Timer.DELIVER:
             delivery.deliver(self, self.ring, installing=False)
         elif timer is Timer.MERGE:
@@ -308,8 +327,8 @@ class Engine(EngineState):
         self.counters[f"{self.state.value}_token_lost"] += 1
         reasons = {
             State.COMMIT: Reason.COMMIT_LOST,
-            State.RECOVERY: Reason.RECOVERY_LOST,
-            State.OPERATIONAL: Reason.TOKEN_LOST,
+            RECOVERY: Reason.RECOVERY_LOST,
+            OPERATIONAL: Reason.TOKEN_LOST,
         }
         gather.enter(self, reasons[self.state], now)
 
@@ -317,10 +336,10 @@ class Engine(EngineState):
         forming, ring = self.forming, self.active_ring()
         if forming is not None and forming.commit_frame is not None:
             self.send(forming.ring.successor.node, forming.commit_frame)
-            self.timers[Timer.RETRANSMIT] = now + self.timing.join
+            self.timers[RETRANSMIT_TIMER] = now + self.timing.join
         elif ring is not None and ring.sent_token is not None:
             self.counters["token_retransmit"] += 1
             self.send(ring.successor.node, ring.sent_token)
-            fast = self.state is State.RECOVERY
+            fast = self.state is RECOVERY
             interval = self.timing.join if fast else self.timing.token_retransmit
-            self.timers[Timer.RETRANSMIT] = now + interval
+            self.timers[RETRANSMIT_TIMER] = now + interval

@@ -6,7 +6,7 @@ stands above them: it takes the inputs and calls these functions.
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -124,10 +124,11 @@ class EngineState:
         self.budget = DELIVERIES  #: messages that may still be delivered in this step
         self.now = 0  #: of the input that is being handled
         self.departed: set[Member] = set()  #: members that said goodbye, or were removed from the cluster
-        self.counters: Counter[str] = Counter()  #: by names that operators know from corosync (``stats.srp.*``)
+        #: by names that operators know from corosync (``stats.srp.*``). A ``Counter`` is slow to write to
+        self.counters: defaultdict[str, int] = defaultdict(int)
         self.youngest: dict[int, int] = {}  #: by node: its newest incarnation; earlier ones are dead
 
-        self._out: list[Output] = []
+        self.outputs: list[Output] = []  #: not taken yet
         self._self: deque[bytes] = deque()  #: frames from this node to itself
         self._tag = cluster_tag(config.cluster)
         self.headers = {kind: encode_header(kind, self._tag, self.me) for kind in FrameType}
@@ -209,19 +210,19 @@ class EngineState:
 
     def output(self, output: Output) -> None:
         """Append to the list of outputs."""
-        self._out.append(output)
+        self.outputs.append(output)
 
     def send(self, node: int, frame: bytes) -> None:
         """Send to one member. A frame to this node itself is handled before the current input ends."""
         if node == self.me.node:
             self._self.append(frame)
         else:
-            self._out.append(Send((node,), frame))
+            self.outputs.append(Send((node,), frame))
 
     def multicast(self, ring: RingWindow, frame: bytes) -> None:
         """Send to the other members of a ring."""
         if ring.others:
-            self._out.append(Send(ring.others, frame))
+            self.outputs.append(Send(ring.others, frame))
 
     def others(self) -> tuple[int, ...]:
         """Return all nodes that this node sends to, in the ring or not."""
@@ -230,7 +231,7 @@ class EngineState:
     def broadcast(self, frame: bytes) -> None:
         """Send to all of them."""
         if others := self.others():
-            self._out.append(Send(others, frame))
+            self.outputs.append(Send(others, frame))
 
     def may_inform(self, node: int) -> bool:
         """True if a node outside the ring gets an answer now. Not every frame does: many may be gathering."""
@@ -242,11 +243,11 @@ class EngineState:
 
     def persist(self, record: bytes) -> None:
         """Have ``record`` on disk before any later output leaves this node."""
-        self._out.append(Persist(record))
+        self.outputs.append(Persist(record))
 
     def log(self, name: str, **fields: Any) -> None:
         """Tell operators."""
-        self._out.append(LogEvent(name, fields))
+        self.outputs.append(LogEvent(name, fields))
 
     def bad_frame(self, node: int, why: str) -> None:
         """Drop a frame: count it and name the sender, but log the same complaint about a node only now and then."""
@@ -260,6 +261,6 @@ class EngineState:
 
     def jitter(self, limit: int) -> int:
         """Return 0 to ``limit`` µs: different for each node and time, the same in every replay."""
-        seed = self.me.node << 32 | self.counters["memb_join_tx"]
+        seed = self.me.node << 32 | self.counters.get("memb_join_tx", 0)
         mixed = seed * 0x9E3779B97F4A7C15 & (1 << 64) - 1
         return (mixed >> 32) % (limit + 1)

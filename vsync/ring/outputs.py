@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, final
 
 from vsync.types import Entry, Member, Peer, RingId
 
@@ -19,6 +19,7 @@ __all__ = [
 ]  # fmt: skip
 
 
+@final
 @dataclass(slots=True)
 class Send:
     """Send ``frame`` to these nodes (never to this one). Loss, duplication and reordering are allowed."""
@@ -65,6 +66,7 @@ class Outdated:
     incarnation: int
 
 
+@final
 @dataclass(slots=True)
 class Deliver:
     """The messages of one packet, in agreed order. ``seq`` is the packet's place in ring ``ring``."""

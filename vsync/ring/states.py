@@ -17,7 +17,10 @@ from __future__ import annotations
 
 from enum import Enum
 
-__all__ = ["TIMERS", "TRANSITIONS", "Reason", "State", "Timer"]
+__all__ = [
+    "HOLD_TIMER", "OPERATIONAL", "RECOVERY", "RETRANSMIT_TIMER", "STOPPED", "TIMERS", "TOKEN_TIMER", "TRANSITIONS",
+    "Reason", "State", "Timer",
+]  # fmt: skip
 
 
 class State(Enum):
@@ -43,6 +46,10 @@ class Timer(Enum):
 
     __hash__ = object.__hash__  # each exists once; Enum would hash its name at every look-up
 
+
+# For code that runs for every frame: a look-up in an enum costs as much as a call.
+OPERATIONAL, RECOVERY, STOPPED = State.OPERATIONAL, State.RECOVERY, State.STOPPED
+HOLD_TIMER, RETRANSMIT_TIMER, TOKEN_TIMER = Timer.HOLD, Timer.RETRANSMIT, Timer.TOKEN
 
 #: Legal moves. From GATHER to GATHER: the node has learnt of more members or failures, and asks all again.
 TRANSITIONS = {

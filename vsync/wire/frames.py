@@ -19,6 +19,7 @@ import struct
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import IntEnum
+from functools import lru_cache
 from typing import Any, NoReturn
 
 import msgpack
@@ -28,6 +29,7 @@ from vsync.node_list import MAX_NODE
 from vsync.types import Member, RingId
 
 __all__ = [
+    "DATA", "HEADER_SIZE", "SAFE", "TOKEN",
     "WIRE_VERSION", "WITH_SETTINGS", "FrameType", "Packet", "PacketFlag", "Token", "bad", "claimed_sender",
     "cluster_tag", "decode_data", "decode_header", "decode_hold_cancel", "decode_messages", "decode_packet",
     "decode_token", "encode_data", "encode_header", "encode_hold_cancel", "encode_packet", "encode_token", "pack",
@@ -45,6 +47,9 @@ _HEADER = struct.Struct("!2sBBQIQ")
 _DATA = struct.Struct("!QIQIB")
 _PACKET = struct.Struct("!QIB")
 HEADER_SIZE = _HEADER.size
+_BODY_AT = HEADER_SIZE + _DATA.size
+_ONLY_INT, _ONLY_BYTES = {int}, {bytes}
+_ring_id = lru_cache(maxsize=64)(RingId)  # frame after frame names the same ring
 
 pack: Callable[[Any], bytes] = msgpack.packb
 
@@ -71,6 +76,10 @@ class PacketFlag(IntEnum):
     SAFE = 2  #: not delivered before every member is known to have it
     MORE = 4  #: a piece of a large message; the next packet of this origin goes on with it
     LAST = 8  #: the last piece of a large message
+
+
+# For code that runs for every frame: a look-up in an enum costs as much as a call.
+DATA, TOKEN, SAFE = FrameType.DATA, FrameType.TOKEN, int(PacketFlag.SAFE)
 
 
 @dataclass(slots=True)
@@ -143,7 +152,7 @@ def claimed_sender(frame: bytes) -> int:
 def decode_messages(body: bytes) -> list[bytes]:
     """Return the messages of one packet."""
     messages = unpack(body)
-    if type(messages) is not list or any(type(m) is not bytes for m in messages):
+    if type(messages) is not list or not {*map(type, messages)} <= _ONLY_BYTES:
         bad("packet body is not a list of messages")
     return messages
 
@@ -161,7 +170,7 @@ def decode_data(frame: bytes) -> tuple[RingId, Packet]:
         bad("DATA frame is too short")
     if not seq or not origin:
         bad("DATA frame without sequence number or origin")
-    return RingId(ring_seq, rep), Packet(seq, origin, flags, frame[HEADER_SIZE + _DATA.size :])
+    return _ring_id(ring_seq, rep), Packet(seq, origin, flags, frame[_BODY_AT:])
 
 
 def encode_packet(packet: Packet) -> bytes:
@@ -182,8 +191,8 @@ def decode_packet(message: bytes) -> Packet:
 
 def encode_token(header: bytes, token: Token) -> bytes:
     """A TOKEN frame."""
-    fields = (*token.ring, token.token_seq, token.seq, token.aru, token.aru_node, token.backlog, token.fcc)
-    return header + pack((*fields, token.requests))
+    t = token
+    return header + pack((*t.ring, t.token_seq, t.seq, t.aru, t.aru_node, t.backlog, t.fcc, t.requests))
 
 
 def decode_token(frame: bytes) -> Token:
@@ -192,12 +201,12 @@ def decode_token(frame: bytes) -> Token:
     if type(fields) is not list or len(fields) != 9 or type(fields[8]) is not list:
         bad("malformed token")
     ring_seq, rep, token_seq, seq, aru, aru_node, backlog, fcc, requests = fields
-    for number in (*fields[:8], *requests):
-        if type(number) is not int or not 0 <= number < 1 << 63:  # members add to them
-            bad("token fields out of range")
-    if aru > seq or len(requests) > MAX_REQUESTS:
+    numbers = fields[:8] + requests
+    if {*map(type, numbers)} != _ONLY_INT or min(numbers) < 0 or max(numbers) >= 1 << 63:  # members add to them
         bad("token fields out of range")
-    return Token(RingId(ring_seq, rep), token_seq, seq, aru, aru_node, backlog, fcc, requests)
+    if aru > seq or (requests and len(requests) > MAX_REQUESTS):
+        bad("token fields out of range")
+    return Token(_ring_id(ring_seq, rep), token_seq, seq, aru, aru_node, backlog, fcc, requests)
 
 
 def encode_hold_cancel(header: bytes, ring: RingId) -> bytes:

@@ -7,7 +7,7 @@ from vsync.ring.engine_state import EngineState
 from vsync.ring.ordering.window import RingWindow
 from vsync.ring.outputs import Deliver
 from vsync.ring.states import Timer
-from vsync.wire.frames import Packet, PacketFlag, decode_messages
+from vsync.wire.frames import SAFE, Packet, PacketFlag, decode_messages
 
 __all__ = ["deliver", "deliver_packet"]
 
@@ -16,7 +16,7 @@ def deliver(e: EngineState, ring: RingWindow, installing: bool) -> None:
     """Deliver all packets without a gap, up to a SAFE one that is not stable."""
     while ring.delivered < ring.aru:
         packet = ring.packets[ring.delivered + 1]
-        if packet.flags & PacketFlag.SAFE and packet.seq > ring.stable:
+        if packet.flags & SAFE and packet.seq > ring.stable:
             return
         if e.budget <= 0 and not installing:  # many messages must not keep the token waiting
             e.timers[Timer.DELIVER] = e.now
@@ -27,20 +27,22 @@ def deliver(e: EngineState, ring: RingWindow, installing: bool) -> None:
 
 def deliver_packet(e: EngineState, ring: RingWindow, packet: Packet, installing: bool) -> None:
     """Deliver one packet. A body that cannot be read is the same at every member, so all of them skip it."""
-    if packet.flags & PacketFlag.ENCAPSULATED:
+    flags = packet.flags  # most packets have none
+    if flags and flags & PacketFlag.ENCAPSULATED:
         return
     try:
         messages = decode_messages(packet.body)
     except FrameError as error:
         e.bad_frame(packet.origin, str(error))
         return
-    if packet.flags & (PacketFlag.MORE | PacketFlag.LAST):
+    if flags and flags & (PacketFlag.MORE | PacketFlag.LAST):
         messages = _assemble(ring, packet, messages)
         if not messages:
             return
-    e.budget -= len(messages)
-    e.counters["delivered"] += len(messages)
-    e.output(Deliver(ring.by_node[packet.origin], ring.id, packet.seq, messages, installing))
+    count = len(messages)
+    e.budget -= count
+    e.counters["delivered"] += count
+    e.outputs.append(Deliver(ring.by_node[packet.origin], ring.id, packet.seq, messages, installing))
 
 
 def _assemble(ring: RingWindow, packet: Packet, messages: list[bytes]) -> list[bytes]:

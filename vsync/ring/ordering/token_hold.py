@@ -15,7 +15,10 @@ from __future__ import annotations
 
 from vsync.ring.engine_state import EngineState
 from vsync.ring.ordering.window import PACKETS_PER_VISIT, RingWindow
-from vsync.ring.states import State, Timer
+from vsync.ring.states import (
+    HOLD_TIMER,
+    OPERATIONAL,
+)
 from vsync.wire.frames import Token
 
 __all__ = ["keep_token", "release", "sole_sender"]
@@ -41,13 +44,13 @@ def keep_token(e: EngineState, ring: RingWindow, token: Token, new: int, now: in
         ring.held_until = until
         e.counters["token_linger"] += 1
     ring.held = token
-    e.timers[Timer.HOLD] = until
+    e.timers[HOLD_TIMER] = until
     return True
 
 
 def _pays(e: EngineState, ring: RingWindow, token: Token, new: int) -> bool:
     return (
-        e.state is State.OPERATIONAL
+        e.state is OPERATIONAL
         and not ring.alone
         and ring.sent_last
         and sole_sender(ring)
@@ -62,6 +65,6 @@ def release(e: EngineState, now: int) -> None:
     """A service or another member waits for the token to go round."""
     ring = e.ring
     ring.sole_sender_visits = 0
-    if ring.held_until and e.state is State.OPERATIONAL:
+    if ring.held_until and e.state is OPERATIONAL:
         ring.held_until = now
-        e.timers[Timer.HOLD] = now
+        e.timers[HOLD_TIMER] = now

@@ -29,10 +29,20 @@ from vsync.ring.engine_state import EngineState
 from vsync.ring.membership import recovery
 from vsync.ring.ordering import delivery, token_hold
 from vsync.ring.ordering.window import PACKETS_PER_VISIT, RingWindow
-from vsync.ring.states import State, Timer
+from vsync.ring.states import (
+    HOLD_TIMER,
+    OPERATIONAL,
+    RECOVERY,
+    RETRANSMIT_TIMER,
+    TOKEN_TIMER,
+    State,
+)
 from vsync.types import INDEX_BITS, Member, RingId
 from vsync.wire.frames import (
+    DATA,
     MAX_REQUESTS,
+    SAFE,
+    TOKEN,
     FrameType,
     Packet,
     PacketFlag,
@@ -50,11 +60,12 @@ MAX_OUTSTANDING = 2048  #: packets that not every member has yet; beyond that no
 FRAMING = 5  #: bytes that packing adds to a message, at most
 QUIET_VISITS = 2  #: visits in a row without anything to do, after which the token is held
 STALL_VISITS = 1000  #: visits without progress of the aru, after which the member that holds it down is failed
+_OLD_RING_OPEN = (OPERATIONAL, State.GATHER)
 
 
 def on_token(e: EngineState, sender: Member, token: Token, now: int) -> Member | None:
     """Do step 1, then ``visit``."""
-    ring = e.active_ring()
+    ring = e.ring if e.state is OPERATIONAL else e.active_ring()
     if ring is None or token.ring != ring.id or sender != ring.predecessor or token.token_seq <= ring.token_seq:
         e.counters["rx_token_dropped"] += 1
         return None
@@ -71,21 +82,26 @@ def visit(e: EngineState, ring: RingWindow, token: Token, now: int) -> Member | 
     Return a member that no longer receives and must be failed: then the token stays here, and the ring ends.
     """
     _accept(e, ring, token, now)
-    ring.stable = max(ring.stable, min(token.aru, ring.last_aru))
-    ring.release(ring.stable)
-    sent = _answer_requests(e, ring, token)
-    _request_missing(ring, token)
-    stalled = _stalled(e, ring, token)
-    if stalled is not None:
+    stable = token.aru if token.aru < ring.last_aru else ring.last_aru
+    if stable > ring.stable:
+        ring.stable = stable
+    if ring.released < ring.stable:
+        ring.release(ring.stable)
+    sent = _answer_requests(e, ring, token) if token.requests or ring.resent else 0
+    if ring.aru < ring.last_seq:
+        _request_missing(ring, token)
+    if not ring.last_aru == token.aru < token.seq:
+        ring.stalled_visits = 0
+    elif (stalled := _stalled(e, ring, token)) is not None:
         return stalled
     ring.last_aru = token.aru
-    installed = e.state is State.RECOVERY and recovery.step(e, token)
+    installed = e.state is RECOVERY and recovery.step(e, token)
     if installed:
         recovery.install(e, now)
     ring.sent = sent
-    if e.state is State.OPERATIONAL and not sent and _may_hold(e, ring, token):
+    if e.state is OPERATIONAL and not sent and _may_hold(e, ring, token):
         ring.held = token
-        e.timers[Timer.HOLD] = now + e.timing.hold
+        e.timers[HOLD_TIMER] = now + e.timing.hold
         return None
     # Waiting messages are sent from the next visit on: the layers above may put a first message before them.
     send_new(e, ring, token, now, fresh=not installed)
@@ -96,7 +112,7 @@ def pass_held_token(e: EngineState, now: int) -> None:
     """Go on with a token that was held."""
     ring = e.ring
     token, ring.held = ring.held, None
-    e.timers.pop(Timer.HOLD, None)
+    e.timers.pop(HOLD_TIMER, None)
     if token is None:
         return
     if ring.alone:
@@ -109,10 +125,10 @@ def pass_held_token(e: EngineState, now: int) -> None:
 def wake(e: EngineState, now: int) -> None:
     """A message waits: pass on a token that is held here, or ask the member that may be holding it."""
     ring = e.ring
-    if e.state is not State.OPERATIONAL:
+    if e.state is not OPERATIONAL:
         return
     if ring.held_until or (ring.held is not None and ring.alone):
-        e.timers[Timer.HOLD] = now  # not at once: more may be submitted now, and each delivery may bring more
+        e.timers[HOLD_TIMER] = now  # not at once: more may be submitted now, and each delivery may bring more
     elif ring.held is not None:
         ring.quiet_visits = 0
         pass_held_token(e, now)
@@ -125,7 +141,7 @@ def wake(e: EngineState, now: int) -> None:
 def on_hold_cancel(e: EngineState, sender: Member, ring_id: RingId, now: int) -> None:
     """Another member has messages to send."""
     ring = e.ring
-    if e.state is State.OPERATIONAL and ring_id == ring.id and sender in ring.member_set:
+    if e.state is OPERATIONAL and ring_id == ring.id and sender in ring.member_set:
         e.counters["token_hold_cancel_rx"] += 1
         ring.quiet_visits = 0
         token_hold.release(e, now)
@@ -137,7 +153,7 @@ def on_data(e: EngineState, sender: Member, ring_id: RingId, packet: Packet) -> 
 
     In Commit, no packet is added to the old ring: this node's commit entry says what it has (``commit``).
     """
-    ring = e.ring if e.state in (State.OPERATIONAL, State.GATHER) else e.active_ring()
+    ring = e.ring if e.state in _OLD_RING_OPEN else e.active_ring()
     if ring is None or ring.id != ring_id or sender not in ring.member_set or packet.origin not in ring.by_node:
         e.counters["rx_msg_dropped"] += 1
         return
@@ -145,9 +161,9 @@ def on_data(e: EngineState, sender: Member, ring_id: RingId, packet: Packet) -> 
         e.counters["rx_msg_dropped"] += 1
         return
     e.counters["mcast_rx"] += 1
-    if e.state is State.OPERATIONAL:
+    if e.state is OPERATIONAL:
         delivery.deliver(e, ring, installing=False)
-    elif e.state is State.RECOVERY:
+    elif e.state is RECOVERY:
         recovery.absorb(e, packet)
 
 
@@ -158,10 +174,11 @@ def _accept(e: EngineState, ring: RingWindow, token: Token, now: int) -> None:
     if ring.visits:
         e.rotation += (now - ring.last_accepted - e.rotation) // 8
     ring.token_seq = token.token_seq
+    ring.visits += 1
     if token.seq != ring.last_seq:
         ring.sent_last = False
-    ring.visits += 1
-    if token.seq != ring.last_seq or ring.sent_last_visit:
+        ring.sole_sender_visits += 1
+    elif ring.sent_last_visit:
         ring.sole_sender_visits += 1
     ring.last_accepted = now
     ring.cancel_sent = False
@@ -169,11 +186,12 @@ def _accept(e: EngineState, ring: RingWindow, token: Token, now: int) -> None:
     e.lease_basis = ring.sent_at  # all members have been heard since the token left here
     if e.forming is not None:
         e.forming.commit_frame = None
-    e.timers.pop(Timer.RETRANSMIT, None)
-    e.timers.pop(Timer.HOLD, None)
+    e.timers.pop(RETRANSMIT_TIMER, None)
+    if HOLD_TIMER in e.timers:
+        del e.timers[HOLD_TIMER]
     ring.held = None
     if not ring.alone:
-        e.timers[Timer.TOKEN] = now + e.timing.token
+        e.timers[TOKEN_TIMER] = now + e.timing.token
 
 
 def _answer_requests(e: EngineState, ring: RingWindow, token: Token) -> int:
@@ -192,7 +210,7 @@ def _answer_requests(e: EngineState, ring: RingWindow, token: Token) -> int:
         else:
             ring.resent.add(seq)
             e.counters["mcast_retx"] += 1
-            e.multicast(ring, encode_data(e.headers[FrameType.DATA], ring.id, packet))
+            e.multicast(ring, encode_data(e.headers[DATA], ring.id, packet))
             sent += 1
     token.requests = unanswered
     return sent
@@ -200,18 +218,15 @@ def _answer_requests(e: EngineState, ring: RingWindow, token: Token) -> int:
 
 def _request_missing(ring: RingWindow, token: Token) -> None:
     room = MAX_REQUESTS - len(token.requests)
-    if room > 0 and ring.aru < ring.last_seq:
+    if room > 0:
         listed = set(token.requests)
         token.requests += [seq for seq in ring.missing(ring.last_seq, room) if seq not in listed]
 
 
 def _stalled(e: EngineState, ring: RingWindow, token: Token) -> Member | None:
-    """Return a member that has not received for many rotations, while all others wait with full buffers."""
-    if token.aru < token.seq and token.aru == ring.last_aru:
-        ring.stalled_visits += 1
-        e.aru_held[token.aru_node] += 1
-    else:
-        ring.stalled_visits = 0
+    """The aru stands still. Return a member that has not received for many rotations, while all others wait."""
+    ring.stalled_visits += 1
+    e.aru_held[token.aru_node] += 1
     guilty = ring.by_node.get(token.aru_node)
     return guilty if ring.stalled_visits > STALL_VISITS and guilty != e.me else None
 
@@ -233,44 +248,50 @@ def _may_hold(e: EngineState, ring: RingWindow, token: Token) -> bool:
 
 def send_new(e: EngineState, ring: RingWindow, token: Token, now: int, fresh: bool = True) -> None:
     """Do steps 6 to 9. While the token is held here, this happens again for each group of new messages."""
-    frames, safe = _new_frames(e, ring, token, ring.sent) if fresh else ([], 0)
-    ring.sent += len(frames)
-    if fresh and not safe and token_hold.keep_token(e, ring, token, len(frames), now):
-        for frame in frames:
-            e.multicast(ring, frame)
+    frames: list[bytes] = []
+    new = safe = 0
+    if fresh and (e.queue or e.pieces or e.forming):
+        new, safe = _new_frames(e, ring, token, frames)
+    if fresh and ring.sent_last and not safe and token_hold.keep_token(e, ring, token, new, now):
+        behind = frames
     else:
-        _depart(e, ring, token, frames, safe, now)
-    if e.state is State.OPERATIONAL:
+        behind = _send_ahead(e, ring, frames, safe) if new else frames
+        _update_token(e, ring, token)
+        _pass_on(e, ring, token, now)
+    for frame in behind:
+        e.multicast(ring, frame)
+    if ring.delivered < ring.aru and e.state is OPERATIONAL:
         delivery.deliver(e, ring, installing=False)
 
 
-def _depart(e: EngineState, ring: RingWindow, token: Token, frames: list[bytes], safe: int, now: int) -> None:
+def _send_ahead(e: EngineState, ring: RingWindow, frames: list[bytes], safe: int) -> list[bytes]:
+    """Send the frames that must leave before the token. Return the others."""
+    ahead = max(safe, len(frames) - (e.config.accelerated if e.state is OPERATIONAL else 0))
+    for frame in frames[:ahead]:
+        e.multicast(ring, frame)
+    return frames[ahead:]
+
+
+def _update_token(e: EngineState, ring: RingWindow, token: Token) -> None:
     ring.held_until = 0
     if ring.aru < token.aru or token.aru_node in (0, e.me.node):
         token.aru = ring.aru
         token.aru_node = 0 if token.aru == token.seq else e.me.node
-    backlog = len(e.forming.queue) if e.forming is not None else len(e.queue) + len(e.pieces)
-    token.backlog = max(0, token.backlog + backlog - ring.own_backlog)
-    token.fcc = max(0, token.fcc + ring.sent - ring.sent_last_visit)
-    ring.own_backlog, ring.sent_last_visit = backlog, ring.sent
+    if e.queue or e.pieces or e.forming or ring.own_backlog:
+        backlog = len(e.forming.queue) if e.forming is not None else len(e.queue) + len(e.pieces)
+        token.backlog = max(0, token.backlog + backlog - ring.own_backlog)
+        ring.own_backlog = backlog
+    if ring.sent != ring.sent_last_visit:
+        token.fcc = max(0, token.fcc + ring.sent - ring.sent_last_visit)
+        ring.sent_last_visit = ring.sent
     ring.last_seq = token.seq
-    tail = e.config.accelerated if e.state is State.OPERATIONAL else 0
-    ahead = max(safe, len(frames) - tail)
-    for frame in frames[:ahead]:
-        e.multicast(ring, frame)
-    _pass_on(e, ring, token, now)
-    for frame in frames[ahead:]:
-        e.multicast(ring, frame)
 
 
-def _new_frames(e: EngineState, ring: RingWindow, token: Token, already: int) -> tuple[list[bytes], int]:
-    """Sequence new packets. Return their frames, and how many there are up to the last SAFE one."""
-    allowed = max(1, min(PACKETS_PER_VISIT, WINDOW - token.fcc) - already)
-    if token.seq - token.aru > MAX_OUTSTANDING:
-        allowed = 0
-    frames: list[bytes] = []
-    safe = 0
-    while len(frames) < allowed:
+def _new_frames(e: EngineState, ring: RingWindow, token: Token, frames: list[bytes]) -> tuple[int, int]:
+    """Sequence new packets and fill ``frames``. Return how many there are, and how many up to the last SAFE one."""
+    new = safe = 0
+    room = token.seq - token.aru <= MAX_OUTSTANDING
+    while room:
         if e.forming is not None:
             body, flags = recovery.next_body(e, e.config.packet_bytes), int(PacketFlag.ENCAPSULATED)
         else:
@@ -280,40 +301,44 @@ def _new_frames(e: EngineState, ring: RingWindow, token: Token, already: int) ->
         token.seq += 1
         packet = Packet(token.seq, e.me.node, flags, body)
         ring.add(packet)
-        frames.append(encode_data(e.headers[FrameType.DATA], ring.id, packet))
-        if flags & PacketFlag.SAFE:
-            safe = len(frames)
-    if frames:
+        frames.append(encode_data(e.headers[DATA], ring.id, packet))
+        new += 1
+        ring.sent += 1
+        if flags & SAFE:
+            safe = new
+        if not (e.queue or e.pieces or e.forming):
+            break
+        room = ring.sent < PACKETS_PER_VISIT and ring.sent < WINDOW - token.fcc
+    if new:
         ring.sent_last = True
-        e.counters["mcast_tx"] += len(frames)
-    return frames, safe
+        e.counters["mcast_tx"] += new
+    return new, safe
 
 
-def _next_body(e: EngineState) -> tuple[bytes | None, int]:
+def _next_body(e: EngineState) -> tuple[bytes, int]:
     """Return the body of the next packet and its flags: small messages of the same kind, or a piece of a large one.
 
     The counter ``messages_tx`` counts messages, ``mcast_tx`` packets.
     """
-    if not e.pieces and e.queue and len(e.queue[0][1]) > e.config.packet_bytes:
+    queue = e.queue
+    size = 0 if e.pieces else len(queue[0][1])
+    if size > e.config.packet_bytes:
         _cut(e)
     if e.pieces:
         piece, flags = e.pieces.popleft()
         e.counters["messages_tx"] += int(not flags & PacketFlag.MORE)
         return pack([piece]), flags
-    queue = e.queue
-    messages: list[bytes] = []
-    total = level = 0
-    while queue and len(messages) < 1 << INDEX_BITS:
+    level, message = queue.popleft()
+    messages, count = [message], 1
+    while queue and count < 1 << INDEX_BITS:
         flags, message = queue[0]
-        total += len(message) + FRAMING
-        if messages and (total > e.config.packet_bytes or flags != level):
+        size += len(message) + FRAMING
+        if size + FRAMING > e.config.packet_bytes or flags != level:
             break
-        level = flags
         messages.append(message)
+        count += 1
         queue.popleft()
-    if not messages:
-        return None, 0
-    e.counters["messages_tx"] += len(messages)
+    e.counters["messages_tx"] += count
     return pack(messages), level
 
 
@@ -328,17 +353,17 @@ def _cut(e: EngineState) -> None:
 
 
 def _pass_on(e: EngineState, ring: RingWindow, token: Token, now: int) -> None:
-    if ring.alone and e.state is State.OPERATIONAL:
+    if ring.alone and e.state is OPERATIONAL:
         ring.held = token  # there is no other member: it waits here for messages
         ring.stable = ring.aru
-        e.timers.pop(Timer.TOKEN, None)
+        e.timers.pop(TOKEN_TIMER, None)
         if e.queue or e.pieces:
-            e.timers[Timer.HOLD] = now
+            e.timers[HOLD_TIMER] = now
         return
     token.token_seq += 1
     ring.sent_at = now
-    ring.sent_token = encode_token(e.headers[FrameType.TOKEN], token)
+    ring.sent_token = encode_token(e.headers[TOKEN], token)
     e.counters["orf_token_tx"] += 1
     e.send(ring.successor.node, ring.sent_token)
-    fast = e.state is State.RECOVERY
-    e.timers[Timer.RETRANSMIT] = now + (e.timing.join if fast else e.timing.token_retransmit)
+    fast = e.state is RECOVERY
+    e.timers[RETRANSMIT_TIMER] = now + (e.timing.join if fast else e.timing.token_retransmit)

@@ -22,7 +22,7 @@ class RingWindow:
     """
 
     __slots__ = (
-        "aru", "assembling", "by_node", "cancel_sent", "delivered", "held", "held_until", "high", "id",
+        "alone", "aru", "assembling", "by_node", "cancel_sent", "delivered", "held", "held_until", "high", "id",
         "last_accepted", "last_aru", "last_origin", "last_sent_at", "last_seq", "member_set", "members",
         "must_deliver_from", "others", "own_backlog", "packets", "predecessor", "quiet_visits", "released",
         "resent", "sent", "sent_at", "sent_last", "sent_last_visit", "sent_token", "sole_sender_visits", "stable",
@@ -35,6 +35,7 @@ class RingWindow:
         self.member_set = frozenset(members)
         self.by_node = {m.node: m for m in members}
         self.others = tuple(m.node for m in members if m != me)
+        self.alone = len(members) == 1  #: its token goes nowhere
         place = members.index(me)
         self.successor = members[(place + 1) % len(members)]
         self.predecessor = members[place - 1]  #: the only member that may pass the token to this one
@@ -85,11 +86,6 @@ class RingWindow:
         """
         return self.by_node.get(self.last_origin, self.members[0])
 
-    @property
-    def alone(self) -> bool:
-        """True for a ring of one member. Its token goes nowhere."""
-        return len(self.members) == 1
-
     def rename(self, me: Member) -> None:
         """The only member has taken another incarnation."""
         self.members, self.member_set, self.by_node = (me,), frozenset({me}), {me.node: me}
@@ -122,10 +118,11 @@ class RingWindow:
 
     def release(self, up_to: int) -> None:
         """Drop packets that no member will request again."""
-        up_to = min(up_to, self.delivered)
+        if up_to > self.delivered:
+            up_to = self.delivered
         for seq in range(self.released + 1, up_to + 1):
             del self.packets[seq]
-        self.released = max(self.released, up_to)
+            self.released = seq
 
     def keep(self, aru: int, packets: frozenset[int]) -> None:
         """Go back to this ``aru`` and these packets, and forget those that came later."""
