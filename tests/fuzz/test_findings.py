@@ -35,6 +35,8 @@ FRAMES = {
     "token number that cannot grow": (FrameType.TOKEN, State.OPERATIONAL, [2], MAX_U64),
     "last ring number in a join": (FrameType.JOIN, State.GATHER, [1], MAX_RING_SEQ - 1),
     "last ring number in a commit token": (FrameType.COMMIT, State.GATHER, [0, 0], MAX_RING_SEQ),
+    "false in a ring id": (FrameType.COMMIT, State.GATHER, [0, 1], False),
+    "true as a member": (FrameType.COMMIT, State.GATHER, [2, 0, 0], True),
     "other members in the second lap": (FrameType.COMMIT, State.COMMIT, [2, 2, 0], 4),
     "other own entry in the second lap": (FrameType.COMMIT, State.COMMIT, [3, 1, 0], [77, 1]),
 }

@@ -213,7 +213,7 @@ def decode_hold_cancel(frame: bytes) -> RingId:
 def read_ring(raw: Any) -> RingId:
     """Return a ring id that was read from a frame."""
     match raw:
-        case [int(seq), int(rep)] if 0 <= seq <= MAX_RING_SEQ and 0 <= rep <= MAX_NODE:
+        case [seq, rep] if type(seq) is type(rep) is int and 0 <= seq <= MAX_RING_SEQ and 0 <= rep <= MAX_NODE:
             return RingId(seq, rep)
     bad("malformed ring id")
 

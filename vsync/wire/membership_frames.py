@@ -172,7 +172,7 @@ def decode_node_list(frame: bytes) -> NodeListFrame:
     """Return what a NODE_LIST frame says."""
     match unpack(frame[HEADER_SIZE:]):
         case [int(cluster_id), list(last_primary), bytes(node_list)] if 0 < cluster_id <= MAX_U64:
-            return NodeListFrame(cluster_id, read_ring(last_primary), node_list)
+            return NodeListFrame(int(cluster_id), read_ring(last_primary), node_list)
     bad("malformed NODE_LIST")
 
 
@@ -263,6 +263,7 @@ def _members(raw: list[Any]) -> tuple[Member, ...]:
 
 def _member(raw: Any) -> Member:
     match raw:
-        case [int(node), int(incarnation)] if 0 < node <= MAX_NODE and 0 < incarnation <= MAX_U64:
-            return Member(node, incarnation)
+        case [node, incarnation] if type(node) is type(incarnation) is int:  # ``int()`` would match ``True``
+            if 0 < node <= MAX_NODE and 0 < incarnation <= MAX_U64:
+                return Member(node, incarnation)
     bad("malformed member")
