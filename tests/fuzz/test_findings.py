@@ -135,3 +135,12 @@ def test_a_recorded_message_that_cannot_be_run_is_reported(tmp_path):
     recordings = local.LockRecordings(tmp_path)
     assert recordings.take(recordings.seeds[0])
     assert not recordings.take(changed(recordings.seeds[0], [2], ["message", 1]))
+
+
+def test_unreadable_messages_are_counted_in_the_status():
+    cluster = pickle.loads(story().prepared)
+    core = cluster.cores[1]
+    for service in core.services:
+        service.deliver(cluster.cores[2].me, core.stable, bytes([service.tag, 0xC1]), False, core.now)
+    logged = [each for each in core.take_outputs() if "garbage" in getattr(each, "name", "")]
+    assert core.status()["bad_messages"] == len(logged) > 0

@@ -130,6 +130,7 @@ class Core:
         self._incarnations_left = NEW_INCARNATIONS
         self.bootstrap: frozenset[Member] = frozenset()
         self.override = False
+        self.bad_messages = 0
         self.io_status: Callable[[], dict[str, Any]] = dict
         self.reload_keys: Callable[[bool], None] = lambda force: None
         self.now = 0
@@ -284,6 +285,7 @@ class Core:
     def event(self, name: str, **fields: Any) -> None:
         if self.recorder is not None:
             self.recorder.note(name, fields, self.now)
+        self.bad_messages += name.endswith(".garbage")
         self._out.append(LogEvent(name, fields))
 
     def reform(self, reason: str) -> None:

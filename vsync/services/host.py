@@ -26,6 +26,7 @@ class NodeHost(Host, Protocol):
     file_settings: Settings  #: what this node's configuration file says
     now: int  #: of the input that is being handled
     bootstrap: frozenset[Member]  #: an operator: these may vote, although they have not been in a primary view
+    bad_messages: int  #: ordered ones that a service could not read
     override: bool  #: an operator: the next view is primary, whatever the votes
     io_status: Callable[[], dict[str, Any]]  #: what the event loop adds to the status: its transport and counters
     reload_keys: Callable[[bool], None]  #: read the cluster keys again, by force or not; raises ``RequestFailed``

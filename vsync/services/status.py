@@ -123,6 +123,7 @@ class StatusService(Service):
             "nodes": [self._node_row(peer.node) for peer in host.config.peers],
             "ring": host.engine.status(),
             "services": {each.name: groups if each is host.groups else each.status() for each in host.services},
+            "bad_messages": self.host.bad_messages,
         }
 
     def _reply_status(self, session: int, rid: int, groups: dict[str, Any], more: bool) -> None:

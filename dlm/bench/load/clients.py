@@ -21,7 +21,7 @@ CLIENTS = (50, 500, 2000)
 LOCKS = 5  #: of each client
 IDLE_S = 2.0  #: one lease
 NAMES = [f"overload/{number}" for number in range(500)]
-UNDER_WAY = (128, 512, 2048)  #: requests; the peak is the best throughput of these
+UNDER_WAY = (128, 512, 2048)  #: requests; the peak is measured with the best of these
 PEAK_S = 1.0
 OVERLOAD_S = 4.0
 TIMES = 10
@@ -70,7 +70,10 @@ def overload(bench: Bench) -> Iterator[LoadRow]:
             here.lock(NAMES, NL)
             there.lock(NAMES, NL)
             crowd.connect(scene.cluster["a"].socket, count)
-            peak = max(_paced(crowd, under_way) for under_way in UNDER_WAY)
+            best = max(UNDER_WAY, key=lambda under_way: _paced(crowd, under_way, PEAK_S))
+            with scene.measure("the peak", count):  # the bystander and the status take their share here, too
+                thread.submit(_slowest_status, scene.cluster["a"].url)
+                peak = _paced(crowd, best, OVERLOAD_S)
             bursts = _flood(crowd, TIMES * peak)
             with scene.measure(f"overload: {TIMES} times the peak, clients", count) as row:
                 status = thread.submit(_slowest_status, scene.cluster["a"].url)
@@ -87,11 +90,11 @@ def _pairs(member: Member, count: int) -> list[bytes]:
     return requests
 
 
-def _paced(crowd: Crowd, under_way: int) -> float:
+def _paced(crowd: Crowd, under_way: int, seconds: float) -> float:
     """Return the replies per second if so many requests are under way."""
     members, before, began = itertools.cycle(crowd.members.values()), crowd.replies, time.monotonic()
     asked = 0
-    while time.monotonic() < began + PEAK_S:
+    while time.monotonic() < began + seconds:
         while asked < crowd.replies - before + under_way:
             member = next(members)
             member.ask(_pairs(member, 1))
