@@ -35,6 +35,8 @@ FRAMES = {
     "token number that cannot grow": (FrameType.TOKEN, State.OPERATIONAL, [2], MAX_U64),
     "last ring number in a join": (FrameType.JOIN, State.GATHER, [1], MAX_RING_SEQ - 1),
     "last ring number in a commit token": (FrameType.COMMIT, State.GATHER, [0, 0], MAX_RING_SEQ),
+    "false in a ring id": (FrameType.COMMIT, State.GATHER, [0, 1], False),
+    "true as a member": (FrameType.COMMIT, State.GATHER, [2, 0, 0], True),
     "other members in the second lap": (FrameType.COMMIT, State.COMMIT, [2, 2, 0], 4),
     "other own entry in the second lap": (FrameType.COMMIT, State.COMMIT, [3, 1, 0], [77, 1]),
 }
@@ -133,3 +135,12 @@ def test_a_recorded_message_that_cannot_be_run_is_reported(tmp_path):
     recordings = local.LockRecordings(tmp_path)
     assert recordings.take(recordings.seeds[0])
     assert not recordings.take(changed(recordings.seeds[0], [2], ["message", 1]))
+
+
+def test_unreadable_messages_are_counted_in_the_status():
+    cluster = pickle.loads(story().prepared)
+    core = cluster.cores[1]
+    for service in core.services:
+        service.deliver(cluster.cores[2].me, core.stable, bytes([service.tag, 0xC1]), False, core.now)
+    logged = [each for each in core.take_outputs() if "garbage" in getattr(each, "name", "")]
+    assert core.status()["bad_messages"] == len(logged) > 0
