@@ -82,17 +82,22 @@ def cached(args: Mapping[str, Any], wanted: bool) -> Mapping[str, Any]:
 
 def flags(args: Mapping[str, Any]) -> int:
     """Return the flags of a request as a bit set."""
-    return sum(FLAGS[word] for word, given in args.items() if given and word in FLAGS)
+    found = 0
+    for word in args:
+        if word in FLAGS and args[word]:
+            found |= FLAGS[word]
+    return found
 
 
 def check_lock(args: Mapping[str, Any], asked: int, given: int) -> None:
     """Check the flags of a new request."""
     _no_trees(args)
-    _refuse(given & CANCEL, "E3", "cancel belongs to unlock")
-    _refuse(given & QUECVT, "E4", "quecvt needs a conversion")
-    _refuse(given & CONVDEADLK, "E4", "convdeadlk needs a conversion")
-    _refuse(given & EXPEDITE and given & NOQUEUE, "E5", "expedite excludes noqueue")
-    _refuse(given & EXPEDITE and asked != NL, "E5", "expedite is for mode NL only")
+    if given & ~_WITH_CACHE:
+        _refuse(given & CANCEL, "E3", "cancel belongs to unlock")
+        _refuse(given & QUECVT, "E4", "quecvt needs a conversion")
+        _refuse(given & CONVDEADLK, "E4", "convdeadlk needs a conversion")
+        _refuse(given & EXPEDITE and given & NOQUEUE, "E5", "expedite excludes noqueue")
+        _refuse(given & EXPEDITE and asked != NL, "E5", "expedite is for mode NL only")
     if given & CACHE:
         _refuse(asked < PR, "", "cache is for the modes PR, PW and EX")
         _refuse(given & ~_WITH_CACHE or not given & NOTIFY, "", "cache needs blocking, and takes no other flags")
@@ -130,7 +135,7 @@ def _refuse(wrong: object, rule: str, text: str) -> None:
 
 def _no_trees(args: Mapping[str, Any]) -> None:
     for word in ("parent", "range"):
-        if args.get(word) is not None:
+        if word in args and args[word] is not None:
             raise BadArgument(f"locks have no {word} here", "E13", "not_supported")
 
 

@@ -127,7 +127,7 @@ class Fencing:
 
     def run(self) -> None:
         """A token, or time has passed. Costs nothing if no node has failed."""
-        if self.jobs or self._fenced or self._asked or self._replica.table.failures:
+        if self.jobs or self._fenced or self._asked or self._replica.table.failures.all:
             self.look()
             if not self._replica.installing:
                 self.fire()

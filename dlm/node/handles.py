@@ -140,7 +140,7 @@ class Handles:
 
     def get(self, h: int) -> Handle | None:
         """The handle with this number, if there is one."""
-        return self._objects.get(h) or self._opened(h)
+        return self._objects[h] if h in self._objects else self._opened(h)
 
     def __getitem__(self, h: int) -> Handle:
         return self.get(h) or self._objects[h]
@@ -272,10 +272,7 @@ class HandleCounts:
 
         ``known``: all handles on this name, and perhaps others. They are looked at only if the bucket is that full.
         """
-        after = self.total + handle.weight
-        if after > limit:
-            bucket = crc32(handle.key) % BUCKETS
-            after = self._buckets[bucket] + handle.weight
+        after = self._buckets[crc32(handle.key) % BUCKETS] + handle.weight
         if after > limit:
             after = handle.weight + sum(each.weight for each in known() if each.key == handle.key)
         return after <= limit
@@ -307,8 +304,7 @@ class Sessions(dict[int, Session]):
 
     def find(self, session: int, h: int) -> Handle | None:
         """The handle with this number in a session, if there are both."""
-        owner = self.get(session)
-        return owner.handles.get(h) if owner is not None else None
+        return self[session].handles.get(h) if session in self else None
 
     def on_name(self, table: TableState, key: bytes) -> Iterator[Handle]:
         """Yield the handles on a name, to be looked at only; also those that are being closed."""
@@ -320,7 +316,8 @@ class Sessions(dict[int, Session]):
     def add(self, handles: Sequence[Handle], table: TableState) -> bool:
         """Take new handles, which share a request; or none of them, if there would be too many on a name."""
         for handle in handles:
-            if not self.counts.has_room(handle, LOCKS_PER_NAME, partial(self.on_name, table, handle.key)):
+            many = self.counts.total + handle.weight > LOCKS_PER_NAME
+            if many and not self.counts.has_room(handle, LOCKS_PER_NAME, partial(self.on_name, table, handle.key)):
                 return False
         for handle in handles:
             self[handle.session].handles.add(handle)
@@ -329,6 +326,5 @@ class Sessions(dict[int, Session]):
 
     def remove(self, handle: Handle) -> None:
         """The handle has ended."""
-        session = self.get(handle.session)
-        if session is not None and session.handles.pop(handle.h):
+        if handle.session in self and self[handle.session].handles.pop(handle.h):
             self.counts.remove(handle)

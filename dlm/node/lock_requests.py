@@ -11,13 +11,13 @@ from typing import Any
 
 from dlm import arguments
 from dlm.arguments import BadArgument
-from dlm.modes import CACHE, CANCEL, IVVALBLK, NONE, NOQUEUE, NOTIFY, ORPHAN, PERSISTENT, PW, VALBLK
+from dlm.modes import CACHE, CANCEL, EX, IVVALBLK, NL, NONE, NOQUEUE, NOTIFY, ORPHAN, PERSISTENT, PW, VALBLK
 from dlm.node import failure_requests, inspection_requests, lockspace_requests, lockspaces, multilocks
 from dlm.node.handles import Handle, MultiLock, Request, Session
 from dlm.node.node import LockNode
 from dlm.node.orphan_permissions import administers, may_adopt
 from dlm.table.lockspaces import Space
-from dlm.table.messages import Kind, split_key
+from dlm.table.messages import LOCK, Kind, split_key
 from dlm.types.names import name_text
 from vsync import limits
 
@@ -39,26 +39,63 @@ ADOPTERS = (
     "owner, root, or the user that the daemon runs as"
 )
 
+#: The arguments of a plain lock request, each with its default, or with a wrong value of the right type.
+_PLAIN: dict[str, Any] = {
+    "h": 0, "space": "default", "name": b"", "mode": NONE, "valblk": False, "xid": 0, "owner": 0, "timeout_us": 0,
+    "cache": "", "fences": 1,
+}  # fmt: skip
+_PLAIN_TYPES = tuple(map(type, _PLAIN.values()))
+
 Args = Mapping[str, Any]
 Verb = Callable[[LockNode, int, int, Args], None]
 
 
 def handle(service: LockNode, session: int, rid: int, verb: str, args: Args) -> None:
     """Carry out one request; whatever is wrong with it becomes a refusal."""
-    function = VERBS.get(verb)
-    if function is None:
+    if verb not in VERBS:
         service.host.refuse(session, rid, "unknown_verb", f"the dlm service has no verb {verb!r}")
         return
     caller = service.sessions.get(session)
     if caller is not None and caller.handles.many:
         caller.handles.pack()
     try:
-        function(service, session, rid, args)
+        VERBS[verb](service, session, rid, args)
     except BadArgument as bad:
         service.host.refuse(session, rid, bad.code, str(bad), **({"rule": bad.rule} if bad.rule else {}))
 
 
 def _lock(service: LockNode, session: int, rid: int, args: Args) -> None:
+    plain = _plain_lock(service, session, rid, args)
+    if plain is None:
+        _any_lock(service, session, rid, args)
+    else:
+        _check_locking(service, session, 1)
+        service.operations.lock(plain)
+
+
+def _plain_lock(service: LockNode, session: int, rid: int, args: Args) -> Handle | None:
+    """The short way: return the handle for a correct request with only the usual arguments, which has nothing to do
+    with cached locks. Else return ``None``; ``_any_lock`` says what is wrong, if anything.
+    """
+    values = {**_PLAIN, **args}.values()
+    if tuple(map(type, values)) != _PLAIN_TYPES or session not in service.sessions:
+        return None
+    h, space, name, mode, valblk, xid, owner, timeout, cache, fences = values
+    if not h or (h | xid | owner | timeout) >> 63 or not NL <= mode <= EX:  # the shift finds negative numbers, too
+        return None
+    caller = service.sessions[session]
+    entered = caller.spaces.get(space)
+    if entered is None or entered.shut or not 0 < len(name) <= arguments.MAX_NAME or h in caller.handles:
+        return None
+    key = entered.prefix + name
+    caching = service.idle.may_cache(session, key, False) if cache == "private" else cache or fences != 1
+    if caching or key in service.idle.names:
+        return None
+    deadline = service.replica.now + timeout if timeout else 0
+    return Handle(session, h, key, Request(LOCK, rid, mode, VALBLK * valblk, None, False, deadline), xid, owner)
+
+
+def _any_lock(service: LockNode, session: int, rid: int, args: Args) -> None:
     h, space = arguments.number(args, "h", 1), _entered(service, session, args)
     key, cache = space.prefix + arguments.name(args), args.get("cache")
     if cache == "private":
@@ -69,7 +106,7 @@ def _lock(service: LockNode, session: int, rid: int, args: Args) -> None:
         flags |= arguments.fences(args, flags)
     arguments.value(args, space.value_limit)  # accepted for symmetry: a new lock reads the block
     owner = arguments.number(args, "xid", 0, 0), arguments.number(args, "owner", 0, 0)
-    request = Request(Kind.LOCK, rid, mode, flags, None, fails, arguments.deadline(args, service.replica.now))
+    request = Request(LOCK, rid, mode, flags, None, fails, arguments.deadline(args, service.replica.now))
     if h in _session(service, session).handles:
         raise BadArgument(f"handle {h} is in use", code="exists")
     _check_locking(service, session, 0 if flags & ORPHAN else 1)
@@ -122,7 +159,7 @@ def _lock_all(service: LockNode, session: int, rid: int, args: Args) -> None:
     weight = multilocks.weight(space.prefix + name for name, _ in asked)
     for index, (name, mode) in enumerate(asked):
         service.idle.make_way(space.prefix + name, mode)
-        request = Request(Kind.LOCK, 0 if index else rid, mode, flags, None, fails, 0 if index else deadline)
+        request = Request(LOCK, 0 if index else rid, mode, flags, None, fails, 0 if index else deadline)
         handles.append(Handle(session, h + index, space.prefix + name, request, *owner, weight=weight))
     service.operations.lock(*MultiLock(handles).handles)
 
@@ -155,9 +192,10 @@ def _convert(service: LockNode, session: int, rid: int, args: Args) -> None:
 
 def _unlock(service: LockNode, session: int, rid: int, args: Args) -> None:
     flags = arguments.flags(args)
-    arguments.check_unlock(flags)
+    if flags:
+        arguments.check_unlock(flags)
     found = _handle(service, session, args)
-    value = _value(service, found, args)
+    value = _value(service, found, args) if "value" in args else None
     if found is None:
         raise BadArgument("no such lock", "E21", "unknown")
     if flags & CANCEL:
@@ -238,10 +276,9 @@ def _value(service: LockNode, handle: Handle | None, args: Args) -> bytes | None
 
 
 def _session(service: LockNode, session: int) -> Session:
-    found = service.sessions.get(session)
-    if found is None:
+    if session not in service.sessions:
         raise BadArgument("no such session", "E11")
-    return found
+    return service.sessions[session]
 
 
 def _handle(service: LockNode, session: int, args: Args) -> Handle | None:

@@ -41,6 +41,7 @@ from dlm.table.effects import (
     ReviewName,
     SendContents,
 )
+from dlm.table.lock import Effect
 from dlm.table.lockspace_options import Configured
 from dlm.table.messages import Kind, Message, keys_of
 from dlm.table.snapshot import Damage
@@ -52,7 +53,7 @@ __all__ = ["HeldBack", "LockNode"]
 
 TRANSFERS = 3  #: that may come damaged in a row; then the next view must bring a better one
 _REQUESTS = frozenset({Kind.LOCK, Kind.LOCK_ALL})
-_QUESTIONS = frozenset({Kind.QUESTION, Kind.ANSWER})
+_BESIDE_TABLE = frozenset({Kind.CHUNK, Kind.CATCH_UP, Kind.CHECK, Kind.VOTE, Kind.QUESTION, Kind.ANSWER})
 
 HeldBack = list[tuple[bool, Member, Message]]  #: (after the transitional view?, origin, message)
 
@@ -105,6 +106,16 @@ class LockNode:
     def ordered(self, origin: Member, message: Message, position: int) -> None:
         """A message that counts now; ``position`` is its place in the ring."""
         replica = self.replica
+        if message.kind in _BESIDE_TABLE:
+            self._beside_table(origin, message)
+        elif replica.catch_up_receiver is not None or replica.joiner is not None:
+            replica.postpone(origin, message, position)
+        elif replica.complete:
+            self._apply(origin, message, position)
+
+    def _beside_table(self, origin: Member, message: Message) -> None:
+        """A message that does not change the table itself."""
+        replica = self.replica
         if message.kind == Kind.CHUNK:
             replica.on_chunk(message)
         elif message.kind == Kind.CATCH_UP:
@@ -113,10 +124,8 @@ class LockNode:
             if replica.diverges(origin, message):
                 self._drop_copy("diverged")
                 self.host.reform("this node's lock table has diverged from the others'")
-        elif message.kind in _QUESTIONS:
+        else:
             self.questions.deliver(origin, message)
-        elif not replica.postpones(origin, message, position) and replica.complete:
-            self._apply(origin, message, position)
 
     def _apply(self, origin: Member, message: Message, position: int) -> None:
         if self.idle.names and message.kind in _REQUESTS and origin != self.host.me:
@@ -127,7 +136,8 @@ class LockNode:
         effects = self.replica.apply(origin, message, position)
         if effects is None:
             return
-        self.tidy()
+        if self.replica.table.deferred:
+            self.tidy()
         if self.recorders.open:
             self.recorders.mark(self.table)
         if effects:
@@ -140,7 +150,10 @@ class LockNode:
         """What the table has decided, in its order."""
         me = self.replica.me
         for effect in effects:
-            if isinstance(effect, SendContents):
+            if type(effect) is Effect:
+                if effect.key[0] == me:
+                    self.replies.outcome(effect)
+            elif isinstance(effect, SendContents):
                 self.replica.send(Kind.PUBLISH, (effect.key, effect.epoch, effect.contents), (effect.key,))
             elif isinstance(effect, PurgeOrphans):
                 if effect.node == me:
@@ -149,12 +162,10 @@ class LockNode:
                 self.owned.look(effect)
             elif isinstance(effect, LockspaceReply | AskForLocks | LockspaceEnded):
                 self.lockspaces.outcome(effect)
-            elif isinstance(effect, FailureStarted | FailureResolved):
-                if self.recovery.outcome(effect):
-                    self.replies.retry(self.replies.deferred.failed)
-            elif effect.key[0] == me:
-                self.replies.outcome(effect)
-        self.replies.send_callbacks()
+            elif isinstance(effect, FailureStarted | FailureResolved) and self.recovery.outcome(effect):
+                self.replies.retry(self.replies.deferred.failed)
+        if self.replies.callbacks.waiting:
+            self.replies.send_callbacks()
 
     def _free_table(self, job: Iterator[int]) -> None:
         """Start the job that frees a table. It waits for the recorders' copies, so it shares their time."""
@@ -341,9 +352,11 @@ class LockNode:
         replica, lease = self.replica, self.replica.lease
         had_lease, self._had_lease = self._had_lease, now < lease.deadline
         self._retried = now
-        if now >= lease.grace_until:
-            replica.table.failures.recently_lost.clear()
-        self.recovery.run(now)
+        failures = replica.table.failures
+        if failures.recently_lost and now >= lease.grace_until:
+            failures.recently_lost.clear()
+        if failures.all:
+            self.recovery.run(now)
         self.fencing.run()
         if not self.replies.deferred.soon or not replica.open or replica.installing:
             return

@@ -18,7 +18,7 @@ from dlm.replication.replica import Replica
 from dlm.table import budget
 from dlm.table.budget import ITEM_COST
 from dlm.table.lock import What
-from dlm.table.messages import Kind
+from dlm.table.messages import LOCK, UNLOCK, Kind
 
 __all__ = ["Operations"]
 
@@ -69,8 +69,10 @@ class Operations:
             return
         handle.sent = True
         who = self._sessions[handle.session].who
-        wanted = request.mode, request.flags, request.value, who.pid, who.name, handle.xid, handle.owner
-        self._owned.operate(Kind.LOCK, handle.key, handle.session, handle.h, *wanted)
+        self._owned.operate(
+            LOCK, handle.key, handle.session, handle.h, request.mode, request.flags, request.value,
+            who.pid, who.name, handle.xid, handle.owner,
+        )  # fmt: skip
 
     def convert(self, handle: Handle, request: Request) -> None:
         """Another mode for a handle that is granted, and about which nothing is under way."""
@@ -94,7 +96,7 @@ class Operations:
         if not handle.sent:
             self._replies.ended(handle)
             return
-        self._owned.operate(Kind.UNLOCK, handle.key, handle.session, handle.h, 0, flags | FORCEUNLOCK, value)
+        self._owned.operate(UNLOCK, handle.key, handle.session, handle.h, 0, flags | FORCEUNLOCK, value)
         if self._replica.frozen and not handle.writes:
             self._host.reply(handle.session, rid, {})  # it leaves in the next primary view
             handle.unlock_rid = 0
@@ -107,7 +109,7 @@ class Operations:
         request, outcome = handle.request, handle.outcome
         if request is None or handle.ending:
             self._host.reply(handle.session, rid, {"canceled": False})
-        elif request.kind is Kind.LOCK and (not handle.sent or (outcome and outcome.what is What.GRANTED)):
+        elif request.kind is LOCK and (not handle.sent or (outcome and outcome.what is What.GRANTED)):
             self._host.reply(handle.session, rid, {"canceled": True})
             self.unlock(handle, 0, 0, None)
         elif outcome is not None or handle.cancel_rid:
@@ -142,7 +144,7 @@ class Operations:
             return
         request.timed_out = True
         granted = outcome is not None and outcome.what is What.GRANTED
-        if request.kind is Kind.LOCK and (not handle.sent or self._replica.frozen or granted):
+        if request.kind is LOCK and (not handle.sent or self._replica.frozen or granted):
             self._replies.refuse(handle, "timeout")
             self.unlock(handle, 0, 0, None)
         elif outcome is None and not handle.cancel_rid:
@@ -162,7 +164,7 @@ class Operations:
         """A persistent lock that a former session has left goes. False if it has gone already."""
         orphan = self._sessions.orphans.pop(session, h)
         if orphan is not None:
-            self._owned.operate(Kind.UNLOCK, orphan.key, session, h, 0, FORCEUNLOCK | IVVALBLK, None)
+            self._owned.operate(UNLOCK, orphan.key, session, h, 0, FORCEUNLOCK | IVVALBLK, None)
         return orphan is not None
 
     # -- views -----------------------------------------------------------------------------------------------
@@ -174,7 +176,7 @@ class Operations:
             if handle.ending and handle.unlock_rid and not handle.writes:
                 self._host.reply(handle.session, handle.unlock_rid, {})  # as those that begin from now on
                 handle.unlock_rid = 0
-            if request is None or request.kind is not Kind.LOCK or handle.ending:
+            if request is None or request.kind is not LOCK or handle.ending:
                 continue
             if request.timed_out:
                 self._replies.refuse(handle, "timeout")  # its cancel cannot be ordered now

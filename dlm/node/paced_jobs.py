@@ -21,15 +21,11 @@ class PacedJobs:
         self._outbox = outbox
         self._ready: deque[Iterator[int]] = deque()
         self._waiting: deque[tuple[Mark, Iterator[int]]] = deque()
+        self.unfinished = False  #: there is a job, also one that waits
 
     def __bool__(self) -> bool:
         """True if ``run`` has something to do now."""
         return bool(self._ready or (self._waiting and self._outbox.passed(self._waiting[0][0])))
-
-    @property
-    def unfinished(self) -> bool:
-        """True if there is a job, also one that waits."""
-        return bool(self._ready or self._waiting)
 
     def start(self, job: Iterator[int]) -> None:
         """Do a short job at once. Of a long one the rest follows turn by turn."""
@@ -64,6 +60,7 @@ class PacedJobs:
         """Drop all jobs."""
         self._ready.clear()
         self._waiting.clear()
+        self.unfinished = False
 
     def _continue(self, job: Iterator[int], left: int) -> int:
         for cost in job:
@@ -74,4 +71,5 @@ class PacedJobs:
             if left <= 0:
                 self._ready.append(job)
                 break
+        self.unfinished = bool(self._ready or self._waiting)
         return left

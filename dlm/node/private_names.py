@@ -22,7 +22,7 @@ from dlm.table.deadlock_breaking import break_private_cycle, mark_in_use
 from dlm.table.directory import Placement
 from dlm.table.effects import Effects, ReviewName
 from dlm.table.lock import Effect, Lock, What
-from dlm.table.messages import Kind
+from dlm.table.messages import LOCK, UNLOCK, Kind
 from dlm.table.resource import Resource
 
 __all__ = ["YIELD_AFTER_US", "OwnedNames"]
@@ -47,14 +47,16 @@ class OwnedNames:
 
     # -- operations ------------------------------------------------------------------------------------------
 
-    def operate(self, kind: Kind, key: bytes, *operation: Any) -> None:
+    def operate(self, kind: Kind, *operation: Any) -> None:
         """Carry out an operation on a lock: at once if this node may, else by a message.
 
-        ``operation``: session, handle, mode, flags, value block, and for a new lock process, program, transaction
-        and owner.
+        ``operation``: name, session, handle, mode, flags, value block, and for a new lock process, program,
+        transaction and owner.
         """
-        if not self.operate_here(kind, key, *operation):
-            self._replica.send(kind, (key, *operation), (key,))
+        replica, key = self._replica, operation[0]
+        names = replica.table.names
+        if key not in names or names[key].owner != replica.me or not self.operate_here(kind, *operation):
+            replica.send(kind, operation, (key,))
 
     def operate_here(
         self, kind: Kind, key: bytes, session: int, h: int, mode: int, flags: int, value: bytes | None, *who: Any
@@ -63,14 +65,15 @@ class OwnedNames:
         resource = self.local(key)
         if resource is None:
             return False
-        replica, lock, effects = self._replica, (self._replica.me, session, h), list[Effect]()
-        if kind is Kind.LOCK:
+        replica, lock = self._replica, (self._replica.me, session, h)
+        effects: list[Effect] = []
+        if kind is LOCK:
             pid, program, xid, owner = who
             resource.lock(Lock(lock, mode, flags, value, pid, program, replica.now, xid, owner), effects)
+        elif kind is UNLOCK:
+            resource.unlock(lock, flags, value, effects)
         elif kind is Kind.CONVERT:
             convert(resource, lock, mode, flags, value, replica.now, effects)
-        elif kind is Kind.UNLOCK:
-            resource.unlock(lock, flags, value, effects)
         elif kind is Kind.END:
             resource.session_ended(lock, effects)
         elif kind is Kind.IN_USE:
@@ -78,7 +81,7 @@ class OwnedNames:
         else:
             done = resource.cancel(lock, effects, flags)
             effects.append(Effect(What.CANCEL_DONE, lock, mode=int(done)))
-        if resource.queued:
+        if resource.waiting or resource.converting:
             break_private_cycle(replica.table, resource, lock, effects)
         if resource.queued_multilock:
             self.done_in_all((key,), list(effects))
@@ -86,7 +89,8 @@ class OwnedNames:
         self.fast += 1
         for effect in effects:
             self._replies.outcome(effect)
-        self._replies.send_callbacks()
+        if self._replies.callbacks.waiting:
+            self._replies.send_callbacks()
         self.note_use(key)
         return True
 
@@ -102,7 +106,8 @@ class OwnedNames:
         if resource is None or replica.frozen or replica.installing or key in replica.outbox.under_way:
             return None
         fences = replica.table.names[key].fences
-        enough = fences is not None and fences.left > resource.queued + 1
+        queued = resource.queued if resource.waiting or resource.converting else 0
+        enough = fences is not None and fences.left > queued + 1
         return resource if enough and replica.now < replica.lease.deadline else None
 
     def all_local(self, keys: Iterable[bytes]) -> bool:
@@ -134,7 +139,7 @@ class OwnedNames:
         entry = replica.table.names.get(key)
         if entry is None or entry.resource is None or entry.fences is None:
             return
-        if entry.resource.queued:
+        if entry.resource.waiting or entry.resource.converting:
             self.queued[key] = None
         elif not entry.resource.locks:
             self.unused.add(key)
@@ -165,7 +170,9 @@ class OwnedNames:
 
     def run(self, now: int) -> None:
         """Do what is due. Called only while messages may leave."""
-        self._yield_contended(now)
+        self._looked = now
+        if self.queued:
+            self._yield_contended(now)
         self.unused.run(now)
 
     def next_deadline(self) -> int | None:
@@ -183,7 +190,6 @@ class OwnedNames:
 
     def _yield_contended(self, now: int) -> None:
         """A name where a request has waited for ``yield_after`` becomes shared: deadlocks are searched there."""
-        self._looked = now
         for key in list(islice(self.queued, AT_ONCE)):
             del self.queued[key]
             oldest = self._waiting_since(key)

@@ -9,17 +9,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from dlm.modes import DEMOTED, NAMES, NONE, NOTIFY
+from dlm.modes import DEMOTED, NAMES, NONE, NOTIFY, VALNOTVALID
 from dlm.node.blocking_callbacks import BlockingCallbacks
 from dlm.node.deferred_replies import LEASE, STABLE, DeferredReplies, Waiting, stable_after, why_deferred
 from dlm.node.handles import Handle, MultiLock, Sessions
 from dlm.node.lockspace_visibility import hidden_wait, may_see
 from dlm.replication.replica import Replica
-from dlm.table.lock import Effect, Step, What
+from dlm.table.lock import GONE, GRANTED, Effect, Step, What
 from dlm.table.messages import split_key
 
 __all__ = ["Replies"]
 
+_BLOCKING, _CANCEL_DONE = What.BLOCKING, What.CANCEL_DONE  # Python 3.11 is slow to look these up
 _TEXTS = {
     "again": "not available at once",
     "canceled": "the request was cancelled",
@@ -55,13 +56,13 @@ class Replies:
         handle = self._sessions.find(session, h)
         if handle is None:
             return
-        if effect.what is What.BLOCKING:
+        if effect.what is _BLOCKING:
             self.callbacks.note(handle, effect.mode)
         elif handle.multilock is not None:
             self._outcome_of_part(handle.multilock, handle, effect)
-        elif effect.what is What.GONE:
+        elif effect.what is GONE:
             self.ended(handle)
-        elif effect.what is What.CANCEL_DONE:
+        elif effect.what is _CANCEL_DONE:
             if not effect.mode:
                 self.answer_cancel(handle, False)
         elif handle.request is not None and not handle.ending:
@@ -79,15 +80,15 @@ class Replies:
         return not (table.failures.all or table.history.written or table.spaces.special)
 
     def _outcome_of_part(self, multilock: MultiLock, handle: Handle, effect: Effect) -> None:
-        if effect.what is What.GRANTED:
+        if effect.what is GRANTED:
             handle.outcome = effect
             handle.after = stable_after(self._replica, handle, effect)
             if all(each.outcome is not None for each in multilock.handles):
                 self._send_multilock(multilock)
-        elif effect.what is What.CANCEL_DONE:
+        elif effect.what is _CANCEL_DONE:
             if not effect.mode:
                 self.answer_cancel(multilock.first, False)
-        elif effect.what is What.GONE:
+        elif effect.what is GONE:
             self.all_ended(multilock)
         elif multilock.first.outcome is None:  # what is decided of one part is decided of all
             multilock.first.outcome = effect
@@ -117,7 +118,7 @@ class Replies:
         request, handle.request, handle.outcome = handle.request, None, None
         assert request is not None
         handle.advised = NONE  # the next callback is not a repetition of the last one
-        if effect.what is What.GRANTED:
+        if effect.what is GRANTED:
             if handle.blocking != NONE and not request.flags & NOTIFY:
                 self.callbacks.forget(handle)  # from its place in the order on it wants no callbacks
             self._host.reply(handle.session, request.rid, self._granted(handle, effect))
@@ -148,7 +149,7 @@ class Replies:
             self._defer(*early)
             return
         first, *others = multilock.dissolve()
-        if first.outcome is None or first.outcome.what is What.GRANTED:
+        if first.outcome is None or first.outcome.what is GRANTED:
             self.send_granted([first, *others])
             return
         self.send(first, first.outcome)
@@ -180,7 +181,7 @@ class Replies:
             "generation": self._replica.lease.generation,
             "value": effect.value or b"",
             "value_read": effect.value is not None,
-            "value_valid": effect.valid,
+            "value_valid": not effect.flags & VALNOTVALID,
             "flags": effect.flags,
         }
         if effect.fences > 1:
@@ -201,10 +202,11 @@ class Replies:
 
         If the release has written a value block, it gets that when all members have it.
         """
-        self.answer_cancel(handle, self.refuse(handle, "canceled", "the lock was released"))
-        table, stable = self._replica.table, self._replica.replay_log.stable
+        if handle.request is not None or handle.outcome is not None or handle.cancel_rid:
+            self.answer_cancel(handle, self.refuse(handle, "canceled", "the lock was released"))
+        table = self._replica.table
         wrote = handle.writes and table.history.last_write == table.applied
-        if handle.unlock_rid and wrote and table.applied > stable:
+        if wrote and handle.unlock_rid and table.applied > self._replica.replay_log.stable:
             self.deferred.wrote(table.applied, handle.session, handle.unlock_rid, self._replica.now)
         elif handle.unlock_rid:
             self._host.reply(handle.session, handle.unlock_rid, {})
@@ -249,8 +251,10 @@ class Replies:
     def forget(self, handle: Handle) -> None:
         """The handle has ended, and all that wait together with it."""
         for each in handle.multilock.dissolve() if handle.multilock is not None else (handle,):
-            self.callbacks.forget(each)
-            self.deferred.forget(each)
+            if each.blocking != NONE or self.callbacks.waiting:
+                self.callbacks.forget(each)
+            if self.deferred.soon or self.deferred.unstable or self.deferred.failed:
+                self.deferred.forget(each)
             self._sessions.remove(each)
 
     def answer_cancel(self, handle: Handle, done: bool) -> None:
@@ -274,8 +278,10 @@ class Replies:
 
     def retry_stable(self) -> None:
         """After all members have got more of the table."""
-        self._send_writes()
-        self._retry(self.deferred.take_stable(self._replica.replay_log.stable))
+        if self.deferred.writes:
+            self._send_writes()
+        if self.deferred.unstable or self.callbacks.waiting:
+            self._retry(self.deferred.take_stable(self._replica.replay_log.stable))
 
     def _send_writes(self) -> None:
         if self._replica.open and not self._replica.installing:

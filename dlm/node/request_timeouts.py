@@ -32,6 +32,7 @@ class Timeouts:
         self._order = itertools.count()
         self._clean_at = SLACK
         self._waiting = 0  #: those that the clean-up has found so far
+        self.watching = False  #: if false, there is no entry
 
     def __len__(self) -> int:
         return len(self._heap) + len(self._older)
@@ -41,6 +42,7 @@ class Timeouts:
         request = handle.request
         if request is None or not request.deadline:
             return
+        self.watching = True
         heapq.heappush(self._heap, (request.deadline, next(self._order), handle, request))
         if self._older:
             self._clean()
@@ -60,8 +62,11 @@ class Timeouts:
         """When the next request gives up, or earlier: then nothing is due yet."""
         for _ in range(MET):
             heap = self._first()
-            if heap is None or _waits(heap[0]):
-                break
+            if heap is None:
+                self.watching = False
+                return None
+            if _waits(heap[0]):
+                return heap[0][0]
             heapq.heappop(heap)
         heap = self._first()
         return heap[0][0] if heap is not None else None

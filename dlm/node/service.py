@@ -126,7 +126,8 @@ class DlmService(LockNode, Service):
     def token(self, now: int) -> None:
         """The node has accepted a token: the lease may have moved, the send queue may have room."""
         self._at(now)
-        self._say_goodbye()
+        if self._goodbye_due:
+            self._say_goodbye()
         if self.replica.on_token():
             self.replies.retry_stable()
         self.retry(now)
@@ -179,20 +180,24 @@ class DlmService(LockNode, Service):
         """Time has passed: replies at the horizon, time-outs, names that are given back, long work."""
         self._at(now)
         self._left = budget.TURN_BUDGET
-        if self.operations.closings:
-            self._left = self.operations.closings.run(self._left)
-        self.tidy()
-        self.replay()
+        replica, closings = self.replica, self.operations.closings
+        if closings.unfinished:
+            self._left = closings.run(self._left)
+        if replica.table.deferred:
+            self.tidy()
+        if replica.joiner is not None:
+            self.replay()
         if self.recorders.chores and self._left > 0:
             self._left = self.recorders.chores.run(self._left)
-        self._say_goodbye()
-        replica = self.replica
+        if self._goodbye_due:
+            self._say_goodbye()
         replica.lease.renew(self.host, now)
         self.retry(now)
         if replica.donor is not None:
             replica.donor.refill(now)
-        replica.feed()
-        if not replica.installing:
+        if replica.donor is not None or replica.catch_up_sender is not None:
+            replica.feed()
+        if self.operations.timeouts.watching and not replica.installing:
             self.operations.run_timeouts()
         if replica.open and not replica.installing:
             self.owned.run(now)
@@ -202,24 +207,33 @@ class DlmService(LockNode, Service):
             self.questions.run()
 
     def next_deadline(self) -> int | None:
-        """When ``fire`` wants to be called."""
-        replica = self.replica
-        joining = replica.joiner is not None and replica.joiner.busy
-        working = replica.table.pending_up_to or self.operations.closings or self.recorders.chores or joining
-        if working or (self._goodbye_due and replica.open):
+        """When ``fire`` wants to be called. This is asked after every input, so it calls no part that is idle."""
+        replica, operations = self.replica, self.operations
+        if (
+            (replica.table.deferred and replica.table.pending_up_to)
+            or (operations.closings.unfinished and operations.closings)
+            or (replica.joiner is not None and replica.joiner.busy)
+            or (self._goodbye_due and replica.open)
+            or self.recorders.chores
+        ):
             return replica.now
-        first = replica.lease.next_deadline(self.waits_for_horizon)
-        timed: tuple[_Timed, ...] = ()  # this is asked after every input, so: no list, no min()
-        if not replica.installing:
-            timed = (self.operations.timeouts, self.owned) if replica.open else (self.operations.timeouts,)
-            if replica.open and (self.idle.names or self.idle.in_the_way):
-                timed = (*timed, self.idle)
-            if replica.open and replica.table.failures.all:
-                timed = (*timed, self.recovery, self.fencing)
+        first = None
+        if replica.lease.alone or self._retried < replica.lease.grace_until:
+            first = replica.lease.next_deadline(self.waits_for_horizon)
+        timed: tuple[_Timed, ...] = ()
+        if operations.timeouts.watching and not replica.installing:
+            timed += (operations.timeouts,)
+        if replica.open and not replica.installing:
+            if self.owned.queued or self.owned.unused.since:
+                timed += (self.owned,)
+            if self.idle.names or self.idle.in_the_way:
+                timed += (self.idle,)
+            if replica.table.failures.all:
+                timed += (self.recovery, self.fencing)
         if replica.donor is not None and replica.catch_up_sender is None and not replica.frozen:
-            timed = (*timed, replica.donor)  # what lagging members have missed goes first
+            timed += (replica.donor,)  # what lagging members have missed goes first
         if self.questions.waiting:
-            timed = (*timed, self.questions)
+            timed += (self.questions,)
         for each in timed:
             time = each.next_deadline()
             if time is not None and (first is None or time < first):
@@ -254,6 +268,6 @@ class DlmService(LockNode, Service):
         return not self._goodbye_due and not len(self.replica.outbox)
 
     def _say_goodbye(self) -> None:
-        if self._goodbye_due and self.replica.open:
+        if self.replica.open:
             self._goodbye_due = False
             self.replica.send(Kind.GOODBYE, ())

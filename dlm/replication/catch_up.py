@@ -50,7 +50,7 @@ class ReplayLog(deque[tuple[int, Member, Message]]):
         super().__init__()
         self.base = self.stable = 0
         self._whole = False  #: nothing was dropped since the beginning of the view
-        self._lines: deque[int] = deque(maxlen=3)  #: the stable place at the last visits of the token, oldest first
+        self._line_before = self._line = 0  #: the stable place at the last two visits of the token
         self._growing = False
 
     @property
@@ -65,7 +65,7 @@ class ReplayLog(deque[tuple[int, Member, Message]]):
     def begin(self, applied: int) -> None:
         """A primary view begins at this position. All its members have what was before."""
         self.clear()
-        self._lines.clear()
+        self._line_before = self._line = 0
         self.base = self.stable = applied
         self._whole = self._growing = True
 
@@ -77,14 +77,20 @@ class ReplayLog(deque[tuple[int, Member, Message]]):
         """At a visit of the token: ``line`` is the ring's stable place. True if more of the table is stable."""
         if not self._growing:
             return False
-        self._lines.append(line)
-        before, end = self.stable, self.base + len(self)
-        while self.stable < end and self[self.stable - self.base][0] < line:
-            self.stable += 1
-        while len(self._lines) == 3 and self and self[0][0] < self._lines[0]:
+        known_to_all, self._line_before, self._line = self._line_before, self._line, line
+        if not self:
+            return False
+        before = stable = self.stable - self.base
+        if self[-1][0] < line:
+            stable = len(self)
+        else:
+            while stable < len(self) and self[stable][0] < line:
+                stable += 1
+        self.stable = self.base + stable
+        while self and self[0][0] < known_to_all:
             self.popleft()
             self.base, self._whole = self.base + 1, False
-        return self.stable > before
+        return stable > before
 
     def since(self, applied: int) -> list[HeldMessage]:
         """Return the messages applied after this position, which must not be before ``base``."""

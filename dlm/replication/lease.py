@@ -147,7 +147,7 @@ class Lease:
         self.why = ""  #: the reason for people, if they are not known
         self.agreed_position = 0  #: names private since this position need no grace period: the absent node knew
         self.running = False  #: in a primary view and a member: the deadline may move
-        self._alone = False
+        self.alone = False  #: the ring has one node
         self._last_token = 0  #: when the ring of the current view was last known to be complete
         self._forming = False
 
@@ -165,26 +165,26 @@ class Lease:
         return max(self._theirs, self._known) if now < self._older else self._theirs
 
     def on_token(self, host: Host, now: int) -> None:
-        """The node accepted a token. Tokens of a ring that is being formed do not count for the one that was left.
-        """
-        if host.lease_basis is not None or not self._forming:
-            self._last_token = max(self._last_token, host.last_token)
+        """A token was accepted. Tokens of a ring that is being formed do not count for the one that was left."""
+        if (not self._forming or host.lease_basis is not None) and (last := host.last_token) > self._last_token:
+            self._last_token = last
         self.renew(host, now)
 
     def renew(self, host: Host, now: int) -> None:
         """Store the longest lease, and extend this node's if that is allowed. A ring of one node needs nobody's
         confirmation.
         """
-        if (longest := self._longest(now)) != self._stored:
+        longest = self._longest(now) if now < self._older else self._theirs
+        if longest != self._stored:
             self._stored = longest
             host.store_lease(longest)
         if not self.running:
             return
-        if self._alone and self._forming:
+        if self.alone and self._forming:
             return  # it has promised its present lease to the members of the next ring
-        basis = now if self._alone else host.lease_basis
-        if basis is not None:
-            self.deadline = max(self.deadline, basis + self._lease)
+        basis = now if self.alone else host.lease_basis
+        if basis is not None and basis + self._lease > self.deadline:
+            self.deadline = basis + self._lease
 
     def left_primary(self, old: View, view: View, clean: frozenset[Member], applied: int, now: int) -> None:
         """A primary ring was left: if a member is absent without a goodbye, wait for its leases.
@@ -230,7 +230,7 @@ class Lease:
         """A regular view was installed; ``current``: it is primary and this node's membership continues."""
         self._forming = False
         self._last_token = self.entered = now
-        self._alone = len(view.members) == 1
+        self.alone = len(view.members) == 1
         leases = leases_of(view.entries.values())
         node_list = node_list_of(view.entries)
         if node_list is not None and node_list.settings is not None:
@@ -264,7 +264,7 @@ class Lease:
     def next_deadline(self, pending: bool) -> int | None:
         """Return when a ring of one must renew its lease, or when deferred grants may be answered."""
         first = self.grace_until if pending else None
-        if self.running and self._alone and not self._forming:  # otherwise ``renew`` would do nothing
+        if self.running and self.alone and not self._forming:  # otherwise ``renew`` would do nothing
             renewal = self.deadline - self._lease + self._lease // 4
             first = renewal if first is None else min(first, renewal)
         return first

@@ -4,25 +4,19 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Any, NamedTuple
+from typing import Any
 
-from dlm.table.messages import Kind, Message, encode
+from dlm.table.messages import Kind, Message, encode, message_of
 from vsync.errors import Backpressure
 from vsync.types import NO_RING, RingId
 
 __all__ = ["Mark", "Outbox"]
 
-_ASKING = (Kind.LOCK, Kind.LOCK_ALL)
+#: The bodies of these are made just as ``decode`` would return them.
+_NOT_DECODED = frozenset({Kind.LOCK, Kind.LOCK_ALL, Kind.UNLOCK, Kind.GIVE_BACK})
 
 Mark = tuple[RingId, int]  #: a membership, and how many messages it had made
-
-
-class _Entry(NamedTuple):
-    serial: int
-    payload: bytes
-    keys: tuple[bytes, ...]
-    kind: int
-    body: tuple[Any, ...]
+_Entry = tuple[Message, bytes, tuple[bytes, ...]]  #: a message, its payload, and the names that it is about
 
 
 class Outbox:
@@ -39,7 +33,7 @@ class Outbox:
         self.sent = 0  #: messages handed to the ring, for counters
         self._entries: deque[_Entry] = deque()
         self._serial = 0
-        self._submitted = 0
+        self.unsent = 0  #: so many of the last entries are still to be submitted
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -49,27 +43,26 @@ class Outbox:
         self.ring = ring
         self._entries.clear()
         self.under_way.clear()
-        self._serial = self._submitted = 0
+        self._serial = self.unsent = 0
 
     def add(self, kind: int, body: tuple[Any, ...], keys: Iterable[bytes] = ()) -> None:
         """Append a message about these names. ``flush`` sends it."""
         self._serial += 1
-        entry = _Entry(self._serial, encode(kind, self.ring, self._serial, body), tuple(keys), kind, body)
-        self._entries.append(entry)
-        for key in entry.keys:
-            self.under_way[key] = self.under_way.get(key, 0) + 1
+        keys, under_way = tuple(keys), self.under_way
+        fields = int(kind), self.ring, self._serial, body
+        self._entries.append((message_of(fields), encode(*fields), keys))
+        self.unsent += 1
+        for key in keys:
+            under_way[key] = under_way[key] + 1 if key in under_way else 1
 
     def flush(self, submit: Callable[[bytes], None]) -> None:
         """Submit new messages. What a full send queue refuses stays for the next call."""
-        if self._submitted == self._serial:
-            return
-        first = self._entries[0].serial
-        for index in range(self._submitted + 1 - first, len(self._entries)):
+        while self.unsent:
             try:
-                submit(self._entries[index].payload)
+                submit(self._entries[-self.unsent][1])
             except Backpressure:
                 return
-            self._submitted = first + index
+            self.unsent -= 1
             self.sent += 1
 
     def mark(self) -> Mark:
@@ -83,29 +76,30 @@ class Outbox:
     def bodies(self, kind: int, key: bytes) -> list[tuple[Any, ...]]:
         """Return the messages of one kind about a name that are not applied yet."""
         entries = self._entries if key in self.under_way else ()
-        return [entry.body for entry in entries if entry.kind == kind and key in entry.keys]
+        return [message.body for message, _, keys in entries if message.kind == kind and key in keys]
 
     def rewind(self) -> None:
         """At a primary view: submit all messages again that are not applied."""
-        self._submitted = self._serial - len(self._entries)
+        self.unsent = len(self._entries)
 
     def as_sent(self, payload: bytes) -> Message | None:
-        """Return the own lock request that comes back with this payload as it was made, else ``None``.
+        """Return the own message that comes back with this payload as it was made, else ``None``.
 
-        Its names and numbers are kept as long as the locks: with the same objects as in the handles, not equal
-        ones, they take less memory.
+        That saves decoding it. And a lock has the same objects for its name and numbers as its handle, not equal
+        ones, which takes less memory.
         """
-        entry = self._entries[0] if self._entries else None
-        if entry is None or entry.kind not in _ASKING or entry.payload != payload:
+        if not self._entries:
             return None
-        return Message(int(entry.kind), self.ring, entry.serial, entry.body)
+        message, sent, _ = self._entries[0]
+        return message if sent == payload and message.kind in _NOT_DECODED else None
 
     def applied(self, serial: int) -> None:
         """The own table has applied this message."""
-        entry = self._entries.popleft()
-        assert entry.serial == serial, "own messages are applied in order"
-        self._submitted = max(self._submitted, serial)
-        for key in entry.keys:
+        message, _, keys = self._entries.popleft()
+        assert message.serial == serial, "own messages are applied in order"
+        if self.unsent:  # this one may be among them, after ``rewind``
+            self.unsent = min(self.unsent, len(self._entries))
+        for key in keys:
             left = self.under_way[key] - 1
             if left:
                 self.under_way[key] = left

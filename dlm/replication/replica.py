@@ -56,7 +56,9 @@ class Replica:
         self.me = host.me.node
         self.lease = lease
         self.now = now
-        self.state = State.NO_QUORUM
+        self._state = State.NO_QUORUM
+        self.open = False  #: messages may leave and replies may be given
+        self.frozen = True  #: this node has no primary view, or is behind the state of the one that it has
         self.installing = False  #: a view is being installed: no client gets a reply before that is done
         self.complete = False  #: the table is a full copy, in which this node is a member: it may send operations
         self.primary: View | None = None  #: the last view in which the copy was up to date
@@ -74,14 +76,15 @@ class Replica:
         self.table.history.resize(history)
 
     @property
-    def open(self) -> bool:
-        """True if messages may leave and replies may be given."""
-        return self.state is State.RUNNING
+    def state(self) -> State:
+        """What this node is to the others. ``open`` and ``frozen`` follow from it."""
+        return self._state
 
-    @property
-    def frozen(self) -> bool:
-        """True if this node has no primary view, or is behind the state of the one that it has."""
-        return self.state is State.NO_QUORUM or self.state is State.CATCHING_UP
+    @state.setter
+    def state(self, state: State) -> None:
+        self._state = state
+        self.open = state is State.RUNNING
+        self.frozen = state in (State.NO_QUORUM, State.CATCHING_UP)
 
     # -- messages of this node -------------------------------------------------------------------------------
 
@@ -92,7 +95,8 @@ class Replica:
         """
         if self.complete:
             self.outbox.add(kind, body, keys)
-            self.flush()
+            if self.open:
+                self.outbox.flush(self.host.submit)
 
     def flush(self) -> None:
         """Submit what waits in the outbox."""
@@ -118,15 +122,12 @@ class Replica:
             self.host.reform("fence numbers of this view run out")
         return effects
 
-    def postpones(self, origin: Member, message: Message, position: int) -> bool:
-        """True if the operation is kept until this copy is up to date."""
+    def postpone(self, origin: Member, message: Message, position: int) -> None:
+        """Keep an operation until this copy is up to date, if it is catching up or joining."""
         if self.catch_up_receiver is not None:
             self.catch_up_receiver.log.append((position, origin, message))
         elif self.joiner is not None:
             self.joiner.log(position, origin, message)
-        else:
-            return False
-        return True
 
     def diverges(self, origin: Member, message: Message) -> bool:
         """Take another member's checksum. True if this copy is not equal to the others."""
@@ -136,11 +137,14 @@ class Replica:
     def on_token(self) -> bool:
         """A token was accepted. True if all members have more of the table than before."""
         self.lease.on_token(self.host, self.now)
-        self.flush()
-        self.checker.flush()
-        self.feed(made=True)  # the token waits
+        if self.outbox.unsent:
+            self.flush()
+        if self.checker.unsent:
+            self.checker.flush()
+        if self.donor is not None or self.catch_up_sender is not None:
+            self.feed(made=True)  # the token waits
         more = self.replay_log.trim(self.host.stable)
-        if more:
+        if more and self.table.history.written:
             self.table.history.forget_stable(self.replay_log.stable)
         return more
 

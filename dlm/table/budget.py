@@ -28,30 +28,21 @@ def run_for(job: Iterator[int], left: int) -> tuple[int, bool]:
     return left, False
 
 
-class BackgroundJobs:
+class BackgroundJobs(list[Iterator[int]]):
     """Unfinished jobs. In each turn every job gets its share, the oldest first."""
-
-    def __init__(self) -> None:
-        self._jobs: list[Iterator[int]] = []
-
-    def __bool__(self) -> bool:
-        return bool(self._jobs)
 
     def add(self, job: Iterator[int]) -> None:
         """Add a job; it begins with the next ``run``."""
-        self._jobs.append(job)
-
-    def clear(self) -> None:
-        """Drop all jobs."""
-        self._jobs.clear()
+        self.append(job)
 
     def run(self, left: int = UNLIMITED) -> int:
         """Continue all jobs until ``left`` is spent, and return what is left. A job must not call this."""
-        jobs, self._jobs = self._jobs, []
+        jobs = self.copy()
+        self.clear()
         for index, job in enumerate(jobs):
             share = max(left // (len(jobs) - index), 1)
             rest, done = run_for(job, share)
             left -= share - rest
             if not done:
-                self._jobs.append(job)
+                self.append(job)
         return left

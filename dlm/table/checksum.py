@@ -84,7 +84,7 @@ class DivergenceCheck:
         self._position = 0  #: of the vote in progress
         self._voted = 0  #: position of this node's last vote
         self._votes: dict[int, int | None] = {}
-        self._due: list[bytes] = []
+        self.unsent: list[bytes] = []  #: messages that wait for room in the send queue
         self._turns: Iterator[bytes] = iter(())  #: the names that LOOK messages will contain next
         self.checked = 0  #: the last position at which a mark was compared
         self.found = 0  #: divergences of any member
@@ -95,7 +95,7 @@ class DivergenceCheck:
         self._full = sorted(full) if len(self._voters) > 1 else []
         self._position = self._voted = 0
         self._votes.clear()
-        self._due.clear()
+        self.unsent.clear()
         self._turns = iter(())
 
     def left(self) -> None:
@@ -127,12 +127,12 @@ class DivergenceCheck:
 
     def flush(self) -> None:
         """Submit what waits for room in the send queue."""
-        while self._due:
+        while self.unsent:
             try:
-                self._host.submit(self._due[0])
+                self._host.submit(self.unsent[0])
             except Backpressure:
                 return
-            del self._due[0]
+            del self.unsent[0]
 
     def deliver(self, origin: Member, message: Message, table: TableState | None) -> bool:
         """Take a CHECK or VOTE. True: this node has diverged. ``table``: only if it is complete."""
@@ -172,7 +172,7 @@ class DivergenceCheck:
             self._send(Kind.VOTE, position, mine)
 
     def _send(self, kind: Kind, position: int, value: int | None) -> None:
-        self._due.append(encode(kind, self._ring, 0, (*self._ring, position, value)))
+        self.unsent.append(encode(kind, self._ring, 0, (*self._ring, position, value)))
         self.flush()
 
 

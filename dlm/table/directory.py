@@ -14,7 +14,7 @@ from dlm.table.messages import Op
 from dlm.table.resource import Context, Resource
 from vsync.types import RingId
 
-__all__ = ["FENCE_BLOCK", "DirectoryEntry", "FenceReserve", "Placement"]
+__all__ = ["FENCE_BLOCK", "HANDOVER", "PRIVATE", "SHARED", "DirectoryEntry", "FenceReserve", "Placement"]
 
 FENCE_BLOCK = 4096  #: fencing tokens reserved for a master at once
 
@@ -28,6 +28,7 @@ class Placement(IntEnum):
 
 
 _PLACEMENTS = tuple(Placement)  # by number, which is faster than a call of the class
+PRIVATE, SHARED, HANDOVER = _PLACEMENTS  # Python 3.11 is slow to look up a member of an enum
 
 
 class FenceReserve:
@@ -121,7 +122,7 @@ class DirectoryEntry:
 
     def encode(self, key: bytes) -> tuple[Any, ...]:
         """Return the replicated part, without private locks."""
-        shared = self.resource if self.placement is Placement.SHARED else None
+        shared = self.resource if self.placement is SHARED else None
         run, contents = ((shared.run_node, shared.run), shared.encode()) if shared is not None else ((0, 0), None)
         waiting = tuple(tuple(op) for op in self.postponed) if self.postponed else ()
         return key, int(self.placement), self.owner, self.epoch, *run, waiting, contents

@@ -240,6 +240,8 @@ NO_HISTORY = History(_Nowhere(), 0)  #: keeps nothing
 
 
 def _holders(resource: Resource) -> Holders:
+    if not resource.locks:
+        return {}
     locks = sorted(resource.locks.items())
     return {key: Held(lock.mode, lock.fence, lock.pid, lock.program) for key, lock in locks if lock.mode != NONE}
 

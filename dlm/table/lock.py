@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from enum import IntEnum
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from dlm.modes import NONE, NOTIFY, PERSISTENT, VALNOTVALID
@@ -12,7 +12,7 @@ from dlm.modes import NONE, NOTIFY, PERSISTENT, VALNOTVALID
 if TYPE_CHECKING:
     from dlm.table.messages import Op
 
-__all__ = ["Effect", "Key", "Lock", "LockEffects", "State", "Step", "What"]
+__all__ = ["GONE", "GRANTED", "Effect", "Key", "Lock", "LockEffects", "State", "Step", "What", "effect_of"]
 
 REQUESTERS_CACHED = 1024
 _FORMER = 32  #: bits of a lock's flags; above them: which of these bits ``granted_flags`` has otherwise
@@ -37,6 +37,9 @@ class What(IntEnum):
     GONE = 3  #: the lock does not exist any more
     CANCEL_DONE = 4  #: a cancel was processed; ``mode`` is 1 if it withdrew a request
     BLOCKING = 5  #: a notice, not an outcome: the lock blocks a request for ``mode``
+
+
+GRANTED, GONE, _WAITING = What.GRANTED, What.GONE, State.WAITING  # Python 3.11 is slow to look these up
 
 
 class Step(NamedTuple):
@@ -80,6 +83,11 @@ class Effect(NamedTuple):
     def valid(self) -> bool:
         """False if the operation concerns a value block that is not valid."""
         return not self.flags & VALNOTVALID
+
+
+_EffectFields = tuple[What, Key, str, int, int, bytes | None, int, Key | None, tuple[Step, ...], int]
+#: Makes an effect of all its fields, faster than the class does.
+effect_of: Callable[[_EffectFields], Effect] = partial(tuple.__new__, Effect)
 
 
 class LockEffects(Protocol):
@@ -127,11 +135,11 @@ class Lock:
         self.fence = 0
         self.since = since  #: local time when its wait began, for people; not replicated
         self.dated = True  #: if false, ``since`` is only when this node learnt of the lock
-        self.state = State.WAITING
+        self.state = _WAITING
         self.result = 0  #: flags for the outcome of the current operation
-        self.notify = bool(flags & NOTIFY)  #: its client wants blocking callbacks
+        self.notify = flags & NOTIFY != 0  #: its client wants blocking callbacks
         self.notified_mode = 0  #: the highest mode of its blocking callbacks since the last grant
-        self.persistent = bool(flags & PERSISTENT)  #: the lock outlives its session, as an orphan
+        self.persistent = flags & PERSISTENT != 0  #: the lock outlives its session, as an orphan
         self.orphan = False  #: its session has ended
         self.cached = False  #: its client may keep it without using it (``dlm.table.cached_locks``)
         self.wait_position = 0  #: the table's position when its wait began; 0 if only the master knows

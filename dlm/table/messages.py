@@ -39,7 +39,9 @@ Names in messages are *keys*: the lockspace and the name in one byte string (``k
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from enum import IntEnum
+from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
 import msgpack
@@ -48,11 +50,15 @@ from dlm.modes import EX, NL, NONE
 from vsync.shapes import either, fits
 from vsync.types import RingId
 
-__all__ = ["TAG", "Kind", "Message", "Op", "decode", "encode", "key_of", "keys_of", "prefix_of", "split_key"]
+__all__ = [
+    "LOCK", "OPERATIONS", "TAG", "UNLOCK", "Kind", "Message", "Op", "decode", "encode", "key_of", "keys_of",
+    "message_of", "prefix_of", "split_key",
+]  # fmt: skip
 
 TAG = 1  #: of the ``dlm`` service
 _TAG_BYTE = bytes([TAG])
 _SEPARATOR = b"\x00"
+_PACK = msgpack.Packer().pack  #: for flat rows only: nodes in several threads share it
 
 
 class Kind(IntEnum):
@@ -88,6 +94,10 @@ class Kind(IntEnum):
     ANSWER = 28
 
 
+LOCK, UNLOCK = Kind.LOCK, Kind.UNLOCK  # Python 3.11 is slow to look up a member of an enum
+OPERATIONS = frozenset({LOCK, Kind.CONVERT, UNLOCK, Kind.CANCEL, Kind.IN_USE})  #: on one lock
+
+
 class Message(NamedTuple):
     """A decoded message. ``ring`` is the primary ring that admitted the sender's membership."""
 
@@ -95,6 +105,11 @@ class Message(NamedTuple):
     ring: RingId
     serial: int
     body: tuple[Any, ...]
+
+
+#: Makes a message of all its fields, faster than the class does.
+message_of: Callable[[tuple[int, RingId, int, tuple[Any, ...]]], Message] = partial(tuple.__new__, Message)
+_ring_id = lru_cache(64, typed=True)(RingId)
 
 
 class Op(NamedTuple):
@@ -124,9 +139,18 @@ def _is_value(value: Any) -> bool:
     return value is None or type(value) is bytes
 
 
-_OPERATIONS = frozenset({Kind.LOCK, Kind.CONVERT, Kind.UNLOCK, Kind.CANCEL, Kind.IN_USE})
+def _are_numbered_names(rows: Any) -> bool:
+    """The shape ``[(bytes, int)]``, without a call for each row."""
+    return type(rows) is tuple and {type(row) is tuple and (*map(type, row),) for row in rows} <= {(bytes, int)}
+
+
 _REQUESTER = (int, str, int, int)
-_REQUESTERS = frozenset(_REQUESTER[:size] for size in range(5))  #: ``Op`` has defaults for the rest
+#: The types of all fields of an operation's message. ``Op`` has defaults for the requester.
+_OPERATION_TYPES = frozenset(
+    (int, int, int, int, bytes, int, int, int, int, value, *_REQUESTER[:size])
+    for value in (bytes, type(None))
+    for size in range(len(_REQUESTER) + 1)
+)
 _MODE, _ANY_MODE, _FLAGS = range(NL, EX + 1), range(NONE, EX + 1), range(1 << 32)
 _NUMBER, _SWITCH = either(int, None), either(bool, None)
 #: What ``Lock.encode`` returns.
@@ -138,16 +162,16 @@ _LISTED = {queue: [{"since_us": int}] for queue in ("holders", "converting", "wa
 _ANSWER = (_is_key, either(None, _LISTED), either(None, [((int, int, int), int)]))
 #: Shapes (``vsync.shapes``) of the other bodies.
 _BODIES: dict[int, Any] = {
-    Kind.END: (int, [(bytes, int)]),
+    Kind.END: (int, _are_numbered_names),
     Kind.PUBLISH: (bytes, int, (_is_value, bool, [_LOCK], [_LOCK], [_LOCK])),
     Kind.YIELD: (bytes, int),
-    Kind.GIVE_BACK: ([(bytes, int)],),
+    Kind.GIVE_BACK: (_are_numbered_names,),
     Kind.REFILL: (bytes, int),
     Kind.CHUNK: (int, int, int, bool, bytes),
     Kind.PURGE: (int, int, ...),
     Kind.LOCK_ALL: (int, range(1 << 63), [(_is_key, _MODE, _FLAGS)], *_REQUESTER),
     Kind.UNLOCK_ALL: (int, [(bytes, int, _FLAGS, _is_value)]),
-    Kind.CANCEL_ALL: (int, _FLAGS, [(bytes, int)]),
+    Kind.CANCEL_ALL: (int, _FLAGS, _are_numbered_names),
     Kind.SPACE_CREATE: (str, int, int, int, int, int, int, int, (bool, int, bool, bool)),
     Kind.SPACE_RELEASE: (str, int, int, int),
     Kind.SPACE_ANSWER: (str, int, bool),
@@ -165,35 +189,35 @@ _BODIES: dict[int, Any] = {
 
 def encode(kind: int, ring: RingId, serial: int, body: tuple[Any, ...]) -> bytes:
     """Return the payload to submit."""
-    packed: bytes = msgpack.packb((int(kind), ring[0], ring[1], serial, *body))
+    pack = _PACK if kind in OPERATIONS else msgpack.packb
+    packed: bytes = pack((int(kind), ring[0], ring[1], serial, *body))
     return _TAG_BYTE + packed
 
 
 def decode(payload: bytes) -> Message:
     """Reverse ``encode``. Raise ``ValueError`` for anything else."""
     row = msgpack.unpackb(payload[1:], use_list=False)
-    match row:  # most messages are operations on one lock, which are checked without a call for each field
-        case (kind, seq, rep, serial, key, session, h, mode, flags, value, *whose) if (
-            type(kind) is type(seq) is type(rep) is type(serial) is int
-            and type(session) is type(h) is type(mode) is type(flags) is int
-            and kind in _OPERATIONS
-        ):
-            named = (type(key) is bytes and key[:1] == _SEPARATOR) or _is_key(key)
-            sound = named and NL <= mode <= EX and flags in _FLAGS and (value is None or type(value) is bytes)
-            sound = sound and (not whose or tuple(map(type, whose)) in _REQUESTERS)
-        case (int(kind), int(), int(), int(), *body) if kind > 0 and kind not in _OPERATIONS:
-            sound = kind not in _BODIES or fits(body, _BODIES[kind])  # later releases may have more kinds
-        case _:
-            sound = False
+    if type(row) is tuple and tuple(map(type, row)) in _OPERATION_TYPES and row[0] in OPERATIONS:
+        key, mode, flags = row[4], row[7], row[8]
+        sound = (key[:1] == _SEPARATOR or _is_key(key)) and NL <= mode <= EX and flags in _FLAGS
+    else:
+        sound = _is_other_message(row)
     if not sound:
         raise ValueError("not a message of the lock manager")
-    return Message(row[0], RingId(row[1], row[2]), row[3], row[4:])
+    return message_of((row[0], _ring_id(row[1], row[2]), row[3], row[4:]))
+
+
+def _is_other_message(row: Any) -> bool:
+    match row:
+        case (int(kind), int(), int(), int(), *body) if kind > 0 and kind not in OPERATIONS:
+            return kind not in _BODIES or fits(body, _BODIES[kind])  # later releases may have more kinds
+    return False
 
 
 def keys_of(message: Message) -> list[bytes]:
     """Return the names of the locks that a message is about; empty if it is about none."""
     kind, body = message.kind, message.body
-    if kind <= Kind.CANCEL or kind == Kind.IN_USE:
+    if kind in OPERATIONS:
         return [body[0]]
     if kind in (Kind.END, Kind.UNLOCK_ALL):
         return [row[0] for row in body[1]]

@@ -39,7 +39,7 @@ from dlm.modes import (
 )  # fmt: skip
 from dlm.table import blocking, cached_locks
 from dlm.table.history import NO_HISTORY, History
-from dlm.table.lock import Effect, Key, Lock, LockEffects, State, Step, What
+from dlm.table.lock import GONE, GRANTED, Effect, Key, Lock, LockEffects, State, Step, What, effect_of
 from dlm.table.lock_counts import CONFLICTS, UNITS, highest
 
 if TYPE_CHECKING:
@@ -47,6 +47,10 @@ if TYPE_CHECKING:
 
 __all__ = ["Context", "Effect", "Key", "Lock", "Resource", "State", "Step", "What"]
 
+#: Flags of requests that may take the short way, ``_grant_plain``.
+PLAIN_FLAGS = frozenset({0, VALBLK, NOQUEUE, VALBLK | NOQUEUE})
+
+_HOLDING = State.GRANTED  # Python 3.11 is slow to look up a member of an enum
 _STATES = tuple(State)  # faster than to iterate over the class
 _NO_LISTENERS: dict[Key, Lock] = {}  # shared by all names without listeners; never changed
 
@@ -107,6 +111,10 @@ class Resource:
         if lock.key in self.locks:
             out.append(Effect(What.REFUSED, lock.key, "exists"))
             return
+        blocked = self.waiting or self.converting or self.held & CONFLICTS[lock.asked]
+        if not blocked and lock.flags in PLAIN_FLAGS and self.valid:
+            self._grant_plain(lock, out)
+            return
         if lock.flags & ORPHAN:
             self._adopt(lock, out)
             return
@@ -129,7 +137,7 @@ class Resource:
     def cancel(self, key: Key, out: LockEffects, flags: int = 0) -> bool:
         """Withdraw a queued request; with TIMEOUT because its time is over. False if it was granted before."""
         lock = self.locks.get(key)
-        if lock is None or lock.state is State.GRANTED:
+        if lock is None or lock.state is _HOLDING:
             return False
         code = "timeout" if flags & TIMEOUT else ""
         self.context.history.asked(self, lock, "cancelled", code)
@@ -149,11 +157,13 @@ class Resource:
         lock = self.locks.get(key)
         if lock is None:
             return False
-        self._write_at_end(lock, flags, value)
+        if flags & (VALBLK | IVVALBLK):
+            self._write_at_end(lock, flags, value)
         self.context.history.ended(self, lock, "released", why)
         self.remove(lock)
-        out.append(Effect(What.GONE, key))
-        self.scan(out)
+        out.append(effect_of((GONE, key, "", NONE, 0, None, 0, None, (), 1)))
+        if self.waiting or self.converting:
+            self.scan(out)
         return True
 
     def session_ended(self, key: Key, out: LockEffects) -> None:
@@ -253,13 +263,23 @@ class Resource:
         if flags & VALBLK and not self.valid:
             result |= VALNOTVALID
         lock.mode = lock.asked = new
-        lock.state, lock.value, lock.result, lock.notified_mode = State.GRANTED, None, 0, 0
+        lock.state, lock.value, lock.result, lock.notified_mode = _HOLDING, None, 0, 0
         lock.granted_flags = flags
         if self.waiting or self.converting:
             self._holds_on(lock)
         self.context.history.changed(self, lock, "granted" if old == NONE else "converted", old, fence)
         read = self.value if flags & VALBLK and direction == READS else None
-        out.append(Effect(What.GRANTED, lock.key, "", new, lock.fence, read, result, was, (), fences))
+        out.append(effect_of((GRANTED, lock.key, "", new, lock.fence, read, result, was, (), fences)))
+
+    def _grant_plain(self, lock: Lock, out: LockEffects) -> None:
+        """Add and grant a new lock with ``PLAIN_FLAGS``, where nobody waits and the value block is valid."""
+        self.add(lock)
+        lock.mode, lock.state, lock.value = lock.asked, _HOLDING, None
+        lock.fence = self.context.next_fence()
+        self.held += UNITS[lock.mode]
+        self.context.history.changed(self, lock, "granted", NONE, 0)
+        read = self.value if lock.flags & VALBLK else None
+        out.append(effect_of((GRANTED, lock.key, "", lock.mode, lock.fence, read, 0, None, (), 1)))
 
     def _holds_on(self, lock: Lock) -> None:
         if self.context.waits is not None:
@@ -292,7 +312,7 @@ class Resource:
         del self.locks[lock.key]
         if lock.notify:
             self.listen(lock, False)
-        if lock.state is not State.GRANTED:
+        if lock.state is not _HOLDING:
             self.dequeue(lock)
         self.held -= UNITS[lock.mode]
         if self.context.waits is not None:
@@ -354,7 +374,7 @@ class Resource:
     def _restore_mode(self, lock: Lock) -> None:
         """End a conversion without success: the lock is granted in the mode that it still holds."""
         self.dequeue(lock)
-        lock.state, lock.asked, lock.flags, lock.value = State.GRANTED, lock.mode, lock.granted_flags, None
+        lock.state, lock.asked, lock.flags, lock.value = _HOLDING, lock.mode, lock.granted_flags, None
         if self.queued:
             self._holds_on(lock)
 
@@ -383,7 +403,7 @@ class Resource:
 
     def encode(self) -> tuple[Any, ...]:
         """Return the locks and the value block as a msgpack-able tuple, equal for equal contents."""
-        granted = [lock for _, lock in sorted(self.locks.items()) if lock.state is State.GRANTED]
+        granted = [lock for _, lock in sorted(self.locks.items()) if lock.state is _HOLDING]
         queues = granted, self.converting, self.waiting
         return self.value, self.valid, *[tuple([lock.encode() for lock in queue]) for queue in queues]
 
@@ -403,6 +423,6 @@ class Resource:
                 lock = Lock.decode(each, state, now)
                 resource.add(lock)
                 resource.held += UNITS[lock.mode]
-                if state is not State.GRANTED:
+                if state is not _HOLDING:
                     resource._insert(lock, resource.queued)
         return resource

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from dlm.table import packing
 from dlm.table.budget import ITEM_COST, run_for
-from dlm.table.directory import FENCE_BLOCK, DirectoryEntry, FenceReserve, Placement
+from dlm.table.directory import FENCE_BLOCK, HANDOVER, PRIVATE, SHARED, DirectoryEntry, FenceReserve, Placement
 from dlm.table.effects import Effects, ReviewName, SendContents
 from dlm.table.failures import Failures
 from dlm.table.history import History
@@ -82,8 +82,8 @@ class TableState:
 
     def add(self, key: bytes, form: Placement, owner: int) -> DirectoryEntry:
         """Add a name, or replace its entry: nothing of the old one is kept."""
-        old = self.names.get(key)
-        if old is not None:
+        if key in self.names:
+            old = self.names[key]
             self.placements[old.placement] -= 1
             self.spaces.count(key, old.owner, -1)
         else:
@@ -101,14 +101,17 @@ class TableState:
             packing.unpack(self.history, self.recently_used, key, entry)
         self.placements[entry.placement] -= 1
         self.keys.remove(key)
-        self.spaces.count(key, entry.owner, -1)
-        self.vacant.pop(key, None)
-        self.handovers.pop(key, None)
+        if key[0]:
+            self.spaces.count(key, entry.owner, -1)
+        if key in self.vacant:
+            del self.vacant[key]
+        if key in self.handovers:
+            del self.handovers[key]
         return entry
 
     def make_private(self, key: bytes, node: int, resource: Resource | None = None) -> DirectoryEntry:
         """Make ``node`` the master of the name from this position on, with a block of fencing tokens."""
-        entry = self.add(key, Placement.PRIVATE, node)
+        entry = self.add(key, PRIVATE, node)
         self.history.placed(key, "private", node, resource)
         if resource is not None:
             self.waits.remove_resource(resource)
@@ -121,10 +124,9 @@ class TableState:
 
     def reserve_fences(self, entry: DirectoryEntry) -> None:
         """Reserve a block of fencing tokens for the master. All members count it; only the master keeps it."""
-        first = self.ring.seq << 32 | (self.last_fence + 1)
-        self.last_fence += FENCE_BLOCK
         if entry.fences is not None:
-            entry.fences.add(first, FENCE_BLOCK)
+            entry.fences.add(self.ring.seq << 32 | (self.last_fence + 1), FENCE_BLOCK)
+        self.last_fence += FENCE_BLOCK
 
     def _next_fence(self) -> int:
         """Return the fencing token for a grant of a shared name."""
@@ -140,9 +142,9 @@ class TableState:
         """Make all members wait for the locks of a private name. Its master writes them down here and nowhere else:
         if it did so earlier, it could still change them.
         """
-        entry.placement = Placement.HANDOVER
-        self.placements[Placement.PRIVATE] -= 1
-        self.placements[Placement.HANDOVER] += 1
+        entry.placement = HANDOVER
+        self.placements[PRIVATE] -= 1
+        self.placements[HANDOVER] += 1
         self.handovers[key] = None
         self.history.placed(key, "handover", entry.owner, entry.resource)
         if entry.resource is not None:
@@ -159,11 +161,11 @@ class TableState:
         """Make the name shared, with these locks."""
         self.history.placed(key, "shared", entry.owner, resource)
         self.placements[entry.placement] -= 1
-        self.placements[Placement.SHARED] += 1
+        self.placements[SHARED] += 1
         self.spaces.count(key, entry.owner, -1)
         self.spaces.count(key, 0, 1)
         resource.date((self.handovers.pop(key, None) or {}).items())
-        entry.placement, entry.owner, entry.resource, entry.fences = Placement.SHARED, 0, resource, None
+        entry.placement, entry.owner, entry.resource, entry.fences = SHARED, 0, resource, None
 
     def remove(self, key: bytes) -> None:
         """Remove a name from the table."""
@@ -224,7 +226,7 @@ class TableState:
         Before changing them see ``dlm.node.private_names``: a message of this node about the name may be in flight.
         """
         entry = self.names.get(key)
-        if entry is None or entry.placement is not Placement.PRIVATE:
+        if entry is None or entry.placement is not PRIVATE:
             return None
         if entry.packed is not None:
             packing.unpack(self.history, self.recently_used, key, entry)
@@ -250,7 +252,7 @@ class TableState:
         keys, self.keys = self.keys.walk(), SortedKeys()
         for key in keys:
             entry = self.names.pop(key)
-            if entry.placement is Placement.SHARED and entry.resource is not None:
+            if entry.placement is SHARED and entry.resource is not None:
                 for lock in entry.resource.locks.values():
                     self.waits.locks.get(lock.waiter, {}).pop(lock, None)  # the table may be damaged
             yield ITEM_COST // 4

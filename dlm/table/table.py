@@ -24,12 +24,12 @@ from dlm.table import checksum, fencing, invariants, lockspace_messages, multilo
 from dlm.table.conversions import convert
 from dlm.table.deadlock_breaking import break_cycles, break_private_cycle, enter_multilock, mark_in_use
 from dlm.table.deferred import MembersRemoved
-from dlm.table.directory import DirectoryEntry, Placement
+from dlm.table.directory import HANDOVER, PRIVATE, SHARED, DirectoryEntry
 from dlm.table.effects import Effects, PurgeOrphans, ReviewName, SendContents
 from dlm.table.lockspace_messages import nodes_gone
 from dlm.table.members import Membership
-from dlm.table.messages import Kind, Message, Op
-from dlm.table.resource import Effect, Lock, Resource, What
+from dlm.table.messages import LOCK, OPERATIONS, UNLOCK, Kind, Message, Op
+from dlm.table.resource import Effect, Key, Lock, Resource, What
 from dlm.table.state import TableState
 from vsync.types import Member
 
@@ -59,42 +59,67 @@ class Table(TableState):
         self.applied += 1
         out: Effects = []
         kind, body = message.kind, message.body
-        if kind <= Kind.CANCEL or kind == Kind.IN_USE:
-            self.operate(body[0], Op(kind, sender.node, sender.ring, *body[1:]), out)
-        else:
-            handler = _HANDLERS.get(kind)
-            if handler is not None:
-                handler(self, sender, body, out)
-        self.finish_event(out)
+        if kind in OPERATIONS:
+            if not self._short_way(kind, sender.node, body, out):
+                self.operate(body[0], Op(kind, sender.node, sender.ring, *body[1:]), out)
+        elif kind in _HANDLERS:
+            _HANDLERS[kind](self, sender, body, out)
+        if self.changed_names or self.waits.changed_owners:
+            self.finish_event(out)
         if self.recently_used.full:
             self.recently_used.pack()
         if not self.applied % checksum.EVERY:
             checksum.take_mark(self)
         return out
 
+    def _short_way(self, kind: int, node: int, body: tuple[Any, ...], out: Effects) -> bool:
+        """Do what ``operate`` does for the first lock of a name, and for a lock or unlock of a shared name where no
+        multi-lock waits. Return False for all else, with nothing done.
+        """
+        key, who = body[0], (node, body[1], body[2])
+        if key not in self.names:
+            if kind != LOCK or body[4] & ORPHAN or self.spaces.refuses(key):
+                return False
+            resource = self.make_private(key, node).resource
+            if resource is not None:
+                resource.lock(_new_lock(who, self.now, *body[3:]), out)
+            return True
+        entry = self.names[key]
+        resource = entry.resource
+        if entry.placement is not SHARED or resource is None or resource.queued_multilock:
+            return False
+        if entry.change_number != self.change_number:
+            return False
+        if kind == LOCK and not self.spaces.closing:
+            resource.lock(_new_lock(who, self.now, *body[3:]), out)
+        elif kind != UNLOCK or not resource.unlock(who, body[4], body[5], out):
+            return False
+        self._review_shared(key, resource, node)
+        return True
+
     def operate(self, key: bytes, op: Op, out: Effects) -> None:
         """Apply one operation on one name, depending on where the name's locks are at this position."""
         entry = self.find(key)
-        if entry is None and (op.kind != Kind.LOCK or op.flags & ORPHAN):
+        if entry is None and (op.kind != LOCK or op.flags & ORPHAN):
             self._unknown(op, out)
             return
-        if op.kind == Kind.LOCK and (entry is None or self.spaces.closing) and (code := self.spaces.refuses(key)):
+        if op.kind == LOCK and (entry is None or self.spaces.closing) and (code := self.spaces.refuses(key)):
             out.append(Effect(What.REFUSED, (op.node, op.session, op.h), code))
             return
         if entry is None:
             entry = self.make_private(key, op.node)
-        elif entry.placement is Placement.PRIVATE and entry.owner == op.node:
+        elif entry.placement is PRIVATE and entry.owner == op.node:
             self.reserve_fences(entry)  # for what this operation grants
-        if entry.placement is Placement.SHARED:
+        if entry.placement is SHARED:
             assert entry.resource is not None
             self._run(entry.resource, op, out)
             self.after_operation(key, op.node)
-        elif entry.placement is Placement.HANDOVER:
+        elif entry.placement is HANDOVER:
             entry.postpone(op)
         elif entry.owner == op.node:
             if entry.resource is not None:
                 self._run(entry.resource, op, out)
-        elif op.kind == Kind.LOCK and not op.flags & ORPHAN:
+        elif op.kind == LOCK and not op.flags & ORPHAN:
             self.begin_handover(key, entry, out)
             entry.postpone(op)
         else:
@@ -103,23 +128,29 @@ class Table(TableState):
     def after_operation(self, key: bytes, node: int) -> None:
         """After an operation of ``node`` on a shared name: the name may be unused now, or become private."""
         entry = self.names[key]
-        resource = entry.resource
-        if entry.placement is not Placement.SHARED or resource is None:
-            return
+        if entry.placement is SHARED and entry.resource is not None:
+            self._review_shared(key, entry.resource, node)
+
+    def _review_shared(self, key: bytes, resource: Resource, node: int) -> None:
         if not resource.locks:
             self._vacate(key, resource)
             return
-        self.vacant.pop(key, None)
+        if key in self.vacant:
+            del self.vacant[key]
         if resource.run_node != node:
             resource.run_node, resource.run = node, 0
         resource.run += 1
-        if resource.run >= DEMOTE_AFTER and not resource.queued and all(who[0] == node for who in resource.locks):
-            self.make_private(key, node, resource)
+        if resource.run < DEMOTE_AFTER or resource.waiting or resource.converting:
+            return
+        for who in resource.locks:
+            if who[0] != node:
+                return
+        self.make_private(key, node, resource)
 
     def _run(self, resource: Resource, op: Op, out: Effects) -> None:
         """Carry out an operation. Its client gets exactly one outcome, now or later."""
         key = (op.node, op.session, op.h)
-        if op.kind == Kind.LOCK:
+        if op.kind == LOCK:
             lock = Lock.asked_for(op, self.now)
             if op.multilock:
                 enter_multilock(self, [(resource, lock)], out)
@@ -127,7 +158,7 @@ class Table(TableState):
                 resource.lock(lock, out)
         elif op.kind == Kind.CONVERT:
             convert(resource, key, op.mode, op.flags, op.value, self.now, out)
-        elif op.kind == Kind.UNLOCK:
+        elif op.kind == UNLOCK:
             if not resource.unlock(key, op.flags, op.value, out):
                 self._unknown(op, out)
         elif op.kind == Kind.END:
@@ -139,17 +170,17 @@ class Table(TableState):
             out.append(Effect(What.CANCEL_DONE, key, mode=int(done)))
         if resource.queued_multilock:
             multilock.settle(self, resource.name, out)
-        if resource.context.waits is None and resource.queued:
+        if resource.context.waits is None and (resource.waiting or resource.converting):
             break_private_cycle(self, resource, key, out)
 
     def _unknown(self, op: Op, out: Effects) -> None:
         """Answer an operation on a lock that does not exist. The end of a session needs no answer."""
         key = (op.node, op.session, op.h)
-        if op.kind in (Kind.LOCK, Kind.CONVERT):
+        if op.kind in (LOCK, Kind.CONVERT):
             out.append(Effect(What.REFUSED, key, "unknown"))
         elif op.kind == Kind.CANCEL:
             out.append(Effect(What.CANCEL_DONE, key, mode=0))
-        elif op.kind == Kind.UNLOCK:
+        elif op.kind == UNLOCK:
             out.append(Effect(What.GONE, key))
 
     # -- changes of names -----------------------------------------------------------------------------------
@@ -177,7 +208,7 @@ class Table(TableState):
             entry = self.find(key)
             if entry is None or entry.resource is None:
                 continue
-            if entry.placement is Placement.PRIVATE:
+            if entry.placement is PRIVATE:
                 out.append(ReviewName(key, give_up=False))
             elif not entry.resource.locks:
                 self._vacate(key, entry.resource)
@@ -198,7 +229,7 @@ class Table(TableState):
     def _on_publish(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
         key, epoch, contents = body
         entry = self.find(key)
-        if entry and entry.placement is Placement.HANDOVER and entry.owner == sender.node and entry.epoch == epoch:
+        if entry and entry.placement is HANDOVER and entry.owner == sender.node and entry.epoch == epoch:
             self.end_handover(key, entry, Resource.decode(contents, self.context, self.now, key), out)
 
     def _on_yield(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
@@ -233,7 +264,7 @@ class Table(TableState):
         The message may be older than the present ownership, and must not touch that.
         """
         entry = self.find(key)
-        if entry and entry.placement is Placement.PRIVATE and entry.owner == member.node and entry.epoch == epoch:
+        if entry and entry.placement is PRIVATE and entry.owner == member.node and entry.epoch == epoch:
             return entry
         return None
 
@@ -260,11 +291,11 @@ class Table(TableState):
         found.update(each.name for each in contended if not change.dead.isdisjoint(each.locks_per_node))
         affected = [key for key in found if self.find(key) is not None]  # with the changes before this one
         self.deferred.append(change)
-        for key in sorted(affected, key=lambda key: (self.names[key].placement is Placement.HANDOVER, key)):
+        for key in sorted(affected, key=lambda key: (self.names[key].placement is HANDOVER, key)):
             entry = self.names[key]
             if change.lost:
                 self.failures.note_affected(key, entry, change.lost)
-            if entry.placement is Placement.HANDOVER:
+            if entry.placement is HANDOVER:
                 self.end_handover(key, entry, Resource(self.context, key, valid=False), out)
                 continue
             assert entry.resource is not None
@@ -296,6 +327,14 @@ class Table(TableState):
     def invariants(self) -> None:
         """Assert what must hold after every event. For tests: it looks at everything."""
         invariants.check(self)
+
+
+def _new_lock(
+    who: Key, now: int, mode: int, flags: int, value: bytes | None,
+    pid: int = 0, program: str = "", xid: int = 0, owner: int = 0,
+) -> Lock:  # fmt: skip
+    """Return the lock that a message asks for. The arguments from ``mode`` on are the end of its body."""
+    return Lock(who, mode, flags, value, pid, program, now, xid, owner)
 
 
 _HANDLERS: dict[int, Callable[[Table, Membership, tuple[Any, ...], Effects], None]] = {

@@ -20,7 +20,7 @@ class FormerLease(Lease):
     def installed(self, host: Host, view: View, current: bool, now: int) -> None:
         self._forming = False
         self._last_token = self.entered = now
-        self._alone = len(view.members) == 1
+        self.alone = len(view.members) == 1
         self.running = view.primary and current
         if not self.running:
             self.deadline = 0

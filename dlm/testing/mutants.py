@@ -213,7 +213,7 @@ MUTANTS = (
     _mutant("a purge takes what is held, at its delivery", "K11, D7",
         (Table._on_purge, FIRST, """
     for key, entry in sorted(self.names.items()):
-        if entry.placement is Placement.SHARED and entry.resource and body[0] in entry.resource.locks_per_node:
+        if entry.placement is SHARED and entry.resource and body[0] in entry.resource.locks_per_node:
             entry.resource.remove_nodes([body[0]], out)
             self.changed_names[key] = None
     return"""), stress=LEAVES, plugins=flagged),
