@@ -63,7 +63,7 @@ def occupants(page: SharedMemory) -> list[int]:
 
 
 def is_idle(page: SharedMemory, serial: int) -> bool:
-    """True if the lock is idle. That may change at any moment, so it is only good for counting."""
+    """True if the lock is idle. That may change at any moment, so it is only a hint."""
     return page.words[SLOTS + serial % SLOTS] == serial
 
 

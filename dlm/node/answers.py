@@ -54,7 +54,12 @@ class Answers:
     def look(self, key: bytes) -> tuple[DirectoryEntry | None, Resource | None]:
         """Take back the cached locks of a name, then return what the table has of it."""
         self._idle.make_way(key)
-        return listing.look(self._replica.table, key)
+        entry, resource = listing.look(self._replica.table, key)
+        locks = resource.locks.values() if resource is not None else ()
+        late = [lock.key[1:] for lock in locks if lock.cached and lock.key[0] == self._replica.me]
+        for which in late:  # they were still waiting when they were taken back
+            self._idle.take_back(which)
+        return listing.look(self._replica.table, key) if late else (entry, resource)
 
     def unsettled(self, resource: Resource, began: int) -> bool:
         """True while the table has not heard what became of a cached lock of this node.

@@ -16,7 +16,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from dlm import idle_page
-from dlm.modes import COMPATIBLE, EX, NL, NONE
+from dlm.modes import COMPATIBLE, EX, NL, NONE, fences_of
 from dlm.node.handles import Handle, Sessions
 from dlm.node.operations import Operations
 from dlm.node.private_names import OwnedNames
@@ -76,13 +76,21 @@ class IdleLocks:
         """Let the client cache the lock that it is requesting."""
         page = self._sessions[session].who.shared
         assert page is not None
-        self._take_back((session, idle_page.occupant(page, h)))
+        self.take_back((session, idle_page.occupant(page, h)))
         self._withdraw((session, h))
+        if key in self.names:
+            self._take_back_unused(session, key, page)
         if len(self._offers) >= MOST:
-            self._take_back(next(iter(self._offers)))
+            self.take_back(next(iter(self._offers)))
         offer = _Offer(key, self._replica.now, page, COMPATIBLE[mode] if on_purpose else _ALONE)
         self._offers[session, h] = self.names.setdefault(key, {})[session, h] = offer
         idle_page.offer(page, h)
+
+    def _take_back_unused(self, session: int, key: bytes, page: SharedMemory) -> None:
+        """Readers do not displace each other. So the locks that a client has forgotten would pile up on a name."""
+        for whose, h in list(self.names[key]):
+            if whose == session and (idle_page.is_idle(page, h) or h not in self._sessions[session].handles):
+                self.take_back((session, h))
 
     def decline(self, session: int, h: int) -> None:
         """Keep a client without shared memory from caching a lock: it hears that the lock is wanted."""
@@ -94,20 +102,25 @@ class IdleLocks:
         """Take back what a request in this mode must not find on a name; by default all."""
         if key in self.names:
             for which in [which for which, offer in self.names[key].items() if not offer.beside[mode]]:
-                self._take_back(which)
+                self.take_back(which)
 
     def of_session(self, session: int) -> None:
         """Take back those of one session. Its end would mark their value blocks as not valid."""
         found = self._sessions.get(session)
         if self._offers and found is not None and found.who.shared is not None and found.handles:
             for h in idle_page.occupants(found.who.shared):
-                self._take_back((session, h))
+                self.take_back((session, h))
 
-    def of_lockspace(self, prefix: bytes) -> Iterator[int]:
-        """Steps of a job: take back those of one lockspace."""
+    def of_lockspace(self, prefix: bytes = b"", mode: int = EX) -> Iterator[int]:
+        """Steps of a job: ``make_way`` on the names of one lockspace, or of all."""
         for key in [key for key in self.names if key.startswith(prefix)]:
-            self.make_way(key)
+            self.make_way(key, mode)
             yield 2 * ITEM_COST
+
+    def failure_started(self) -> None:
+        """Where grants wait for a failure to be resolved, no further use may begin either."""
+        for key in filter(self._replica.table.failures.affects, self.names):
+            self.in_the_way.update(dict.fromkeys(self.names[key]))
 
     def gone(self, prefix: bytes = b"") -> None:
         """The locks of a lockspace, or all, are gone from the table. For an idle one that is no loss."""
@@ -115,15 +128,18 @@ class IdleLocks:
             if self._withdraw(which) and (handle := self._cached(which)) is not None:
                 self._replies.forget(handle)
 
-    def _take_back(self, which: Which) -> None:
+    def take_back(self, which: Which) -> None:
+        """Release a cached lock if it is idle, else make it an ordinary one."""
+        offered = which in self._offers  # else its slot may be that of another lock by now
         idle, handle = self._withdraw(which), self._cached(which)
         if handle is None:
             return
         if idle:
             self._operations.unlock(handle, 0, 0, None)
-        else:
+            return
+        if offered:
             self._note_present_use(handle)
-            self._owned.confirm_in_use(handle)
+        self._owned.confirm_in_use(handle)
 
     def _withdraw(self, which: Which) -> bool:
         """Forbid further uses of a lock. True if it is idle."""
@@ -148,7 +164,7 @@ class IdleLocks:
         if lock is not None and page is not None:
             began, earlier = idle_page.present_use(page, handle.h)
             lock.since = min(max(began, lock.since), replica.now)
-            lock.fence = handle.fence = lock.fence + earlier
+            lock.fence = handle.fence = lock.fence + min(earlier, fences_of(lock.granted_flags) - 1)
 
     def count_idle(self) -> int:
         """Return how many handles are idle at this moment."""
@@ -161,12 +177,12 @@ class IdleLocks:
         """Take back some of those that block a request, or are old."""
         for which in list(islice(self.in_the_way, AT_ONCE)):
             del self.in_the_way[which]
-            self._take_back(which)
+            self.take_back(which)
         for _ in range(min(len(self._offers), AT_ONCE)):
             which, offer = next(iter(self._offers.items()))
             if offer.since + self.cached_for > now:
                 break
-            self._take_back(which)
+            self.take_back(which)
 
     def next_deadline(self) -> int | None:
         """When ``run`` has something to do."""

@@ -178,6 +178,7 @@ def _check_locking(service: LockNode, session: int, count: int) -> None:
 
 def _convert(service: LockNode, session: int, rid: int, args: Args) -> None:
     mode, flags = arguments.mode(args), arguments.flags(args)
+    service.idle.take_back((session, arguments.number(args, "h", 1)))
     found = _handle(service, session, args)
     value = _value(service, found, args)
     if found is None or (found.mode == NONE and found.request is None):

@@ -162,8 +162,11 @@ class LockNode:
                 self.owned.look(effect)
             elif isinstance(effect, LockspaceReply | AskForLocks | LockspaceEnded):
                 self.lockspaces.outcome(effect)
-            elif isinstance(effect, FailureStarted | FailureResolved) and self.recovery.outcome(effect):
-                self.replies.retry(self.replies.deferred.failed)
+            elif isinstance(effect, FailureStarted | FailureResolved):
+                if isinstance(effect, FailureStarted):
+                    self.idle.failure_started()
+                if self.recovery.outcome(effect):
+                    self.replies.retry(self.replies.deferred.failed)
         if self.replies.callbacks.waiting:
             self.replies.send_callbacks()
 
@@ -320,6 +323,7 @@ class LockNode:
         reply."""
         replica = self.replica
         self._freeze(State.NO_QUORUM)
+        self.operations.closings.start(self.idle.of_lockspace(mode=NL))  # a request must hear of it
         replica.left()
         self.recovery.left()
         current = old is not None and replica.table.ring == old.id

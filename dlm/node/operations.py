@@ -78,7 +78,6 @@ class Operations:
         """Another mode for a handle that is granted, and about which nothing is under way."""
         if self._replica.frozen and self._fails(handle, request):
             return
-        self._owned.confirm_in_use(handle)
         handle.request = request
         handle.persistent = handle.persistent or bool(request.flags & PERSISTENT)
         wanted = request.mode, request.flags, request.value

@@ -256,7 +256,8 @@ class DlmService(LockNode, Service):
         self._at(now)
         self.leaving_now = self._goodbye_due = True
         self.fencing.leaving()
-        self.idle.gone()
+        for key in list(self.idle.names):
+            self.idle.make_way(key)  # else the goodbye would mark the value blocks of idle locks as not valid
         self.operations.leave()
         self.replica.lease.running = False
 

@@ -48,6 +48,19 @@ def test_what_is_rare_is_met() -> None:
     raise AssertionError(f"not met in 300 runs: {missing}")
 
 
+@pytest.mark.long
+def test_locks_that_are_cached_by_default_are_used_again_under_faults() -> None:
+    options = replace(IDLE, clients=2, names=3, interval=20_000, own=0.7, end=0.03, modes=(EX, PR), caching=1.0)
+    count = 0
+    for seed in range(1, 21):
+        plugin = LockPlugin(seed, options)
+        assert run(draw(seed, 3), [plugin]).violation is None
+        count += plugin.met["taken again by default"]
+        if count >= 50:
+            return
+    raise AssertionError(f"only {count} uses")
+
+
 def test_locks_are_granted_in_these_runs() -> None:
     plugins = [LockPlugin(seed) for seed in range(1, 6)]
     for seed, plugin in enumerate(plugins, 1):

@@ -2,29 +2,32 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import os
 import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from importlib.metadata import entry_points
 
 import pytest
 
 import dlm
 from dlm import Mode
-from tests.vsync.support import until
 from vsync.testing.local_cluster import LocalCluster
 
 TIMING = {"token": 600, "token_retransmit": 150, "hold": 100, "join": 40, "consensus": 250, "lease": 1000}
 INSTALLED = any(point.value == "dlm.plugin:service" for point in entry_points(group="vsync.services"))
 LONG_S = 30.0
-#: Takes a lock, gives it back, keeps it, and waits for the end of its input.
+#: Uses a lock until it is cached, and waits for the end of its input.
 KEEPER = """
 import dlm, sys
 locks = dlm.connect(sys.argv[1])
-with locks.lock(sys.argv[2], cache=True) as held:
-    pass
+while not locks.session.cache.locks.hits:
+    with locks.lock(sys.argv[2], cache=eval(sys.argv[3])) as held:
+        pass
 print(held.fence, flush=True)
 input()
 """
@@ -42,9 +45,11 @@ def cluster() -> Iterator[LocalCluster]:
 
 
 @contextlib.contextmanager
-def keeper(cluster: LocalCluster, name: str) -> Iterator[tuple[subprocess.Popen[bytes], int]]:
+def keeper(
+    cluster: LocalCluster, name: str, cache: bool | None = True
+) -> Iterator[tuple[subprocess.Popen[bytes], int]]:
     """Another process that has an idle lock at node a; the fence it had."""
-    command = [sys.executable, "-c", KEEPER, cluster["a"].url, name]
+    command = [sys.executable, "-c", KEEPER, cluster["a"].url, name, str(cache)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         try:
             assert process.stdout is not None
@@ -65,36 +70,77 @@ def test_clients_of_two_daemons_take_turns(cluster: LocalCluster) -> None:
         assert at_a.session.cache.locks.hits + at_b.session.cache.locks.hits > 1000
 
 
-@pytest.mark.parametrize("node", ["a", "b"])
-def test_a_try_gets_what_another_process_keeps(cluster: LocalCluster, node: str) -> None:
-    name = f"tried/{node}"
-    with keeper(cluster, name) as (_, fence), dlm.connect(cluster[node].url) as locks:
-        # Again if the other process gets no time to say so. Nothing but a try calls the lock back.
-        got: dlm.Held = until(lambda: locks.try_lock(name), "the lock")
-        assert got.fence > fence
-        got.release()
+@pytest.mark.parametrize(("node", "cache"), [("a", None), ("b", None), ("b", True)])
+def test_a_try_gets_the_idle_lock_of_a_stopped_process(
+    cluster: LocalCluster, node: str, cache: bool | None
+) -> None:
+    name = f"tried/{node}/{cache}"
+    with keeper(cluster, name, cache) as (process, fence), dlm.connect(cluster[node].url) as locks:
+        process.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, process.pid, os.WSTOPPED)
+        with locks.lock(name, timeout=0) as held:
+            assert held.fence > fence
 
 
-def test_a_killed_client_is_as_one_that_held_it(cluster: LocalCluster) -> None:
+def test_threads_cache_by_default_and_exclude_each_other(cluster: LocalCluster) -> None:
+    fences = []
+
+    def work(number: int) -> None:
+        for turn in range(100):
+            with locks.lock(f"thread/{number}", timeout=LONG_S):
+                if turn % 10 < 4:
+                    with locks.lock("threads", timeout=LONG_S) as held:
+                        fences.append(held.fence)
+                        os.sched_yield()
+                        assert fences[-1] == held.fence
+
+    with dlm.connect(cluster["a"].url) as locks, ThreadPoolExecutor(3) as pool:
+        list(pool.map(work, range(3)))
+        assert locks.session.cache.locks.hits > 200
+    assert fences == sorted(set(fences))
+
+
+def test_tasks_cache_by_default_and_a_blocked_event_loop_keeps_nothing(cluster: LocalCluster) -> None:
+    async def work(locks: dlm.AsyncClient, name: str) -> None:
+        for _ in range(100):
+            async with locks.lock(name, timeout=LONG_S) as held:
+                await asyncio.sleep(0)
+        with other.lock(name, timeout=LONG_S) as taken:  # the loop does not run meanwhile
+            assert taken.fence > held.fence
+            assert await locks.try_lock(name) is None
+
+    async def main() -> None:
+        async with dlm.AsyncClient(cluster["a"].url) as locks:
+            await asyncio.gather(*(work(locks, f"task/{number}") for number in range(3)))
+            assert locks.session.cache.locks.hits > 200
+
+    with dlm.connect(cluster["b"].url) as other:
+        asyncio.run(main())
+
+
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+def test_a_forked_child_cannot_make_its_parents_lock_idle(cluster: LocalCluster) -> None:
+    with dlm.connect(cluster["a"].url) as locks, dlm.connect(cluster["a"].url) as other:
+        held = locks.acquire("forked", timeout=LONG_S, cache=True)
+        if not (child := os.fork()):
+            try:
+                held.release()
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+        assert other.try_lock("forked") is None
+        held.release()
+
+
+def test_a_killed_client_leaves_the_value_block_of_its_idle_lock_valid(cluster: LocalCluster) -> None:
     with keeper(cluster, "killed") as (process, fence), dlm.connect(cluster["b"].url) as locks:
         placeholder = locks.acquire("killed", Mode.NL, LONG_S)  # of the value block
         process.kill()
         process.wait()
         with locks.lock("killed", timeout=LONG_S) as held:
             assert held.fence > fence
-            assert not held.value_valid
+            assert held.value_valid
         placeholder.release()
-
-
-def test_a_stopped_client_has_what_it_keeps_in_use(cluster: LocalCluster) -> None:
-    with keeper(cluster, "stopped") as (process, fence), dlm.connect(cluster["b"].url) as locks:
-        process.send_signal(signal.SIGSTOP)
-        assert locks.try_lock("stopped") is None
-        with pytest.raises(dlm.LockTimeout):
-            locks.acquire("stopped", timeout=0.2)
-        process.send_signal(signal.SIGCONT)
-        with locks.lock("stopped", timeout=LONG_S) as held:
-            assert held.fence > fence
 
 
 def test_nothing_is_taken_again_while_the_daemon_is_stopped(cluster: LocalCluster) -> None:

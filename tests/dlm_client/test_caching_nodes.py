@@ -4,29 +4,20 @@ from __future__ import annotations
 
 import itertools
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 import dlm
 from dlm import Mode
-from dlm.node import private_names as upkeep
-from tests.dlm_client.three import Three
+from dlm.node import idle_locks
+from tests.dlm_client.three import Three, cached
 from tests.vsync.support import until
 
 InThread = Callable[[Callable[[], Any]], Any]
 LONG_S = 30.0
 _serial = itertools.count()
-
-
-@pytest.fixture(scope="module")
-def running() -> Iterator[Three]:
-    """On a busy machine a client may be silent for long, and its word is waited for."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(upkeep, "WORD_AFTER_US", 4_000_000)
-        with Three.started() as three:
-            yield three
 
 
 @pytest.fixture
@@ -38,7 +29,7 @@ def kept(locks: dlm.Client, name: bytes, mode: Mode = Mode.EX) -> int:
     """An idle lock there; its fence."""
     with locks.lock(name, mode, LONG_S, cache=True) as held:
         fence = held.fence
-    assert locks.session.cache.locks.idle
+    assert cached(locks)
     return fence
 
 
@@ -79,7 +70,7 @@ def test_a_try_meets_a_lock_in_use_and_does_not(three: Three, name: bytes, node:
         assert other.try_lock(name) is None
         assert other.try_lock(name) is None
     held = other.acquire(name, timeout=LONG_S)
-    assert not mine.session.cache.locks.idle
+    assert not cached(mine)
     held.release()
 
 
@@ -100,13 +91,11 @@ def test_readers_keep_their_locks_beside_each_other(three: Three, name: bytes) -
         kept(reader, name, Mode.PR)
         assert reader.session.cache.locks.hits == 1
     writer = three.client("a").acquire(name, timeout=LONG_S)
-    assert not any(reader.session.cache.locks.idle for reader in readers)
+    assert not any(cached(reader) for reader in readers)
     writer.release()
 
 
-def test_an_idle_lock_makes_nobody_the_victim_of_a_deadlock(
-    three: Three, name: bytes, in_thread: InThread
-) -> None:
+def test_an_idle_lock_makes_nobody_the_victim_of_a_deadlock(three: Three, name: bytes, in_thread: InThread) -> None:
     """This thread is idle with one lock and waits for another, whose holder waits for the first."""
     mine, other = three.client("a"), three.client("b")
     keepers = [*share(three, name), *share(three, name + b"/2")]
@@ -163,11 +152,21 @@ def test_a_client_that_ends_gives_back_what_is_idle_with_its_value_block(three: 
     keeper.release()
 
 
-def test_people_see_it(three: Three, name: bytes) -> None:
-    kept(three.client("a"), name)
-    (holder,) = three.client("a").holders(name) or ()
-    assert holder.cached
-    assert "(cached)" in str(holder)
+@pytest.mark.parametrize("node", ["a", "b"])
+@pytest.mark.parametrize("shared", [False, True])
+def test_an_idle_lock_is_not_listed_and_keeps_no_lockspace(
+    three: Three, name: bytes, node: str, shared: bool
+) -> None:
+    space, other = name.decode(), three.client(node)
+    mine = three.client("a").space(space, create=True)
+    for look in (lambda: other.space(space).ls(), lambda: other.release_space(space)):
+        kept(mine, name)
+        if shared:
+            three.client("c").space(space).acquire(name, Mode.NL).release(wait=True)
+            other.holders("another", fresh=True)  # its node has that release
+        assert not look()
+    with pytest.raises(dlm.NoSuchSpace):
+        mine.acquire(name, cache=True)
 
 
 def test_an_idle_lock_goes_with_its_node_and_comes_back_with_another_fence() -> None:
@@ -187,7 +186,6 @@ def test_an_idle_lock_goes_with_its_node_and_comes_back_with_another_fence() -> 
 
 def outage(three: Three, mine: dlm.Client) -> None:
     """All nodes are apart until the lease of node c, whose client this is, has run out."""
-    mine.session.cache.locks.patience = 3_600_000_000
     for number in (1, 2, 3):
         three.cut_off(number)
     until(lambda: mine.session.lease()[1] < mine.session.clock_us(), "the end of the lease")
@@ -201,7 +199,8 @@ def ended(three: Three) -> None:
     three.wait_members(3)
 
 
-def test_an_idle_lock_outlives_an_outage_that_nobody_used() -> None:
+def test_an_idle_lock_outlives_an_outage_that_nobody_used(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(idle_locks, "CACHED_FOR_US", 3_600_000_000)
     with Three.started() as three:
         mine, name = three.client("c"), b"x"
         fence = kept(mine, name)

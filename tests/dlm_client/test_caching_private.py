@@ -1,4 +1,4 @@
-"""Where the node is in the program, names that only it uses are kept without anybody having asked for that."""
+"""Names that only one node uses are cached without anybody having asked for that."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 import dlm
 from dlm import Mode
-from tests.dlm_client.three import Three
+from tests.dlm_client.three import Three, cached
 from tests.vsync.support import until
 
 InThread = Callable[[Callable[[], Any]], Any]
@@ -54,7 +54,7 @@ def test_what_is_asked_for_in_another_way_goes_to_the_node(three: Three, name: b
     for _ in range(5):
         locks.acquire(name, timeout=LONG_S, **how).release()
     assert hits(locks) == 0
-    assert not locks.session.cache.locks.entries
+    assert not cached(locks)
 
 
 def test_a_name_that_others_use_is_not_kept(three: Three, name: bytes) -> None:
@@ -63,7 +63,7 @@ def test_a_name_that_others_use_is_not_kept(three: Three, name: bytes) -> None:
     for _ in range(5):
         locks.acquire(name, timeout=LONG_S).release()
     assert hits(locks) == 0
-    assert not locks.session.cache.locks.entries
+    assert not cached(locks)
     keeper.release()
 
 
@@ -75,7 +75,7 @@ def test_others_get_it_as_if_it_were_free(three: Three, name: bytes, node: str) 
     assert got is not None
     assert got.fence > fence
     got.release(wait=True)
-    assert not locks.session.cache.locks.idle
+    assert not cached(locks)
     with locks.lock(name, timeout=LONG_S) as held:
         assert held.fence > got.fence
 
@@ -122,13 +122,24 @@ def test_the_value_block_is_there(three: Three, name: bytes) -> None:
     keeper = three.client("a").acquire(name, Mode.NL, LONG_S)  # the block lives as long as there is a lock
     with locks.lock(name, timeout=LONG_S) as held:
         held.value = b"first"
-    private(locks, name)
+    for _ in range(3):
+        locks.acquire(name).release()
+    assert not cached(locks), "it would keep the block alive"
     with locks.lock(name, timeout=LONG_S) as held:
         assert (held.value, held.value_valid) == (b"first", True)
         held.value = b"second"
     with other.lock(name, timeout=LONG_S) as held:
         assert (held.value, held.value_valid) == (b"second", True)
     keeper.release()
+
+
+def test_the_value_block_goes_with_the_last_use(three: Three, name: bytes) -> None:
+    locks = three.client("a")
+    private(locks, name)
+    for _ in range(3):
+        with locks.lock(name, timeout=LONG_S) as held:
+            assert (held.value, held.value_valid) == (b"", True)
+            held.value = b"v"
 
 
 def test_a_lock_in_use_is_lost_like_any_other(three: Three, name: bytes) -> None:

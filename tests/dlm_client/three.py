@@ -18,6 +18,12 @@ PEERS = tuple(Peer(number, name, (f"127.0.0.1:{number}",)) for number, name in e
 CALM = Timing(600_000, 140_000, 90_000, 30_000, 240_000, 100_000, 1_500_000)
 
 
+def cached(locks: dlm.Client) -> bool:
+    """True if a client has an idle lock that its node has not taken back."""
+    cache = locks.session.cache.locks
+    return any(map(cache.find, list(cache.idle)))
+
+
 class Three:
     """Nodes a, b and c; ``client`` connects to one of them. Everything ends with the fixture."""
 

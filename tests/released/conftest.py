@@ -27,7 +27,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.cluster import Cluster, Package
+from tests.released.cluster import NAMES, Cluster, Package
 
 collect_ignore_glob = ["*/tests"]  # ``test_programs.py`` runs them, apart from the tests of today
 RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/cluster.toml"))
@@ -60,3 +60,16 @@ def fresh(release: Path) -> Iterator[Cluster]:
     """The cluster of the release before its first start."""
     with Cluster(release, states=False) as cluster:
         yield cluster
+
+
+@pytest.fixture(scope="module")
+def mixed(release: Path, old: Package, today: Package) -> Iterator[Cluster]:
+    """A running cluster whose node a is of the release."""
+    with Cluster(release, states=False) as cluster:
+        for node in NAMES:
+            cluster.start(node, old if node == "a" else today)
+        cluster.together()
+        yield cluster
+        cluster.together()
+        for log in cluster.folder.glob("*.log"):
+            assert not any(word in log.read_text() for word in ("Traceback", "diverged", "garbage", "damaged"))

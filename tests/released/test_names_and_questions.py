@@ -2,29 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from pathlib import Path
-
 import pytest
 
 import dlm
-from tests.released.cluster import LIMIT_S, NAMES, Cluster, Package, until
+from tests.released.cluster import LIMIT_S, Cluster, Package, until
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
 LONG = "long/".ljust(299, "x")
-
-
-@pytest.fixture(scope="module")
-def mixed(release: Path, old: Package, today: Package) -> Iterator[Cluster]:
-    with Cluster(release, states=False) as cluster:
-        for node in NAMES:
-            cluster.start(node, old if node == "a" else today)
-        cluster.together()
-        yield cluster
-        cluster.together()
-        for log in cluster.folder.glob("*.log"):
-            assert not any(word in log.read_text() for word in ("Traceback", "diverged", "garbage", "damaged"))
 
 
 @pytest.mark.parametrize(("holder", "asker"), ["ab", "ba", "aa", "bc"])

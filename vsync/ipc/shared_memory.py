@@ -20,9 +20,10 @@ __all__ = ["POSSIBLE", "MappedMemory", "sealed_file"]
 
 #: Python has no memory barrier. On x86 the acquire of a native mutex is one; on ARM a release and then an acquire.
 _X86, _ARM = (os.uname().machine == name for name in ("x86_64", "aarch64"))
-POSSIBLE = (_X86 or _ARM) and isinstance(RLock.acquire, MethodDescriptorType)
 
 _SIZE = 8 * SHARED_WORDS
+_CLOEXEC, _ALLOW_SEALING = 1, 2  # a Python that was built for an old C library lacks these, and memfd_create
+_ADD_SEALS, _SEAL_SEAL, _SEAL_SHRINK, _SEAL_GROW = 1033, 1, 2, 4
 _FAILED = ctypes.c_void_p(-1).value
 
 # Python's own mmap keeps a descriptor open, which would cost the daemon a third of its clients.
@@ -31,13 +32,17 @@ _libc.mmap.restype = ctypes.c_void_p
 _libc.mmap.argtypes = ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long
 _libc.munmap.argtypes = ctypes.c_void_p, ctypes.c_size_t
 
+POSSIBLE = (_X86 or _ARM) and isinstance(RLock.acquire, MethodDescriptorType) and hasattr(_libc, "memfd_create")
+
 
 def sealed_file() -> int:
     """Return the descriptor of new memory, whose size nobody can change. Raises ``OSError``."""
-    descriptor = os.memfd_create("vsync-session", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+    descriptor = int(_libc.memfd_create(b"vsync-session", _CLOEXEC | _ALLOW_SEALING))
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
     try:
         os.ftruncate(descriptor, _SIZE)
-        fcntl.fcntl(descriptor, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SEAL)
+        fcntl.fcntl(descriptor, _ADD_SEALS, _SEAL_SHRINK | _SEAL_GROW | _SEAL_SEAL)
     except OSError:
         os.close(descriptor)
         raise

@@ -25,6 +25,7 @@ __all__ = ["LOADS", "Place", "forgetful_registers", "kind_of"]
 FOR_EVER_S = 86_400.0
 RECONNECTS = 0.05  #: of the rounds begin with a new session
 KEPT_SHARE, OWN_SHARE = 0.1, 0.25  #: of the noted rounds; the others use hot names
+REPEATS = 4  #: locks in a round on an own name: the pause between rounds is too long for the lock cache
 CHECK_S = 0.25
 HOLD_S = 0.1
 MESSAGES = 5
@@ -69,10 +70,15 @@ class NotedLocks:
         self._session: Session | None = None
 
     def __call__(self) -> bool:
-        place, chance = self._place, self._place.chance
-        name, checks = self._choose()
-        grip = Grip(place.book, chance, self._connected(), name, place.registers)
+        chance = self._place.chance
+        name, checks, times = self._choose()
         mode = chance.choices(list(MODES), list(MODES.values()))[0]
+        session = self._connected()
+        return all(self._hold(session, name, mode, checks) for _ in range(times))
+
+    def _hold(self, session: Session, name: str, mode: dlm.Mode, checks: int) -> bool:
+        place, chance = self._place, self._place.chance
+        grip = Grip(place.book, chance, session, name, place.registers)
         if not grip.acquire(mode, chance.choices((FOR_EVER_S, 0.01, 0), (90, 4, 6))[0]):
             return False
         for _ in range(checks):
@@ -92,15 +98,15 @@ class NotedLocks:
         else:
             grip.check()
 
-    def _choose(self) -> tuple[str, int]:
-        """Return a name, and for how many checks its lock is kept."""
+    def _choose(self) -> tuple[str, int, int]:
+        """Return a name, for how many checks its lock is kept, and how often it is taken."""
         place, chance = self._place, self._place.chance
         draw = chance.random()
         if draw < KEPT_SHARE:
-            return kept_name(chance.randrange(place.kept)), chance.choice((1, 1, 2, 4, 12))
+            return kept_name(chance.randrange(place.kept)), chance.choice((1, 1, 2, 4, 12)), 1
         if draw < KEPT_SHARE + OWN_SHARE:
-            return own_name(place.index, chance.randrange(OWN_NAMES)), 0
-        return hot_name(int(place.hot * chance.random() ** 2)), 0
+            return own_name(place.index, chance.randrange(OWN_NAMES)), 0, REPEATS
+        return hot_name(int(place.hot * chance.random() ** 2)), 0, 1
 
     def _connected(self) -> Session:
         place = self._place
