@@ -145,6 +145,9 @@ class LockNode:
         if origin == self.host.me:
             for key in keys_of(message):
                 self.owned.note_use(key)
+        elif self.owned.unused.since and message.kind in _REQUESTS:
+            for key in keys_of(message):
+                self.owned.unused.asked_elsewhere(key)
 
     def outcomes(self, effects: Effects) -> None:
         """What the table has decided, in its order."""

@@ -1,13 +1,18 @@
-"""Private names without locks: when their master gives them back."""
+"""Private names without locks: when their master gives them back.
+
+A lock and unlock takes no message if the name is private to the caller's node, one if it is unknown, and three if
+it is private to another node. So a master keeps a name for ``GIVE_BACK_AFTER_US``, unless its names *wander*: other
+nodes ask for them next. Then it gives names back early, but not those that it alone uses again and again.
+"""
 
 from __future__ import annotations
 
 from collections import OrderedDict
+from itertools import islice
 
 from dlm.replication.replica import Replica
 from dlm.table.directory import Placement
 from dlm.table.messages import Kind
-from dlm.table.resource import Resource
 
 __all__ = ["GIVE_BACK_AFTER_US", "UnusedNames"]
 
@@ -16,61 +21,114 @@ GIVE_BACK_BATCH = 500  #: names in one GIVE_BACK message
 UNUSED_KEPT = 100_000  #: private names without locks; of more, the oldest are given back early
 LARGE = 128  #: names in a GIVE_BACK message that the next one waits for
 
+EARLY_BATCH = 48  #: names that are given back early in one message ..
+EARLY_SPARED = 16  #: .. when so many newer ones have followed them
+CREDIT = 16  #: names that may be given back early for each name that has wandered ..
+MOST_CREDIT = 256  #: .. and after the last such name
+STAYS_AFTER = 8  #: a name is not given back early after so many uses in a row by this node
+COUNTED = 50_000  #: names whose uses are counted
+
 
 class UnusedNames:
-    """The private names of one node that have no locks."""
+    """The private names of one node that have no locks. Some of them may have got a lock again."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self.since: OrderedDict[bytes, int] = OrderedDict()  #: names without locks, since when, oldest first
-        self._given_back = replica.outbox.mark()  #: behind the last large GIVE_BACK; the next one waits for it
+        self.since: OrderedDict[bytes, int] = OrderedDict()  #: since when, oldest first
         self.give_back_after = GIVE_BACK_AFTER_US  #: µs; the simulator draws others
+        self._given_back = replica.outbox.mark()  #: behind the last large GIVE_BACK; the next one waits for it
+        self._early: dict[bytes, None] = {}  #: those of ``since`` that are to be given back early, oldest first
+        self._early_due = False
+        self._credit = 0  #: how many names may be added to ``_early``
+        self._uses: dict[bytes, int] = {}  #: since another node asked for the name; they outlast a GIVE_BACK
 
     def add(self, key: bytes) -> None:
         """A private name has lost its last lock."""
-        self.since.pop(key, None)
+        new = self.since.pop(key, None) is None
         self.since[key] = self._replica.now  # at the end: oldest first
+        if new and self._credit:
+            self._credit -= 1
+            self._count_use(key)
+        elif key in self._early:
+            del self._early[key]
+            self._count_use(key)
+
+    def _count_use(self, key: bytes) -> None:
+        if len(self._uses) >= COUNTED:
+            self._uses.clear()
+        uses = self._uses[key] = self._uses.get(key, 0) + 1
+        if uses < STAYS_AFTER:
+            self._early[key] = None
+            self._early_due = len(self._early) >= EARLY_BATCH + EARLY_SPARED
+
+    def asked_elsewhere(self, key: bytes) -> None:
+        """The table has applied a lock request of another node. If this node used the name last, it wanders."""
+        if key in self.since and self._replica.table.local(key) is None:
+            self._forget(key)
+        elif key not in self._uses:
+            return
+        self._uses.pop(key, None)
+        self._credit = min(self._credit + CREDIT, MOST_CREDIT)
 
     def run(self, now: int) -> None:
-        """Names without locks for ``give_back_after`` are given back, many in one message."""
-        if not self.since or not self._replica.outbox.passed(self._given_back):
-            return
-        batch: list[tuple[bytes, int]] = []
-        early = len(self.since) > UNUSED_KEPT
-        for _ in range(min(len(self.since), GIVE_BACK_BATCH)):
-            key = next(iter(self.since))
-            resource = self._resource(key)
-            if resource is None or resource.locks:
-                del self.since[key]
-            elif self.since[key] + self.give_back_after > now and not early:
-                break  # oldest first
-            elif key in self._replica.outbox.under_way:
-                del self.since[key]
-                self.since[key] = now  # it is in use: look again later
-            else:
-                del self.since[key]
-                batch.append((key, self._replica.table.names[key].epoch))
-        if batch:
-            self._replica.send(Kind.GIVE_BACK, (tuple(batch),), [key for key, _ in batch])
-        if len(batch) >= LARGE:
-            self._given_back = self._replica.outbox.mark()
+        """Give back the names that are due, many in one message."""
+        if self._early_due:
+            self._early_due = False
+            count = min(len(self._early) - EARLY_SPARED, GIVE_BACK_BATCH)
+            self._give_back(list(islice(self._early, max(0, count))), now)
+        if self.since and self._replica.outbox.passed(self._given_back) and (due := self._expired(now)):
+            self._give_back(due, now)
 
     def next_deadline(self) -> int | None:
         """When ``run`` has something to do."""
-        first = next(iter(self.since.items()), None)
-        if first is None:
+        if not self.since:
             return None
-        key, since = first
-        now, due = self._replica.now, since + self.give_back_after
+        now = self._replica.now
+        if self._early_due:
+            return now
+        key = next(iter(self.since))
+        due = self.since[key] + self.give_back_after
         if due > now and key in self._replica.table.names and len(self.since) <= UNUSED_KEPT:
             return due
         return min(due, now) if self._replica.outbox.passed(self._given_back) else None
 
-    def _resource(self, key: bytes) -> Resource | None:
-        """The contents of a private name, unless they are packed: then it has locks, and no request waits."""
-        entry = self._replica.table.names.get(key)
-        return entry.resource if entry is not None and entry.placement is Placement.PRIVATE else None
+    def _expired(self, now: int) -> list[bytes]:
+        """Return the oldest names, as far as their time is over, they are too many, or the table has lost them."""
+        latest = now if len(self.since) > UNUSED_KEPT else now - self.give_back_after
+        keys = []
+        for key in islice(self.since, GIVE_BACK_BATCH):
+            if self.since[key] > latest and key in self._replica.table.names:
+                break
+            keys.append(key)
+        return keys
+
+    def _give_back(self, keys: list[bytes], now: int) -> None:
+        """Give back those of these names that are still private and without locks."""
+        replica = self._replica
+        epochs: dict[bytes, int] = {}
+        for key in keys:
+            self._forget(key)
+            entry = replica.table.names.get(key)
+            if entry is None or entry.placement is not Placement.PRIVATE:
+                continue
+            if entry.resource is None or entry.resource.locks:  # a packed name has locks, too
+                continue
+            if key in replica.outbox.under_way:
+                self.since[key] = now  # it is in use: look again later
+            else:
+                epochs[key] = entry.epoch
+        if epochs:
+            replica.send(Kind.GIVE_BACK, (tuple(epochs.items()),), tuple(epochs))
+        if len(epochs) >= LARGE:
+            self._given_back = replica.outbox.mark()
+
+    def _forget(self, key: bytes) -> None:
+        del self.since[key]
+        self._early.pop(key, None)
 
     def clear(self) -> None:
         """This node's membership has ended."""
         self.since.clear()
+        self._early.clear()
+        self._uses.clear()
+        self._credit, self._early_due = 0, False
