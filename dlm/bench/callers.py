@@ -1,4 +1,4 @@
-"""Callers: processes that do one pair of operations after the other, each on names of its own, and count."""
+"""Callers: processes that do one pair of operations after the other, and count."""
 
 from __future__ import annotations
 
@@ -11,12 +11,13 @@ from functools import cache
 from typing import Any
 
 from dlm.bench.measuring import Daemons
-from dlm.bench.pairs import Caller, Pair, at_daemon, keep
+from dlm.bench.pairs import Caller, Pair, at_daemon, at_peer, keep
+from dlm.bench.peers import Server
 from vsync.bench.report.rounds import Measure
 from vsync.bench.report.rows import Sample, sample
 from vsync.bench.worker_processes import Handler, Workers
 
-__all__ = ["MANY", "Busy", "Callers", "at_daemons", "by_time", "callers_text", "share"]
+__all__ = ["MANY", "Busy", "Callers", "at_daemons", "by_time", "callers_text", "of_daemons", "of_peer", "share"]
 
 MANY = 16  #: callers
 KEPT = 20_000  #: times of single pairs that a caller reports
@@ -67,15 +68,20 @@ def callers_text(what: str, count: int) -> str:
     return f"{what}, {count} caller{'s' * (count > 1)}"
 
 
-def at_daemons(stack: contextlib.ExitStack, daemons: Daemons, prefix: str) -> dict[int, Callers]:
-    """Start one caller, and ``MANY``, each a client of the next node."""
+def of_daemons(daemons: Daemons, prefix: str, count: int) -> Callers:
+    """Return so many callers, each a client of the next node."""
     urls = [node.url for node in daemons.nodes]
-    return {
-        count: stack.enter_context(
-            Callers((at_daemon, urls[n % len(urls)], f"{prefix}/{count}/{n}") for n in range(count))
-        )
-        for count in (1, MANY)
-    }
+    return Callers((at_daemon, urls[n % len(urls)], f"{prefix}/{count}/{n}") for n in range(count))
+
+
+def of_peer(server: Server, count: int) -> Callers:
+    """Return so many clients of another lock service."""
+    return Callers((at_peer, server.peer, server.port, f"b{count}-{n}") for n in range(count))
+
+
+def at_daemons(stack: contextlib.ExitStack, daemons: Daemons, prefix: str) -> dict[int, Callers]:
+    """Start one caller, and ``MANY``."""
+    return {count: stack.enter_context(of_daemons(daemons, prefix, count)) for count in (1, MANY)}
 
 
 def share(stack: contextlib.ExitStack, daemons: Daemons, prefix: str) -> None:

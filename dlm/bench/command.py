@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from dlm.bench import overview
 from dlm.bench.busy import busy_threads
 from dlm.bench.failover import outages
 from dlm.bench.growth import growth
@@ -13,6 +16,7 @@ from dlm.bench.locking import Locking
 from dlm.bench.matrix import matrix
 from dlm.bench.measuring import Bench
 from dlm.bench.memory import memory
+from dlm.bench.peers import absent_peers
 from dlm.bench.pingpong import pingpong
 from dlm.bench.scale import recovery
 from vsync.bench.command import report
@@ -34,7 +38,8 @@ OTHERS = (
     (recovery, ("recovery",)),
     (outages, ("kill-to-grant", "join-pause")),
 )
-WHATS = (*PAIRS, *(what for _, whats in OTHERS for what in whats))
+ALL = "all"
+WHATS = (*PAIRS, *overview.WHATS, *(what for _, whats in OTHERS for what in whats), ALL)
 
 
 def locking(options: Options, plot: Path | None, as_json: bool, tell: Tell) -> int:
@@ -47,20 +52,23 @@ def locking(options: Options, plot: Path | None, as_json: bool, tell: Tell) -> i
     return report("locking", WHATS, options, partial(_measured, everywhere), plot, as_json, tell)
 
 
-def _measured(everywhere: bool, options: Options, tell: Tell) -> tuple[list[Row], dict[str, str]]:
-    """Return the rows, and which peers were not measured, and why.
+def _measured(everywhere: bool, options: Options, tell: Tell) -> tuple[Iterator[Row], dict[str, str]]:
+    """Return the rows, which are measured as they are read, and which peers are not measured, and why."""
+    if ALL in options.only:
+        options = replace(options, only=())
+    elif not options.only and not options.full:
+        options = replace(options, only=(overview.OVERVIEW,))
+    absent = absent_peers(options.peers) if options.wants(*PAIRS, *overview.WHATS) else {}
+    return _rows(everywhere, options, tell), absent
 
-    ``OTHERS`` take long. So they are measured with the default transport only, unless ``everywhere`` is true.
-    """
-    rows: list[Row] = []
-    absent: dict[str, str] = {}
+
+def _rows(everywhere: bool, options: Options, tell: Tell) -> Iterator[Row]:
+    """Yield the rows. Only ``PAIRS`` are measured with all transports, unless ``everywhere`` is true."""
     if options.wants(*PAIRS):
         for transport in options.transports:
             with Locking(Bench(transport, options, tell)) as bench:
-                absent |= bench.absent
-                rows += bench.rows()
+                yield from bench.rows()
     for transport in options.transports if everywhere else (TransportConfig().kind,):
-        for measure, whats in OTHERS:
+        for measure, whats in ((overview.overview, overview.WHATS), *OTHERS):
             if options.wants(*whats):
-                rows += measure(Bench(transport, options, tell))
-    return rows, absent
+                yield from measure(Bench(transport, options, tell))

@@ -3,8 +3,8 @@
 - *private*: only this node knows the name; *shared*: another node has an NL lock on it all the time, so that each
   operation is one ordered message.
 - *handle*: ``acquire`` and ``release`` without a wait for its message; *awaited*: ``release(wait=True)``; *with*:
-  ``with lock:``; *conversion*: NL to EX and back on a lock that stays; *cached*, *cached with*: *handle* and *with*
-  of a cached lock.
+  ``with lock:``; *conversion*: NL to EX and back on a lock that stays. None of these locks is cached.
+- *cached*, *cached with*: *handle* and *with* with ``cache=True``; *default with*: *with* without options.
 - ``via`` embedded: the caller has a node in its own process; vsyncd: it is a client.
 """
 
@@ -14,10 +14,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
 
-from dlm.bench.callers import MANY, Callers, at_daemons, by_time, callers_text, share
+from dlm.bench.callers import MANY, Callers, at_daemons, by_time, callers_text, of_peer, share
 from dlm.bench.measuring import Bench
-from dlm.bench.pairs import MULTI, at_peer, embedded
-from dlm.bench.peers import PEERS, Server, missing
+from dlm.bench.pairs import MULTI, embedded
+from dlm.bench.peers import PEERS, Server, absent_peers
 from vsync.bench.opened import Opened
 from vsync.bench.report.rounds import Measure
 from vsync.bench.report.rows import Row
@@ -31,14 +31,9 @@ ONE = "one name"
 
 
 class Locking(Opened):
-    """A cluster of daemons, one of programs with nodes, and the peers, side by side; ``with`` ends them.
-
-    ``absent``: the peers that are not measured, and why.
-    """
+    """A cluster of daemons, one of programs with nodes, and the peers, side by side; ``with`` ends them."""
 
     def __init__(self, bench: Bench) -> None:
-        absent = {peer: missing(peer) if bench.options.peers else "not asked for (--peers)" for peer in PEERS}
-        self.absent = {peer: why for peer, why in absent.items() if why}
         self._bench = bench
         self._peers: dict[str, dict[int, Callers]] = {}
 
@@ -50,16 +45,12 @@ class Locking(Opened):
         self._embedded = stack.enter_context(
             Callers((embedded, self._bench.transport, n, ports, "bench/embedded") for n in range(3))
         )
+        absent = absent_peers(self._bench.options.peers)
         for peer in PEERS:
-            if peer not in self.absent:
+            if peer not in absent:
                 self._bench.tell(f"{peer} is started")
-                port = stack.enter_context(Server(peer)).port
-                self._peers[peer] = {
-                    count: stack.enter_context(
-                        Callers((at_peer, peer, port, f"b{count}-{n}") for n in range(count))
-                    )
-                    for count in (1, MANY)
-                }
+                server = stack.enter_context(Server(peer))
+                self._peers[peer] = {count: stack.enter_context(of_peer(server, count)) for count in (1, MANY)}
 
     def rows(self) -> Iterator[Row]:
         """Yield the rows. Private names come first, as they are made shared for the others."""
@@ -67,7 +58,7 @@ class Locking(Opened):
         if wants("lock-private"):
             yield from self._pairs("lock-private", ("handle", "with", "awaited", "conversion"), [REDIS])
         if wants("lock-cached"):
-            yield from self._pairs("lock-cached", ("cached", "cached with"), [REDIS])
+            yield from self._pairs("lock-cached", ("cached", "cached with", "default with"), [REDIS])
         if wants("lock-shared", "lock-multi"):
             share(self._stack, self._daemons, "bench")
             self._embedded.do("keep", 1)

@@ -18,7 +18,7 @@ from vsync.bench.ordering.bare_hop import ONE_BY_ONE, BareHop
 from vsync.bench.report.rounds import Measure
 from vsync.bench.report.rows import Row
 
-__all__ = ["matrix"]
+__all__ = ["in_cluster", "matrix"]
 
 NODES: Sequence[int] = (1, 2, 3)
 PAIRS_S = 0.25
@@ -34,22 +34,25 @@ CELLS = (
 def matrix(bench: Bench) -> Iterator[Row]:
     """Yield the rows. Raises ``VsyncError``."""
     for nodes in NODES:
-        title = f"{nodes} node{'s' * (nodes > 1)}"
-        with ExitStack() as stack:
-            bench.tell(f"{title}: are started")
-            daemons = bench.cluster(stack, nodes)
-            callers = at_daemons(stack, daemons, "matrix")
-            entrants: dict[str, Measure] = {
-                callers_text(way, count): partial(callers[count].measure, way, PAIRS_S, None, daemons)
-                for way, count in CELLS
-            }
-            entrants[ONE_BY_ONE] = partial(stack.enter_context(BareHop()).rate, 64, HOPS)
-            for what in ("lock-private", "lock-shared") if nodes > 1 else ("lock-private",):
-                if what == "lock-shared":
-                    share(stack, daemons, "matrix")
-                found = bench.contest(title, entrants, MOST_ROUNDS)
-                floor = {ONE_BY_ONE: found[ONE_BY_ONE]}
-                for way, count in CELLS:
-                    yield from bench.rows(
-                        what, way, found[callers_text(way, count)], floor, nodes=nodes, callers=count
-                    )
+        yield from in_cluster(bench, nodes, CELLS)
+
+
+def in_cluster(bench: Bench, nodes: int, cells: Sequence[tuple[str, int]]) -> Iterator[Row]:
+    """Yield the rows of a cluster of so many nodes. Raises ``VsyncError``."""
+    title = f"{nodes} node{'s' * (nodes > 1)}"
+    with ExitStack() as stack:
+        bench.tell(f"{title}: are started")
+        daemons = bench.cluster(stack, nodes)
+        callers = at_daemons(stack, daemons, "matrix")
+        entrants: dict[str, Measure] = {
+            callers_text(way, count): partial(callers[count].measure, way, PAIRS_S, None, daemons)
+            for way, count in cells
+        }
+        entrants[ONE_BY_ONE] = partial(stack.enter_context(BareHop()).rate, 64, HOPS)
+        for what in ("lock-private", "lock-shared") if nodes > 1 else ("lock-private",):
+            if what == "lock-shared":
+                share(stack, daemons, "matrix")
+            found = bench.contest(title, entrants, MOST_ROUNDS)
+            floor = {ONE_BY_ONE: found[ONE_BY_ONE]}
+            for way, count in cells:
+                yield from bench.rows(what, way, found[callers_text(way, count)], floor, nodes=nodes, callers=count)

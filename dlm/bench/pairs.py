@@ -7,6 +7,9 @@ program with a node in it, or a client of another lock service.
 from __future__ import annotations
 
 import contextlib
+import itertools
+import random
+import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
@@ -14,28 +17,68 @@ from typing import Any, NamedTuple
 
 import dlm
 from dlm import Mode
-from dlm.bench.peers import Pair, peer_pair
+from dlm.bench.peers import PEERS, Acquire
 from vsync.bench.ordering.embedded_ring import configs, joined
 from vsync.errors import VsyncError
 from vsync.transport.config import TransportConfig
 
-__all__ = ["MULTI", "WAYS", "Caller", "Pair", "at_daemon", "at_peer", "embedded", "keep", "sent_by"]
+__all__ = [
+    "ENTITY",
+    "MULTI",
+    "NEW_NAME",
+    "WAYS",
+    "Caller",
+    "Pair",
+    "at_daemon",
+    "at_peer",
+    "embedded",
+    "keep",
+    "sent_by",
+]
 
 MULTI = 10  #: names of a multi-lock, and of pipelined requests
 PATIENCE_S = 10.0
+ENTITIES = 10_000
+HOLD_S = 0.001  #: an entity is held for a random time up to this
+ENTITY, NEW_NAME = f"{ENTITIES} names", "new name"  #: ways that other lock services have, too
+
+Pair = Callable[[], object]
 
 
-def handle(client: dlm.Client, name: str, cache: bool | None = None) -> Pair:
+def same_name(acquire: Acquire, name: str) -> Pair:
+    """The same name again and again."""
+    return lambda: acquire(name).release()
+
+
+def new_name(acquire: Acquire, name: str) -> Pair:
+    """A name that was never used before."""
+    numbers = itertools.count()
+    return lambda: acquire(f"{name}-new-{next(numbers)}").release()
+
+
+def entity(acquire: Acquire, name: str) -> Pair:
+    """A random one of the names that all callers use, held for a moment."""
+    chance = random.Random(name)
+
+    def pair() -> None:
+        held = acquire(f"entity-{chance.randrange(ENTITIES)}")
+        time.sleep(chance.random() * HOLD_S)
+        held.release()
+
+    return pair
+
+
+def handle(client: dlm.Client, name: str, cache: bool | None = False) -> Pair:
     """``acquire`` and ``release``, without a wait for the message of the release."""
     return lambda: client.acquire(name, cache=cache).release()
 
 
 def awaited(client: dlm.Client, name: str) -> Pair:
     """``acquire`` and ``release(wait=True)``."""
-    return lambda: client.acquire(name).release(wait=True)
+    return lambda: client.acquire(name, cache=False).release(wait=True)
 
 
-def with_block(client: dlm.Client, name: str, cache: bool | None = None) -> Pair:
+def with_block(client: dlm.Client, name: str, cache: bool | None = False) -> Pair:
     """``with lock:``."""
     lock = client.lock(name, cache=cache)
 
@@ -119,6 +162,9 @@ WAYS: Mapping[str, Callable[[dlm.Client, str], Pair]] = {
     "handle": handle,
     "cached": partial(handle, cache=True),
     "cached with": partial(with_block, cache=True),
+    "default with": partial(with_block, cache=None),
+    ENTITY: lambda client, name: entity(client.acquire, name),
+    NEW_NAME: lambda client, name: new_name(client.acquire, name),
     "awaited": awaited,
     "with": with_block,
     "conversion": conversion,
@@ -133,7 +179,7 @@ WAYS: Mapping[str, Callable[[dlm.Client, str], Pair]] = {
 
 
 class Caller(NamedTuple):
-    """What a caller does. ``pair`` makes the pair of a name in ``WAYS``; that of a peer has no name.
+    """What a caller does. ``pair`` makes the pair of a name in ``WAYS``.
 
     ``messages`` returns how many ordered messages its own node has sent, if it has one.
     """
@@ -166,6 +212,6 @@ def embedded(
 
 @contextlib.contextmanager
 def at_peer(peer: str, port: int, name: str) -> Iterator[Caller]:
-    """A client of another lock service."""
-    pair = peer_pair(peer, port, name)
-    yield Caller(lambda way: pair)
+    """A client of another lock service. It has only one way to lock the same name again."""
+    acquire = PEERS[peer].client(port)
+    yield Caller(lambda way: {ENTITY: entity, NEW_NAME: new_name}.get(way, same_name)(acquire, name))

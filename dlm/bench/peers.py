@@ -22,17 +22,18 @@ from vsync.bench.opened import Opened
 from vsync.errors import VsyncError
 from vsync.testing.local_cluster import die_with_parent, free_ports
 
-__all__ = ["PEERS", "Pair", "Server", "missing", "peer_pair"]
+__all__ = ["PEERS", "Acquire", "Server", "absent_peers", "missing"]
 
-Pair = Callable[[], object]  #: a lock and an unlock, as one function
+Acquire = Callable[[str], Any]  #: waits for the lock of a name, and returns something with ``release()``
 
 TTL_S = 10
+RETRY_S = 0.001  #: clients of Redis and etcd ask again and again for a lock that another one has
 START_S = 40.0
 JARS = "/usr/share/java"
 
 
 class Peer(NamedTuple):
-    """A lock service. ``client`` connects to a port, and returns a function that makes the lock of a name.
+    """A lock service. ``client`` connects to a port.
 
     ``servers`` returns that port, and the commands that start the servers with their data in a folder.
     """
@@ -40,7 +41,7 @@ class Peer(NamedTuple):
     program: str  #: or its path
     package: str  #: Debian's
     module: str  #: of Python
-    client: Callable[[int], Callable[[str], Any]]
+    client: Callable[[int], Acquire]
     servers: Callable[[Path], tuple[int, list[Sequence[str]]]]
 
 
@@ -59,16 +60,9 @@ def missing(peer: str) -> str:
     return ""
 
 
-def peer_pair(peer: str, port: int, name: str) -> Pair:
-    """Connect to a peer, and return a pair on ``name``."""
-    lock_of = PEERS[peer].client(port)
-
-    def pair() -> None:
-        lock = lock_of(name)
-        lock.acquire()
-        lock.release()
-
-    return pair
+def absent_peers(wanted: bool) -> dict[str, str]:
+    """Return the peers that are not measured, and why."""
+    return {peer: why for peer in PEERS if (why := missing(peer) if wanted else "not asked for (--peers)")}
 
 
 class Server(Opened):
@@ -107,23 +101,30 @@ class Server(Opened):
                 raise VsyncError(f"{self.peer}: its servers did not start: {done.stderr[-300:]}\n{said}")
 
 
-def _redis_client(port: int) -> Callable[[str], Any]:
+def _acquired(lock: Any) -> Any:
+    while not lock.acquire():
+        time.sleep(RETRY_S)
+    return lock
+
+
+def _redis_client(port: int) -> Acquire:
     import redis
 
-    client = redis.Redis(port=port)
-    return lambda name: client.lock(name, timeout=TTL_S)
+    client = redis.Redis(host="127.0.0.1", port=port)
+    return lambda name: _acquired(client.lock(name, timeout=TTL_S, sleep=RETRY_S))
 
 
 def _redis(folder: Path) -> tuple[int, list[Sequence[str]]]:
     (port,) = free_ports(1)
-    return port, [["redis-server", "--port", str(port), "--save", "", "--appendonly", "no", "--dir", str(folder)]]
+    address = "--bind", "127.0.0.1", "--port", str(port)
+    return port, [["redis-server", *address, "--save", "", "--appendonly", "no", "--dir", str(folder)]]
 
 
-def _etcd_client(port: int) -> Callable[[str], Any]:
+def _etcd_client(port: int) -> Acquire:
     import etcd3gw
 
     client = etcd3gw.client(host="127.0.0.1", port=port, api_path="/v3/")
-    return lambda name: client.lock(id=name, ttl=TTL_S)
+    return lambda name: _acquired(client.lock(id=name, ttl=TTL_S))
 
 
 def _etcd(folder: Path) -> tuple[int, list[Sequence[str]]]:
@@ -140,12 +141,12 @@ def _etcd(folder: Path) -> tuple[int, list[Sequence[str]]]:
     ]  # fmt: skip
 
 
-def _zookeeper_client(port: int) -> Callable[[str], Any]:
+def _zookeeper_client(port: int) -> Acquire:
     from kazoo.client import KazooClient
 
     client = KazooClient(hosts=f"127.0.0.1:{port}")
     client.start()
-    return lambda name: client.Lock(f"/lock/{name}", "bench")
+    return lambda name: _acquired(client.Lock(f"/lock/{name}", "bench"))
 
 
 def _zookeeper(folder: Path) -> tuple[int, list[Sequence[str]]]:
@@ -161,7 +162,7 @@ def _zookeeper(folder: Path) -> tuple[int, list[Sequence[str]]]:
         config = folder / f"z{n}.cfg"
         config.write_text(
             f"tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir={data}\nclientPort={ports[n + 6]}\n"
-            f"admin.enableServer=false\n{servers}"
+            f"clientPortAddress=127.0.0.1\nadmin.enableServer=false\n{servers}"
         )
         commands.append(["java", "-Xmx512m", "-cp", jars, main, str(config)])
     return ports[6], commands
@@ -175,4 +176,4 @@ PEERS = {
 
 
 if __name__ == "__main__":  # one pair, to see whether the servers are there
-    peer_pair(sys.argv[1], int(sys.argv[2]), "try")()
+    PEERS[sys.argv[1]].client(int(sys.argv[2]))("try").release()

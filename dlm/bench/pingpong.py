@@ -83,7 +83,7 @@ def _until_asked(client: dlm.Client, until: int) -> int:
             held.release()
         given.set()
 
-    held = client.acquire(NAME, timeout=PATIENCE_S, on_blocking=give)
+    held = client.acquire(NAME, timeout=PATIENCE_S, cache=False, on_blocking=give)
     granted = boot_us()
     if not given.wait(max(0.0, (until - granted) / 1e6)):
         with contextlib.suppress(dlm.NotHeld):  # asked for at this moment
@@ -92,7 +92,7 @@ def _until_asked(client: dlm.Client, until: int) -> int:
 
 
 def _at_once(client: dlm.Client, until: int) -> int:
-    held = client.acquire(NAME, timeout=PATIENCE_S)
+    held = client.acquire(NAME, timeout=PATIENCE_S, cache=False)
     granted = boot_us()
     held.release()
     return granted

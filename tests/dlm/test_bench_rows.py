@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import os
+import signal
 import threading
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -13,7 +16,7 @@ from dlm.bench.callers import Busy
 from dlm.bench.failover import CALM, FIGURES, LEASE_MS, Failover, outage_rows
 from dlm.bench.measuring import Bench
 from dlm.bench.memory import TARGETS, memory_rows, rss_bytes
-from dlm.bench.pairs import sent_by
+from dlm.bench.pairs import WAYS, sent_by
 from dlm.bench.pingpong import rated
 from dlm.bench.scale import Scale, recovery_rows
 from vsync.bench.report.options import Options
@@ -107,6 +110,35 @@ def test_messages_not_packets() -> None:
 def test_there_is_a_row_beside_nothing() -> None:
     (row,) = BENCH.rows("recovery", "", Sample(3.0), {"calm": Sample(0.0)}, unit="ms")
     assert (row.peer_value, row.ratio) == (0, None)
+
+
+@pytest.mark.parametrize(
+    ("way", "cache"),
+    [("handle", False), ("awaited", False), ("with", False), ("cached", True), ("default with", None)],
+)
+def test_only_rows_that_say_so_cache_their_locks(way: str, cache: bool | None) -> None:
+    client = MagicMock()
+    WAYS[way](client, "name")()
+    assert client.method_calls[0].kwargs == {"cache": cache}
+
+
+@pytest.mark.parametrize("end", [VsyncError, KeyboardInterrupt, SystemExit])
+def test_a_run_that_is_cut_short_prints_its_rows(capsys, monkeypatch, end: type[BaseException]) -> None:
+    def cut_short(bench: Bench):
+        yield from bench.rows("entities", "", Sample(3.0), {})
+        if end is SystemExit and callable(handler := signal.getsignal(signal.SIGTERM)):
+            handler(signal.SIGTERM, None)
+        raise end("cut")
+
+    monkeypatch.setattr("dlm.bench.overview.overview", cut_short)
+    before, told = signal.getsignal(signal.SIGTERM), []
+    with pytest.raises(end, match="143" if end is SystemExit else "cut"):
+        command.locking(Options(), None, True, told.append)
+    printed = json.loads(capsys.readouterr().out)
+    assert ([row["value"] for row in printed["results"]], printed["complete"]) == ([3], False)
+    assert printed["python_build"]
+    assert "value 3" in told[0]
+    assert signal.getsignal(signal.SIGTERM) == before
 
 
 def test_what_is_unknown_is_refused() -> None:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from dlm.bench import growth, matrix, memory
+from dlm.bench import growth, matrix, memory, overview
 from dlm.bench.failover import FIGURES
 from dlm.cli import main as dlm_main
 from vsync.bench.ordering.bare_hop import ONE_BY_ONE
@@ -67,6 +67,21 @@ def test_a_shared_pair_is_two_messages(capsys: pytest.CaptureFixture[str]) -> No
     assert {(row["via"], row["callers"]) for row in found} == {("vsyncd", 1), ("vsyncd", 16), ("embedded", 1)}
     for row in found:
         assert row["messages_per_op"] == pytest.approx(2, rel=0.2), row["case"]  # what others do is in it, too
+
+
+@pytest.mark.long
+@pytest.mark.timeout(400)
+def test_the_default_is_the_overview(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    clusters = []
+    monkeypatch.setattr(overview, "WARM_S", 0.0)
+    monkeypatch.setattr(overview, "in_cluster", lambda bench, nodes, cells: clusters.append(nodes) or ())
+    found = rows(capsys, dlm_main)
+    assert [(row["what"], row["callers"]) for row in found] == [
+        ("lock-cached", 1), ("lock-private", 1), ("lock-shared", 1), ("lock-shared", 16),
+        ("entities", 4), ("entities", 16), ("lock-first", 1),
+    ]  # fmt: skip
+    assert clusters == [2, 3]
+    assert all(row["messages_per_op"] > 0.5 for row in found[2:])
 
 
 @pytest.mark.long

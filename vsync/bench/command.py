@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
-from collections.abc import Callable, Mapping, Sequence
+import signal
+import threading
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeVar
@@ -15,7 +18,7 @@ from vsync.bench.failover.subject import CabledSubject, LocalSubject
 from vsync.bench.failover.view_change import CABLE_FAULTS, FAULTS, Measured, measure, measure_cables
 from vsync.bench.report.chart import write_svg
 from vsync.bench.report.options import Options, Tell
-from vsync.bench.report.rows import Row, machine, print_rows, to_json
+from vsync.bench.report.rows import Row, machine, print_rows, row_text, to_json
 from vsync.errors import VsyncError
 from vsync.testing import network_namespaces as netns
 from vsync.text_table import show
@@ -39,7 +42,7 @@ def report(
     bench: str,
     whats: Sequence[str],
     options: Asked,
-    measure: Callable[[Asked, Tell], tuple[list[Row], dict[str, str]]],
+    measure: Callable[[Asked, Tell], tuple[Iterable[Row], dict[str, str]]],
     plot: Path | None,
     as_json: bool,
     tell: Tell,
@@ -47,19 +50,42 @@ def report(
     """Measure, print the rows, and draw them if that is wanted. Return the exit code.
 
     ``whats``: the rows that this bench has. Raises ``VsyncError`` if another one is wanted, or if the picture
-    cannot be written.
+    cannot be written. If an error or a signal cuts the run short, the rows so far are printed.
     """
     wrong = [what for what in options.only if what not in whats]
     if wrong:
         raise VsyncError(f"--only {wrong[0]}: this bench measures {', '.join(whats)}")
-    rows, absent = measure(replace(options, transports=_known(options.transports)), tell)
+    coming, absent = measure(replace(options, transports=_known(options.transports)), tell)
+    rows: list[Row] = []
+    complete = False
+    try:
+        with _exit_on_sigterm():
+            for row in coming:
+                rows.append(row)
+                tell(f"result: {row_text(row)}")  # this much is left after SIGKILL
+        complete = True
+    finally:
+        if as_json and (rows or complete):
+            print(to_json(bench, rows, options.rounds, absent, complete))
+        elif rows or complete:
+            print_rows(rows, options.rounds, absent, complete)
     if plot is not None:
         write_svg(rows, f"{bench}, {options.rounds} rounds: how much better than the peer", plot)
-    if as_json:
-        print(to_json(bench, rows, options.rounds, absent))
-    else:
-        print_rows(rows, options.rounds, absent)
     return 0
+
+
+@contextlib.contextmanager
+def _exit_on_sigterm() -> Iterator[None]:
+    """Let the first SIGTERM raise ``SystemExit``. ``timeout`` sends a second one during the cleanup."""
+
+    def leave(number: int, frame: object) -> None:
+        signal.signal(number, lambda *_: None)
+        raise SystemExit(128 + number)
+
+    with contextlib.ExitStack() as stack:
+        if threading.current_thread() is threading.main_thread():
+            stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, leave))
+        yield
 
 
 def _known(wanted: Sequence[str]) -> Sequence[str]:

@@ -98,7 +98,7 @@ class _Bystander:
 
     def _pair(self, name: str) -> float:
         began = time.monotonic()
-        self._locks.acquire(name, timeout=WAIT_S).release(wait=True)
+        self._locks.acquire(name, timeout=WAIT_S, cache=False).release(wait=True)
         return time.monotonic() - began
 
     def _views(self) -> int:

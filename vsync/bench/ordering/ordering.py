@@ -47,32 +47,39 @@ class OrderingOptions(Options):
     """The options of ``vsync bench``."""
 
     nodes: int = 3
+    size: int | None = None  #: of the messages, instead of the usual ones
 
     @property
     def latency_sizes(self) -> Sequence[int]:
         """Sizes of the messages whose latency is measured."""
-        return self.sizes if self.full else (64,)
+        return self.sizes if self.full or self.size else (64,)
 
     @property
     def sizes(self) -> Sequence[int]:
         """Sizes of the messages whose throughput is measured."""
+        if self.size:
+            return (self.size,)
         return (64, 1000, 8000, 64_000) if self.full else tuple(WINDOWS)
 
 
-def run(options: OrderingOptions, tell: Tell) -> tuple[list[Row], dict[str, str]]:
-    """Return the rows, and which peers were not measured, and why. Raises ``VsyncError``."""
+def run(options: OrderingOptions, tell: Tell) -> tuple[Iterator[Row], dict[str, str]]:
+    """Return the rows, which are measured as they are read, and which peers are not measured, and why."""
     why = corosync_load.missing() if options.peers else "not asked for (--peers)"
     if not why and options.nodes != 3:
         why = "it is compared with three nodes only"
-    rows: list[Row] = []
+    return _measured(options, tell, with_corosync=not why), {COROSYNC: why} if why else {}
+
+
+def _measured(options: OrderingOptions, tell: Tell, with_corosync: bool) -> Iterator[Row]:
     if options.wants("order-latency", "order-throughput", "order-after-idle"):
         for encrypted in (False, True):
             for transport in options.transports:
-                with _Site(transport, encrypted, options, tell, with_corosync=not why) as site:
-                    rows += [*site.latency(), *site.throughput(), *site.after_idle()]
+                with _Site(transport, encrypted, options, tell, with_corosync) as site:
+                    yield from site.latency()
+                    yield from site.throughput()
+                    yield from site.after_idle()
     if options.wants("idle-cpu"):
-        rows += _idle(options, tell)
-    return rows, {COROSYNC: why} if why else {}
+        yield from _idle(options, tell)
 
 
 class _Site(Opened):

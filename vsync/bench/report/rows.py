@@ -8,6 +8,8 @@ from __future__ import annotations
 import json
 import os
 import platform
+import sys
+import sysconfig
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, fields
 from statistics import median
@@ -15,8 +17,12 @@ from typing import Any
 
 from vsync.text_table import show
 
-__all__ = ["Row", "Sample", "machine", "middle", "print_rows", "rows_of", "sample", "sample_ms", "to_json"]
+__all__ = [
+    "Row", "Sample", "machine", "middle", "print_rows", "row_text", "rows_of", "sample", "sample_ms", "to_json",
+]  # fmt: skip
 
+#: Options of Python's ``configure`` that change its speed.
+BUILD_OPTIONS = ("--enable-optimizations", "--with-lto", "--with-pydebug", "--disable-gil")
 COLUMNS = (
     "WHAT", "CASE", "NODES", "NET", "VIA", "SIZE", "CALLERS", "VALUE", "UNIT", "P50", "P99", "P99.9", "CPU/OP",
     "MSG/OP", "PEER", "ITS VALUE", "RATIO",
@@ -124,23 +130,40 @@ def _short(value: float | None) -> Any:
 
 def machine() -> dict[str, Any]:
     """Describe the machine."""
-    return {"machine": platform.machine(), "cpus": os.cpu_count(), "python": platform.python_version()}
+    python = {"python": platform.python_version(), "python_build": _python_build()}
+    return {"machine": platform.machine(), "cpus": os.cpu_count(), **python}
 
 
-def to_json(bench: str, rows: Iterable[Row], rounds: int, absent: Mapping[str, str]) -> str:
+def _python_build() -> str:
+    """Describe this interpreter: builds of one version differ in speed."""
+    configured = sysconfig.get_config_var("CONFIG_ARGS") or ""
+    made = platform.python_implementation(), os.path.realpath(sys.executable), platform.python_compiler()
+    return ", ".join((*made, *(option for option in BUILD_OPTIONS if option in configured)))
+
+
+def row_text(row: Row) -> str:
+    """Return a row as one line that needs no heading."""
+    return ", ".join(f"{key} {_cell(value)}" for key, value in asdict(row).items() if value is not None)
+
+
+def to_json(bench: str, rows: Iterable[Row], rounds: int, absent: Mapping[str, str], complete: bool = True) -> str:
     """Return one object. ``absent``: peers that were not measured, and why."""
     results = [asdict(row) for row in rows]
-    head = {"v": 1, "bench": bench, "rounds": rounds, **machine()}
+    head = {"v": 1, "bench": bench, "rounds": rounds, "complete": complete, **machine()}
     return json.dumps({**head, "absent": dict(absent), "results": results}, indent=2)
 
 
-def print_rows(rows: Sequence[Row], rounds: int, absent: Mapping[str, str]) -> None:
+def print_rows(rows: Sequence[Row], rounds: int, absent: Mapping[str, str], complete: bool = True) -> None:
     """Print a table of the columns that have a value in any row; times in µs."""
     cells = [[_cell(value) for value in asdict(row).values()] for row in rows]
     used = [at for at in range(len(COLUMNS)) if any(row[at] != "-" for row in cells)]
     show([COLUMNS[at] for at in used], [[row[at] for at in used] for row in cells])
     where = machine()
-    print(f"median of {rounds}; times in µs; {where['cpus']} CPUs, Python {where['python']}")
+    print(
+        f"median of {rounds}; times in µs; {where['cpus']} CPUs, Python {where['python']} ({where['python_build']})"
+    )
+    if not complete:
+        print("the run was cut short: rows are missing")
     for peer, why in absent.items():
         print(f"{peer}: not measured: {why}")
 

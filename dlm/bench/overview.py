@@ -1,0 +1,94 @@
+"""``overview``: the usual loads of clients of ``vsyncd``, each in turns with all other lock services.
+
+- ``entities``: each caller locks a random one of 10,000 names that all callers use, and holds it for 0 to 1 ms.
+- ``lock-first``: each name is new.
+
+The other rows are a choice from ``dlm.bench.locking`` and ``dlm.bench.matrix``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack
+from functools import partial
+from typing import NamedTuple
+
+from dlm.bench.callers import MANY, Callers, callers_text, of_daemons, of_peer, share
+from dlm.bench.matrix import in_cluster
+from dlm.bench.measuring import Bench
+from dlm.bench.pairs import ENTITY, NEW_NAME
+from dlm.bench.peers import PEERS, Server, absent_peers
+from vsync.bench.report.rows import Row, Sample
+
+__all__ = ["OVERVIEW", "WHATS", "overview"]
+
+OVERVIEW = "overview"
+WHATS = (OVERVIEW, "entities", "lock-first")
+OURS = "vsyncd"
+TURN_S = 0.5
+WARM_S = 4.0  #: Java compiles ZooKeeper meanwhile, and entities spread over the nodes
+CELLS = (("awaited", 1), ("awaited", MANY))  #: of the matrix
+
+
+class Load(NamedTuple):
+    """One row. ``way``: of ``dlm.bench.pairs``. ``warm``: a turn of ``WARM_S`` comes first, and does not count."""
+
+    what: str
+    way: str
+    callers: int
+    warm: bool = False
+
+
+PRIVATE = (Load("lock-cached", "default with", 1), Load("lock-private", "handle", 1))
+#: New names come last, as nodes give them back later.
+OTHERS = (
+    Load("lock-shared", "handle", 1),
+    Load("lock-shared", "handle", MANY),
+    Load("entities", ENTITY, 4, warm=True),
+    Load("entities", ENTITY, MANY),
+    Load("lock-first", NEW_NAME, 1),
+)
+
+
+def overview(bench: Bench) -> Iterator[Row]:
+    """Yield the rows. Raises ``VsyncError``."""
+    whole = OVERVIEW in bench.options.only
+    with ExitStack() as stack:
+        bench.tell("the cluster is started")
+        daemons = bench.cluster(stack)
+        ours = partial(stack.enter_context(of_daemons(daemons, "bench", MANY)).measure, daemons=daemons)
+        peers = {peer: _warm_peer(bench, stack, peer).measure for peer in _present(bench)}
+        if whole:
+            for load in PRIVATE:
+                yield from _rows(bench, load, ours, peers)
+            share(stack, daemons, "bench")
+        for load in OTHERS:
+            if whole or (load.what in WHATS and bench.options.wants(load.what)):
+                yield from _rows(bench, load, ours, peers)
+    for nodes in (2, 3) if whole else ():
+        yield from in_cluster(bench, nodes, CELLS)
+
+
+def _present(bench: Bench) -> list[str]:
+    absent = absent_peers(bench.options.peers)
+    return [peer for peer in PEERS if peer not in absent]
+
+
+def _warm_peer(bench: Bench, stack: ExitStack, peer: str) -> Callers:
+    bench.tell(f"{peer} is started")
+    callers = stack.enter_context(of_peer(stack.enter_context(Server(peer)), MANY))
+    callers.measure("handle", WARM_S)
+    return callers
+
+
+def _rows(
+    bench: Bench, load: Load, ours: Callable[..., Sample], peers: Mapping[str, Callable[..., Sample]]
+) -> list[Row]:
+    """Measure one load in turns. ``ours`` and ``peers`` are ``Callers.measure`` of each system."""
+    which = range(load.callers)
+    systems = {OURS: ours, **peers}
+    for measure in systems.values() if load.warm else ():
+        measure(load.way, WARM_S, which)
+    entrants = {name: partial(measure, load.way, TURN_S, which) for name, measure in systems.items()}
+    found = bench.contest(callers_text(load.what, load.callers), entrants)
+    return bench.rows(load.what, load.way, found.pop(OURS), found, callers=load.callers)
