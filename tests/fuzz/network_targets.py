@@ -25,6 +25,7 @@ from vsync.node_list import NodeList
 from vsync.ring.state_record import StateRecord
 from vsync.settings import Settings
 from vsync.transport import redundant
+from vsync.transport.bundles import BUNDLE_MAGIC, encode_bundle
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Fingerprints, Keys, encode_notice
 from vsync.transport.link_monitor import LinkTiming
@@ -111,19 +112,20 @@ _Links.__abstractmethods__ = frozenset()  # it has no sockets
 
 
 class LinkFrames(Target):
-    """Pings, their replies and notices of keys, of both transports."""
+    """Pings, their replies, bundles and notices of keys, of both transports."""
 
     inputs, msgpack_at = 800_000, None
 
     def prepare(self):
         self.links, peer = _Links(config(1), (), Keys(), ()), _Links(config(2), (), Keys(), ())
         self.links._routes = Mock(answered=lambda *args: None)
-        self.seeds = [peer._put_link_frame(1, 0, kind) and peer.sent for kind in range(1, 5)]
+        self.seeds = [peer._put_link_frame(1, 0, kind) and peer.sent for kind in range(1, 7)]
+        self.seeds.append(encode_bundle([b"packet", b"token"]))
         self.seeds.append(encode_notice(TAG, 2, Fingerprints("01020304")))
 
     def take(self, data):
         self.links.counters["link_frames_bad"] = 0
-        self.links._link_frame(data)
+        (self.links._unbundle if data[:2] == BUNDLE_MAGIC else self.links._link_frame)(data)
         return not self.links.counters["link_frames_bad"]
 
 

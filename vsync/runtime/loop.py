@@ -28,7 +28,7 @@ from typing import Any
 import zmq
 
 from vsync.clock import boot_us
-from vsync.core.core import Core, Push, Reply, StoreIncarnation, WriteRecording
+from vsync.core.core import Core, CoreOutput, Push, Reply, StoreIncarnation, WriteRecording
 from vsync.errors import NotConnected, VsyncError
 from vsync.ipc.server import Server
 from vsync.ipc.sessions import Encoded, Session
@@ -40,10 +40,13 @@ from vsync.runtime.state_directory import Storage
 from vsync.runtime.subprocesses import Subprocesses
 from vsync.service import Credentials, Kill, Spawn
 from vsync.transport import Transport
+from vsync.transport.link_monitor import NEVER
+from vsync.transport.redundant import RedundantLinks
 
 __all__ = ["Loop"]
 
 CALLS_PER_TURN = 256
+_EVENTS = 16  # descriptors looked at in one turn
 
 _log = get_logger("vsync.node")
 
@@ -60,9 +63,11 @@ class Loop:
         self.stopped: str | None = None  #: why the loop ends
         self._core = core
         self._transport = transport
+        self._links = transport if isinstance(transport, RedundantLinks) else None  # others make no bundles
         self._storage = storage
         self._recordings = recordings
         self._server: Server | None = None
+        self._server_door = -1
         self._subprocesses = Subprocesses(self._program_ended)
         self._sessions: dict[int, Session] = {}
         self._numbers = itertools.count(1)
@@ -83,11 +88,10 @@ class Loop:
         self._alarms = frozenset[str]().union(*(service.alarms for service in services))
         self._unsent: dict[int, Session] = {}  # sessions with something to send
         self._publish_all = True
-        self._core_due: int | None = None
+        self._core_due: int | None = None  # ``None``: an input has come since the core was asked
         self.counters = dict.fromkeys(("turns", "persists", "requests", "sessions_opened"), 0)
-        self._core_asked = False  # ``_core_due`` is valid: no input has come since
         core.io_status = self._io_status
-        self._plain = all(isinstance(door, int) for door in transport.pollables)  # not ZeroMQ, which is slower
+        self._plain = all(isinstance(door, int) for door in transport.pollables)  # a program may bring its own
         self._doors: frozenset[Any] = frozenset(transport.pollables)
         self._poller: select.epoll | zmq.Poller = select.epoll() if self._plain else zmq.Poller()
         for door in (self._wake, *transport.pollables):
@@ -96,7 +100,8 @@ class Loop:
     def listen(self, path: Path, runtime_dir: Path) -> None:
         """Serve clients at ``path``; before ``run``. Raises ``TransportError``."""
         self._server = Server(path, runtime_dir, self)
-        self._poller.register(self._server.fileno(), select.EPOLLIN if self._plain else zmq.POLLIN)
+        self._server_door = self._server.fileno()
+        self._poller.register(self._server_door, select.EPOLLIN if self._plain else zmq.POLLIN)
 
     def discard(self) -> None:
         """Instead of ``run``: close what this object itself opened."""
@@ -165,44 +170,49 @@ class Loop:
 
     def _turn(self) -> None:
         self.counters["turns"] += 1
-        ready = {source for source, _ in self._poll(self._patience())}
-        if not ready.isdisjoint(self._doors):
+        server, transport_due = self._server, self._transport.next_deadline()
+        backlog = server is not None and server.backlog
+        ready = self._wait(0 if backlog or self._calls else self._patience(transport_due))
+        if not self._doors.isdisjoint(ready):
             self._receive()
         if self._wake in ready:
             os.eventfd_read(self._wake)
         if self._calls:
             self._run_calls()
-        if self._server is not None and (self._server.backlog or self._server.fileno() in ready):
-            self._server.turn()
-        self._fire()
+        if server is not None and (backlog or self._server_door in ready):
+            server.turn()
+        now = boot_us()
+        self._fire(transport_due, now)
         if self._leases is not None:
-            self._leases.publish(self._sessions, self._unsent, self._publish_all, boot_us())
+            self._leases.publish(self._sessions, self._unsent, self._publish_all, now)
             self._publish_all = False
-        self._flush()
+        while self._unsent:
+            self._unsent.popitem()[1].flush()  # may find the client gone, which closes a session and makes outputs
         if self._held:
             self._release_sessions()
 
-    def _poll(self, patience: int) -> list[tuple[Any, int]]:
+    def _wait(self, patience: int) -> dict[Any, int]:
         """Return what is ready within this many milliseconds; -1: wait without a limit."""
         if isinstance(self._poller, select.epoll):
-            return self._poller.poll(patience / 1000 if patience > 0 else patience)
-        return self._poller.poll(patience)
+            return dict(self._poller.poll(patience / 1000 if patience > 0 else patience, _EVENTS))
+        return dict(self._poller.poll(patience))
 
-    def _patience(self) -> int:
-        """Return how many milliseconds to wait, rounded up so that the deadline has passed then; -1: without a
-        limit.
-        """
-        if self._calls or (self._server is not None and self._server.backlog):
-            return 0
-        sweep = self._server.sweep_at if self._server is not None else None
-        deadlines = [d for d in (self._core_deadline(), self._transport.next_deadline(), sweep) if d is not None]
-        return max(0, (min(deadlines) - boot_us() + 999) // 1000) if deadlines else -1
+    def _patience(self, transport_due: int | None) -> int:
+        """Return how many milliseconds to wait, rounded up so that the deadline has passed then; -1: no limit."""
+        first = self._core_due or self._ask_core()
+        if transport_due is not None and transport_due < first:
+            first = transport_due
+        if self._server is not None and self._server.sweep_at is not None:
+            first = min(first, self._server.sweep_at)
+        if first == NEVER:
+            return -1
+        left = first - boot_us()
+        return (left + 999) // 1000 if left > 0 else 0
 
-    def _core_deadline(self) -> int | None:
-        """Return the deadline of the core. It is asked only once after each input."""
-        if not self._core_asked:
-            self._core_asked = True
-            self._core_due = self._core.next_deadline()
+    def _ask_core(self) -> int:
+        """Return the deadline of the core, and keep it until the next input."""
+        due = self._core.next_deadline()
+        self._core_due = NEVER if due is None else due
         return self._core_due
 
     def _receive(self) -> None:
@@ -212,16 +222,13 @@ class Loop:
             self._core.receive(frame, now)
             self._carry_out()  # now: the token must not wait for the rest of the batch
 
-    def _fire(self) -> None:
-        now = boot_us()
-        deadline = self._transport.next_deadline()
-        if deadline is not None and deadline <= now:
+    def _fire(self, transport_due: int | None, now: int) -> None:
+        if transport_due is not None and transport_due <= now:
             self._transport.fire(now)
         for node, evidence in self._transport.take_gone():
             self._core.peer_gone(node, evidence, now)
             self._carry_out()
-        deadline = self._core_deadline()
-        if deadline is not None and deadline <= now:
+        if (self._core_due or self._ask_core()) <= now:
             self._core.fire(now)
             self._carry_out()
         if self._server is not None and self._server.sweep_at is not None and self._server.sweep_at <= now:
@@ -235,45 +242,62 @@ class Loop:
 
     def _carry_out(self) -> None:
         """Carry out the outputs of the core. Called after each of its inputs."""
-        self._core_asked = False
+        self._core_due = None
         encoded: Encoded = {}
+        outgoing: list[tuple[tuple[int, ...], bytes]] = []  # frames that follow each other leave together
         for output in self._core.take_outputs():
-            kind = type(output)
-            if isinstance(output, Send):
-                self._transport.send(output.to, output.frame)
-            elif isinstance(output, Reply):
+            if type(output) is Send:
+                outgoing.append((output.to, output.frame))
+                continue
+            if outgoing:
+                self._send(outgoing)
+                outgoing = []
+            if type(output) is Reply:
                 self.session_reply(output.session, output.rid, output.ok, output.data)
-            elif isinstance(output, Push):
+            elif type(output) is Push:
                 self._publish_all = True
                 if (session := self._sessions.get(output.session)) is not None:
                     session.push(output.service, output.kind, output.data, encoded)
                     self._unsent[output.session] = session
-            elif isinstance(output, Persist):
-                self.counters["persists"] += 1
-                self._storage.write(output.record)
-            elif isinstance(output, LogEvent):
-                self._publish_all = True
-                log = _log.warning if output.name in self._warnings else _log.info
-                log(output.name, **{f"{k}_" if k == "event" else k: v for k, v in output.fields.items()})
-                if output.name in self._alarms and self._recordings is not None:
-                    self._recordings.start(output.name)
-            elif isinstance(output, StoreLease):
-                self._storage.former_lease(output.lease)
-            elif isinstance(output, StoreIncarnation):
-                self._storage.store_incarnation(output.incarnation)
-            elif isinstance(output, UpdatePeers):
-                self._transport.update_peers(output.peers)
-            elif isinstance(output, SendOnce):
-                self._transport.send_once(output.node, output.address, output.frame)
-            elif isinstance(output, WriteRecording):
-                self._record(output.session, output.rid)
-            elif isinstance(output, Spawn):
-                self._subprocesses.start(output)
-            elif isinstance(output, Kill):
-                self._subprocesses.kill(output.service, output.ticket)
             else:
-                assert isinstance(output, Stopped), kind
-                self.stopped = output.reason
+                self._carry_out_rare(output)
+        if outgoing:
+            self._send(outgoing)
+
+    def _send(self, outgoing: list[tuple[tuple[int, ...], bytes]]) -> None:
+        if len(outgoing) > 1 and self._links is not None:
+            self._links.send_together(outgoing)
+        else:
+            for to, frame in outgoing:
+                self._transport.send(to, frame)
+
+    def _carry_out_rare(self, output: CoreOutput) -> None:
+        if isinstance(output, Persist):
+            self.counters["persists"] += 1
+            self._storage.write(output.record)
+        elif isinstance(output, LogEvent):
+            self._publish_all = True
+            log = _log.warning if output.name in self._warnings else _log.info
+            log(output.name, **{f"{k}_" if k == "event" else k: v for k, v in output.fields.items()})
+            if output.name in self._alarms and self._recordings is not None:
+                self._recordings.start(output.name)
+        elif isinstance(output, StoreLease):
+            self._storage.former_lease(output.lease)
+        elif isinstance(output, StoreIncarnation):
+            self._storage.store_incarnation(output.incarnation)
+        elif isinstance(output, UpdatePeers):
+            self._transport.update_peers(output.peers)
+        elif isinstance(output, SendOnce):
+            self._transport.send_once(output.node, output.address, output.frame)
+        elif isinstance(output, WriteRecording):
+            self._record(output.session, output.rid)
+        elif isinstance(output, Spawn):
+            self._subprocesses.start(output)
+        elif isinstance(output, Kill):
+            self._subprocesses.kill(output.service, output.ticket)
+        else:
+            assert isinstance(output, Stopped), output
+            self.stopped = output.reason
 
     def _program_ended(self, wanted: Spawn, code: int | None, output: bytes) -> None:
         """Called by the thread that has waited for the program."""
@@ -288,11 +312,6 @@ class Loop:
         for number in self._core.release_sessions():
             if (session := self._sessions.get(number)) is not None:
                 session.hold(False)
-
-    def _flush(self) -> None:
-        while self._unsent:
-            _, session = self._unsent.popitem()
-            session.flush()  # may find the client gone, which closes a session and makes new outputs
 
     def _shut(self) -> None:
         assert self.stopped is not None

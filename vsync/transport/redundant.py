@@ -8,6 +8,7 @@ which sockets to open.
 
 from __future__ import annotations
 
+import secrets
 import struct
 from abc import ABC, abstractmethod
 from collections import deque
@@ -16,26 +17,30 @@ from dataclasses import asdict
 from typing import Any, ClassVar
 
 from vsync.clock import boot_us
-from vsync.errors import ConfigError
+from vsync.errors import ConfigError, FrameError
 from vsync.logs import get_logger
 from vsync.transport import new_counters
+from vsync.transport.bundles import Outgoing, by_receiver, decode_bundle, encode_bundle
 from vsync.transport.key_change import Fingerprints, Keys, decode_notice, encode_notice, obstacle
 from vsync.transport.link_monitor import NEVER, LinkState, LinkTiming, PeerLinks
 from vsync.transport.refusals import Refusals
 from vsync.transport.routes import Routes, Sockets
 from vsync.types import ClusterConfig, Peer
-from vsync.wire.frames import cluster_tag
+from vsync.wire.frames import FrameType, cluster_tag
 
 __all__ = ["BATCH", "LINK_MAGIC", "RedundantLinks", "RemotePeer"]
 
-BATCH = 32  #: the most frames that one ``receive`` returns
+BATCH = 32  #: ``receive`` reads no more when it has so many frames
 LINK_MAGIC = b"VL"
 RECENT = 64  #: frames that are kept in case their link turns out to be broken
 RECENT_BYTES = 4 << 20
 TELL_KEYS_US = 1_900_000  #: after this time the next ping to a peer is followed by the fingerprints of the keys
+ASK_BUNDLES_US = 1_000_000  #: between two questions to a peer that does not answer
 KEYS_KNOWN_US = 10_000_000  #: what a peer has said about its keys counts for this time
 
 _PING, _PONG, _TOUCH, _TROUBLE = 1, 2, 3, 4  # no reply to a touch; trouble: that link fails to another node
+_ASK_BUNDLES, _KNOWS_BUNDLES = 5, 6  # release 0.1 ignores them
+_COMMIT = bytes([FrameType.COMMIT])
 _FRAME = struct.Struct("!2sBBQIBI")  # magic, version, kind, cluster tag, sender, link, number
 _VERSION = 1
 _log = get_logger("vsync.transport")
@@ -51,7 +56,8 @@ class RemotePeer:
         self.woken = False  #: something was sent since the last tick
         self.recent: deque[tuple[int, bytes]] | None = deque() if count > 1 else None
         self.recent_bytes = 0
-        self.challenge_at = self.tell_keys_at = 0  #: not before these times
+        self.knows_bundles = False
+        self.challenge_at = self.tell_keys_at = self.ask_bundles_at = 0  #: not before these times
         self.said_keys: tuple[int, Fingerprints | None] = 0, None  #: when, and which
 
     def keys(self, now: int) -> Fingerprints | None:
@@ -73,13 +79,15 @@ class RedundantLinks(Sockets, ABC):
 
     SINGLE: ClassVar[LinkTiming]  #: for a peer with one link
     REDUNDANT: ClassVar[LinkTiming]
+    packet_bytes: int
 
     def __init__(self, config: ClusterConfig, listen: Sequence[str], keys: Keys, counters: Iterable[str]) -> None:
         me = config.peer(config.node)
         if me is None:
             raise ConfigError(f"node {config.node} is not among the configured nodes")
         self.me = me
-        self.counters = new_counters("link_frames_bad", *counters)
+        self.counters = new_counters("link_frames_bad", "bundles_sent", *counters)
+        self._question = secrets.randbits(32)  # the number of the question about bundles
         self._listen_at = listen
         self._keys, self._fingerprints = keys, keys.fingerprints
         self._refusals = Refusals()
@@ -128,25 +136,25 @@ class RedundantLinks(Sockets, ABC):
 
     def send(self, to: Sequence[int], frame: bytes) -> None:
         """Send ``frame`` to each of these nodes over the links in use, or drop it. Never blocks."""
-        counters = self.counters
+        if frame[3:4] == _COMMIT:
+            self._forget_who_knows_bundles()
         for node in to:
-            remote = self._peers.get(node)
-            if remote is None:
-                counters["frames_dropped"] += 1
-                continue
-            if not remote.woken:
-                self._wake(remote)
-            wire = self._wrap(node, frame)
-            sent = False
-            for link in remote.links.use:
-                sent = self._put(node, link, wire) or sent
-            if remote.recent is not None:
-                remote.remember(wire, boot_us())
-            if sent:
-                counters["frames_sent"] += 1
-                counters["bytes_sent"] += len(frame)
+            self._send_to(node, frame, 1)
+
+    def send_together(self, outgoing: Outgoing) -> None:
+        """As ``send`` for each of these frames of the ring, but in bundles where that is possible."""
+        receivers = by_receiver(outgoing, self.packet_bytes)
+        if receivers is None:
+            for to, frame in outgoing:
+                self.send(to, frame)
+            return
+        for node, frames in receivers.items():
+            if (count := len(frames)) > 1 and self._knows_bundles(node):
+                self.counters["bundles_sent"] += 1
+                self._send_to(node, encode_bundle(frames), count)
             else:
-                counters["frames_dropped"] += 1
+                for frame in frames:
+                    self._send_to(node, frame, 1)
 
     def take_gone(self) -> list[tuple[int, str]]:
         if not self._gone:
@@ -229,6 +237,10 @@ class RedundantLinks(Sockets, ABC):
             self._put_link_frame(node, link, _PONG, number)
         elif kind == _TROUBLE:
             self._suspect(link)
+        elif kind == _ASK_BUNDLES:
+            self._put_link_frame(node, link, _KNOWS_BUNDLES, number)
+        elif kind == _KNOWS_BUNDLES and number == self._question:
+            remote.knows_bundles = True
         elif kind == _PONG:
             now = boot_us()
             self._refusals.forget(node)
@@ -236,6 +248,14 @@ class RedundantLinks(Sockets, ABC):
             remote.links.pong(link, number, now)
             self._moved(remote)
             self._plan()
+
+    def _unbundle(self, bundle: bytes) -> list[bytes]:
+        """Return the frames of a bundle. One that makes no sense is counted and dropped."""
+        try:
+            return decode_bundle(bundle)
+        except FrameError:
+            self.counters["link_frames_bad"] += 1
+            return []
 
     def _link_made(self, node: int, link: int, now: int) -> None:
         self._peers[node].links.made(link, now)
@@ -275,6 +295,39 @@ class RedundantLinks(Sockets, ABC):
         self._refusals.add(event, node, source, why, boot_us())
 
     # ------------------------------------------------------------ details
+
+    def _send_to(self, node: int, data: bytes, frames: int) -> None:
+        """Send one frame, or a bundle of so many."""
+        remote, sent = self._peers.get(node), False
+        if remote is not None:
+            if not remote.woken:
+                self._wake(remote)
+            wire = self._wrap(node, data)
+            for link in remote.links.use:
+                sent = self._put(node, link, wire) or sent
+            if remote.recent is not None:
+                remote.remember(wire, boot_us())
+        if sent:
+            self.counters["frames_sent"] += frames
+            self.counters["bytes_sent"] += len(data)
+        else:
+            self.counters["frames_dropped"] += frames
+
+    def _knows_bundles(self, node: int) -> bool:
+        """True if the node has said so. Otherwise ask it, for the next time."""
+        remote = self._peers.get(node)
+        if remote is None:
+            return False
+        if not remote.knows_bundles and (now := boot_us()) >= remote.ask_bundles_at:
+            remote.ask_bundles_at = now + ASK_BUNDLES_US
+            for link in remote.links.use:
+                self._put_link_frame(node, link, _ASK_BUNDLES, self._question)
+        return remote.knows_bundles
+
+    def _forget_who_knows_bundles(self) -> None:
+        self._question = self._question + 1 & 0xFFFFFFFF
+        for remote in self._peers.values():
+            remote.knows_bundles, remote.ask_bundles_at = False, 0
 
     def _remote(self, peer: Peer, now: int) -> RemotePeer:
         """Return the links to ``peer``, with what is known of those that it had before."""

@@ -4,7 +4,7 @@ For each peer and link there are two connected sockets, so that the kernel repor
 more. Data has the configured port, tokens have the next one. A receiver empties the data sockets before it reads a
 token: the node that gets a token before the data it counts would request all of that data again. Two more sockets
 for each link receive what comes from other addresses, as a member's packets may take another way; they are accepted
-if they are authentic.
+if they are authentic. A token in a bundle travels as data.
 
 This module neither acknowledges nor repeats anything; the ring repairs what is lost. Packets are as large as the
 path carries in one piece (IP_MTU of the connected socket). The kernel cuts the few frames that are larger.
@@ -28,6 +28,7 @@ from vsync.forked import close_in_child
 from vsync.logs import get_logger
 from vsync.node_list import parse_address
 from vsync.transport.address import Target, join_address, not_bound, target_of
+from vsync.transport.bundles import BUNDLE_MAGIC
 from vsync.transport.config import TransportConfig
 from vsync.transport.key_change import Keys, decode_notice
 from vsync.transport.link_monitor import LinkTiming
@@ -124,17 +125,14 @@ class UdpTransport(RedundantLinks):
         self._own: dict[tuple[int, str], list[_Endpoint]] = {}  # (link, where it listens): data, token
         try:
             self._start()
-            self._room = min([MAX_DATAGRAM, *map(self._measure, self._peer_addresses())])
+            room = min([MAX_DATAGRAM, *map(self._measure, self._peer_addresses())])
         except BaseException:
             self.close()
             raise
+        #: what one packet carries to every peer, over every link, as measured now
+        self.packet_bytes = max(MIN_PAYLOAD, room - OVERHEAD - ENCAPSULATION)
         self.pollables = (self._poll.fileno(),)
         close_in_child(self.close)
-
-    @property
-    def packet_bytes(self) -> int:
-        """What one packet carries to every peer, over every link, as measured when this node started."""
-        return max(MIN_PAYLOAD, self._room - OVERHEAD - ENCAPSULATION)
 
     def update_peers(self, peers: Sequence[Peer]) -> None:
         super().update_peers(peers)
@@ -148,7 +146,7 @@ class UdpTransport(RedundantLinks):
                 self._listener_for(0, target).sendto(self._wrap(node, frame), target[1])
 
     def receive(self) -> list[bytes]:
-        """Return up to 32 frames, the oldest first for each peer and link, tokens after all data."""
+        """Return a batch of frames, the oldest first for each peer and link, tokens after all data."""
         frames: list[bytes] = []
         endpoints = [self._endpoints[fd] for fd, _ in self._poll.poll(0)]
         if len(endpoints) > 1:
@@ -260,7 +258,9 @@ class UdpTransport(RedundantLinks):
                 path = self._out[node, endpoint.link][0].path
                 path.heard = True
                 path.refused = 0
-            if frame[:2] != LINK_MAGIC:
+            if (magic := frame[:2]) == BUNDLE_MAGIC:
+                frames += self._unbundle(frame)
+            elif magic != LINK_MAGIC:
                 frames.append(frame)
             elif len(frame) == _OUTDATED.size:
                 self._raise_incarnation(_OUTDATED.unpack(frame)[1])
@@ -285,6 +285,8 @@ class UdpTransport(RedundantLinks):
             self._send_challenge(endpoint, source, node)
         if frame[:2] == LINK_MAGIC:
             return decode_notice(self._tag, frame) is None
+        if frame[:2] == BUNDLE_MAGIC:
+            return False
         return int.from_bytes(frame[_TAG_AT]) != self._tag or frame[_KIND_AT] == FrameType.NODE_LIST
 
     def _send_challenge(self, endpoint: _Endpoint, source: tuple[Any, ...], node: int) -> None:

@@ -11,7 +11,9 @@ libzmq is given IP addresses only. It would look a name up in the one thread tha
 With a key both ends of every connection prove that they know it (CURVE); see ``docs/transports.md``.
 
 Everything is polled by the node's loop: sockets, monitors, the handler of authentication and probes.
-``zmq.asyncio`` costs five to seven times as much for a hop.
+``zmq.asyncio`` costs five to seven times as much for a hop. The loop polls plain descriptors, because
+``zmq.Poller`` makes several system calls for one wait. The descriptor of a ZeroMQ socket shows only what is new
+since the socket was last found empty. So an eventfd stands in for it after a full batch, and after any other use.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ from socket import AF_INET, AF_INET6, SOCK_STREAM, if_nametoindex, socket
 from typing import Any
 
 import zmq
+import zmq.backend
 
 from vsync.clock import boot_us
 from vsync.errors import TransportError
@@ -32,6 +35,7 @@ from vsync.forked import close_in_child
 from vsync.node_list import parse_address
 from vsync.transport import MAX_FRAME
 from vsync.transport.address import ip_version, not_bound
+from vsync.transport.bundles import BUNDLE_MAGIC
 from vsync.transport.config import TransportConfig
 from vsync.transport.key_change import Keys
 from vsync.transport.link_monitor import NEVER, LinkTiming
@@ -49,6 +53,8 @@ _LINK_MS = 1500  # a connection that is silent for this time is closed and made 
 _LINGER_MS = 50  # for the frame that says that this node leaves
 _ONCE_MS = 1000
 _EVIDENCE = "connection reset, then refused"
+_DONTWAIT, _POLLIN = int(zmq.DONTWAIT), int(zmq.POLLIN)
+_send = zmq.backend.Socket.send  # without the wrapper that pyzmq has written in Python
 
 
 class ZmqTransport(RedundantLinks):
@@ -63,7 +69,7 @@ class ZmqTransport(RedundantLinks):
     def __init__(self, config: ClusterConfig, options: TransportConfig) -> None:
         super().__init__(config, options.listen, options.keys, ("frames_repeated", "auth_failures"))
         self.packet_bytes = MAX_FRAME  #: TCP has no packets
-        self._handlers: dict[int, Callable[[], None]] = {}
+        self._handlers: dict[int, Callable[[], object]] = {}
         self._retry = NEVER  # when a connection has to be probed
         self._connections: dict[tuple[int, int], Connection] = {}  # by node and link
         self._bound: dict[str, str] = {}  # where this node listens, and libzmq's name for that
@@ -72,9 +78,12 @@ class ZmqTransport(RedundantLinks):
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context(io_threads=1)
         self._curves = [Curve(key) for key in self._keys.accepted]  # it listens with the first
         self._epoll = select.epoll()
+        self._unread = -1  # an eventfd: frames may wait that the descriptor of ``_pull`` does not show
         try:
+            self._unread = os.eventfd(1, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+            self._watch(self._unread, lambda: os.eventfd_read(self._unread))
             self._pull = self._receiver()
-            self.pollables = (self._pull, self._epoll.fileno())
+            self.pollables = (_descriptor(self._pull), self._epoll.fileno())
             self._start()
         except BaseException:
             self.close()
@@ -91,19 +100,27 @@ class ZmqTransport(RedundantLinks):
                 push.send(frame, zmq.DONTWAIT)
 
     def receive(self) -> list[bytes]:
-        """Return up to 32 frames, the oldest first for each peer and link."""
+        """Return a batch of frames, the oldest first for each peer and link."""
         for fd, _ in self._epoll.poll(0):
             if (handler := self._handlers.get(fd)) is not None:
                 handler()
         frames: list[bytes] = []
-        receive, dontwait = self._pull.recv, zmq.DONTWAIT
+        pull, left = self._pull, BATCH
         try:
-            for _ in range(BATCH):
-                frame = receive(dontwait)
-                if frame[:2] == LINK_MAGIC:
+            while left > 0:
+                frame = pull.recv(_DONTWAIT)
+                left -= 1
+                if (magic := frame[:2]) == BUNDLE_MAGIC:
+                    frames += (bundled := self._unbundle(frame))
+                    left -= len(bundled)
+                elif magic == LINK_MAGIC:
                     self._link_frame(frame)
                 else:
                     frames.append(frame)
+                if not zmq.backend.zmq_poll([(pull, _POLLIN)], 0):  # costs half as much as ``Again``
+                    break
+            else:
+                os.eventfd_write(self._unread, 1)
         except zmq.Again:
             pass
         self.counters["frames_received"] += len(frames)
@@ -134,6 +151,9 @@ class ZmqTransport(RedundantLinks):
             connection.close()
         self._context.destroy(linger=_LINGER_MS)
         self._epoll.close()
+        if self._unread >= 0:
+            os.close(self._unread)
+            self._unread = -1
 
     def _drop_in_child(self) -> None:
         """Close what accepts connections and what was accepted: these have the ports of this node.
@@ -161,6 +181,7 @@ class ZmqTransport(RedundantLinks):
             return False
 
     def bind(self, link: int, at: str) -> None:
+        os.eventfd_write(self._unread, 1)
         try:
             self._pull.bind(f"tcp://{at}")
         except zmq.ZMQError as e:
@@ -171,6 +192,7 @@ class ZmqTransport(RedundantLinks):
         self._refused_clients(events)
 
     def unbind(self, link: int, at: str) -> None:
+        os.eventfd_write(self._unread, 1)
         del self._listeners[at]
         with contextlib.suppress(zmq.ZMQError):
             self._pull.unbind(self._bound.pop(at))
@@ -220,7 +242,7 @@ class ZmqTransport(RedundantLinks):
 
     def _put(self, node: int, link: int, wire: bytes) -> bool:
         try:
-            self._connections[node, link].push.send(wire, zmq.DONTWAIT)
+            _send(self._connections[node, link].push, wire, _DONTWAIT)
         except (KeyError, zmq.Again):
             return False
         return True
@@ -284,7 +306,7 @@ class ZmqTransport(RedundantLinks):
             self._curves[key].present(push)
         return push
 
-    def _watch(self, fd: int, handler: Callable[[], None], events: int = select.EPOLLIN) -> None:
+    def _watch(self, fd: int, handler: Callable[[], object], events: int = select.EPOLLIN) -> None:
         self._handlers[fd] = handler
         self._epoll.register(fd, events)
 

@@ -36,13 +36,15 @@ class Backlog:
 
     def add(self, group: str, job: Job, now: int, size: int = 0) -> None:
         """Run a job now, as far as the portion goes. It keeps ``size`` bytes until it is done."""
+        if now != self._now:
+            self._now, self._credit = now, self.portion
+        if not self.queues and self._credit > 0 and self._run(group, job(group)):
+            return
         size += JOB_BYTES
         self.queues.setdefault(group, []).append((job, size))
         room = max(self.bytes, MAX_BYTES)
         self.bytes += size
         self._soon[group] = None
-        if now != self._now:
-            self._now, self._credit = now, self.portion
         while group in self.queues and (self._credit > 0 or self.bytes > room):
             self._step(group)
         self._plan(now)
@@ -77,16 +79,21 @@ class Backlog:
             line.move_to_end(group)
             self._step(group)
 
-    def _step(self, group: str) -> None:
-        """Go on with the first job of a group, until it or the portion ends."""
-        queue = self.queues[group]
-        steps = self._begun.pop(group, None) or queue[0][0](group)
+    def _run(self, group: str, steps: Iterator[int]) -> bool:
+        """Go on with a job. Return false if the portion ends before it."""
         self._credit -= 1
         for units in steps:
             self._credit -= units
             if self._credit <= 0:
                 self._begun[group] = steps
-                return
+                return False
+        return True
+
+    def _step(self, group: str) -> None:
+        """Go on with the first job of a group, until it or the portion ends."""
+        queue = self.queues[group]
+        if not self._run(group, self._begun.pop(group, None) or queue[0][0](group)):
+            return
         self.bytes -= queue.pop(0)[1]
         if not queue:
             del self.queues[group]

@@ -16,6 +16,7 @@ TAG = 2
 JOIN, LEAVE, SEND, DOWN, LIST, BATCH, DATA, ACCESS = range(8)
 HEAD = 16  #: the most bytes of a message besides its rows
 
+_TAG = bytes((TAG,))
 _ONE = {JOIN: (str, int), SEND: (int, bytes)}  # name, pid; number of a send that waits, data
 _ROWS = {
     LIST: (str, int, str, int),  # group, session, name, pid
@@ -32,7 +33,7 @@ def pack(*fields: Any) -> bytes:
 
 def encode(kind: int, group: str, session: int, more: Any) -> bytes:
     """Return a message."""
-    return bytes((TAG,)) + pack(kind, group, session, more)
+    return _TAG + pack(kind, group, session, more)
 
 
 def encode_rows(kind: int, rows: Sequence[bytes]) -> bytes:
