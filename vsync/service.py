@@ -104,7 +104,7 @@ class Host(Protocol):
         """Form a new ring with the same members."""
 
     def hurry(self) -> None:
-        """Pass the token on now if this node holds it.
+        """Have the token passed on now if a member holds it to send more.
 
         Call this when something waits for ``stable`` or the lease to advance.
         """

@@ -214,7 +214,7 @@ class Engine(EngineState):
         self.record = replace(self.record, pending_views=pending)
 
     def release_token(self, now: int) -> None:
-        """Pass the token on now if this node is holding it to send more."""
+        """Have the token passed on now if a member is holding it to send more."""
         token_hold.release(self, now)
 
     def next_deadline(self) -> int | None:

@@ -9,6 +9,9 @@ takes longer.
 All members see whose packets arrive, so they know which one may be holding the token. A member that has something
 to send asks for the token with a HOLD_CANCEL frame; if that is lost, it waits until the time is over. The token is
 also passed on at once when a service waits for it to go round.
+
+A member must ask whenever another one may hold the token. So only the last sender sets its counts of visits back,
+and those of the others are never too low.
 """
 
 from __future__ import annotations
@@ -19,9 +22,9 @@ from vsync.ring.states import (
     HOLD_TIMER,
     OPERATIONAL,
 )
-from vsync.wire.frames import Token
+from vsync.wire.frames import FrameType, Token, encode_hold_cancel
 
-__all__ = ["keep_token", "release", "sole_sender"]
+__all__ = ["ask", "keep_token", "release", "sole_sender"]
 
 STREAK = 2  #: visits with packets of one member only before it holds the token
 
@@ -32,7 +35,7 @@ def sole_sender(ring: RingWindow) -> bool:
 
 
 def keep_token(e: EngineState, ring: RingWindow, token: Token, new: int, now: int) -> bool:
-    """Hold the token if that is likely to pay. ``new`` is the number of packets that were just made."""
+    """Let the last sender hold the token if that is likely to pay. ``new`` packets were just made."""
     if new:
         ring.last_sent_at = now
     until = ring.held_until or ring.last_sent_at + e.timing.linger
@@ -52,7 +55,6 @@ def _pays(e: EngineState, ring: RingWindow, token: Token, new: int) -> bool:
     return (
         e.state is OPERATIONAL
         and not ring.alone
-        and ring.sent_last
         and sole_sender(ring)
         and token.backlog == ring.own_backlog  # no other member has messages to send
         and not token.requests
@@ -61,10 +63,23 @@ def _pays(e: EngineState, ring: RingWindow, token: Token, new: int) -> bool:
     )
 
 
+def ask(e: EngineState, ring: RingWindow) -> None:
+    """Ask the member that may be holding the token to pass it on; once between two visits."""
+    if not ring.cancel_sent and (holder := ring.idle_holder) != e.me:
+        ring.cancel_sent = True
+        e.counters["token_hold_cancel_tx"] += 1
+        e.send(holder.node, encode_hold_cancel(e.headers[FrameType.HOLD_CANCEL], ring.id))
+
+
 def release(e: EngineState, now: int) -> None:
     """A service or another member waits for the token to go round."""
     ring = e.ring
-    ring.sole_sender_visits = 0
-    if ring.held_until and e.state is OPERATIONAL:
+    if e.state is not OPERATIONAL:
+        return
+    if ring.sent_last:
+        ring.sole_sender_visits = 0
+    elif sole_sender(ring) and ring.stable < ring.aru:
+        ask(e, ring)
+    if ring.held_until:
         ring.held_until = now
         e.timers[HOLD_TIMER] = now

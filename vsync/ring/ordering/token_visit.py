@@ -43,12 +43,10 @@ from vsync.wire.frames import (
     MAX_REQUESTS,
     SAFE,
     TOKEN,
-    FrameType,
     Packet,
     PacketFlag,
     Token,
     encode_data,
-    encode_hold_cancel,
     encode_token,
     pack,
 )
@@ -102,6 +100,7 @@ def visit(e: EngineState, ring: RingWindow, token: Token, now: int) -> Member | 
     if e.state is OPERATIONAL and not sent and _may_hold(e, ring, token):
         ring.held = token
         e.timers[HOLD_TIMER] = now + e.timing.hold
+        delivery.deliver(e, ring, installing=False)
         return None
     # Waiting messages are sent from the next visit on: the layers above may put a first message before them.
     send_new(e, ring, token, now, fresh=not installed)
@@ -131,11 +130,11 @@ def wake(e: EngineState, now: int) -> None:
         e.timers[HOLD_TIMER] = now  # not at once: more may be submitted now, and each delivery may bring more
     elif ring.held is not None:
         ring.quiet_visits = 0
+        if now - ring.last_sent_at >= e.timing.linger:  # lingering would not have caught this message
+            ring.sole_sender_visits = 0
         pass_held_token(e, now)
-    elif (ring.quiet_visits or token_hold.sole_sender(ring)) and not ring.cancel_sent and ring.idle_holder != e.me:
-        ring.cancel_sent = True
-        e.counters["token_hold_cancel_tx"] += 1
-        e.send(ring.idle_holder.node, encode_hold_cancel(e.headers[FrameType.HOLD_CANCEL], ring.id))
+    elif ring.quiet_visits or token_hold.sole_sender(ring):
+        token_hold.ask(e, ring)
 
 
 def on_hold_cancel(e: EngineState, sender: Member, ring_id: RingId, now: int) -> None:
@@ -143,8 +142,9 @@ def on_hold_cancel(e: EngineState, sender: Member, ring_id: RingId, now: int) ->
     ring = e.ring
     if e.state is OPERATIONAL and ring_id == ring.id and sender in ring.member_set:
         e.counters["token_hold_cancel_rx"] += 1
-        ring.quiet_visits = 0
-        token_hold.release(e, now)
+        if ring.sent_last:
+            ring.quiet_visits = 0
+            token_hold.release(e, now)
         pass_held_token(e, now)
 
 
@@ -232,18 +232,15 @@ def _stalled(e: EngineState, ring: RingWindow, token: Token) -> Member | None:
 
 
 def _may_hold(e: EngineState, ring: RingWindow, token: Token) -> bool:
-    quiet = (
-        token.seq == ring.last_seq
-        and token.aru == token.seq
-        and not token.requests
-        and not e.queue
-        and not e.pieces
-    )
-    ring.quiet_visits = ring.quiet_visits + 1 if quiet else 0
-    if ring.quiet_visits <= QUIET_VISITS:
+    """True if the ring is idle, all members know that all is stable, and this member has sent last.
+
+    Each member must have seen the full aru twice. That takes one more rotation if one of them had lowered it.
+    """
+    if not ring.last_seq == token.seq == token.aru or token.requests or e.queue or e.pieces:
+        ring.quiet_visits, ring.undelayed = 0, False
         return False
-    ring.sole_sender_visits = 0
-    return ring.sent_last and not ring.alone
+    ring.quiet_visits += 1
+    return ring.sent_last and ring.quiet_visits + ring.undelayed > QUIET_VISITS and not ring.alone
 
 
 def send_new(e: EngineState, ring: RingWindow, token: Token, now: int, fresh: bool = True) -> None:
@@ -281,6 +278,8 @@ def _update_token(e: EngineState, ring: RingWindow, token: Token) -> None:
         backlog = len(e.forming.queue) if e.forming is not None else len(e.queue) + len(e.pieces)
         token.backlog = max(0, token.backlog + backlog - ring.own_backlog)
         ring.own_backlog = backlog
+    if ring.sent:
+        ring.quiet_visits, ring.undelayed = 0, token.aru == token.seq and e.state is OPERATIONAL
     if ring.sent != ring.sent_last_visit:
         token.fcc = max(0, token.fcc + ring.sent - ring.sent_last_visit)
         ring.sent_last_visit = ring.sent

@@ -26,7 +26,7 @@ class RingWindow:
         "last_accepted", "last_aru", "last_origin", "last_sent_at", "last_seq", "member_set", "members",
         "must_deliver_from", "others", "own_backlog", "packets", "predecessor", "quiet_visits", "released",
         "resent", "sent", "sent_at", "sent_last", "sent_last_visit", "sent_token", "sole_sender_visits", "stable",
-        "stalled_visits", "successor", "token_seq", "visits",
+        "stalled_visits", "successor", "token_seq", "undelayed", "visits",
     )  # fmt: skip
 
     def __init__(self, ring_id: RingId, members: tuple[Member, ...], me: Member) -> None:
@@ -64,6 +64,7 @@ class RingWindow:
         self.sent_last_visit = 0  #: packets sent at the previous visit (flow control)
         self.own_backlog = 0  #: this member's share of the token's backlog
         self.quiet_visits = 0  #: visits in a row at which no member had anything to do
+        self.undelayed = False  #: every member had this member's last packets when the token came
         self.stalled_visits = 0  #: visits in a row at which the token's aru stood still below its seq
         self.sole_sender_visits = 0  #: visits with new packets since the last time that another member sent
         self.last_sent_at = 0  #: time at which this member last sent a packet
@@ -101,7 +102,7 @@ class RingWindow:
             self.high = seq
             if packet.origin != self.last_origin:
                 self.last_origin = packet.origin
-                self.sole_sender_visits = 0
+                self.sole_sender_visits = 1 if seq <= self.last_seq else 0  # 1: the token has overtaken it
         while self.aru + 1 in self.packets:
             self.aru += 1
         return True
