@@ -115,7 +115,8 @@ def test_a_pair_does_not_depend_on_how_many_names_there_are(keeper: int) -> None
         sent.append(cores.messages(1) - before)
     assert sent[0] == 40 * (keeper > 0)
     assert sent[1] - sent[0] in (0, 1)  # a checksum, after so many messages more
-    assert calls[1] < 1.5 * calls[0]  # 2,000 names more; it is not to the step the same in every run
+    assert calls[1] - calls[0] < 15_000  # one portion of the work that the 2,000 names have left
+    assert min(steps(partial(pairs, many, 20)) for _ in range(2)) < 1.2 * calls[0]
 
 
 # ---------------------------------------------------------------- frames
