@@ -62,9 +62,9 @@ class TableState:
         """Return the entry of a name, with all deferred changes made. Use this for every name that is not private
         to this node: ``names`` itself may be out of date.
         """
-        entry = self.names.get(key)
-        if entry is None:
+        if key not in self.names:
             return None
+        entry = self.names[key]
         if entry.packed is not None:
             packing.unpack(self.history, self.recently_used, key, entry)
         return entry if entry.change_number == self.change_number else self.bring_up_to_date(key, entry)

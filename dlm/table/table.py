@@ -241,7 +241,7 @@ class Table(TableState):
     def _on_give_back(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
         for key, epoch in body[0]:
             if self._owned(sender, key, epoch) is not None:
-                self.remove(key)
+                self.history.placed(key, "free", sender.node, self.drop(key).resource, "private")
 
     def _on_refill(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
         entry = self._owned(sender, *body)

@@ -2,7 +2,8 @@
 
 ``test_frames.py`` has single operations exactly; here are those that many are made of. All is on a virtual clock,
 so that a count is the same on every machine. *Steps* are calls of functions of the two packages, and calls that
-these make to built-in ones; versions of Python differ a little in them, so the bounds have a third of room.
+these make to built-in ones; versions of Python differ a little in them, so the bounds have a quarter of
+room or more. ``work.py`` also counts bytecode steps, for each core.
 """
 
 from __future__ import annotations
@@ -12,7 +13,6 @@ import sys
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from pathlib import Path
 from types import FrameType
 from typing import Any
 
@@ -20,17 +20,17 @@ import msgpack
 import pytest
 
 import dlm
-import vsync
 from dlm.node.service import DlmService
 from tests.dlm_client.conftest import CachingChannel
 from tests.live.cores import Cores
+from tests.live.work import HOMES, Caller, Work
 from tests.vsync.engine.harness import Talk
 from vsync.client.events import messages_of
 from vsync.client.send_buffer import SendBuffer
 
 NL, EX = 0, 5
+PAIRS = 64
 TEN = [b"account/%d" % n for n in range(10)]
-HOMES = tuple(str(Path(package.__file__ or "").parent) for package in (dlm, vsync))
 
 
 def steps(act: Callable[[], object]) -> int:
@@ -164,20 +164,68 @@ def test_steps_of_a_private_pair() -> None:
     """At the owner's core, without the way to it: there are no messages."""
     cores = shared_or_private(0)
     cores.run(1_000_000)
-    assert 50 < steps(partial(pairs, cores, 100)) / 100 <= 260
+    assert 50 < steps(partial(pairs, cores, 100)) / 100 <= 137
 
 
 def test_steps_of_a_shared_pair() -> None:
     """Of all three cores: two messages, and eight turns of the token in this world without delays."""
     cores = shared_or_private(2)
-    assert 500 < steps(partial(pairs, cores, 100)) / 100 <= 4600
+    assert 500 < steps(partial(pairs, cores, 100)) / 100 <= 1750
+
+
+def busy_caller() -> Caller:
+    """A caller whose node keeps the token by now."""
+    caller = Caller(shared_or_private(2))
+    for _ in range(20):
+        caller.pair(b"n")
+    return caller
+
+
+def check_work(work: Work, node: int, calls: int, bytecodes: int) -> None:
+    """Check the work of a core for each of ``PAIRS``."""
+    assert calls / 4 < work.calls[node] / PAIRS <= calls
+    assert bytecodes / 4 < work.bytecodes[node] / PAIRS <= bytecodes
+
+
+def test_work_of_each_core_for_a_shared_pair() -> None:
+    caller = busy_caller()
+    with Work(caller).counting() as work:
+        for _ in range(PAIRS):
+            caller.pair(b"n")
+    check_work(work, 1, calls=330, bytecodes=8000)
+    check_work(work, 3, calls=140, bytecodes=4000)
+
+
+def test_work_of_each_core_for_the_first_pair_of_a_name() -> None:
+    caller = busy_caller()
+    with Work(caller).counting() as work:
+        for number in range(PAIRS):
+            caller.pair(b"%d" % number)
+    check_work(work, 1, calls=280, bytecodes=6500)
+    check_work(work, 3, calls=70, bytecodes=1800)
+
+
+def test_work_of_each_core_for_a_name_that_is_given_back_among_many() -> None:
+    caller = busy_caller()
+    for number in range(PAIRS):
+        caller.pair(b"%d" % number)
+    master, other = caller.cores[1].services[-1], caller.cores[3].services[-1]
+    assert isinstance(master, DlmService)
+    assert isinstance(other, DlmService)
+    caller.wait(10_000)
+    master.owned.unused.give_back_after = 1
+    with Work(caller).counting() as work:
+        caller.wait(1500)
+    assert len(other.table.names) == 1
+    check_work(work, 1, calls=29, bytecodes=600)
+    check_work(work, 3, calls=21, bytecodes=440)
 
 
 def test_steps_of_an_ordered_message() -> None:
     """Of all three engines, one message at a time."""
     story = Talk()
     story.talk(1, 20)
-    assert 50 < steps(partial(story.talk, 1, 300)) / 300 <= 265
+    assert 50 < steps(partial(story.talk, 1, 300)) / 300 <= 140
 
 
 def test_steps_of_a_message_among_many() -> None:
