@@ -231,7 +231,7 @@ MUTANTS = (
         seed=51, stress=LATE),
     Mutant("the record is written after the token has left", "",
         (Engine.take_outputs, "return out", "return sorted(out, key=lambda x: type(x).__name__ == 'Persist')"),
-        seed=58, stress=LONERS),
+        seed=12, stress=LONERS),
     Mutant("recovered packets are not put into the old window", "",
         (recovery.absorb, FIRST, "return"), seed=4),
     Mutant("the transitional view is made of names only", "",
@@ -252,11 +252,11 @@ MUTANTS = (
     entries = {node: replace(entry, **mark) for node, entry in c.entries.items()}
     view = replace(as_view(c), quorum=as_view(replace(c, entries=entries)).quorum)""")),
     Mutant("an attempt is not stored", "CHAIN-K7",
-        (interrupted._newest, FIRST, "return views"), seed=6, stress=ATTEMPTS),
+        (interrupted._newest, FIRST, "return views"), seed=24, stress=ATTEMPTS),
     Mutant("what was reached is not claimed", "CHAIN-K7",
-        (interrupted.recovered_views, FIRST, "return ()"), stress=ATTEMPTS),
+        (interrupted.recovered_views, FIRST, "return ()"), seed=3, stress=ATTEMPTS),
     Mutant("who missed an attempt does not make it void", "CHAIN-K7",
-        (interrupted.resolve, "for ring in entry.not_recovered", "for ring in ()"), seed=5, stress=ATTEMPTS),
+        (interrupted.resolve, "for ring in entry.not_recovered", "for ring in ()"), stress=ATTEMPTS),
     Mutant("the members of a view in doubt are the only electorate", "CHAIN-K7",
         (policy._required_majorities, "for base in voter_sets", "for base in voter_sets[:1]"),
         seed=5, stress=LAST_MAN),
@@ -273,10 +273,10 @@ MUTANTS = (
         (counted_node_list._choose, FIRST, """
     best = max((each for names in named.values() for each in names), key=lambda n: (n.node_list.version, n[0]))
     if best.node_list.version:
-        return best.node_list, (), "" """), seed=56, stress=NODES_HURRY),
+        return best.node_list, (), "" """), seed=17, stress=NODES_HURRY),
     Mutant("what a ring that never came to be would count by counts", "CHAIN-C8",
         (counted_node_list._choose, FIRST, "named = {node: names[:1] for node, names in named.items()}"),
-        seed=24, stress=NODES_HURRY),
+        seed=17, stress=NODES_HURRY),
     Mutant("the nodes change while a view is installed", "CHAIN-C8",
         (NodesService.deliver, "installing or view is None or not self.host.in_view()", "view is None"),
         seed=38, stress=NODES_HURRY),

@@ -92,7 +92,8 @@ class Backlog:
     def _step(self, group: str) -> None:
         """Go on with the first job of a group, until it or the portion ends."""
         queue = self.queues[group]
-        if not self._run(group, self._begun.pop(group, None) or queue[0][0](group)):
+        steps = self._begun.pop(group, None) or queue[0][0](group)
+        if not self._run(group, steps):
             return
         self.bytes -= queue.pop(0)[1]
         if not queue:
