@@ -54,7 +54,7 @@ class CachingClients:
         handle.entry, handle.user = client.cache.ask(key, handle.h, self._users), self._users
         more: dict[str, Any] = {"name": name, "blocking": True}
         if handle.entry is not None:
-            more |= {"cache": True if _on_purpose(client) else "private", "fences": handle.entry.fences}
+            more |= {"cache": True if client.on_purpose else "private", "fences": handle.entry.fences}
         self._ask("lock", handle, mode, noqueue, more)
         return handle
 
@@ -63,7 +63,7 @@ class CachingClients:
         handle.entry, handle.user = entry, self._users
         handle.mode = handle.granted = mode
         handle.first, handle.fence, handle.generation = entry.fence, entry.fence + entry.uses, entry.generation
-        self._met["taken again" if _on_purpose(client) else "taken again by default"] += 1
+        self._met["taken again" if client.on_purpose else "taken again by default"] += 1
         if not handle.valid():
             raise Violation("LEASE", f"{handle} of {name!r} is taken again, but its lease is over")
         self.granted(handle)
@@ -116,11 +116,6 @@ class CachingClients:
             block = handle.fence, handle.fence + count - 1, _lock_of(handle)
             self._blocks.setdefault(handle.name, []).append(block)
             self._met["blocks"] += 1
-
-
-def _on_purpose(client: Client) -> bool:
-    """Every third client has the library's default instead of ``cache=True``."""
-    return client.session % 3 != 0
 
 
 def _lock_of(handle: Handle) -> Lock:

@@ -244,7 +244,7 @@ MUTANTS = (
         stress=CALM, plugins=keeping),
     _mutant("a kept lock is taken again whatever its lease says", "D9, K10",
         (CachedLocks.take, "entry.generation != lease[0] or now >= lease[1]", "False"),
-        seed=7, stress=AWAY, plugins=keeping_late),
+        seed=5, stress=AWAY, plugins=keeping_late),
     _mutant("a client reads its daemon's deadline by its own clock", "K10",
         (lease_page.clock_shift, FIRST, "return 0"), (lease_page.clock_changed, FIRST, "return False"),
         stress=DEATHS, plugins=elsewhere),

@@ -125,7 +125,22 @@ class RandomClients:
 
     def _appear(self, node: SimNode, incarnation: int) -> None:
         if node.up and node.incarnation == incarnation and not self.over:
-            self._scheduler.sometime(self._rng, self._options.interval, self._act, self._clients.connect(node))
+            client = self._clients.connect(node)
+            self._scheduler.sometime(self._rng, self._options.interval, self._act, client)
+            if self._options.caching and not client.on_purpose:
+                self._scheduler.sometime(self._rng, self._options.interval, self._repeat, client, None)
+
+    def _repeat(self, client: Client, handle: Handle | None) -> None:
+        """Take and release a name that other nodes seldom want: only such a lock is cached by default."""
+        if self.over or not client.connected:
+            return
+        rng = self._rng
+        if handle is None or handle.over:
+            node = client.node.id if rng.random() < 0.95 else rng.choice(sorted(self._clients.cluster.nodes))
+            handle = self._clients.caching.lock(client, b"again%d" % node)
+        elif handle.operation is None and not self._clients.caching.release(handle):
+            self._release(handle)
+        self._scheduler.sometime(rng, self._options.interval // 2, self._repeat, client, handle)
 
     def _act(self, client: Client) -> None:
         if self.over or not client.connected:

@@ -115,6 +115,11 @@ class Client:
     inbox: deque[Callable[[], None]] = field(default_factory=deque)  #: the messages in its socket
 
     @property
+    def on_purpose(self) -> bool:
+        """True if it caches with ``cache=True``. Every third client has the library's default."""
+        return self.session % 3 != 0
+
+    @property
     def connected(self) -> bool:
         """True if the client and its daemon run."""
         return self.alive and self.node.up and self.node.incarnation == self.incarnation

@@ -11,6 +11,7 @@ from dataclasses import replace
 import pytest
 
 from dlm.modes import EX, NONE, PR
+from dlm.testing.mutants import CUT_OFF, keeping
 from dlm.testing.simulated_clients import Client, Handle, Operation
 from dlm.testing.workload import LockOptions, LockPlugin, lock_plugins
 from tests.seeds import LONG_S, hunt_for
@@ -50,11 +51,10 @@ def test_what_is_rare_is_met() -> None:
 
 @pytest.mark.long
 def test_locks_that_are_cached_by_default_are_used_again_under_faults() -> None:
-    options = replace(IDLE, clients=2, names=3, interval=20_000, own=0.7, end=0.03, modes=(EX, PR), caching=1.0)
     count = 0
     for seed in range(1, 21):
-        plugin = LockPlugin(seed, options)
-        assert run(draw(seed, 3), [plugin]).violation is None
+        (plugin,) = keeping(seed)
+        assert run(replace(CUT_OFF, seed=seed), [plugin]).violation is None
         count += plugin.met["taken again by default"]
         if count >= 50:
             return
