@@ -325,7 +325,7 @@ class LockHandle(AnyHandle):
         return {"h": self.serial}
 
     def may_be_kept(self) -> bool:
-        """True if nothing has happened to the lock, and its release has nothing to write. Release 78ab309 has it."""
+        """True if nothing has happened to the lock, and its release has nothing to write."""
         return self._granted and self.lost_reason is None and self._conversion is None and not self._value_dirty
 
     def end_use(self, over: bool = True) -> None:
