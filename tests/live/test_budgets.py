@@ -168,9 +168,9 @@ def test_steps_of_a_private_pair() -> None:
 
 
 def test_steps_of_a_shared_pair() -> None:
-    """Of all three cores: two messages, and eight turns of the token in this world without delays."""
+    """Of all three cores: two messages, and the turns of the token that they need."""
     cores = shared_or_private(2)
-    assert 500 < steps(partial(pairs, cores, 100)) / 100 <= 1750
+    assert 500 < steps(partial(pairs, cores, 100)) / 100 <= 820
 
 
 def busy_caller() -> Caller:

@@ -137,7 +137,7 @@ def test_counters_of_real_daemons_agree(unharmed: LocalCluster) -> None:
             pass
         claimed, fast = sent(), status(unharmed, "a")["services"]["dlm"]["fast"]
         for _ in range(200):
-            one.acquire("mine").release(wait=True)
+            one.acquire("mine", cache=False).release(wait=True)
         assert sent() == claimed
         assert status(unharmed, "a")["services"]["dlm"]["fast"] - fast == 400
 
