@@ -159,3 +159,12 @@ def test_16_the_stream_ends_and_nothing_is_sent_twice_when_the_node_dies_under_a
         seen += up_to(b"anew", witness)
         assert seen == [b"%d" % number for number in range(len(seen))]
         assert len(witness.view.members) == 2
+
+
+def test_a_join_after_the_end_of_the_daemon_is_not_connected():
+    with LocalCluster(1) as cluster, vsync.connect(cluster["a"].url) as client:
+        with client.join("g") as group, pytest.raises(vsync.NotConnected):
+            cluster.kill("a")
+            list(group)
+        with pytest.raises(vsync.NotConnected):
+            client.join("g")

@@ -286,6 +286,7 @@ class Client:
     def _on_close(self, reason: str) -> None:
         with self._lock:
             groups: list[Group | GroupWatch] = [*self._groups.values(), *self._group_watches.values()]
+            self._groups.clear()
             watchers = list(self._watchers)
         for queue in watchers:
             queue.put(NotConnected(reason))
