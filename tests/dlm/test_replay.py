@@ -142,7 +142,7 @@ def test_a_torn_tail_is_left_out() -> None:
         (b"vsyncrec\0\1", "is not a recorded lock table"),
         (b"dlmrec\0\7", "of format 7"),
         (header(), "nothing was recorded"),
-        (header() + frame(("head", {"now": 0})), "is not whole: it ends before its end"),
+        (header() + frame(("head", {"node": 1, "now": 0})), "is not whole: it ends before its end"),
     ],
 )
 def test_what_is_no_recording(data: bytes, words: str) -> None:
