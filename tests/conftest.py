@@ -59,6 +59,14 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
+@pytest.fixture(autouse=True)
+def no_signal_stays_blocked():
+    """The daemons of all later tests would inherit that, and never hear SIGTERM."""
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, ())
+    yield
+    assert signal.pthread_sigmask(signal.SIG_SETMASK, before) <= before
+
+
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Do not even read the slow files for the first selection: every worker of xdist would."""
     if config.option.markexpr != "not long" or collection_path.suffix != ".py":

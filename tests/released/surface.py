@@ -17,6 +17,7 @@ import pkgutil
 import re
 import runpy
 import shutil
+import subprocess
 import sys
 import threading
 import warnings
@@ -117,6 +118,11 @@ def misses(before: str, now: str) -> str:
 
 def run(program: str, *words: str, url: str = "") -> tuple[int, str]:
     """Run a program, or ``-m MODULE``, in this process, and say yes to it: its exit code, and what it prints."""
+    if program == "dlm" and "run" in words and "--help" not in words:  # it takes over the signals of its process
+        command, env = [sys.executable, "-m", program, *words], {**os.environ, "VSYNC_URL": url}
+        done = subprocess.run(command, env=env, capture_output=True, text=True, check=False)
+        sys.stderr.write(done.stderr)
+        return done.returncode, done.stdout
     out, code = io.StringIO(), 0
     with (
         contextlib.redirect_stdout(out),
