@@ -73,9 +73,14 @@ def all_grant(cluster: LocalCluster) -> None:
             locks.acquire("ready", timeout=20).release(wait=True)
 
 
+def joins_heard(cluster: LocalCluster, name: str) -> int:
+    """With udp they do not reach the ring before their sender has answered a challenge."""
+    return counters(cluster, name)["memb_join_rx"] + status(cluster, name)["io"].get("frames_unproven", 0)
+
+
 def hears_joins(cluster: LocalCluster, name: str, joins: int) -> None:
     """Wait until a node has heard so many JOINs."""
-    until(lambda: counters(cluster, name)["memb_join_rx"] >= joins, f"{name} hears {joins} JOINs")
+    until(lambda: joins_heard(cluster, name) >= joins, f"{name} hears {joins} JOINs")
 
 
 def test_the_heir_of_a_killed_node_waits_for_its_lease_and_no_longer(cluster: LocalCluster) -> None:
@@ -142,7 +147,7 @@ def test_nobody_waits_for_a_newcomer_that_does_not_hear_anybody_yet(transport: s
         keepers = {name: stack.enter_context(dlm.connect(cluster[name].url)) for name in ("a", "b")}
         kept = [keepers[x].acquire(shared_name(y), dlm.Mode.NL, timeout=20) for x, y in ("ab", "ba")]
         lockers = [stack.enter_context(Locker(cluster[name])) for name in ("a", "b")]
-        before = {name: counters(cluster, name)["memb_join_rx"] for name in ("a", "b")}
+        before = {name: joins_heard(cluster, name) for name in ("a", "b")}
         cables.relays[2].cut()
         began = boot_us()
         cluster.restart("c")
