@@ -91,7 +91,7 @@ def _pair(text: str) -> tuple[str, Any]:
         encode([parsed])
     except (ValueError, TypeError, OverflowError):  # a word, or what cannot be sent: a date, a huge number
         return key, value
-    return key, parsed
+    return key, value if isinstance(parsed, list | dict) else parsed  # as text, the node names what it wants
 
 
 def _show(answer: Mapping[str, Any], as_json: bool) -> None:
