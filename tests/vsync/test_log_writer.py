@@ -6,6 +6,8 @@ import re
 import subprocess
 import sys
 
+from vsync.logs import WAITING
+
 PROGRAM = """
 import sys
 from vsync.logs import configure, get_logger
@@ -35,7 +37,8 @@ def test_nobody_waits_for_the_reader_of_the_log():
             log += process.stderr.readline()
         process.communicate(timeout=60)
     numbers = [int(number) for number in re.findall(r" line number=(\d+)$", log, re.MULTILINE)]
-    assert numbers == list(range(len(numbers)))
+    assert numbers[:WAITING] == list(range(WAITING))
+    assert numbers == sorted(set(numbers))  # with gaps, if the queue was full before the pipe was
     (dropped,) = re.findall(r"log_lines_dropped lines=(\d+)$", log, re.MULTILINE)
     assert len(numbers) + int(dropped) == 20_000
 
