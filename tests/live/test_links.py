@@ -54,6 +54,7 @@ def states(cluster: LocalCluster, link: int) -> set[str]:
     return {row["state"] for row in rows if row["link"] == link}
 
 
+@pytest.mark.alone
 def test_one_of_two_links_is_cut_and_nobody_notices(cabled: tuple[LocalCluster, Cables]) -> None:
     cluster, cables = cabled
     until(lambda: states(cluster, 0) == states(cluster, 1) == {"up"}, "all links are up")

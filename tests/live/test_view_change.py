@@ -68,6 +68,7 @@ def test_a_cut_cable_is_a_silent_host(transport: str) -> None:
 
 @pytest.mark.parametrize("transport", TRANSPORTS)
 @pytest.mark.parametrize("way", [cables.relays, pytest.param(cables.namespaces, marks=in_namespaces)])
+@pytest.mark.alone
 def test_one_of_two_links_is_cut_and_no_message_is_missing(transport: str, way: Callable[[str], Way]) -> None:
     with way(transport) as (cluster, links):
         cut = watch_a_cut(cluster, links)
