@@ -36,6 +36,7 @@ def test_memberships_of_a_node_fit_into_one_message() -> None:
     refused = None
     for name in names:
         rid = cores.post(1, "group", "join", group=name)
+        cores.run(0)  # a node that holds the token sends at its next timer, which is due at once
         answer = cores.answers.get((1, 1, rid))
         if answer is not None and not answer.ok:
             refused = answer.data
