@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from vsync.errors import RequestFailed
 
 __all__ = [
-    "CONNECTIONS", "FREE_REQUESTS", "GREETING_S", "GROUPS", "KEPT_CONNECTIONS", "LOCKS", "MEMORY", "MESSAGES",
-    "MESSAGE_BYTES", "REQUESTS", "SLOW_S", "WATCHES", "Limit", "Shares",
+    "CONNECTIONS", "FREE_REQUESTS", "GREETING_S", "GROUPS", "KEPT_CONNECTIONS", "LOCKS", "LOCK_MEMORY", "MEMORY",
+    "MESSAGES", "MESSAGE_BYTES", "REQUESTS", "SLOW_S", "WATCHES", "Limit", "Shares",
 ]  # fmt: skip
 
 
@@ -27,6 +27,7 @@ class Limit:
 
 CONNECTIONS = Limit("connections", 4096, 7000)
 LOCKS = Limit("locks", 4_000_000, 10_000_000)
+LOCK_MEMORY = Limit("bytes of lock memory", 8 << 30, 20 << 30)  #: ``LOCKS`` ordinary locks fit
 REQUESTS = Limit("waiting requests", 250_000, 1_000_000)
 GROUPS = Limit("bytes of group memberships", 700_000, 1_000_000)  #: all of a node must fit into one message
 WATCHES = Limit("group watches", 50_000, 100_000)

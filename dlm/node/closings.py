@@ -133,7 +133,7 @@ class Closings(PacedJobs):
             return  # nothing is left of it
         if handle.persistent:
             self._sessions.orphans.add(
-                handle.session, handle.h, Orphan(handle.key, closing.who.pid, closing.who.uid)
+                handle.session, handle.h, Orphan(handle.key, closing.who.pid, closing.who.uid, handle.size)
             )
         if not self._owned.operate_here(Kind.END, handle.key, handle.session, handle.h, 0, 0, None):
             closing.unsent.append((handle.key, handle.h))

@@ -8,7 +8,7 @@ objects are packed, a few at a time, with each request and with each new handle 
 from __future__ import annotations
 
 from array import array
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -68,6 +68,8 @@ class Handle:
     fence: int = 0
     weight: int = 1  #: how many locks it counts for
     advised: int = NONE  #: the blocked mode that the client heard of last, since its last completion
+    uid: int = 0  #: the user of its session
+    size: int = 0  #: the bytes that it takes of that user's share (``lock_shares``)
     sent: bool = False  #: something of it is, or will be, in the table
     ending: bool = False  #: its unlock is on the way
     outcome: Effect | None = None  #: decided, but the client has no reply yet
@@ -230,7 +232,7 @@ class Handles:
 def _packed(handle: Handle) -> bytes:
     """The name; then the lock; then the length of that."""
     whose = handle.xid, handle.owner, handle.persistent, handle.cached
-    lock: bytes = _PACK((*whose, handle.mode, handle.fence, handle.weight, handle.advised))
+    lock: bytes = _PACK((*whose, handle.mode, handle.fence, handle.weight, handle.advised, handle.uid, handle.size))
     return b"%b%b%c" % (handle.key, lock, len(lock))
 
 
@@ -248,11 +250,13 @@ class HandleCounts:
     counted in hash buckets, and single handles are looked at only when a bucket exceeds the limit.
     """
 
-    __slots__ = ("_buckets", "total")
+    __slots__ = ("_buckets", "size", "size_by_user", "total")
 
     def __init__(self) -> None:
         self._buckets = array("L", bytes(BUCKETS * array("L").itemsize))
         self.total = 0
+        self.size = 0  #: the sum of ``Handle.size``
+        self.size_by_user = defaultdict[int, int](int)
 
     def __len__(self) -> int:
         return self.total
@@ -261,11 +265,15 @@ class HandleCounts:
         """One more."""
         self._buckets[crc32(handle.key) % BUCKETS] += handle.weight
         self.total += handle.weight
+        self.size += handle.size
+        self.size_by_user[handle.uid] += handle.size
 
     def remove(self, handle: Handle) -> None:
         """One less."""
         self._buckets[crc32(handle.key) % BUCKETS] -= handle.weight
         self.total -= handle.weight
+        self.size -= handle.size
+        self.size_by_user[handle.uid] -= handle.size
 
     def has_room(self, handle: Handle, limit: int, known: Callable[[], Iterable[Handle]]) -> bool:
         """True if the name of this handle would not have more than ``limit`` locks with it.

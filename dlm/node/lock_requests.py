@@ -14,6 +14,7 @@ from dlm.arguments import BadArgument
 from dlm.modes import CACHE, CANCEL, EX, IVVALBLK, NL, NONE, NOQUEUE, NOTIFY, ORPHAN, PERSISTENT, PW, VALBLK
 from dlm.node import failure_requests, inspection_requests, lockspace_requests, lockspaces, multilocks
 from dlm.node.handles import Handle, MultiLock, Request, Session
+from dlm.node.lock_shares import lock_size
 from dlm.node.node import LockNode
 from dlm.node.orphan_permissions import administers, may_adopt
 from dlm.table.lockspaces import Space
@@ -69,7 +70,7 @@ def _lock(service: LockNode, session: int, rid: int, args: Args) -> None:
     if plain is None:
         _any_lock(service, session, rid, args)
     else:
-        _check_locking(service, session, 1)
+        _check_locking(service, session, 1, plain.size)
         service.operations.lock(plain)
 
 
@@ -92,7 +93,9 @@ def _plain_lock(service: LockNode, session: int, rid: int, args: Args) -> Handle
     if caching or key in service.idle.names:
         return None
     deadline = service.replica.now + timeout if timeout else 0
-    return Handle(session, h, key, Request(LOCK, rid, mode, VALBLK * valblk, None, False, deadline), xid, owner)
+    made = Handle(session, h, key, Request(LOCK, rid, mode, VALBLK * valblk, None, False, deadline), xid, owner)
+    made.uid, made.size = caller.who.uid, lock_size(entered, key)
+    return made
 
 
 def _any_lock(service: LockNode, session: int, rid: int, args: Args) -> None:
@@ -109,13 +112,14 @@ def _any_lock(service: LockNode, session: int, rid: int, args: Args) -> None:
     request = Request(LOCK, rid, mode, flags, None, fails, arguments.deadline(args, service.replica.now))
     if h in _session(service, session).handles:
         raise BadArgument(f"handle {h} is in use", code="exists")
-    _check_locking(service, session, 0 if flags & ORPHAN else 1)
+    uid, size = service.sessions[session].who.uid, lock_size(space, key)
+    _check_locking(service, session, 0 if flags & ORPHAN else 1, size)
     if key in service.idle.names:
         service.idle.make_way(key, mode)
     cached = bool(flags & CACHE) and _caches(service, session, h, key, request, cache != "private")
     if _adopts(service, session, rid, flags, key):
         stays = bool(flags & (PERSISTENT | ORPHAN))
-        service.operations.lock(Handle(session, h, key, request, *owner, stays, cached))
+        service.operations.lock(Handle(session, h, key, request, *owner, stays, cached, uid=uid, size=size))
 
 
 def _caches(service: LockNode, session: int, h: int, key: bytes, request: Request, on_purpose: bool) -> bool:
@@ -154,24 +158,28 @@ def _lock_all(service: LockNode, session: int, rid: int, args: Args) -> None:
     in_use = _session(service, session).handles
     if any(h + index in in_use for index in range(len(asked))):
         raise BadArgument(f"a handle from {h} on is in use", code="exists")
-    _check_locking(service, session, len(asked))
+    keys = [space.prefix + name for name, _ in asked]
+    uid, sizes = service.sessions[session].who.uid, [lock_size(space, key) for key in keys]
+    _check_locking(service, session, len(asked), sum(sizes))
     handles: list[Handle] = []
-    weight = multilocks.weight(space.prefix + name for name, _ in asked)
-    for index, (name, mode) in enumerate(asked):
-        service.idle.make_way(space.prefix + name, mode)
+    weight = multilocks.weight(keys)
+    for index, (key, size, (_, mode)) in enumerate(zip(keys, sizes, asked, strict=True)):
+        service.idle.make_way(key, mode)
         request = Request(LOCK, 0 if index else rid, mode, flags, None, fails, 0 if index else deadline)
-        handles.append(Handle(session, h + index, space.prefix + name, request, *owner, weight=weight))
+        handles.append(Handle(session, h + index, key, request, *owner, weight=weight, uid=uid, size=size))
     service.operations.lock(*MultiLock(handles).handles)
 
 
-def _check_locking(service: LockNode, session: int, count: int) -> None:
-    """Raise ``BadArgument`` if this node gives no new locks, or not ``count`` more to this session."""
+def _check_locking(service: LockNode, session: int, count: int, size: int) -> None:
+    """Raise ``BadArgument`` if this node gives no new locks, or not ``count`` more of ``size`` bytes in all."""
     if service.leaving_now:
         raise BadArgument("this node is leaving", code="lost")
     if not service.host.config.quorum.excludes and (nodes := service.fencing.uncovered()):
         text = UNSAFE.format(policy=service.host.config.quorum.policy, nodes=", ".join(nodes))
         raise BadArgument(text, code="unsafe")
     sessions = service.sessions
+    if count and sessions.counts.size + sessions.orphans.size + size > limits.LOCK_MEMORY.user:
+        service.lock_shares.check_memory(sessions[session].who.uid, size)
     if count and sessions.counts.total + sessions.orphans.total + count > limits.LOCKS.user:
         service.lock_shares.take(sessions[session].who.uid, count, service.replica.now)
 

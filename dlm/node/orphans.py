@@ -15,6 +15,7 @@ class Orphan(NamedTuple):
     key: bytes
     pid: int
     uid: int
+    size: int  #: as ``Handle.size``
 
 
 class Orphans:
@@ -25,6 +26,8 @@ class Orphans:
         self.by_space: dict[bytes, dict[int, dict[int, Orphan]]] = {}
         self.total = 0
         self.by_user = Counter[int]()
+        self.size = 0
+        self.size_by_user = Counter[int]()
 
     def __len__(self) -> int:
         """The number of orphans, with those that ``forget`` has still to free."""
@@ -34,9 +37,16 @@ class Orphans:
         """One more."""
         prefix = orphan.key[: orphan.key.index(0) + 1]
         family = self.by_space.setdefault(prefix, {}).setdefault(session, {})
-        self.total += h not in family
-        self.by_user[orphan.uid] += h not in family
+        if h in family:
+            self._count(family[h], -1)
+        self._count(orphan, 1)
         family[h] = orphan
+
+    def _count(self, orphan: Orphan, sign: int) -> None:
+        self.total += sign
+        self.by_user[orphan.uid] += sign
+        self.size += sign * orphan.size
+        self.size_by_user[orphan.uid] += sign * orphan.size
 
     def get(self, session: int, h: int) -> Orphan | None:
         """Return the orphan that this handle has become, if any."""
@@ -49,8 +59,7 @@ class Orphans:
             prefix = orphan.key[: orphan.key.index(0) + 1]
             families = self.by_space[prefix]
             del families[session][h]
-            self.total -= 1
-            self.by_user[orphan.uid] -= 1
+            self._count(orphan, -1)
             if not families[session]:
                 del families[session]
             if not families:
@@ -77,6 +86,5 @@ class Orphans:
             while families:
                 _, family = families.popitem()
                 while family:
-                    self.by_user[family.popitem()[1].uid] -= 1
-                    self.total -= 1
+                    self._count(family.popitem()[1], -1)
                     yield 1

@@ -28,6 +28,7 @@ def test_the_table_has_every_limit():
         "connections; each is one session": (0, *shares.pop("CONNECTIONS"), limits.KEPT_CONNECTIONS),
         "seconds until the greeting": (limits.GREETING_S, 0, 0, 0),
         "locks: granted, waiting and persistent ones": (0, *shares.pop("LOCKS"), 0),
+        "[lock memory](#lock-memory)": (0, *shares.pop("LOCK_MEMORY"), 0),
         "locks on one name": (0, 0, LOCKS_PER_NAME, 0),
         "lockspaces, in the whole cluster": (0, MAX_PER_USER, MAX_SPACES, 0),
         "waiting requests": (limits.FREE_REQUESTS, *shares.pop("REQUESTS"), 0),
