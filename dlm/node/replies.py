@@ -55,6 +55,7 @@ class Replies:
             self._sessions.orphans.pop(*effect.was[1:])  # adopted
         handle = self._sessions.find(session, h)
         if handle is None:
+            self._outcome_of_orphan(session, h, effect.what)
             return
         if effect.what is _BLOCKING:
             self.callbacks.note(handle, effect.mode)
@@ -71,6 +72,13 @@ class Replies:
             else:
                 handle.after = stable_after(self._replica, handle, effect)
                 self._send_or_defer(handle, effect)
+
+    def _outcome_of_orphan(self, session: int, h: int, what: What) -> None:
+        """A persistent request that ends without a grant, after its session, leaves no orphan."""
+        orphans = self._sessions.orphans
+        orphan = orphans.get(session, h) if what in (GONE, What.REFUSED, What.CANCELED) else None
+        if orphan and (what is GONE or h not in self._replica.table.own_locks(orphan.key).get(session, ())):
+            orphans.pop(session, h)
 
     def _nothing_waits(self) -> bool:
         """True if no reply has to wait, which is nearly always so. Else ``deferred_replies`` says which have to."""

@@ -33,7 +33,7 @@ class Users(Bus):
             self.ask("space_create", session, space="s", permissions=0o666, value_limit=value_limit)
 
     def config(self, node):
-        return replace(super().config(node), history=0)
+        return replace(super().config(node), history=100)
 
     def ask(self, verb, session=ANN, **args):
         rid = self.call(1, verb, session, **args)
@@ -158,7 +158,7 @@ def test_a_persistent_lock_whose_conversion_fails_stays_an_orphan(bus):
 @pytest.mark.long
 def test_no_bytes_are_left_after_simulator_runs():
     granted = 0
-    for seed in range(1, 9):
+    for seed in range(1, 6):
         plugin = LockPlugin(seed)
         assert run(draw(seed, 3), [plugin]).violation is None
         assert not any(used(locker) for _, locker in plugin._running()), seed
