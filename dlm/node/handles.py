@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from array import array
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from zlib import crc32
@@ -21,6 +21,7 @@ from dlm.node.orphans import Orphans
 from dlm.table.lock import Effect
 from dlm.table.lockspaces import DEFAULT, Space
 from dlm.table.messages import Kind
+from dlm.table.sharded import MAX_PLAIN, sharded
 from dlm.table.state import TableState
 from vsync.service import Credentials
 
@@ -123,7 +124,7 @@ class Handles:
         self.many = False  #: some may be packed
         self.session = session
         self._objects: dict[int, Handle] = {}
-        self._packed: dict[bytes, dict[int, bytes]] = {}  #: by prefix of the lockspace; none is empty
+        self._packed: dict[bytes, MutableMapping[int, bytes]] = {}  #: by prefix of the lockspace; none is empty
         self._open: deque[int] = deque()  #: the numbers of objects, oldest first; some may have ended
 
     def __len__(self) -> int:
@@ -205,7 +206,11 @@ class Handles:
             if handle is None:
                 continue
             if handle.resting:
-                self._packed.setdefault(handle.key[: handle.key.index(0) + 1], {})[h] = _packed(handle)
+                prefix = handle.key[: handle.key.index(0) + 1]
+                packed = self._packed.setdefault(prefix, {})
+                packed[h] = _packed(handle)
+                if len(packed) > MAX_PLAIN:
+                    self._packed[prefix] = sharded(packed)
                 del self._objects[h]
             else:
                 self._open.append(h)

@@ -361,7 +361,9 @@ class LockNode:
         self._retried = now
         failures = replica.table.failures
         if failures.recently_lost and now >= lease.grace_until:
-            failures.recently_lost.clear()
+            failures.forget_lost()
+        if failures.to_free:
+            failures.to_free.pop()
         if failures.all:
             self.recovery.run(now)
         self.fencing.run()

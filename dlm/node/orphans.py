@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, MutableMapping
 from typing import NamedTuple
+
+from dlm.table.sharded import MAX_PLAIN, sharded
 
 __all__ = ["Orphan", "Orphans"]
 
@@ -23,7 +25,7 @@ class Orphans:
 
     def __init__(self) -> None:
         #: By prefix of the lockspace, session and handle. No dictionary in it is empty.
-        self.by_space: dict[bytes, dict[int, dict[int, Orphan]]] = {}
+        self.by_space: dict[bytes, dict[int, MutableMapping[int, Orphan]]] = {}
         self.total = 0
         self.by_user = Counter[int]()
         self.size = 0
@@ -41,6 +43,8 @@ class Orphans:
             self._count(family[h], -1)
         self._count(orphan, 1)
         family[h] = orphan
+        if len(family) > MAX_PLAIN:
+            self.by_space[prefix][session] = sharded(family)
 
     def _count(self, orphan: Orphan, sign: int) -> None:
         self.total += sign
@@ -66,7 +70,7 @@ class Orphans:
                 del self.by_space[prefix]
         return orphan
 
-    def families(self) -> Iterator[tuple[int, dict[int, Orphan]]]:
+    def families(self) -> Iterator[tuple[int, MutableMapping[int, Orphan]]]:
         """Yield each family with its session. Orphans may come and go meanwhile."""
         for prefix in sorted(self.by_space):
             for session in sorted(self.by_space.get(prefix, ())):
@@ -81,7 +85,7 @@ class Orphans:
         """Remove those of a lockspace at once, with no prefix all. Return a job that frees their memory."""
         return self._free([self.by_space.pop(each) for each in list(self.by_space) if each.startswith(prefix)])
 
-    def _free(self, spaces: list[dict[int, dict[int, Orphan]]]) -> Iterator[int]:
+    def _free(self, spaces: list[dict[int, MutableMapping[int, Orphan]]]) -> Iterator[int]:
         for families in spaces:
             while families:
                 _, family = families.popitem()

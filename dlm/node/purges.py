@@ -9,6 +9,7 @@ from dlm.node.operations import Operations
 from dlm.node.orphan_permissions import may_drop
 from dlm.replication.replica import Replica
 from dlm.table.budget import ITEM_COST
+from dlm.table.sharded import walk
 
 __all__ = ["Purges"]
 
@@ -42,7 +43,7 @@ class Purges:
         for former, family in self._sessions.orphans.families():
             one = next(iter(family.values()))
             if pid in (0, one.pid) and may_drop(self._replica, uid, one):
-                for h in list(family):
+                for h in walk(family):
                     count += self._operations.drop_orphan(former, h)
                     yield ITEM_COST
             elif pid and pid == one.pid:

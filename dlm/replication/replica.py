@@ -144,7 +144,8 @@ class Replica:
         if self.donor is not None or self.catch_up_sender is not None:
             self.feed(made=True)  # the token waits
         more = self.replay_log.trim(self.host.stable)
-        if more and self.table.history.written:
+        deferred = self.table.deferred  # they write at their own position, which may be stable long since
+        if self.table.history.written and (more or (deferred and deferred[-1].at[0] <= self.replay_log.stable)):
             self.table.history.forget_stable(self.replay_log.stable)
         return more
 

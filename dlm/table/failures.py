@@ -19,12 +19,12 @@ Two cases affect more than single names:
   still hold locks, on a host that hangs. Under those policies, and in each lockspace that is created with fencing,
   they count as failed (with incarnation 0), and every name is affected.
 
-Failures are part of the replicated state, except ``since`` and ``recently_lost``.
+Failures are part of the replicated state, except ``since``, ``recently_lost`` and ``to_free``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, MutableMapping, Sequence
 from typing import Any
 
 from dlm.modes import NL
@@ -34,6 +34,7 @@ from dlm.table.lockspace_options import FENCING, words
 from dlm.table.lockspaces import Space, Spaces
 from dlm.table.members import Membership
 from dlm.table.messages import prefix_of
+from dlm.table.sharded import MAX_PLAIN, ShardedDict, sharded
 from vsync.types import Member
 
 __all__ = ["EVERYWHERE", "Failure", "Failures", "affected_names"]
@@ -54,7 +55,7 @@ class Failure:
         self.position = position  #: of the view that ended the membership
         self.needs = needs  #: FENCING, RECOVERY, DELAY: what still has to happen
         self.since = since  #: local time when this node learnt of it; not replicated
-        self.keys: dict[bytes, None] = {}  #: the affected names, unless it ``affects_all``
+        self.keys: ShardedDict[bytes, None] = ShardedDict()  #: the affected names, unless it ``affects_all``
 
     @property
     def member(self) -> Member:
@@ -107,7 +108,8 @@ class Failures:
         self.absent_at_start: dict[int, None] = {}  #: nodes that were absent when the table began, and still are
         self.attempts: dict[Member, Any] = {}  #: what was done to fence failed members (``dlm.table.fencing``)
         #: Names that failed members used, in lockspaces that settle: they wait for leases. Not replicated.
-        self.recently_lost: dict[bytes, None] = {}
+        self.recently_lost: MutableMapping[bytes, None] = {}
+        self.to_free: list[dict[bytes, None]] = []  #: shards that are no longer needed; the node frees one a turn
         self._lost: LostMembers = {}
 
     def __bool__(self) -> bool:
@@ -206,9 +208,17 @@ class Failures:
                 had = entry.owner == node
             if had:
                 self.recently_lost[key] = None
+                if len(self.recently_lost) > MAX_PLAIN:
+                    self.recently_lost = sharded(self.recently_lost)
                 failure = ending[prefix]
                 if failure is not None:
                     failure.keys[key] = None
+
+    def forget_lost(self) -> None:
+        """The grace period is over: no name is recently lost."""
+        if isinstance(self.recently_lost, ShardedDict):
+            self.to_free += self.recently_lost.shards
+        self.recently_lost = {}
 
     def returned(self, node: int, incarnation: int) -> FailureResolved | None:
         """The node is back as a new member and has ended its old locks itself: it need not be fenced."""
@@ -255,6 +265,7 @@ class Failures:
 
     def _remove(self, failure: Failure) -> None:
         self.all.remove(failure)
+        self.to_free += failure.keys.shards[1:]  # not emptied: a state copy may still read them
         if failure.affects_all:
             left = self._whole[prefix_of(failure.space)]
             left.remove(failure)
@@ -288,7 +299,7 @@ class Failures:
         *name, key = row
         failure = next(each for each in self.all if each.name == tuple(name))
         failure.keys[key] = None
-        return *failure.name, next(reversed(failure.keys))
+        return *failure.name, key
 
     def invariants(self) -> None:
         """Assert what must hold after every event. For tests."""
@@ -303,5 +314,5 @@ class Failures:
 def affected_names(failures: Iterable[Failure]) -> Iterator[tuple[str, int, int, int, bytes]]:
     """Return the affected names, each with the name of the failure."""
     for failure in failures:
-        for key in list(failure.keys):
+        for key in failure.keys.walk():
             yield *failure.name, key

@@ -12,6 +12,7 @@ waits are never packed.
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Mapping
 from typing import Any
 
 import msgpack
@@ -32,12 +33,12 @@ _PACK = msgpack.Packer().pack
 class RecentlyUsed:
     """The private names of one node that are not packed, the one used last at the end."""
 
-    __slots__ = ("_keys", "_names", "full", "last")
+    __slots__ = ("_keys", "full", "last", "names")
 
-    def __init__(self, names: dict[bytes, DirectoryEntry]) -> None:
+    def __init__(self, names: Mapping[bytes, DirectoryEntry]) -> None:
         self.last = b""  #: the name used last
         self.full = False  #: some names are to be packed
-        self._names = names
+        self.names = names
         self._keys: OrderedDict[bytes, None] = OrderedDict()
 
     def used(self, key: bytes) -> None:
@@ -62,7 +63,7 @@ class RecentlyUsed:
             key, _ = self._keys.popitem(last=False)
             if key == self.last:
                 self.last = b""
-            entry = self._names.get(key)
+            entry = self.names.get(key)
             if entry is not None:
                 _pack(entry)
 

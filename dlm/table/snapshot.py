@@ -25,6 +25,7 @@ from dlm.table.directory import DirectoryEntry, Placement
 from dlm.table.failures import Failures, affected_names
 from dlm.table.history import RollingChecksum
 from dlm.table.members import Membership
+from dlm.table.sharded import ShardedDict
 from dlm.table.state import TableState
 from vsync.types import RingId
 
@@ -106,7 +107,7 @@ class StateCopy(DeferredChange):
         self._table = table
         self._keys = table.keys.walk()
         self._failures = list(table.failures.all)
-        self._saved: dict[bytes, bytes] = {}  #: rows of names that somebody has looked at since
+        self._saved: ShardedDict[bytes, bytes] = ShardedDict()  #: rows of names that somebody has looked at since
         table.deferred.append(self)
 
     def apply_to(self, table: TableState, key: bytes, entry: DirectoryEntry) -> bool:
@@ -234,6 +235,7 @@ def _put(table: TableState, row: tuple[Any, ...]) -> None:
         raise Damage("it has a name twice")
     table.keys.add(key)
     table.names[key] = entry
+    table.fit_names()
     table.placements[entry.placement] += 1
     table.spaces.count(key, entry.owner, 1)
     if entry.placement is Placement.HANDOVER:

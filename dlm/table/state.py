@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, MutableMapping
 from typing import TYPE_CHECKING
 
 from dlm.table import packing
@@ -14,6 +14,7 @@ from dlm.table.history import History
 from dlm.table.lockspaces import Spaces
 from dlm.table.members import Membership
 from dlm.table.resource import Context, Key, Resource
+from dlm.table.sharded import MAX_PLAIN, sharded
 from dlm.table.sorted_keys import SortedKeys
 from dlm.table.waits import WaitIndex
 from vsync.types import NO_RING, RingId
@@ -36,7 +37,8 @@ class TableState:
         self.applied = 0  #: this state's position: how many ordered events have led to it
         self.last_fence = 0  #: fencing tokens used or reserved in this primary view
         self.members: dict[int, Membership] = {}
-        self.names: dict[bytes, DirectoryEntry] = {}
+        self.names: MutableMapping[bytes, DirectoryEntry] = {}  #: replaced when it gets large, or small again
+        self._sharded = False
         self.keys = SortedKeys()  #: of ``names``
         self.vacant: dict[bytes, None] = {}  #: shared names without locks, the longest unused first
         #: Names in handover. The master keeps ``since`` of their locks here, as that is not sent.
@@ -92,7 +94,16 @@ class TableState:
             self.spaces.count(key, owner, 1)
         self.placements[form] += 1
         entry = self.names[key] = DirectoryEntry(form, owner, self.applied, self.change_number)
+        if not self._sharded and len(self.names) > MAX_PLAIN:
+            self.fit_names()
         return entry
+
+    def fit_names(self) -> None:
+        """Keep many names in shards, and few in a plain dictionary (``dlm.table.sharded``)."""
+        many = len(self.names) > (MAX_PLAIN // 8 if self._sharded else MAX_PLAIN)
+        if many != self._sharded:
+            self._sharded = many
+            self.names = self.recently_used.names = sharded(self.names) if many else dict(self.names)
 
     def drop(self, key: bytes) -> DirectoryEntry:
         """Remove a name without an event in the history; the caller records one."""
@@ -101,6 +112,8 @@ class TableState:
             packing.unpack(self.history, self.recently_used, key, entry)
         self.placements[entry.placement] -= 1
         self.keys.remove(key)
+        if self._sharded:
+            self.fit_names()
         if key[0]:
             self.spaces.count(key, entry.owner, -1)
         if key in self.vacant:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, MutableMapping
 
 from dlm.modes import NL
 from dlm.table.deadlock_search import has_cycle
 from dlm.table.lock import Key, Lock, State
 from dlm.table.resource import Resource
+from dlm.table.sharded import MAX_PLAIN, sharded
 
 __all__ = ["WaitIndex"]
 
@@ -23,7 +24,7 @@ class WaitIndex:
     __slots__ = ("changed_owners", "found", "locks", "new_requests", "queued", "searches")
 
     def __init__(self) -> None:
-        self.locks: dict[Key, dict[Lock, Resource]] = {}
+        self.locks: MutableMapping[Key, MutableMapping[Lock, Resource]] = {}  #: no result depends on their order
         self.queued: dict[Key, dict[Lock, Resource]] = {}
         self.changed_owners: dict[Key, None] = {}
         self.new_requests: list[Lock] = []  #: requests that were queued in the current event
@@ -41,7 +42,15 @@ class WaitIndex:
 
     def add(self, lock: Lock, resource: Resource) -> None:
         """A lock was added."""
-        self.locks.setdefault(lock.waiter, {})[lock] = resource
+        if lock.waiter in self.locks:
+            mine = self.locks[lock.waiter]
+            mine[lock] = resource
+            if len(mine) > MAX_PLAIN:
+                self.locks[lock.waiter] = sharded(mine, id)
+        else:
+            self.locks[lock.waiter] = {lock: resource}
+            if len(self.locks) > MAX_PLAIN:
+                self.locks = sharded(self.locks)
 
     def remove(self, lock: Lock) -> None:
         """A lock was removed."""
