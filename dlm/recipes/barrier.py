@@ -34,6 +34,7 @@ __all__ = ["MAX_PARTIES", "Barrier", "BarrierBase", "Passage"]
 MAX_PARTIES = 256
 _STATE = struct.Struct(">4sIQ")  #: the gate's value block: magic, parties, generation
 _MAGIC = b"bar1"
+_LAST_GENERATION = (1 << 64) - 1  #: no barrier opens so often
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,6 +122,9 @@ class BarrierBase:
         magic, parties, generation = _STATE.unpack(gate.value)
         if magic != _MAGIC or parties != self.parties:
             text = f"barrier {name_text(self.name)!r} is in use with {parties} parties, not {self.parties}"
+            raise InvalidRequest(text, code="mismatch")
+        if generation == _LAST_GENERATION:
+            text = f"barrier {name_text(self.name)!r} cannot open: another program has written its value block"
             raise InvalidRequest(text, code="mismatch")
         return gate.value_valid, generation
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import operator
 from typing import Any, Self
 
-from dlm.errors import LockLost, NotConnected, NotHeld
+from dlm.errors import InvalidRequest, LockLost, NotConnected, NotHeld
 from dlm.session.blocks import Block
 from dlm.session.deadline import FOREVER, TRY_PATIENCE_S, Deadline, Timeout
 from dlm.session.flows import Claims, blocking_call, run
@@ -64,7 +64,8 @@ class CounterBase:
 
         Raises ``TypeError`` if ``amount`` is no whole number, ``LockTimeout`` if nothing was added, ``NotHeld`` if
         the counter is not open, ``NotConnected``. Raises ``LockLost`` if it is not known whether it was added, and
-        once if the number was forgotten with this client's daemon.
+        once if the number was forgotten with this client's daemon. Raises ``InvalidRequest`` if the value block
+        has no number.
         """
         amount, deadline = _whole(amount), Deadline(timeout)
         held, number = await self._number(claims, Mode.EX, deadline)
@@ -92,7 +93,14 @@ class CounterBase:
             if not held.value and lost.reason != "forked":
                 lost.add_note(f"nobody else had the counter open: it begins again at {self.start}")
                 raise lost
-        return held, int(held.value) if held.value else self.start
+        return held, self._number_in(held)
+
+    def _number_in(self, held: LockHandle) -> int:
+        try:
+            return int(held.value) if held.value else self.start
+        except ValueError:
+            text = f"counter {name_text(self.name)!r} has no number: another program has written its value block"
+            raise InvalidRequest(text, code="mismatch") from None
 
     async def _lock(self, claims: Claims, mode: Mode, deadline: Deadline) -> LockHandle:
         return await self._client.attempt(

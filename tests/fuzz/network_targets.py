@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pickle
 from random import Random
+from types import SimpleNamespace
 from unittest.mock import Mock
 
 from msgpack import packb
@@ -24,9 +25,10 @@ from vsync.errors import FrameError
 from vsync.node_list import NodeList
 from vsync.ring.state_record import StateRecord
 from vsync.settings import Settings
-from vsync.transport import redundant
+from vsync.transport import redundant, udp
 from vsync.transport.bundles import BUNDLE_MAGIC, encode_bundle
 from vsync.transport.cluster_key import ClusterKey
+from vsync.transport.config import TransportConfig
 from vsync.transport.key_change import Fingerprints, Keys, encode_notice
 from vsync.transport.link_monitor import LinkTiming
 from vsync.transport.udp_encryption import Decryptor, Encryptor
@@ -71,7 +73,7 @@ def ordered_messages() -> list[bytes]:
 
 
 class Frames(Target):
-    inputs, errors, msgpack_at = 3_500_000, (FrameError,), HEADER_SIZE
+    inputs, errors, msgpack_at = 2_400_000, (FrameError,), HEADER_SIZE
 
     def prepare(self):
         self.seeds = list({(frame[3], len(frame) // 16): frame for frame in story().frames}.values())
@@ -85,7 +87,7 @@ class Frames(Target):
 class Datagrams(Target):
     """With a key, nothing is taken but what was sealed. Nothing is taken twice."""
 
-    inputs, errors, msgpack_at = 1_000_000, (FrameError,), None
+    inputs, errors, msgpack_at = 600_000, (FrameError,), None
 
     def prepare(self):
         self.key = ClusterKey(bytes(32))
@@ -114,7 +116,7 @@ _Links.__abstractmethods__ = frozenset()  # it has no sockets
 class LinkFrames(Target):
     """Pings, their replies, bundles and notices of keys, of both transports."""
 
-    inputs, msgpack_at = 800_000, None
+    inputs, msgpack_at = 1_300_000, None
 
     def prepare(self):
         self.links, peer = _Links(config(1), (), Keys(), ()), _Links(config(2), (), Keys(), ())
@@ -127,6 +129,53 @@ class LinkFrames(Target):
         self.links.counters["link_frames_bad"] = 0
         (self.links._unbundle if data[:2] == BUNDLE_MAGIC else self.links._link_frame)(data)
         return not self.links.counters["link_frames_bad"]
+
+
+class _Udp(udp.UdpTransport):
+    """It has no sockets."""
+
+    def _start(self):
+        self._challenge = 7
+
+    def _peer_addresses(self):
+        return ()
+
+    def _put(self, node, link, wire):
+        return True
+
+
+class UdpFrames(Target):
+    """What is in a sealed datagram. The first byte says whether its sender has answered the challenge."""
+
+    inputs, msgpack_at = 100_000, None
+
+    def prepare(self):
+        self.key = ClusterKey(bytes(32))
+        self.udp = _Udp(config(1), TransportConfig("udp", self.key), 1)
+        self.udp._routes = Mock(answered=lambda *args: None)
+        self.endpoint = udp._Endpoint(SimpleNamespace(recvfrom_into=self._receive), 0, 0, "peer", 2)
+        links = LinkFrames(self.folder)
+        links.links._put_link_frame(2, 0, redundant._PONG, self.udp._challenge)
+        self.answer = links.links.sent
+        valid = *links.seeds, self.answer, udp._OUTDATED.pack(redundant.LINK_MAGIC, 9), story().frames[0]
+        self.seeds = [bytes([proven]) + each for proven in (0, 1) for each in valid]
+
+    def take(self, data):
+        self.udp._decryptor, self.udp._raises_left = Decryptor(self.key, 1, frozenset({2})), 1
+        self.udp._life, sender = (1, 1, 1), Encryptor(self.key, 2, 5, 7, 1)
+        for frame in [self.answer] * (sum(data[:1]) % 2) + [data[1:]]:
+            self.udp.counters["link_frames_bad"] = self.udp.counters["frames_unproven"] = 0
+            self.datagrams = [sender.seal(frame, b"\0")]
+            self.udp._drain(self.endpoint, [])
+        self.udp._wrap(2, self.answer)  # it can still send
+        return not self.udp.counters["link_frames_bad"] + self.udp.counters["frames_unproven"]
+
+    def _receive(self, buffer):
+        if not self.datagrams:
+            raise BlockingIOError
+        datagram = self.datagrams.pop()
+        buffer[: len(datagram)] = datagram
+        return len(datagram), None
 
 
 class Announcements(Target):

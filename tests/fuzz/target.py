@@ -24,6 +24,10 @@ class Target:
     def prepare(self) -> None:
         """Make ``seeds``."""
 
+    def file(self, name: str) -> Path:
+        """Return a path in the folder, whatever the name is."""
+        return self.folder / ("file-" + name.replace("/", "-"))
+
     def take(self, data: bytes) -> bool:
         """Hand one input to the code. False if it was dropped."""
         raise NotImplementedError

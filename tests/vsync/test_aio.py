@@ -21,6 +21,7 @@ from vsync.ipc.framing import Decoder, encode
 from vsync.transport.memory import MemoryHub
 
 WAYS = ["socket", "embedded"]
+WELCOME = {"session": 1, "node": {"id": 1, "name": "a"}, "cluster": "c", "lease_us": 1, "page": None}
 
 
 async def open_channel(way: str, served: Served) -> LoopChannel:
@@ -183,7 +184,7 @@ async def test_a_full_backlog_is_waited_for(tmp_path: Path) -> None:
         listener.accept()[0].close()
         peer = await asyncio.to_thread(_greet, listener)
         channel = await task
-        assert channel.welcome == {"session": 1}
+        assert channel.welcome == WELCOME
         channel.close()
         peer.close()
 
@@ -194,7 +195,7 @@ def _greet(listener: socket.socket) -> socket.socket:
     decoder = Decoder()
     while decoder.next() is None:
         decoder.feed(peer.recv(4096))
-    peer.sendall(encode(["welcome", 1, {"session": 1}]))
+    peer.sendall(encode(["welcome", 1, WELCOME]))
     return peer
 
 

@@ -8,6 +8,8 @@ from typing import Any, NamedTuple, Self
 
 import msgpack
 
+from vsync.errors import ProtocolError
+
 __all__ = ["ClusterView", "Message", "NodeLife", "Process", "View", "messages_of"]
 
 
@@ -131,8 +133,13 @@ class Message(NamedTuple):
 
 
 def messages_of(data: Mapping[str, Any]) -> Iterator[Message]:
-    """Return the messages that were sent together. Each is made when it is asked for."""
+    """Return the messages that were sent together. Each is made when it is asked for. Raises ``ProtocolError``."""
     group, sender, seq = data["group"], Process.from_dict(data["sender"]), data["seq"]
-    batch: list[bytes] = msgpack.unpackb(data["batch"])
+    try:
+        batch = msgpack.unpackb(data["batch"])
+    except ValueError:
+        batch = None
+    if type(batch) is not list or not set(map(type, batch)) <= {bytes}:  # only the sender's node has looked into it
+        raise ProtocolError(f"a batch of messages in group {group!r} cannot be read")
     make = tuple.__new__  # the constructor of a named tuple takes twice as long
     return (make(Message, (group, sender, f"{seq}.{number}", each)) for number, each in enumerate(batch))

@@ -20,6 +20,7 @@ from vsync.ipc.framing import PROTOCOL_VERSION, Decoder, encode
 from vsync.ipc.lease_page import LeasePageError, LeasePageReader
 from vsync.ipc.shared_memory import POSSIBLE, MappedMemory
 from vsync.ipc.socket_writer import SocketWriter, hang_up
+from vsync.shapes import COUNT, either, fits
 
 __all__ = ["CONNECT_S", "DEFAULT_URL", "RECEIVE", "SocketBase", "SocketChannel", "connect", "hello", "url_of"]
 
@@ -28,6 +29,11 @@ CONNECT_S = 5.0
 RECEIVE = 1 << 16
 _POLL_MOST = 1 << 30  # milliseconds
 _TIMEVAL = struct.Struct("ll")
+#: The fields that clients read.
+_WELCOME = {
+    "session": COUNT, "node": {"id": range(1 << 32), "name": str}, "cluster": str, "lease_us": COUNT,
+    "page": either(str, None),
+}  # fmt: skip
 
 
 def connect(url: str | os.PathLike[str] | None = None, name: str | None = None) -> SocketChannel:
@@ -198,16 +204,16 @@ def welcomed(frame: Any, greeted: int) -> tuple[dict[str, Any], LeasePageReader 
     ``greeted``: when the client sent its own first frame, in µs.
     """
     match frame:
-        case ["welcome", int(), dict(welcome)]:
+        case ["welcome", int(), dict(welcome)] if fits(welcome, _WELCOME):
             pass
         case ["error", str(code), str(text)]:
             raise ProtocolError(f"{text} ({code})")
         case _:
             raise ProtocolError("the answer is no welcome: is this a vsyncd socket?")
-    if not welcome.get("page"):
+    if not welcome["page"]:
         return welcome, None
     try:
-        return welcome, LeasePageReader(welcome["page"], greeted, welcome.get("lease_us", 0))
+        return welcome, LeasePageReader(welcome["page"], greeted, welcome["lease_us"])
     except LeasePageError as e:
         raise ProtocolError(f"{e}; the client needs read access to the daemon's runtime_dir") from e
 
