@@ -10,7 +10,7 @@ the size if less than a quarter of the last block was used.
 
 Pure: the time is an argument, in µs. There is no mutex, and an interrupt may strike between any two steps. A use
 writes ``user``, then reads ``ending``. Another thread writes ``ending``, then reads ``user``. So at least one sees
-the other.
+the other. The same holds for ``storing`` and ``ending``.
 """
 
 from __future__ import annotations
@@ -32,8 +32,7 @@ class Entry:
     """One cached lock of the session, in use or idle."""
 
     __slots__ = (
-        "dropped", "ending", "fence", "fences", "generation", "given", "key", "serial", "user", "uses", "value",
-        "value_valid",
+        "dropped", "ending", "fence", "fences", "generation", "given", "key", "serial", "storing", "user", "uses",
     )  # fmt: skip
 
     def __init__(self, key: Key, serial: int, user: int, fences: int) -> None:
@@ -42,12 +41,12 @@ class Entry:
         self.user = user
         self.fences = fences  #: how many fencing tokens to ask for
         self.ending = False  #: no further use may begin
-        self.dropped = False  #: nobody writes to its slot any more
+        self.dropped = False  #: no write to its slot begins any more
+        self.storing = False  #: a release may be about to write to its slot, even if a second one has dropped it
         self.fence = 0  #: the first fencing token of its block
         self.given = 0  #: the size of that block
         self.uses = 0  #: since the first one
         self.generation = 0  #: of the lease under which it was granted
-        self.value, self.value_valid = b"", True  #: the value block, which nobody else can change meanwhile
 
 
 class CachedLocks:
@@ -72,11 +71,13 @@ class CachedLocks:
     def ask(self, key: Key, serial: int, user: int) -> Entry | None:
         """Add a lock that is about to be requested. Return ``None`` if a lock in use has its slot."""
         fences = _next_block(self.idle.pop(key, None))
-        former = self._slots.get(serial % SLOTS)
-        if former is not None and not former.dropped and not self.drop(former, NOBODY):
+        slots, slot = self._slots, serial % SLOTS
+        former = slots.get(slot)
+        if former is not None and (not (former.dropped or self.drop(former, NOBODY)) or former.storing):
             return None
-        entry = self._slots[serial % SLOTS] = Entry(key, serial, user, fences)
-        return entry
+        entry = Entry(key, serial, user, fences)
+        slots[slot] = entry if slot not in slots or slots[slot] is former else slots[slot]  # in one step
+        return entry if slots[slot] is entry else None
 
     def find(self, key: Key) -> Entry | None:
         """Return an idle lock that has a fencing token left, and that the node has not taken back."""
@@ -100,8 +101,14 @@ class CachedLocks:
 
     def store(self, entry: Entry, user: int) -> bool:
         """End a use. Return ``False`` if the lock does not stay cached: then ``drop`` it."""
-        if entry.user != user or entry.ending or not end_use(self.page, entry.serial):
+        if entry.user != user:
             return False
+        try:
+            entry.storing = True
+            if entry.ending or not end_use(self.page, entry.serial):
+                return False
+        finally:
+            entry.storing = False
         entry.user = NOBODY
         self.idle[entry.key] = entry
         return True

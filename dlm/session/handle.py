@@ -80,7 +80,7 @@ class LockHandle(AnyHandle):
         self.space, self.name, _, _ = entry.key
         self._session, self._mode, self.entry, self.user = session, mode, entry, user
         self.serial, self.generation = entry.serial, entry.generation
-        self._value, self._value_valid = entry.value, entry.value_valid
+        self._value_valid = True  # and empty: else the lock would not be cached
         self.held_since = time.time()
         self._granted = self._at_node = True
         return self

@@ -77,8 +77,13 @@ class LockCache:
                 args["fences"] = held.entry.fences
 
     def granted(self, held: LockHandle) -> None:
-        """Note the grant of a lock that may be cached."""
+        """Note the grant of a lock that may be cached.
+
+        It is cached only if its value block is like that of a free name, as an idle lock keeps the block alive.
+        Nobody else can write the block while the lock exists.
+        """
         entry = held.entry
         assert entry is not None
         entry.fence, entry.given, entry.generation = held.fence, held.fences, held.generation
-        entry.value, entry.value_valid = held.value, held.value_valid
+        if held.value or not held.value_valid:
+            entry.ending = True

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Any
+
+import pytest
+
 from dlm import idle_page
 from dlm.idle_page import SLOTS
 from dlm.modes import EX, MAX_FENCES, PR
@@ -129,6 +133,19 @@ def test_a_new_lock_gets_the_slot_of_an_idle_one_but_not_of_one_in_use() -> None
     assert s.store(used)
     assert s.cache.ask(key(b"z"), idle.serial + SLOTS, 9) is not None
     assert not s.cache.take(idle, 10, GOOD, 0)
+
+
+def test_of_two_threads_that_ask_for_one_slot_only_one_gets_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    cache, entries = CachedLocks(SharedMemory()), []
+
+    def slow(*args: Any) -> Entry:
+        monkeypatch.undo()
+        entries.append(cache.ask(key(owner=2), 1 + SLOTS, 2))
+        return Entry(*args)
+
+    monkeypatch.setattr("dlm.session.cache_policy.Entry", slow)
+    entries.append(cache.ask(key(), 1, 1))
+    assert entries.count(None) == 1
 
 
 def test_a_client_remembers_a_limited_number_of_locks_and_requests() -> None:

@@ -114,11 +114,16 @@ def test_what_others_have_to_know_goes_to_the_daemon(channel: Any, locks: dlm.Cl
     assert channel.verbs()[-1] == "lock"
 
 
-def test_the_value_block_is_there_again(channel: Any, locks: dlm.Client) -> None:
+@pytest.mark.parametrize("value", [b"", b"old"])
+@pytest.mark.parametrize("valid", [False, True])
+def test_a_lock_is_cached_only_with_an_empty_and_valid_value_block(
+    channel: Any, locks: dlm.Client, value: bytes, valid: bool
+) -> None:
     grant = channel.script["lock"]
-    channel.script["lock"] = lambda args: {**grant(args), "value": b"old", "value_valid": False}
+    channel.script["lock"] = lambda args: {**grant(args), "value": value, "value_valid": valid}
     with twice(locks) as held:
-        assert (held.value, held.value_valid) == (b"old", False)
+        assert (held.value, held.value_valid) == (value, valid)
+    assert channel.verbs() == (["lock"] if valid and not value else ["lock", "unlock"] * 2)
 
 
 def test_a_lock_that_is_lost_while_it_is_idle_just_goes(channel: Any, locks: dlm.Client) -> None:
@@ -205,6 +210,30 @@ def test_a_handle_released_by_two_threads_is_released_once(locks: dlm.Client, in
             except dlm.NotHeld:
                 refused += 1
         assert refused == 1
+
+
+def test_a_slow_release_beside_a_second_one_leaves_no_later_lock_stuck(
+    channel: Any, locks: dlm.Client, in_thread: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The first thread stops before it writes to the idle page, until another lock is due for the same slot."""
+    held = locks.acquire("x", cache=True)
+    later = held.serial + idle_page.SLOTS
+
+    def meanwhile() -> None:
+        with pytest.raises(dlm.NotHeld):
+            held.release()
+        for number in range(idle_page.SLOTS):
+            locks.acquire(f"other/{number}", cache=True).release()
+
+    def slow(page: Any, *args: int) -> int:
+        monkeypatch.undo()
+        in_thread(meanwhile).outcome()
+        return page.write_then_read(*args)
+
+    monkeypatch.setattr(type(channel.shared), "write_then_read", slow)
+    held.release()
+    assert channel.last("lock")["h"] == later
+    assert ("unlock", {"h": later}) in channel.sent or idle_page.take_back(channel.shared, later)
 
 
 def test_closing_leaves_what_is_idle_to_the_node(channel: Any, locks: dlm.Client) -> None:

@@ -140,15 +140,31 @@ def test_a_real_deadlock_is_found(three: Three, name: bytes, in_thread: InThread
         keeper.release()
 
 
-def test_a_client_that_ends_gives_back_what_is_idle_with_its_value_block(three: Three, name: bytes) -> None:
+@pytest.mark.parametrize("keeper_at", ["a", "b"], ids=["private", "shared"])
+@pytest.mark.parametrize("reader_at", ["", "a", "c"], ids=["itself", "same node", "other node"])
+@pytest.mark.parametrize(("mode", "block"), [(Mode.PR, (b"v", True)), (Mode.EX, (b"", False))])
+def test_an_idle_lock_keeps_no_value_block_alive(
+    three: Three, name: bytes, keeper_at: str, reader_at: str, mode: Mode, block: tuple[bytes, bool]
+) -> None:
+    mine, keeper = three.client("a"), three.client(keeper_at).acquire(name, Mode.EX, LONG_S)
+    keeper.convert(Mode.NL, value=block[0], invalidate=not block[1])
+    for _ in range(2):
+        with mine.lock(name, mode, timeout=LONG_S, cache=True) as held:
+            assert (held.value, held.value_valid) == block
+    mine.acquire(name, Mode.NL, LONG_S).release(wait=True)  # it is ordered behind the earlier releases
+    keeper.release(wait=True)
+    reader = three.client(reader_at) if reader_at else mine
+    with reader.lock(name, Mode.NL if reader_at else mode, timeout=LONG_S) as held:
+        assert (held.value, held.value_valid) == (b"", True)
+
+
+def test_a_client_that_ends_leaves_the_value_block_of_its_idle_lock_valid(three: Three, name: bytes) -> None:
     keeper = three.client("b").acquire(name, Mode.NL)
     mine = three.client("a")
-    with mine.lock(name) as held:
-        held.value = b"v"
     kept(mine, name)
     mine.close()
     with three.client("c").lock(name, timeout=LONG_S) as held:
-        assert (held.value, held.value_valid) == (b"v", True)
+        assert (held.value, held.value_valid) == (b"", True)
     keeper.release()
 
 
