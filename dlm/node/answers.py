@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from dlm.node import listing
-from dlm.node.idle_locks import IdleLocks
+from dlm.node.idle_locks import IdleLocks, Uses
 from dlm.replication.replica import Replica
 from dlm.table.directory import DirectoryEntry, Placement
 from dlm.table.resource import Key, Resource
@@ -18,6 +18,7 @@ __all__ = ["Answer", "Answers"]
 ANSWER_BYTES = 1 << 16  #: of one message, unless its first name needs more
 
 #: A name; its row if it is private and has locks; if it is shared, when this node's locks were requested.
+#: Cached locks of a shared name that were used again are in a row instead, so every question asks for them.
 Answer = tuple[bytes, listing.Row | None, Sequence[tuple[Key, int]] | None]
 
 
@@ -48,8 +49,32 @@ class Answers:
         if resource is None or self.unsettled(resource, began):
             return None
         if entry.placement is Placement.PRIVATE:
-            return key, listing.row(key, entry, resource), None
-        return key, None, [(who, lock.since) for who, lock in resource.locks.items() if who[0] == self._replica.me]
+            return key, self.row(key, entry, resource, {}), None
+        own = [(who, lock.since) for who, lock in resource.locks.items() if who[0] == self._replica.me]
+        times = [(who, since) for who, since in own if (key, who) not in self._idle.uses]
+        if len(times) == len(own):
+            return key, None, times
+        row = self.row(key, entry, resource, {})
+        used = [lock for lock in _holding(row) if (key, _who(lock)) in self._idle.uses]
+        return key, {"holders": used, "converting": (), "waiters": ()}, times
+
+    def row(self, key: bytes, entry: DirectoryEntry, resource: Resource | None, heard: Uses) -> listing.Row:
+        """Return the row of a name with the present uses of its cached locks: this node's, and those ``heard``."""
+        row = listing.row(key, entry, resource)
+        if resource is not None and (heard or self._idle.uses):
+            for lock in _holding(row):
+                which = key, _who(lock)
+                if use := heard.get(which) or self._idle.uses.get(which):
+                    fence, began = use
+                    lock["fence"] = max(lock["fence"], fence)  # a conversion may have come later
+                    lock["since_us"] = began if which in heard else max(lock["since_us"], began)
+                    row["fence"] = max(row["fence"], fence)
+        return row
+
+    def local_row(self, key: bytes) -> listing.Row | None:
+        """Return what this node alone knows of a name; ``None`` if it is free."""
+        entry, resource = listing.look(self._replica.table, key)
+        return None if entry is None else self.row(key, entry, resource, {})
 
     def look(self, key: bytes) -> tuple[DirectoryEntry | None, Resource | None]:
         """Take back the cached locks of a name, then return what the table has of it."""
@@ -71,3 +96,11 @@ class Answers:
             lock.cached and who[0] == self._replica.me and lock.since <= began
             for who, lock in resource.locks.items()
         )
+
+
+def _holding(row: listing.Row) -> list[listing.Row]:
+    return [*row["holders"], *row["converting"]]
+
+
+def _who(lock: listing.Row) -> Key:
+    return lock["node"], lock["session"], lock["h"]

@@ -17,21 +17,23 @@ from typing import NamedTuple
 
 from dlm import idle_page
 from dlm.modes import COMPATIBLE, EX, NL, NONE, fences_of
-from dlm.node.handles import Handle, Sessions
+from dlm.node.handles import Handle, Request, Sessions
 from dlm.node.operations import Operations
 from dlm.node.private_names import OwnedNames
 from dlm.node.replies import Replies
 from dlm.replication.replica import Replica
 from dlm.table.budget import ITEM_COST
+from dlm.table.lock import Key
 from vsync.service import SharedMemory
 
-__all__ = ["CACHED_FOR_US", "MOST", "IdleLocks"]
+__all__ = ["CACHED_FOR_US", "MOST", "IdleLocks", "Uses"]
 
 CACHED_FOR_US = 10_000_000  #: after its request
 MOST = 8192  #: cached locks of one node; of more, the oldest are taken back
 AT_ONCE = 128  #: taken back in one turn
 
 Which = tuple[int, int]  #: session and handle
+Uses = dict[tuple[bytes, Key], tuple[int, int]]  #: by name and lock: fencing token and start of its present use
 
 
 class _Offer(NamedTuple):
@@ -41,6 +43,7 @@ class _Offer(NamedTuple):
     since: int
     page: SharedMemory
     beside: tuple[bool, ...]  #: by mode: it stays cached beside such a request
+    flags: int  #: of its request
 
 
 _ALONE = (False,) * len(COMPATIBLE)
@@ -59,6 +62,7 @@ class IdleLocks:
         self._operations = operations
         self._offers: OrderedDict[Which, _Offer] = OrderedDict()  #: oldest first
         self.names: dict[bytes, dict[Which, _Offer]] = {}  #: the same by name
+        self.uses: Uses = {}  #: where the table has only the first use; some of these locks have ended
         self.in_the_way = replies.callbacks.cached
         self.cached_for = CACHED_FOR_US  #: µs; the simulator draws others
 
@@ -72,7 +76,7 @@ class IdleLocks:
             return False
         return on_purpose or ((resource := self._owned.local(key)) is not None and not resource.locks)
 
-    def offer(self, session: int, h: int, key: bytes, mode: int, on_purpose: bool) -> None:
+    def offer(self, session: int, h: int, key: bytes, request: Request, on_purpose: bool) -> None:
         """Let the client cache the lock that it is requesting."""
         page = self._sessions[session].who.shared
         assert page is not None
@@ -82,7 +86,9 @@ class IdleLocks:
             self._take_back_unused(session, key, page)
         if len(self._offers) >= MOST:
             self.take_back(next(iter(self._offers)))
-        offer = _Offer(key, self._replica.now, page, COMPATIBLE[mode] if on_purpose else _ALONE)
+        offer = _Offer(
+            key, self._replica.now, page, COMPATIBLE[request.mode] if on_purpose else _ALONE, request.flags
+        )
         self._offers[session, h] = self.names.setdefault(key, {})[session, h] = offer
         idle_page.offer(page, h)
 
@@ -130,15 +136,15 @@ class IdleLocks:
 
     def take_back(self, which: Which) -> None:
         """Release a cached lock if it is idle, else make it an ordinary one."""
-        offered = which in self._offers  # else its slot may be that of another lock by now
+        offer = self._offers.get(which)  # without one, its slot may be that of another lock by now
         idle, handle = self._withdraw(which), self._cached(which)
         if handle is None:
             return
         if idle:
             self._operations.unlock(handle, 0, 0, None)
             return
-        if offered:
-            self._note_present_use(handle)
+        if offer is not None:
+            self._note_present_use(handle, offer)
         self._owned.confirm_in_use(handle)
 
     def _withdraw(self, which: Which) -> bool:
@@ -156,15 +162,27 @@ class IdleLocks:
         handle = self._sessions.find(*which)
         return handle if handle and handle.cached and handle.mode != NONE and not handle.ending else None
 
-    def _note_present_use(self, handle: Handle) -> None:
+    def _note_present_use(self, handle: Handle, offer: _Offer) -> None:
         """Let people see the fencing token and the age of this use, not those of the first."""
-        replica, page = self._replica, self._sessions[handle.session].who.shared
+        began, earlier = idle_page.present_use(offer.page, handle.h)
+        if not earlier:
+            return
+        replica, who = self._replica, (self._replica.me, handle.session, handle.h)
+        fence, began = handle.fence + min(earlier, fences_of(offer.flags) - 1), min(began, replica.now)
         resource = replica.table.local(handle.key)
-        lock = resource.locks.get((replica.me, handle.session, handle.h)) if resource is not None else None
-        if lock is not None and page is not None:
-            began, earlier = idle_page.present_use(page, handle.h)
-            lock.since = min(max(began, lock.since), replica.now)
-            lock.fence = handle.fence = lock.fence + min(earlier, fences_of(lock.granted_flags) - 1)
+        if resource is None:  # all copies of a shared name must stay alike
+            self._forget_ended_uses()
+            self.uses[handle.key, who] = fence, began
+        elif (lock := resource.locks.get(who)) is not None:
+            lock.since = max(began, lock.since)
+            lock.fence = handle.fence = fence
+
+    def _forget_ended_uses(self) -> None:
+        """Check two uses for each new one, in turns. So a release need not look for its own."""
+        for key, who in list(islice(self.uses, 2)):
+            use, handle = self.uses.pop((key, who)), self._sessions.find(*who[1:])
+            if handle is not None and handle.key == key:
+                self.uses[key, who] = use
 
     def count_idle(self) -> int:
         """Return how many handles are idle at this moment."""

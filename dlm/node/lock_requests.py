@@ -125,7 +125,7 @@ def _any_lock(service: LockNode, session: int, rid: int, args: Args) -> None:
 def _caches(service: LockNode, session: int, h: int, key: bytes, request: Request, on_purpose: bool) -> bool:
     """True if the client may cache this lock. Else the request becomes an ordinary one."""
     if service.idle.may_cache(session, key, on_purpose):
-        service.idle.offer(session, h, key, request.mode, on_purpose)
+        service.idle.offer(session, h, key, request, on_purpose)
         return True
     request.flags &= NOQUEUE | VALBLK | NOTIFY
     if on_purpose:

@@ -20,6 +20,7 @@ from typing import Any
 from dlm.arguments import BadArgument
 from dlm.node import listing
 from dlm.node.answers import Answer, Answers
+from dlm.node.idle_locks import Uses
 from dlm.node.listing import Row
 from dlm.node.lockspaces import LockspaceAccess
 from dlm.replication.lease import ASIDE
@@ -56,6 +57,7 @@ class Question:
     awaited: set[int] = field(default_factory=set)  #: nodes whose message is missing
     rows: dict[bytes, Row | None] = field(default_factory=dict)  #: of the present batch; ``None``: free
     heard: set[tuple[bytes, int]] = field(default_factory=set)  #: shared names, and a node that has answered
+    uses: Uses = field(default_factory=dict)  #: from those answers
 
 
 class Questions:
@@ -82,7 +84,7 @@ class Questions:
     def show_local(self, question: Question, key: bytes) -> None:
         """Reply at once with what this node knows of a name."""
         self._answers.look(key)
-        self._reply(question, listing.local_row(self._replica.table, key))
+        self._reply(question, self._answers.local_row(key))
 
     def ls(self, question: Question, prefix: bytes, after: bytes, limit: int) -> None:
         """Reply with the first rows after ``after``. Only an empty reply says that there are no more."""
@@ -145,13 +147,14 @@ class Questions:
         replica, rows = self._replica, question.rows
         rows.clear()
         question.heard.clear()
+        question.uses.clear()
         end = replica.now + PATIENCE_US
         while len(rows) < len(keys):
             if question.fresh:
                 yield from self._until_current(question)
             missing = [key for key in keys if key not in rows]
             if not replica.open or replica.now >= end:
-                rows.update((key, listing.local_row(replica.table, key)) for key in missing)
+                rows.update((key, self._answers.local_row(key)) for key in missing)
                 break
             known = len(rows) + len(question.heard)
             wanted: dict[int, list[bytes]] = {}
@@ -181,7 +184,7 @@ class Questions:
             nodes = {lock.key[0] for lock in unsure if (key, lock.key[0]) not in question.heard}
         nodes &= self._others
         if not nodes:
-            question.rows[key] = listing.row(key, entry, resource)
+            question.rows[key] = self._answers.row(key, entry, resource, question.uses)
         return sorted(nodes)
 
     def _pause(self, question: Question) -> int:
@@ -287,6 +290,9 @@ class Questions:
                     lock["since_us"] += offset
             else:
                 question.heard.add((key, node))
+                for lock in row["holders"] if row else ():
+                    who = node, lock["session"], lock["h"]
+                    question.uses[key, who] = lock["fence"], lock["since_us"] + offset
                 if (resource := listing.look(self._replica.table, key)[1]) is not None:
                     resource.date((who, since + offset) for who, since in times)
         question.awaited.remove(node)

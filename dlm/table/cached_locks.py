@@ -54,6 +54,7 @@ def mark_in_use(resource: Resource, key: Key, out: LockEffects) -> None:
     if lock is None or not lock.cached:
         return
     lock.cached = False
+    lock.dated = False  # only its node knows when this use began
     if resource.context.waits is not None and resource.queued:
         resource.context.waits.holds_on(lock)
     resource.scan(out)

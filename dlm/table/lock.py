@@ -134,7 +134,7 @@ class Lock:
         self.value = value  #: what the current operation writes to the value block, if it writes
         self.fence = 0
         self.since = since  #: local time when its wait began, for people; not replicated
-        self.dated = True  #: if false, ``since`` is only when this node learnt of the lock
+        self.dated = True  #: if false, the lock's own node may know ``since`` better
         self.state = _WAITING
         self.result = 0  #: flags for the outcome of the current operation
         self.notify = flags & NOTIFY != 0  #: its client wants blocking callbacks

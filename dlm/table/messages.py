@@ -158,7 +158,8 @@ _LOCK = (
     int, int, int, _ANY_MODE, _ANY_MODE, int, _is_value, int,
     int, str, int, _ANY_MODE, int, int, int, int, [_is_key],
 )  # fmt: skip
-_LISTED = {queue: [{"since_us": int}] for queue in ("holders", "converting", "waiters")}
+_LISTED_LOCK = dict.fromkeys(("session", "h", "fence", "since_us"), int)
+_LISTED = {queue: [_LISTED_LOCK] for queue in ("holders", "converting", "waiters")}
 _ANSWER = (_is_key, either(None, _LISTED), either(None, [((int, int, int), int)]))
 #: Shapes (``vsync.shapes``) of the other bodies.
 _BODIES: dict[int, Any] = {

@@ -9,10 +9,12 @@ import pytest
 
 from dlm import idle_page
 from dlm.modes import EX, NL, PR
-from dlm.node import idle_locks
+from dlm.node import idle_locks, listing
 from dlm.node.idle_locks import CACHED_FOR_US
+from dlm.table.messages import key_of
 from tests.dlm.bus import CLIENT, LEASE, MS, Bus
 from tests.dlm.test_failures import TwoNodes
+from tests.dlm.test_questions import ask
 
 DEFAULT: dict[str, Any] = {"cache": "private", "fences": 16}
 ON_PURPOSE: dict[str, Any] = {"cache": True, "blocking": True, "fences": 16}
@@ -72,6 +74,46 @@ def test_a_holder_is_shown_with_the_fence_and_the_age_of_its_present_use(node: i
     bus.advance(200 * MS)
     (holder,) = holders(bus, node)
     assert (holder["fence"], holder["since_us"], holder["cached"]) == (fence + 5, began, False)
+
+
+@pytest.mark.parametrize("first", [1, 2])
+@pytest.mark.parametrize("met_by", ["question", "try", "conversion", "question in a handover"])
+def test_every_node_shows_the_present_use_of_a_shared_name(first: int, met_by: str) -> None:
+    bus = Bus()
+    h, fence = idle(bus, how=ON_PURPOSE)
+    bus.advance(500 * MS)
+    assert again(bus, h, 5)
+    began = bus.now
+    bus.advance(200 * MS)
+    bus.lock(3, mode=NL)
+    if met_by == "question in a handover":
+        bus.sequence(3)
+        bus.deliver(1)
+        assert bus.result(bus.call(1, "show", name=b"R", local=True))["state"] == "handover"
+    bus.run()
+    if met_by == "try":
+        done(bus, bus.lock(2, noqueue=True)[0])
+    if met_by == "conversion":
+        done(bus, bus.call(1, "convert", h=h, mode=PR))
+    for node in (first, 1, 2, 3, 2):
+        holder = ask(bus, node, "show")["holders"][0]
+        assert (holder["fence"], holder["since_us"], holder["cached"]) == (fence + 5, began, False)
+    copies = [listing.local_row(bus[node].table, key_of("default", b"R")) for node in (1, 2, 3)]
+    assert [row["holders"][0]["fence"] for row in copies] == [fence] * 3, "as at a node of release 78ab309"
+    done(bus, bus.call(1, "convert", h=h, mode=NL))
+    higher = done(bus, bus.call(1, "convert", h=h, mode=EX))["fence"]
+    assert holders(bus, first)[-1]["fence"] == higher
+
+
+def test_a_node_forgets_the_uses_of_released_locks() -> None:
+    bus = Bus()
+    done(bus, bus.lock(2, mode=NL)[0])
+    for _ in range(10):
+        h, fence = idle(bus, how=ON_PURPOSE)
+        assert again(bus, h)
+        assert ask(bus, 2, "show")["fence"] == fence + 1
+        done(bus, bus.call(1, "unlock", h=h))
+    assert len(bus[1].service.idle.uses) == 1
 
 
 def test_a_lock_that_was_taken_back_before_its_grant_is_not_shown_as_cached() -> None:
