@@ -156,6 +156,7 @@ class Service:
 
         It travels in the commit token, so that all members come to the same result with the view. ``attempts``:
         views that may have been installed elsewhere; describe the state as if they had been installed here.
+        During this call ``submit`` raises ``Backpressure``, and ``hurry`` and ``reform`` do nothing.
         """
         return b""
 

@@ -7,6 +7,8 @@ primary view is gone.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from dlm.modes import COMPATIBLE, NONE, PR
 from dlm.node.handles import Handle
 from vsync.service import Host
@@ -38,10 +40,11 @@ class BlockingCallbacks:
         self.waiting.clear()
         self.cached.clear()
 
-    def send(self) -> None:
-        """Push what may be told now. Called when messages may leave."""
-        for key, handle in list(self.waiting.items()):
-            if handle.outcome is not None or handle.mode == NONE:
+    def send(self, only: Sequence[tuple[int, int]] = ()) -> None:
+        """Push what may be told now, to all handles or ``only`` to some. Called when messages may leave."""
+        for key in only or list(self.waiting):
+            handle = self.waiting.get(key)
+            if handle is None or handle.outcome is not None or handle.mode == NONE:
                 continue  # not before its own completion
             del self.waiting[key]
             mode, handle.blocking = handle.blocking, NONE

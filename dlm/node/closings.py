@@ -56,11 +56,15 @@ class Closings(PacedJobs):
         """A client is done with a lockspace: its locks there go as if it had gone. Then it gets its reply."""
         owner = self._sessions[session]
         handles = owner.handles.take(space.prefix, busy=True)
+        self._replica.backlog.start(self._refuse_and_close(handles, owner.who, rid))
+
+    def _refuse_and_close(self, handles: Handles, who: Credentials, rid: int) -> Iterator[int]:
         for handle in handles.busy():
+            yield ITEM_COST
             if handle.multilock is not None:
                 handle.multilock.dissolve()
             self._replies.closed(handle)
-        self.start(self._close(handles, owner.who, rid))
+        self.start(self._close(handles, who, rid))
 
     def finish(self, prefix: bytes = b"") -> Iterator[int]:
         """Steps of a job: finish the closings that have begun, or those with locks in one lockspace."""

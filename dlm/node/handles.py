@@ -166,6 +166,8 @@ class Handles:
 
     def busy(self, prefix: bytes = b"") -> list[Handle]:
         """Return those that are objects, in one lockspace or in all. Nothing is under way about the others."""
+        if not prefix:
+            return list(self._objects.values())
         return [each for each in self._objects.values() if each.key.startswith(prefix)]
 
     def packed_in(self, prefix: bytes) -> bool:

@@ -40,7 +40,9 @@ def status(service: LockNode) -> dict[str, Any]:
         "handover": forms[Placement.HANDOVER],
         "spaces": len(table.spaces.by_name),
         "handles": sum(len(session.handles) for session in service.sessions.values()) - service.idle.count_idle(),
-        "cleaning": service.operations.closings.unfinished or bool(table.pending_up_to),
+        "cleaning": service.replica.backlog.busy
+        or service.operations.closings.unfinished
+        or bool(table.pending_up_to),
         "outbox": len(service.replica.outbox),
         "sent": service.replica.outbox.sent,
         "fast": service.owned.fast,

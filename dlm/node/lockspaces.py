@@ -7,8 +7,9 @@ node remembers each request under a *ticket* until it can reply.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from dlm import arguments
@@ -262,13 +263,26 @@ class LockspaceAccess:
         """The lockspace is no more: its locks are lost, and waiting requests are refused."""
         space = Space(name)
         self._idle.gone(space.prefix)
-        for number in self._operations.closings.lose_packed(space.prefix, "released"):
-            self._replica.host.push(number, "dlm", "space_lost", {"space": name, "reason": "released"})
-        for handle in list(self._sessions.busy(space.prefix)):
-            self._drop(handle, "no_space", name)
-        for session in self._sessions.values():
-            session.spaces.pop(name, None)
-        self._create_configured(name)
+        backlog, sessions = self._replica.backlog, self._sessions
+        lost = {"space": name, "reason": "released"}
+        told = dict.fromkeys(self._operations.closings.lose_packed(space.prefix, "released"))
+        for number in told:
+            self._replica.host.push(number, "dlm", "space_lost", lost)
+        backlog.start(self._drop_all(sessions.busy(), "no_space", name))
+        for number, session in sessions.items():
+            was_open = session.spaces.pop(name, None) is not None
+            if was_open and backlog.busy and session.handles and number not in told:
+                self._replica.host.push(number, "dlm", "space_lost", lost)  # the job comes to its locks later
+        backlog.then(partial(self._create_configured, name))
+
+    def _drop_all(self, handles: Iterable[Handle], code: str, name: str) -> Iterator[int]:
+        """A job: ``_drop`` those of these handles that are in the lockspace."""
+        prefix = Space(name).prefix
+        for handle in handles:
+            if handle.key.startswith(prefix):
+                self._drop(handle, code, name)
+                yield ITEM_COST
+            yield 1
 
     def _create_configured(self, name: str) -> None:
         """Create a lockspace that is missing, if the file names its owner."""
@@ -329,9 +343,11 @@ class LockspaceAccess:
             if space is not None and space.permits(session.who.uid, session.who.gid):
                 session.spaces[name] = space
                 continue
-            prefix = session.spaces.pop(name).prefix
-            for handle in session.handles.busy(prefix):  # a new membership has no handles at rest yet
-                self._drop(handle, "no_space" if space is None else "permission", name)
+            del session.spaces[name]
+            handles = session.handles.busy()  # a new membership has no handles at rest yet
+            self._replica.backlog.start(
+                self._drop_all(handles, "no_space" if space is None else "permission", name)
+            )
 
     # -- refusals
 

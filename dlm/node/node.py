@@ -7,6 +7,7 @@ has decided; ``outcomes`` gives each decision to the part that it concerns.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 
 from dlm.modes import NL
 from dlm.node.answers import Answers
@@ -28,7 +29,14 @@ from dlm.replication.catch_up import MissedMessages
 from dlm.replication.lease import Lease
 from dlm.replication.replica import Replica, State
 from dlm.replication.state_transfer import Donor
-from dlm.replication.surviving_state import HeldMessage, ViewDecision, decide_view, empty_view, summaries_of
+from dlm.replication.surviving_state import (
+    HeldMessage,
+    Recovered,
+    ViewDecision,
+    decide_view,
+    empty_view,
+    summaries_of,
+)
 from dlm.table import budget
 from dlm.table.effects import (
     AskForLocks,
@@ -53,6 +61,8 @@ __all__ = ["HeldBack", "LockNode"]
 
 TRANSFERS = 3  #: that may come damaged in a row; then the next view must bring a better one
 _REQUESTS = frozenset({Kind.LOCK, Kind.LOCK_ALL})
+_LONG = frozenset({Kind.GOODBYE, Kind.SPACE_RELEASE})  #: these concern any number of waiting requests
+_EFFECTS_AT_ONCE = 64
 _BESIDE_TABLE = frozenset({Kind.CHUNK, Kind.CATCH_UP, Kind.CHECK, Kind.VOTE, Kind.QUESTION, Kind.ANSWER})
 
 HeldBack = list[tuple[bool, Member, Message]]  #: (after the transitional view?, origin, message)
@@ -133,6 +143,9 @@ class LockNode:
                 self.idle.make_way(key, NL)  # while the name is still private, this takes no message
         if self.recorders.open:
             self.recorders.message(origin, message)
+        if message.kind in _LONG:
+            self._apply_long(origin, message, position)
+            return
         effects = self.replica.apply(origin, message, position)
         if effects is None:
             return
@@ -148,6 +161,30 @@ class LockNode:
         elif self.owned.unused.since and message.kind in _REQUESTS:
             for key in keys_of(message):
                 self.owned.unused.asked_elsewhere(key)
+
+    def _apply_long(self, origin: Member, message: Message, position: int) -> None:
+        """Apply a message that may take several turns (``dlm.replication.backlog``)."""
+        backlog, goodbye = self.replica.backlog, message.kind == Kind.GOODBYE
+        jobs: list[Iterator[int]] = []
+        effects = self.replica.apply(origin, message, position, backlog.start if goodbye else jobs.append)
+        if effects is None:
+            return
+        if goodbye:
+            jobs.append(self._many_outcomes(effects))
+        else:
+            self.outcomes(effects)  # first, so that holders hear of their loss in this turn
+        backlog.then(self.tidy)
+        if self.recorders.open:
+            backlog.then(partial(self.recorders.mark, self.table))
+        for job in jobs:
+            backlog.start(job)
+
+    def _many_outcomes(self, effects: Effects) -> Iterator[int]:
+        """A job: ``outcomes``. It empties the list, as even to free that takes long."""
+        effects.reverse()
+        while some := [effects.pop() for _ in range(min(len(effects), _EFFECTS_AT_ONCE))]:
+            self.outcomes(some)
+            yield len(some) * budget.ITEM_COST
 
     def outcomes(self, effects: Effects) -> None:
         """What the table has decided, in its order."""
@@ -168,7 +205,7 @@ class LockNode:
             elif isinstance(effect, FailureStarted | FailureResolved):
                 if isinstance(effect, FailureStarted):
                     self.idle.failure_started()
-                if self.recovery.outcome(effect):
+                if self.recovery.outcome(effect) and not self.replica.installing:  # a view retries all
                     self.replies.retry(self.replies.deferred.failed)
         if self.replies.callbacks.waiting:
             self.replies.send_callbacks()
@@ -208,12 +245,17 @@ class LockNode:
             lease.left_primary(old, view, departed, applied, now)
         lease.entered_primary(mine, said, now)
         lease.installed(self.host, view, replica.catch_up_receiver is None and not self.leaving_now, now)
+        replica.backlog.then(partial(self._entered, view, decision))
+
+    def _entered(self, view: View, decision: ViewDecision) -> None:
+        """All that the primary view does to the table and the handles is done."""
+        replica, me, said = self.replica, self.replica.me, summaries_of(view)
         replica.entered(view, decision, said)
         leads = me == min(decision.full or said)
         self.recovery.entered(leads)
         self.fencing.entered(decision, {node: summary.agents for node, (_, summary) in said.items()})
         if said.keys() - decision.continuing and leads and decision.full:
-            replica.donor = Donor(view.id, replica.table, now)
+            replica.donor = Donor(view.id, replica.table, replica.now)
         if replica.complete and replica.state is State.JOINING:
             self._run()
         self._replies_are_due()
@@ -228,14 +270,17 @@ class LockNode:
         replica = self.replica
         self.recorders.view(view, decision.continuing, prefix, rest)
         done = replica.continue_in(view, decision, prefix, rest)
+        replica.backlog.start(self._resume(done))
+        return done.clean
+
+    def _resume(self, done: Recovered) -> Iterator[int]:
         self.tidy()
-        replica.resume()
+        self.replica.resume()
         self.replies.tell_suspended(False)
-        self.outcomes(done.effects)
+        yield from self._many_outcomes(done.effects)
         for origin, message in done.applied:
             for key in keys_of(message) if origin == self.host.me else ():
                 self.owned.note_use(key)
-        return done.clean
 
     def _begin_anew(self, view: View, full: frozenset[int]) -> None:
         """The state of others goes on, or none: a new membership, with their table or an empty one."""
@@ -261,7 +306,7 @@ class LockNode:
         """This node is a member, and its table is complete: send the requests that wait."""
         self.replica.state = State.RUNNING
         self.lockspaces.ask_again()
-        self.operations.ask_again()
+        self.replica.backlog.start(self.operations.ask_again())
         self.log_notices()
 
     # -- catching up, and getting the table ------------------------------------------------------------------
@@ -283,8 +328,13 @@ class LockNode:
         assert view is not None
         replica.catch_up_receiver, replica.primary, replica.installing = None, view, True
         self._carry(view, decide_view(view), *missed)
-        for position, origin, message in catcher.log:
-            self.ordered(origin, message, position)
+        replica.backlog.then(partial(self._caught_up, catcher.log))
+
+    def _caught_up(self, since: Sequence[tuple[int, Member, Message]]) -> None:
+        replica = self.replica
+        with replica.backlog.at_once():
+            for position, origin, message in since:
+                self.ordered(origin, message, position)
         replica.lease.admitted(self.host, not self.leaving_now, replica.now)
         self._replies_are_due()
         replica.feed()
@@ -334,7 +384,8 @@ class LockNode:
         if replica.complete and current:
             for after, origin, message in held:
                 if not after and message.serial:
-                    self.ordered(origin, message, 0)
+                    with replica.backlog.at_once():
+                        self.ordered(origin, message, 0)
         if old is not None and old.primary:
             replica.lease.left_primary(old, view, replica.departed(), applied, now)
         replica.lease.installed(self.host, view, False, now)
@@ -344,7 +395,7 @@ class LockNode:
         frozen, self.replica.state = self.replica.frozen, state
         if not frozen:
             self.fencing.frozen()
-            self.operations.freeze()
+            self.replica.backlog.start(self.operations.freeze())
 
     # -- deferred replies ------------------------------------------------------------------------------------
 
@@ -369,8 +420,10 @@ class LockNode:
         self.fencing.run()
         if not self.replies.deferred.soon or not replica.open or replica.installing:
             return
-        if now >= lease.grace_until or (self._had_lease and not had_lease):
+        if self._had_lease and (now >= lease.grace_until or not had_lease):
             self.replies.retry(self.replies.deferred.soon)
+        elif now >= lease.grace_until:
+            self.host.hurry()  # they all wait for a lease
 
     @property
     def waits_for_horizon(self) -> bool:

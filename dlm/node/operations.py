@@ -6,6 +6,8 @@ message. ``replies`` says what the clients hear of it.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from dlm import idle_page
 from dlm.modes import FORCEUNLOCK, IVVALBLK, NONE, NOQUEUE, PERSISTENT, PW, TIMEOUT, VALBLK
 from dlm.node.closings import Closings
@@ -168,9 +170,12 @@ class Operations:
 
     # -- views -----------------------------------------------------------------------------------------------
 
-    def freeze(self) -> None:
-        """The primary view is gone: clients who prefer an error to waiting get one, all hear that it is so."""
+    def freeze(self) -> Iterator[int]:
+        """A job: the primary view is gone. Clients who prefer an error to waiting get one; all hear of it."""
         for handle in self._sessions.busy():
+            yield ITEM_COST
+            if self._sessions.find(handle.session, handle.h) is not handle:
+                continue  # the last messages of the old ring have ended it
             request = handle.request
             if handle.ending and handle.unlock_rid and not handle.writes:
                 self._host.reply(handle.session, handle.unlock_rid, {})  # as those that begin from now on
@@ -189,7 +194,11 @@ class Operations:
     def begin_anew(self, reason: str) -> None:
         """This node's membership has ended: what was held is lost, what waits will be asked for again."""
         self.closings.lose_packed(b"", reason)  # the new lease generation has ended them all
+        self._replica.backlog.start(self._end_busy(reason))
+
+    def _end_busy(self, reason: str) -> Iterator[int]:
         for handle in self._sessions.busy():
+            yield ITEM_COST
             handle.outcome = None
             if handle.ending or (handle.cancel_rid and handle.mode == NONE):
                 self._replies.ended_with_membership(handle)
@@ -201,11 +210,12 @@ class Operations:
             else:
                 handle.sent = False
 
-    def ask_again(self) -> None:
-        """This node may send operations: first the requests that wait."""
+    def ask_again(self) -> Iterator[int]:
+        """A job: this node may send operations, and first sends the requests that wait."""
         for handle in self._sessions.busy():
             if not handle.sent:
                 self.ask(handle)
+            yield ITEM_COST
         self._replies.tell_suspended(False)
 
     def leave(self) -> None:

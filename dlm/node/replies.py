@@ -6,7 +6,7 @@ if this node's membership ends, the request can be made again in the next one, a
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from dlm.modes import DEMOTED, NAMES, NONE, NOTIFY, VALNOTVALID
@@ -15,6 +15,7 @@ from dlm.node.deferred_replies import LEASE, STABLE, DeferredReplies, Waiting, s
 from dlm.node.handles import Handle, MultiLock, Sessions
 from dlm.node.lockspace_visibility import hidden_wait, may_see
 from dlm.replication.replica import Replica
+from dlm.table.budget import ITEM_COST
 from dlm.table.lock import GONE, GRANTED, Effect, Step, What
 from dlm.table.messages import split_key
 
@@ -297,7 +298,12 @@ class Replies:
                 self._host.reply(session, rid, {})
 
     def _retry(self, waiting: Sequence[Handle]) -> None:
+        if waiting or self.callbacks.waiting:
+            self._replica.backlog.start(self._retrying(waiting))
+
+    def _retrying(self, waiting: Sequence[Handle]) -> Iterator[int]:
         for handle in waiting:
+            yield ITEM_COST
             effect = handle.outcome
             if effect is None or handle.ending:
                 continue  # released, cancelled or ended meanwhile
@@ -305,7 +311,10 @@ class Replies:
                 self._send_multilock(handle.multilock)
             else:
                 self._send_or_defer(handle, effect)
-        self.send_callbacks()
+        if self._replica.open and not self._replica.installing:
+            for which in list(self.callbacks.waiting):
+                self.callbacks.send((which,))
+                yield ITEM_COST // 4
 
     def drop_all(self) -> None:
         """This node's membership has ended: nothing that was decided in it will be told."""

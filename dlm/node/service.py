@@ -6,6 +6,8 @@ What comes from the ring is one ordered sequence. This module decides which part
 * messages that come while a view is being installed wait until that view says whether it is primary;
 * in a view that is not primary only the recovered rest of the old ring's messages counts.
 
+Inputs wait while an event takes several turns (``dlm.replication.backlog``).
+
 ``node`` has the parts that do the work, ``lock_requests`` what a client may ask for.
 """
 
@@ -13,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import msgpack
@@ -34,7 +37,8 @@ from dlm.replication.lease import ASIDE
 from dlm.replication.state_transfer import Donor
 from dlm.replication.surviving_state import NOTHING, StateSummary, summary_if_installed
 from dlm.table import budget
-from dlm.table.messages import TAG, Kind, decode
+from dlm.table.messages import TAG, Kind, Message, decode
+from vsync.errors import MessageTooLarge, RequestFailed
 from vsync.service import Credentials, Service
 from vsync.types import ClusterConfig, Member, View
 
@@ -71,6 +75,7 @@ class DlmService(LockNode, Service):
     def announce(self, attempts: Sequence[View] = ()) -> bytes:
         """This node's lock state for its commit-token entry: as of now, or as if these views had been installed."""
         replica = self.replica
+        replica.backlog.run()  # the summary must count all that was delivered
         replica.lease.announced()
         summary = StateSummary(
             ring=replica.ring,
@@ -104,6 +109,12 @@ class DlmService(LockNode, Service):
         except (ValueError, TypeError, msgpack.exceptions.UnpackException):
             self.host.event("dlm.garbage", origin=origin.node)
             return
+        if self.replica.backlog.busy:
+            if not installing and not _takes_locks(message):
+                if self.last_view is not None and self.last_view.primary:
+                    self.replica.backlog.add_input(partial(self.ordered, origin, message, position))
+                return
+            self.replica.backlog.run()
         if installing:
             self._held.append((self.replica.installing, origin, message))
         elif self.last_view is not None and self.last_view.primary:
@@ -112,6 +123,8 @@ class DlmService(LockNode, Service):
     def view(self, view: View, now: int) -> None:
         """A transitional or regular view, in its place in the sequence."""
         self._at(now)
+        backlog = self.replica.backlog
+        backlog.run()
         self.replica.installing = True  # what the view decides is told after the horizon is known
         if view.transitional:
             return
@@ -120,12 +133,17 @@ class DlmService(LockNode, Service):
         self.replica.end_transfers()
         enter = self.enter_primary if view.primary else self.enter_frozen
         enter(old, view, held, now)
-        self.questions.entered(view)
-        self.log_notices()
+        backlog.then(partial(self.questions.entered, view))
+        backlog.then(self.log_notices)
+        if any(_takes_locks(message) for _, _, message in held):
+            backlog.run()
 
     def token(self, now: int) -> None:
         """The node has accepted a token: the lease may have moved, the send queue may have room."""
         self._at(now)
+        if self.replica.backlog.event:
+            self.replica.lease.on_token(self.host, now)
+            return
         if self._goodbye_due:
             self._say_goodbye()
         if self.replica.on_token():
@@ -144,6 +162,9 @@ class DlmService(LockNode, Service):
     def close(self, session: int, now: int) -> None:
         """A local client has gone."""
         self._at(now)
+        self.replica.backlog.add_input(partial(self._close, session))
+
+    def _close(self, session: int) -> None:
         self.recorders.close(session)
         self.questions.close(session)
         self.idle.of_session(session)
@@ -155,7 +176,19 @@ class DlmService(LockNode, Service):
     def request(self, session: int, rid: int, verb: str, args: Mapping[str, Any], now: int) -> None:
         """A local client's request."""
         self._at(now)
-        lock_requests.handle(self, session, rid, verb, args)
+        if self.replica.backlog.busy:
+            self.replica.backlog.add_input(partial(self._late_request, session, rid, verb, args))
+        else:
+            lock_requests.handle(self, session, rid, verb, args)
+
+    def _late_request(self, session: int, rid: int, verb: str, args: Mapping[str, Any]) -> None:
+        """A request from the backlog. The host is not there to turn its exceptions into refusals."""
+        try:
+            lock_requests.handle(self, session, rid, verb, args)
+        except MessageTooLarge as error:
+            self.host.refuse(session, rid, "too_large", str(error))
+        except RequestFailed as error:
+            self.host.refuse(session, rid, error.code, error.message, **error.more)
 
     def lease(self, session: int) -> tuple[int, int]:
         """(generation, deadline µs) for the session's page: its handles are valid before it."""
@@ -181,12 +214,19 @@ class DlmService(LockNode, Service):
         self._at(now)
         self._left = budget.TURN_BUDGET
         replica, closings = self.replica, self.operations.closings
+        if replica.backlog.busy:
+            replica.lease.renew(self.host, now)
+            replica.backlog.run(replica.backlog.portion)
+            if replica.backlog.busy:
+                return
         if closings.unfinished:
             self._left = closings.run(self._left)
         if replica.table.deferred:
             self.tidy()
         if replica.joiner is not None:
             self.replay()
+            if replica.backlog.busy:
+                return
         if self.recorders.chores and self._left > 0:
             self._left = self.recorders.chores.run(self._left)
         if self._goodbye_due:
@@ -215,6 +255,7 @@ class DlmService(LockNode, Service):
             or (replica.joiner is not None and replica.joiner.busy)
             or (self._goodbye_due and replica.open)
             or self.recorders.chores
+            or replica.backlog.busy
         ):
             return replica.now
         first = None
@@ -243,7 +284,7 @@ class DlmService(LockNode, Service):
     def spawned(self, ticket: int, exit_code: int | None, output: bytes, now: int) -> None:
         """A fence agent has ended."""
         self._at(now)
-        self.fencing.spawned(ticket, exit_code, output)
+        self.replica.backlog.add_input(partial(self.fencing.spawned, ticket, exit_code, output))
 
     # -- leaving ---------------------------------------------------------------------------------------------
 
@@ -254,6 +295,7 @@ class DlmService(LockNode, Service):
         a handle has ended only when its page says so.
         """
         self._at(now)
+        self.replica.backlog.run()
         self.leaving_now = self._goodbye_due = True
         self.fencing.leaving()
         for key in list(self.idle.names):
@@ -272,3 +314,8 @@ class DlmService(LockNode, Service):
         if self.replica.open:
             self._goodbye_due = False
             self.replica.send(Kind.GOODBYE, ())
+
+
+def _takes_locks(message: Message) -> bool:
+    """True for the forced release of a lockspace. Holders must hear of it at once, so it waits in no backlog."""
+    return message.kind == Kind.SPACE_RELEASE and bool(message.body[3])

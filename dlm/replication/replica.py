@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import Enum
 from typing import Any
 
+from dlm.replication.backlog import Backlog
 from dlm.replication.catch_up import CatchUpReceiver, CatchUpSender, MissedMessages, ReplayLog
 from dlm.replication.lease import Lease
 from dlm.replication.outbox import Outbox
@@ -26,6 +27,7 @@ from dlm.replication.surviving_state import (
     summaries_of,
 )
 from dlm.table import checksum
+from dlm.table.budget import Start
 from dlm.table.checksum import DivergenceCheck
 from dlm.table.effects import Effects
 from dlm.table.messages import Kind, Message
@@ -63,6 +65,7 @@ class Replica:
         self.complete = False  #: the table is a full copy, in which this node is a member: it may send operations
         self.primary: View | None = None  #: the last view in which the copy was up to date
         self.outbox = Outbox()
+        self.backlog = Backlog()
         self.replay_log = ReplayLog()
         self.checker = DivergenceCheck(host)
         self.donor: Donor | None = None
@@ -105,9 +108,9 @@ class Replica:
 
     # -- messages in the agreed order ------------------------------------------------------------------------
 
-    def apply(self, origin: Member, message: Message, position: int) -> Effects | None:
+    def apply(self, origin: Member, message: Message, position: int, start: Start = sum) -> Effects | None:
         """Apply an operation; ``position`` is its place in the ring. ``None``: it does not count."""
-        effects = self.table.apply(origin, message)
+        effects = self.table.apply(origin, message, start)
         if effects is None:
             return None
         self.replay_log.append((position, origin, message))
@@ -160,7 +163,7 @@ class Replica:
         log, said = self.replay_log, summaries_of(view)
         furthest = max(log.base, min((said[node][1].applied for node in decision.lagging), default=0))
         missed = log.since(furthest) if self.me == decision.source else []
-        done = primary_view(self.table, view, decision.continuing, prefix, rest)
+        done = primary_view(self.table, view, decision.continuing, prefix, rest, self.backlog.start)
         log.begin(self.table.applied)
         for origin, message in done.applied:
             if origin == self.host.me:

@@ -8,11 +8,12 @@ state is the newest.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
 import msgpack
 
+from dlm.table.budget import Start
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.table.messages import TAG, Message
 from dlm.table.table import Effects, Membership, Table
@@ -180,7 +181,12 @@ class Recovered:
 
 
 def primary_view(
-    table: Table, view: View, going_on: frozenset[int], prefix: Sequence[HeldMessage], rest: Sequence[HeldMessage]
+    table: Table,
+    view: View,
+    going_on: frozenset[int],
+    prefix: Sequence[HeldMessage],
+    rest: Sequence[HeldMessage],
+    start: Start = sum,
 ) -> Recovered:
     """Carry ``table``, which continues, into a primary view. The order matters:
 
@@ -194,6 +200,8 @@ def primary_view(
        that waited there are applied.
     6. Grant what has become possible, in queue order, name by name.
     7. Admit all other members, with serial number 0.
+
+    Steps 5 to 7 are a job for ``start``. The effects are complete when it is done.
 
     Clients are answered later by the service, and grants not before the end of the grace period.
     """
@@ -213,11 +221,15 @@ def primary_view(
     failed = [member for node in ended if not (member := table.members.pop(node)).said_goodbye]
     split = any(summary.split for _, summary in summaries_of(view).values())
     done.effects += table.failures.begin(table.spaces, failed, table.applied, table.now, split)
-    # 5, 6: both name by name; members that said goodbye lost their locks then
-    table.remove_members(failed, done.effects)
-    # 7
-    admit_members(table, view, done.effects)
+    start(_change_members(table, view, failed, done.effects))
     return done
+
+
+def _change_members(table: Table, view: View, failed: list[Membership], out: Effects) -> Iterator[int]:
+    # 5, 6: both name by name; members that said goodbye lost their locks then
+    yield from table.removing_members(failed, out)
+    # 7
+    admit_members(table, view, out)
 
 
 def _replay(table: Table, held: Sequence[HeldMessage], done: Recovered) -> None:

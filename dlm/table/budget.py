@@ -6,13 +6,15 @@ in a test, in the simulator and on a slow machine.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
-__all__ = ["ITEM_COST", "TURN_BUDGET", "UNLIMITED", "BackgroundJobs", "run_for"]
+__all__ = ["ITEM_COST", "TURN_BUDGET", "UNLIMITED", "BackgroundJobs", "Start", "run_for"]
 
 ITEM_COST = 16  #: for a message, a lock or a name that changes, 5 to 10 µs; a mere look costs 1
 TURN_BUDGET = 128 * ITEM_COST  #: for one kind of work in one turn
 UNLIMITED = 1 << 62
+
+Start = Callable[[Iterator[int]], object]  #: takes a job; ``sum`` does it at once
 
 
 def run_for(job: Iterator[int], left: int) -> tuple[int, bool]:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any
 
+from dlm.table.budget import ITEM_COST
 from dlm.table.deferred import DeferredChange
 from dlm.table.directory import DirectoryEntry
 from dlm.table.effects import AskForLocks, Effects, LockspaceEnded, LockspaceReply
@@ -13,7 +14,7 @@ from dlm.table.lockspaces import Release, Space
 from dlm.table.members import Membership
 from dlm.table.state import TableState
 
-__all__ = ["nodes_gone", "on_answer", "on_create", "on_release", "on_set"]
+__all__ = ["nodes_gone", "on_answer", "on_create", "on_release", "on_set", "remove_contended"]
 
 
 def on_create(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
@@ -114,17 +115,34 @@ class SpaceRemoved(DeferredChange):
 def _end(table: TableState, space: Space, out: Effects) -> None:
     """Remove the lockspace with all that is in it. If a master's locks arrive later, they find no name.
 
-    Names in which somebody waits are removed at once, as deadlock detection would still see them. So are names
-    without locks, because their list is part of the replicated state.
+    Names without locks are removed at once, because their list is part of the replicated state. Only a forced
+    release finds names in which somebody waits: see ``remove_contended``.
     """
-    waiting = [resource.name for mine in table.waits.queued.values() for resource in mine.values()]
     table.deferred.append(SpaceRemoved(table, space))
-    for key in [*waiting, *table.vacant]:
+    for key in list(table.vacant):
         if key.startswith(space.prefix):
             table.find(key)
     table.spaces.remove(space)
     table.failures.relax(space.name, 0)
     out.append(LockspaceEnded(space.name))
+
+
+def remove_contended(table: TableState, name: str) -> Iterator[int]:
+    """A job: remove the names of a released lockspace in which somebody waits.
+
+    It must be done before the next event, as deadlock detection would still see them.
+    """
+    prefix, found = Space(name).prefix, []
+    for resource in table.waits.contended():
+        if resource.name.startswith(prefix):
+            found.append((resource.name, len(resource.locks)))
+        yield 1
+    found.reverse()
+    while found:
+        key, locks = found.pop()
+        cost = locks * ITEM_COST if key in table.names else 1
+        table.find(key)
+        yield cost
 
 
 def _has_shared_locks(table: TableState, space: Space) -> bool:

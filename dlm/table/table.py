@@ -16,16 +16,18 @@ it has decided as a list of effects: outcomes for the clients of locks, and work
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator, Iterator
+from heapq import heappop, heappush
 from typing import Any
 
 from dlm.modes import ORPHAN
 from dlm.table import checksum, fencing, invariants, lockspace_messages, multilock, multilock_messages, snapshot
+from dlm.table.budget import ITEM_COST, Start
 from dlm.table.conversions import convert
 from dlm.table.deadlock_breaking import break_cycles, break_private_cycle, enter_multilock, mark_in_use
 from dlm.table.deferred import MembersRemoved
 from dlm.table.directory import HANDOVER, PRIVATE, SHARED, DirectoryEntry
-from dlm.table.effects import Effects, PurgeOrphans, ReviewName, SendContents
+from dlm.table.effects import Effects, LockspaceEnded, PurgeOrphans, ReviewName, SendContents
 from dlm.table.lockspace_messages import nodes_gone
 from dlm.table.members import Membership
 from dlm.table.messages import LOCK, OPERATIONS, UNLOCK, Kind, Message, Op
@@ -43,8 +45,12 @@ class Table(TableState):
 
     # -- the ordered stream ----------------------------------------------------------------------------------
 
-    def apply(self, origin: Member, message: Message) -> Effects | None:
-        """Apply one message. Return ``None`` if it does not count."""
+    def apply(self, origin: Member, message: Message, start: Start = sum) -> Effects | None:
+        """Apply one message. Return ``None`` if it does not count.
+
+        A goodbye and the release of a lockspace give ``start`` a job, which must be done before the next event.
+        That of a goodbye adds to the effects.
+        """
         sender = self.members.get(origin.node)
         if (
             sender is None
@@ -64,6 +70,11 @@ class Table(TableState):
                 self.operate(body[0], Op(kind, sender.node, sender.ring, *body[1:]), out)
         elif kind in _HANDLERS:
             _HANDLERS[kind](self, sender, body, out)
+            if kind == Kind.SPACE_RELEASE and out and isinstance(out[0], LockspaceEnded):
+                start(lockspace_messages.remove_contended(self, body[0]))
+        elif kind == Kind.GOODBYE:
+            start(self._goodbye(sender, out))
+            return out
         if self.changed_names or self.waits.changed_owners:
             self.finish_event(out)
         if self.recently_used.full:
@@ -205,15 +216,18 @@ class Table(TableState):
             break_cycles(self, out)
         touched, self.changed_names = self.changed_names, {}
         for key in touched:
-            entry = self.find(key)
-            if entry is None or entry.resource is None:
-                continue
-            if entry.placement is PRIVATE:
-                out.append(ReviewName(key, give_up=False))
-            elif not entry.resource.locks:
-                self._vacate(key, entry.resource)
-            else:
-                self.vacant.pop(key, None)
+            self._review_changed(key, out)
+
+    def _review_changed(self, key: bytes, out: Effects) -> None:
+        entry = self.find(key)
+        if entry is None or entry.resource is None:
+            return
+        if entry.placement is PRIVATE:
+            out.append(ReviewName(key, give_up=False))
+        elif not entry.resource.locks:
+            self._vacate(key, entry.resource)
+        else:
+            self.vacant.pop(key, None)
 
     # -- messages that are not about one lock ------------------------------------------------------------
 
@@ -248,10 +262,12 @@ class Table(TableState):
         if entry is not None:
             self.reserve_fences(entry)
 
-    def _on_goodbye(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
+    def _goodbye(self, sender: Membership, out: Effects) -> Iterator[int]:
         """The sender leaves cleanly: it has released its locks, so nobody has to wait for its leases."""
         sender.said_goodbye = True
-        self.remove_members([sender], out)
+        yield from self.removing_members([sender], out)
+        if not self.applied % checksum.EVERY:
+            checksum.take_mark(self)
 
     def _on_cleared(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
         """Something that failures had to wait for has happened."""
@@ -272,10 +288,14 @@ class Table(TableState):
 
     def remove_members(self, members: list[Membership], out: Effects) -> None:
         """Remove these members at this position: others get what they held."""
-        self._remove_members(members, out)
+        sum(self.removing_members(members, out))
+
+    def removing_members(self, members: list[Membership], out: Effects) -> Iterator[int]:
+        """The same as a job. Nothing else may use the table until it is done."""
+        yield from self._remove_members(members, out)
         nodes_gone(self, [member.node for member in members], out)
 
-    def _remove_members(self, members: list[Membership], out: Effects) -> None:
+    def _remove_members(self, members: list[Membership], out: Effects) -> Iterator[int]:
         """Drop all locks of these members, and grant what that makes possible, name by name in sorted order.
 
         This is done at once for shared names in which somebody waits, and for handovers whose master is removed.
@@ -286,13 +306,12 @@ class Table(TableState):
         if not members:
             return
         change = MembersRemoved(self, members)
-        found = {key for key in self.handovers if self.names[key].owner in change.dead}
-        contended = {resource for waiting in self.waits.queued.values() for resource in waiting.values()}
-        found.update(each.name for each in contended if not change.dead.isdisjoint(each.locks_per_node))
-        affected = [key for key in found if self.find(key) is not None]  # with the changes before this one
+        affected = yield from self._affected_by(change.dead)
         self.deferred.append(change)
-        for key in sorted(affected, key=lambda key: (self.names[key].placement is HANDOVER, key)):
+        while affected:
+            _, key = heappop(affected)
             entry = self.names[key]
+            yield ITEM_COST * (1 + len(entry.postponed if entry.resource is None else entry.resource.locks))
             if change.lost:
                 self.failures.note_affected(key, entry, change.lost)
             if entry.placement is HANDOVER:
@@ -305,7 +324,33 @@ class Table(TableState):
                 self.changed_names[key] = None
             else:
                 self.remove(key)
-        self.finish_event(out)
+        if self.waits.changed_owners:
+            break_cycles(self, out)
+        touched, self.changed_names = self.changed_names, {}
+        for key in touched:
+            self._review_changed(key, out)
+            yield 2
+
+    def _affected_by(self, dead: frozenset[int]) -> Generator[int, None, list[tuple[bool, bytes]]]:
+        """Steps of a job: return the names that cannot be changed later, as a heap of (in handover?, name)."""
+        found, seen = [], set()
+        for key in self.handovers:
+            if self.names[key].owner in dead:
+                found.append(key)
+            yield 1
+        for resource in self.waits.contended():
+            if resource.name not in seen:
+                seen.add(resource.name)
+                if any(who[0] in dead for who in resource.locks):
+                    found.append(resource.name)
+                yield len(resource.locks)
+            yield 1
+        affected: list[tuple[bool, bytes]] = []
+        for key in found:
+            if (entry := self.find(key)) is not None:  # with the changes before this one
+                heappush(affected, (entry.placement is HANDOVER, key))
+            yield 4
+        return affected
 
     # -- snapshots and checks --------------------------------------------------------------------------------
 
@@ -343,7 +388,6 @@ _HANDLERS: dict[int, Callable[[Table, Membership, tuple[Any, ...], Effects], Non
     Kind.YIELD: Table._on_yield,
     Kind.GIVE_BACK: Table._on_give_back,
     Kind.REFILL: Table._on_refill,
-    Kind.GOODBYE: Table._on_goodbye,
     Kind.PURGE: Table._on_purge,
     Kind.LOCK_ALL: multilock_messages.on_lock_all,
     Kind.UNLOCK_ALL: multilock_messages.on_unlock_all,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, MutableMapping
+from collections.abc import Iterable, Iterator, MutableMapping
 
 from dlm.modes import NL
 from dlm.table.deadlock_search import has_cycle
@@ -97,6 +97,11 @@ class WaitIndex:
         self.new_requests.clear()
 
     # -- questions -------------------------------------------------------------------------------------------
+
+    def contended(self) -> Iterator[Resource]:
+        """Yield the resource of each waiting request. No lock may change meanwhile."""
+        for mine in self.queued.values():
+            yield from mine.values()
 
     def may_be_in_cycle(self, owner: Key) -> bool:
         """True if the owner waits and somebody may wait for it. Much cheaper than a search."""

@@ -145,12 +145,18 @@ def watch_queues(node: int, locker: DlmService) -> None:
         before = {} if view.transitional else _places(table)
         free = _loose(table) | _asked(locker) if before else set()
         lives = {node: member.ring for node, member in table.members.items()}
-        with _refusals() as refused:
+        backlog = locker.replica.backlog
+
+        def check() -> None:
+            del backlog.run
+            if before and view.primary and locker.table is table:
+                going_on = {node for node, member in table.members.items() if lives.get(node) == member.ring}
+                _check_queues(node, before, free, going_on, table)
+
+        with _refusals(free):
             inner(view, now)
-        free |= refused
-        if before and view.primary and locker.table is table:
-            going_on = {node for node, member in table.members.items() if lives.get(node) == member.ring}
-            _check_queues(node, before, free, going_on, table)
+        vars(backlog)["run"] = _refusals(free)(backlog.run)  # the view may take more turns
+        backlog.then(check)
 
     locker.view = view  # type: ignore[method-assign]
 
@@ -202,9 +208,8 @@ def _loose(table: Table) -> set[Key]:
 
 
 @contextmanager
-def _refusals() -> Iterator[set[Key]]:
+def _refusals(refused: set[Key]) -> Iterator[None]:
     """Collect the requests that are refused inside the block to break deadlocks."""
-    refused: set[Key] = set()
     inner = multilock.refuse_request
 
     def refuse(
@@ -214,7 +219,7 @@ def _refusals() -> Iterator[set[Key]]:
         inner(table, resource, lock, cycle, out)
 
     deadlock.refuse_request = refuse  # type: ignore[attr-defined]
-    yield refused
+    yield
     deadlock.refuse_request = inner  # type: ignore[attr-defined]
 
 

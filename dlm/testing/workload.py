@@ -169,10 +169,12 @@ class LockPlugin(ClientRequests, Plugin):
             ended = generation != page.generation
             lapsed = ended or node.clock() >= page.deadline
             page.generation, page.deadline, page.written = generation, deadline, node.clock()
-            if ended:
+            if ended and not locker.replica.backlog.busy:
                 check_losses(node.id, locker, self.clients)
             if lapsed:
                 self._check_renewed(node)
+        if locker.replica.backlog.busy:
+            return  # the rules of the table hold between events
         self._tables.check(node.id, locker)
         if locker.replica.complete and self._unanswered:
             check_multilocks(node.id, locker, self._unanswered.values())
@@ -214,7 +216,7 @@ class LockPlugin(ClientRequests, Plugin):
                 handle = next(iter(client.handles.values()))
                 return f"{handle} of {handle.name!r} is not released"
         for node, locker in self._running():
-            if not locker.replica.complete:
+            if not locker.replica.complete or locker.replica.backlog.busy:
                 return f"node {node} has no complete table"
             if self._random_clients.over and locker.idle.names:
                 return f"a client of node {node} caches a lock"

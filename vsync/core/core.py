@@ -125,6 +125,7 @@ class Core:
         self.under_way = UnderWay()
         self._submitted = 0  # messages so far
         self._asking: int | None = None  # the session whose request is being handled
+        self._announcing = False  # the engine is calling the services, so they must not call it
         self._tokens = 0
         self._leave_by: int | None = None
         self._waiting = True  # not in a primary view since the start (wait_for_all)
@@ -267,6 +268,8 @@ class Core:
         return self.engine.ring.stable + 1 << INDEX_BITS
 
     def submit(self, payload: bytes, urgent: bool = False, safe: bool = False) -> None:
+        if self._announcing:
+            raise Backpressure("a ring is being formed")
         if self.engine.queue and self._asking in self.sessions:
             uid, sent = self.sessions[self._asking].uid, self._submitted - len(self.engine.queue)
             self.under_way.add(self._asking, uid, len(payload), self._submitted, sent)
@@ -292,10 +295,12 @@ class Core:
         self._out.append(LogEvent(name, fields))
 
     def reform(self, reason: str) -> None:
-        self.engine.start_membership_change(reason, self.now)
+        if not self._announcing:
+            self.engine.start_membership_change(reason, self.now)
 
     def hurry(self) -> None:
-        self.engine.release_token(self.now)
+        if not self._announcing:
+            self.engine.release_token(self.now)
 
     def store_lease(self, lease: int) -> None:
         self._out.append(StoreLease(lease))
@@ -326,8 +331,12 @@ class Core:
     # ------------------------------------------------------------ details
 
     def _commit_entry(self, recovered: Sequence[Configuration] = (), stored: Sequence[PendingView] = ()) -> bytes:
-        record = self.engine.record
-        return compose(self.config, record, self.node_list, self._member_flags(), self.services, recovered, stored)
+        record, flags = self.engine.record, self._member_flags()
+        self._announcing = True
+        try:
+            return compose(self.config, record, self.node_list, flags, self.services, recovered, stored)
+        finally:
+            self._announcing = False
 
     def _member_flags(self) -> MemberFlags:
         """What this node adds to its votes: that it waits for all nodes, and what an operator has decided."""

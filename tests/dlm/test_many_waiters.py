@@ -1,0 +1,168 @@
+"""Events that concern many waiting requests take many short turns, and end as one long turn would."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+import pytest
+
+from dlm.modes import EX, PR
+from dlm.node.service import DlmService
+from dlm.table.budget import ITEM_COST, UNLIMITED
+from dlm.testing.workload import lock_plugins
+from tests.dlm.bus import LEASE, MS
+from tests.dlm.test_many_locks import Crowded
+from vsync.testing import draw, run
+
+
+class Queued(Crowded):
+    """Node 1 waits for locks of node 2. Node 3 does each event in one step, as former releases do."""
+
+    def __init__(self, count: int, names: int = 0, portion: int = 16 * ITEM_COST) -> None:
+        super().__init__(0)
+        self.waiting = []
+        for number in range(names or count):
+            self.lock(2, b"%d" % number, EX, space="s")
+        self.run()
+        for number in range(count):
+            self.waiting.append(self.lock(1, b"%d" % (number % (names or count)), PR, space="s")[0])
+        self.run()
+        self[1].service.replica.backlog.portion = portion
+        self[3].service.replica.backlog.portion = UNLIMITED
+
+    def deliver(self, *nodes: int, count: int = 32) -> None:
+        """A ring brings a limited number of messages between two tokens."""
+        super().deliver(*nodes, count=count)
+
+    def watch(self) -> None:
+        service = self[1].service
+        for name in ("request", "fire", "deliver", "view", "token", "announce"):
+            setattr(service, name, partial(self.returning, getattr(service, name)))
+
+    def returning(self, function: Any, *args: Any) -> Any:
+        results = []
+        self.turn(lambda: results.append(function(*args)))
+        return results[0]
+
+    def views(self, *views: list[int]) -> None:
+        for members in views:
+            self.view(members)
+            self.run()
+
+    def all_granted(self) -> None:
+        self.advance(LEASE + 100 * MS)
+        assert all(map(self.granted, self.waiting))
+
+
+def holder_dies(bus: Queued) -> None:
+    bus.kill(2)
+    bus.views([1, 3])
+    assert not any(map(bus.result, bus.waiting))
+    bus.all_granted()
+
+
+def holder_leaves(bus: Queued) -> None:
+    bus[2].service.leaving(bus.now)
+    bus.all_granted()
+
+
+def quorum_returns(bus: Queued) -> None:
+    bus.views([1], [2], [3], [1, 2, 3])
+    assert not any(map(bus.result, bus.waiting))
+
+
+def eviction(bus: Queued) -> None:
+    bus.views([1], [2, 3], [1, 2, 3])
+    bus.advance(LEASE)
+    assert len(bus[3].table.waits.queued) == len(bus.waiting)
+    assert not any(map(bus.result, bus.waiting))
+
+
+def forced_release(bus: Queued) -> None:
+    assert bus.ask(2, "space_release", force=2) == {}
+    assert set(map(bus.result, bus.waiting)) == {"no_space"}
+
+
+def space_close(bus: Queued) -> None:
+    assert bus.ask(1, "space_close") == {}
+    assert set(map(bus.result, bus.waiting)) == {"canceled"}
+
+
+EVENTS = holder_dies, holder_leaves, quorum_returns, eviction, forced_release, space_close
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("event", EVENTS)
+def test_no_turn_grows_with_the_waiting_requests(event: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dlm.table.budget.TURN_BUDGET", 8 * ITEM_COST)
+    monkeypatch.setattr("dlm.table.checksum.NAMES", 8)
+    few, many = Queued(150), Queued(600)
+    for bus in few, many:
+        bus.watch()
+        event(bus)
+        bus.check_at_rest()
+        assert bus[1].table.history.rolling.value == bus[3].table.history.rolling.value
+    assert sum(many.turns) < 5 * sum(few.turns)
+    assert max(many.turns) < 1.5 * max(few.turns)
+
+
+@pytest.fixture
+def busy() -> Queued:
+    """Node 1 is in the middle of a view change."""
+    bus = Queued(60)
+    bus.kill(2)
+    bus.view([1, 3])
+    assert bus[1].service.replica.backlog.busy
+    return bus
+
+
+def test_inputs_wait_in_their_order_while_the_lease_is_renewed(busy: Queued) -> None:
+    first, second = (busy.lock(node)[0] for node in (3, 1))
+    busy.lock(1, b"other", session=2)
+    busy.close(1, 2)
+    busy.sequence()
+    busy.deliver()
+    busy.now += 2 * LEASE
+    busy.tokens()
+    assert busy[1].service.status()["cleaning"]
+    assert busy[1].service.lease(1)[1] > busy.now
+    busy.all_granted()
+    assert busy.granted(first)
+    assert busy.result(second) is None
+    assert not busy[1].table.own_locks(b"\0other")
+    busy.check_at_rest()
+
+
+def test_the_next_view_finds_all_done(busy: Queued) -> None:
+    busy.lock(3)
+    busy.sequence()
+    busy.deliver()
+    busy.views([1], [3], [1, 3])
+    busy.all_granted()
+    busy.check_at_rest()
+
+
+def test_holders_hear_of_a_forced_release_at_its_delivery(busy: Queued) -> None:
+    busy.call(3, "space_release", space="s", force=2)
+    busy.sequence()
+    busy.deliver()
+    assert (1, "space_lost", {"space": "s", "reason": "released"}) in busy[1].pushes
+
+
+def slow_down(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A portion is one step, and takes so much virtual time that messages, requests and views come in between."""
+    due = DlmService.next_deadline
+    monkeypatch.setattr("dlm.replication.backlog.PORTION", 1)
+    monkeypatch.setattr(
+        DlmService,
+        "next_deadline",
+        lambda self: (self.replica.now // MS + 1) * MS if self.replica.backlog.busy else due(self),
+    )
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(1, 6))
+def test_all_rules_hold_with_the_smallest_portions(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    slow_down(monkeypatch)
+    assert run(draw(seed, 3, 1_000_000), lock_plugins(seed)).violation is None
