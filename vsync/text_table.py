@@ -1,4 +1,4 @@
-"""Lines and tables for people: plain columns that read well in a log, drawn by rich on a terminal.
+"""Lines and tables for people: plain columns, which are whole in a pipe and fit the width of a terminal.
 
 What is printed here is one line of text, whatever users have put into it (``vsync.text``).
 """
@@ -6,13 +6,19 @@ What is printed here is one line of text, whatever users have put into it (``vsy
 from __future__ import annotations
 
 import io
+import os
+import shutil
 import sys
+import textwrap
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
+from vsync.table_layout import Column, fit, lines, split
 from vsync.text import one_line
 
-__all__ = ["any_text", "plain", "say", "show"]
+__all__ = ["any_text", "plain", "say", "show", "show_all"]
+
+_DIGITS = 20  #: of a fence; a longer row of digits is a name
 
 
 @contextmanager
@@ -44,34 +50,71 @@ def say(line: str, err: bool = False) -> None:
     click.echo(one_line(line), err=err)
 
 
-def show(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
-    """Print a table to stdout."""
-    cells = [[_text(c) for c in row] for row in rows]
-    if not sys.stdout.isatty():
-        print(plain(columns, cells))
-        return
-    from rich import box
-    from rich.console import Console
-    from rich.table import Table
-    from rich.text import Text
+def show(
+    columns: Sequence[str],
+    rows: Sequence[Sequence[object]],
+    *,
+    spare: Sequence[str] = (),
+    wrap: Sequence[str] = (),
+    numbers_right: bool = True,
+) -> None:
+    """Print a table to stdout. A pipe or a file gets all of it, whatever the terminal is.
 
-    table = Table(box=box.SIMPLE_HEAD, pad_edge=False)
-    for index, column in enumerate(columns):
-        table.add_column(column, justify="right" if _numeric(cells, index) else "left", overflow="fold")
-    for row in cells:
-        table.add_row(*(Text(c) for c in row))  # Text: a name may contain what rich takes for markup
-    Console().print(table)
+    A terminal gets what fits, and a line that says what is missing. The ``spare`` columns are left out first, in
+    their order. Long text is cut, but in the ``wrap`` columns it goes on in the next line.
+    """
+    whole = _columns(columns, [[_text(cell) for cell in row] for row in rows], wrap, numbers_right)
+    if not sys.stdout.isatty():
+        print("\n".join(lines(whole)))
+        return
+    width = shutil.get_terminal_size().columns
+    kept = fit(whole, width, spare)
+    _print_on_terminal(kept)
+    for line in textwrap.wrap(_missing(whole, kept), width):
+        print(line)
+
+
+def show_all(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
+    """Print a table that is costly to make again. Columns for which a terminal has no room follow below."""
+    whole = _columns(columns, [[_text(cell) for cell in row] for row in rows], columns, True)
+    if not sys.stdout.isatty():
+        print("\n".join(lines(whole)))
+        return
+    for number, part in enumerate(split(whole, shutil.get_terminal_size().columns)):
+        if number:
+            print()
+        _print_on_terminal(part)
+
+
+def _print_on_terminal(columns: Sequence[Column]) -> None:
+    titles, *rest = lines(columns)
+    if not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb":
+        titles = f"\x1b[1m{titles}\x1b[0m"
+    print("\n".join([titles, *rest]))
 
 
 def plain(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
-    """The table as lines of ASCII, columns two blanks apart."""
-    widths = [max(len(line[i]) for line in [columns, *rows]) for i in range(len(columns))]
-    right = [_numeric(rows, i) for i in range(len(columns))]
-    lines = []
-    for line in [columns, *rows]:
-        padded = (c.rjust(w) if r else c.ljust(w) for c, w, r in zip(line, widths, right, strict=True))
-        lines.append("  ".join(padded).rstrip())
-    return "\n".join(lines)
+    """The whole table, columns two blanks apart."""
+    return "\n".join(lines(_columns(columns, rows, (), True)))
+
+
+def _columns(
+    titles: Sequence[str], rows: Sequence[Sequence[str]], wrap: Sequence[str], right: bool
+) -> list[Column]:
+    found = []
+    for cells in zip(titles, *rows, strict=True):
+        numeric = bool(rows) and all(map(_is_number, cells[1:]))
+        found.append(Column(cells, numeric, right=numeric and right, wraps=cells[0] in wrap))
+    return found
+
+
+def _missing(whole: Sequence[Column], kept: Sequence[Column]) -> str:
+    losses = {
+        "Left out": [each.cells[0] for each in whole if each not in kept],
+        "Cut": [each.cells[0] for each in kept if each.width < each.needed and not each.wraps],
+    }
+    said = "".join(f"{how}: {', '.join(titles)}. " for how, titles in losses.items() if titles)
+    return said and f'({said}Add "| cat" to see all.)'
 
 
 def _text(value: object) -> str:
@@ -82,5 +125,5 @@ def _text(value: object) -> str:
     return one_line(str(value))
 
 
-def _numeric(rows: Sequence[Sequence[str]], index: int) -> bool:
-    return bool(rows) and all(row[index].replace(".", "", 1).isdigit() or row[index] == "-" for row in rows)
+def _is_number(cell: str) -> bool:
+    return cell == "-" or (len(cell) <= _DIGITS and cell.replace(".", "", 1).isdigit())

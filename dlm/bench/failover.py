@@ -37,7 +37,7 @@ from vsync.clock import boot_us
 from vsync.errors import VsyncError
 from vsync.option_types import whole
 from vsync.testing.local_cluster import LocalCluster
-from vsync.text_table import show
+from vsync.text_table import show_all
 from vsync.timing import Timing
 
 __all__ = ["FIGURES", "Failover", "Figure", "main", "outage_rows", "outages"]
@@ -242,7 +242,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         print(json.dumps({**head, "figures": bench.to_json()}, indent=2))
         return 0
     heads = ("MS", "MEDIAN", "MAX", "N", "FLOOR", "FLOOR MAX", "TARGET")
-    show(heads, [_row(row) for row in bench.to_json().values()])
+    show_all(heads, [_row(row) for row in bench.to_json().values()])
     shown = f"{args.transport}, default timers, {where['cpus']} CPUs, Python {where['python']}"
     print(f"3 nodes, {shown}; lease {LEASE_MS:g} ms")
     return 0

@@ -37,7 +37,7 @@ from vsync.clock import boot_us
 from vsync.errors import VsyncError
 from vsync.option_types import whole
 from vsync.testing.local_cluster import LocalCluster
-from vsync.text_table import show
+from vsync.text_table import show_all
 from vsync.timing import Timing
 
 __all__ = ["FIGURES", "Figure", "Scale", "main", "recovery", "recovery_rows"]
@@ -236,7 +236,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     if args.json:
         print(json.dumps({"v": 1, "bench": "scale", **where, "figures": bench.to_json()}, indent=2))
         return 0
-    show(("", "MEDIAN", "MAX", "N", "FLOOR", "TIMES", "TARGET"), [_row(row) for row in bench.to_json().values()])
+    show_all(
+        ("", "MEDIAN", "MAX", "N", "FLOOR", "TIMES", "TARGET"), [_row(row) for row in bench.to_json().values()]
+    )
     lease = Timing().lease / 1000
     print(f"3 nodes, default timers, {where['cpus']} CPUs, Python {where['python']}; lease {lease:g} ms")
     return 0

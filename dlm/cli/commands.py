@@ -1,4 +1,4 @@
-"""The group of ``dlm`` commands, and ``dlm ls`` and ``dlm show``.
+"""The group of ``dlm`` commands, and ``dlm show``.
 
 Exit codes of all commands: 0; 1 error, or nothing found; 2 usage; 3 the node is not in the primary component;
 4 no daemon.
@@ -17,7 +17,8 @@ from dlm.cli.bench import bench
 from dlm.cli.failures import failures, fence_ack, fence_check, fences, recovered
 from dlm.cli.history import history
 from dlm.cli.locked_command import UNREACHABLE
-from dlm.cli.output import in_space, json_option, print_json, print_lock, print_locks
+from dlm.cli.ls import ls
+from dlm.cli.output import fresh_option, in_space, json_option, print_json, print_lock
 from dlm.cli.record import record, replay
 from dlm.cli.space import space
 from vsync.text_table import any_text, say
@@ -25,10 +26,6 @@ from vsync.text_table import any_text, say
 __all__ = ["main"]
 
 NO_QUORUM = 3
-
-fresh_option = click.option(
-    "--fresh", is_flag=True, help="Include all that was granted before; exit code 3 without a majority."
-)
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -71,31 +68,9 @@ def program(context: click.Context, url: str | None) -> None:
 
 
 for _command in (
-    bench, space, history, failures, recovered, fences, fence_ack, fence_check, record, replay,
+    ls, bench, space, history, failures, recovered, fences, fence_ack, fence_check, record, replay,
 ):  # fmt: skip
     program.add_command(_command)
-
-
-@program.command("ls")
-@click.argument("prefix", default="")
-@click.option("--limit", type=click.IntRange(1, 10**9), metavar="N", help="Only the first N names; default: all.")
-@in_space
-@fresh_option
-@json_option
-@click.pass_obj
-def ls(url: str | None, prefix: str, limit: int | None, space_name: str, fresh: bool, as_json: bool) -> None:
-    """List the names that have locks and begin with PREFIX."""
-    with dlm.connect(url, space=space_name, create=False) as locks:
-        rows, waiting = locks.ls(prefix, limit and limit + 1, fresh=fresh), locks.waiting()
-    rows, more = rows[:limit], limit is not None and len(rows) > limit
-    if more:
-        say(f"dlm: there are more names than these {limit}; without --limit all are listed", err=True)
-    if as_json:
-        print_json(locks=[row.to_json() for row in rows], waiting=[each.to_json() for each in waiting])
-    else:
-        print_locks(rows)
-        for line in (line for each in waiting for line in each.lines()):
-            say(line)
 
 
 @program.command("show")

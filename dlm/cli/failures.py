@@ -69,7 +69,7 @@ def fences(url: str | None, as_json: bool) -> None:
         print_json(fences=rows)
     else:
         columns = ("NODE", "ID", "SINCE", "ACTOR", "STATE", "FAILED", "EXIT", "SAID")
-        print_table(columns, [_fence_cells(row) for row in rows])
+        print_table(columns, [_fence_cells(row) for row in rows], wrap=("SAID",))
 
 
 @click.command("fence-ack")

@@ -23,9 +23,7 @@ COLUMNS = ("POSITION", "AGO", "EVENT", "NODE", "PID", "PROGRAM", "MODE", "FENCE"
 @click.option("--limit", "-n", type=click.IntRange(1, 1000), default=100, show_default=True, help="Most events.")
 @json_option
 @click.pass_obj
-def history(
-    url: str | None, name: str, space_name: str, position: int | None, limit: int, as_json: bool
-) -> int:
+def history(url: str | None, name: str, space_name: str, position: int | None, limit: int, as_json: bool) -> int:
     """Show what happened to NAME, oldest event first.
 
     These are the events that this host's node remembers.
@@ -39,7 +37,7 @@ def history(
     if as_json:
         print_json(history=found.to_json())
     elif found.events:
-        print_table(COLUMNS, [cells(event) for event in found])
+        print_table(COLUMNS, [cells(event) for event in found], spare=("FENCE", "POSITION"), wrap=("REMARK",))
     else:
         say(f"dlm: nothing is known of {name!r} since position {found.since}", err=True)
     return 0 if found.events else 1

@@ -1,4 +1,4 @@
-"""What commands print: plain columns in pipes and logs, rich tables on a terminal, JSON for programs.
+"""What commands print: tables for people, JSON for programs.
 
 Each cell is one line of text, whatever users have put into it (``vsync.text``).
 """
@@ -6,8 +6,6 @@ Each cell is one line of text, whatever users have put into it (``vsync.text``).
 from __future__ import annotations
 
 import json
-import os
-import sys
 from collections.abc import Iterable, Sequence
 from typing import Any
 
@@ -15,15 +13,17 @@ import click
 
 import dlm
 from dlm.types.names import name_text
-from vsync.text import one_line
-from vsync.text_table import say
+from vsync.text_table import say, show
 
-__all__ = ["in_space", "json_option", "print_json", "print_lock", "print_locks", "print_table"]
+__all__ = ["fresh_option", "in_space", "json_option", "print_json", "print_lock", "print_locks", "print_table"]
 
 SCHEMA = 1  #: "v" in JSON
 LOCK_COLUMNS = ("RESOURCE", "MODE", "HOLDERS", "WAITERS", "FENCE", "VALUE", "STATE", "OWNER", "PROGRAMS")
 
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+fresh_option = click.option(
+    "--fresh", is_flag=True, help="Include all that was granted before; exit code 3 without a majority."
+)
 in_space = click.option(
     "--space", "space_name", default="default", metavar="SPACE", help="The lockspace; see dlm space ls."
 )
@@ -36,7 +36,7 @@ def print_json(**content: Any) -> None:
 
 def print_locks(rows: Iterable[dlm.LockInfo]) -> None:
     """Print the table of ``dlm ls``, one line for each name."""
-    print_table(LOCK_COLUMNS, [_lock_cells(row) for row in rows])
+    print_table(LOCK_COLUMNS, map(_lock_cells, rows), spare=("OWNER", "STATE", "VALUE", "FENCE"))
 
 
 def print_lock(info: dlm.LockInfo) -> None:
@@ -75,31 +75,15 @@ def _queue(queue: tuple[dlm.Holder, ...] | None) -> str:
     return " ".join(map(str, queue)) or "-"
 
 
-def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
-    """Print a table to standard output. The title line is printed even if there are no rows."""
-    lines = [[_text(cell) for cell in row] for row in rows]
-    if sys.stdout.isatty() and os.environ.get("TERM") != "dumb":
-        _print_rich(columns, lines)
-        return
-    widths = [max(map(len, cells)) for cells in zip(columns, *lines, strict=True)]
-    for cells in (columns, *lines):
-        line = "  ".join(cell.ljust(width) for cell, width in zip(cells, widths, strict=True))
-        print(line.rstrip())
+def print_table(
+    columns: Sequence[str], rows: Iterable[Sequence[object]], *, spare: Sequence[str] = (), wrap: Sequence[str] = ()
+) -> None:
+    """Print a table as ``vsync.text_table.show`` does. The title line is printed even if there are no rows."""
+    show(columns, [list(map(_text, row)) for row in rows], spare=spare, wrap=wrap, numbers_right=False)
 
 
 def _text(cell: object) -> str:
-    """Return a cell as one line of text: a mode by its name, and a dash for ``None`` and 0."""
+    """Return a cell as text: a mode by its name, and a dash for ``None`` and 0."""
     if isinstance(cell, dlm.Mode):
         return cell.name
-    return "-" if cell is None or cell == 0 else one_line(str(cell))
-
-
-def _print_rich(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-    from rich.console import Console
-    from rich.table import Table
-    from rich.text import Text
-
-    table = Table(*columns, box=None, header_style="bold", pad_edge=False)
-    for cells in rows:
-        table.add_row(*(Text(cell) for cell in cells))
-    Console().print(table)  # honours NO_COLOR
+    return "-" if cell is None or cell == 0 else str(cell)

@@ -141,7 +141,8 @@ def replay(file: Path, until: int | None, name: str | None, space_name: str, sta
         began = run.head["now"]
         found = [LockEvent.from_row({**plain(event), "at_us": began}, event.at) for event in events]
         columns = ("RESOURCE", *("TIME" if title == "AGO" else title for title in EVENT_COLUMNS))
-        print_table(columns, [(name_text(event.name), *cells(event)) for event in found])
+        table = [(name_text(event.name), *cells(event)) for event in found]
+        print_table(columns, table, spare=("FENCE", "PROGRAM", "TIME"), wrap=("REMARK",))
     for problem in run.problems:
         say(f"dlm: {file}: {problem}", err=True)
     if torn:

@@ -70,7 +70,7 @@ def ls(url: str | None, as_json: bool) -> None:
     if as_json:
         print_json(spaces=[one.to_json() for one in found])
     else:
-        print_table(COLUMNS, [_cells(one) for one in found])
+        print_table(COLUMNS, [_cells(one) for one in found], spare=("VALUE",), wrap=("OPTIONS",))
 
 
 @space.command("create")

@@ -10,10 +10,12 @@ from dlm import arguments
 from dlm.node import wait_reasons as waiting
 from dlm.node import why
 from dlm.node.lockspace_visibility import history_begins
+from dlm.node.longest_waits import waits
 from dlm.node.node import LockNode
 from dlm.node.notices import notices
 from dlm.node.orphan_permissions import administers
 from dlm.node.questions import Question
+from dlm.node.selection import Selection
 from dlm.table import past
 from dlm.table.directory import Placement
 from dlm.table.messages import key_of
@@ -52,6 +54,9 @@ def status(service: LockNode) -> dict[str, Any]:
         "diverged": service.replica.checker.found,
         "deadlock_searches": table.waits.searches,
         "deadlocks": table.waits.found,
+        "grants": service.replies.grants,
+        "refusals": dict(service.replies.refusals),
+        **service.waiters.status(service.replica.now),
         "lost": service.replies.lost,
         "deferred": len(service.replies.deferred),
         "waiting": waiting.records(service),
@@ -65,7 +70,11 @@ def status(service: LockNode) -> dict[str, Any]:
 def _ls(service: LockNode, session: int, rid: int, args: Args, fresh: bool = False) -> None:
     space, limit = service.lockspaces.seen(session, args), arguments.number(args, "limit", 0, 1000)
     prefix, after = key_of(space, arguments.prefix(args)), key_of(space, arguments.prefix(args, "after"))
-    service.questions.ls(Question(session, rid, space, fresh), prefix, after, limit)
+    service.questions.ls(Question(session, rid, space, fresh, Selection.read(args)), prefix, after, limit)
+
+
+def _find(service: LockNode, session: int, rid: int, args: Args) -> None:
+    _ls(service, session, rid, args, bool(args.get("fresh")))
 
 
 def _show(service: LockNode, session: int, rid: int, args: Args, fresh: bool = False) -> None:
@@ -147,6 +156,8 @@ VERBS: dict[str, Callable[[LockNode, int, int, Args], None]] = {
     "show": _show,
     "ls_fresh": partial(_ls, fresh=True),  # verbs of their own: an older daemon would pass over an argument
     "show_fresh": partial(_show, fresh=True),
+    "find": _find,
+    "waits": waits,
     "history": _history,
     "held_at": _held_at,
     "why": _why,

@@ -25,6 +25,7 @@ from dlm.node.purges import Purges
 from dlm.node.questions import Questions
 from dlm.node.recording import Recorders
 from dlm.node.replies import Replies
+from dlm.node.waiters import Waiters
 from dlm.replication.catch_up import MissedMessages
 from dlm.replication.lease import Lease
 from dlm.replication.replica import Replica, State
@@ -103,6 +104,7 @@ class LockNode:
         self.recovery = FailureRecovery(self.replica)
         self.fencing = Fencing(self.replica, self.agents)
         self.recorders = Recorders(self.replica, self.sessions)
+        self.waiters = Waiters(self.replica, self.owned)
         answers = Answers(self.replica, self.idle)
         self.questions = Questions(self.replica, self.lockspaces, answers)
 

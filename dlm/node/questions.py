@@ -23,6 +23,7 @@ from dlm.node.answers import Answer, Answers
 from dlm.node.idle_locks import Uses
 from dlm.node.listing import Row
 from dlm.node.lockspaces import LockspaceAccess
+from dlm.node.selection import EVERYTHING, Selection
 from dlm.replication.lease import ASIDE
 from dlm.replication.replica import Replica, State
 from dlm.table.directory import Placement
@@ -43,12 +44,13 @@ SLACK_US = 100_000  #: how wrong the difference between two clocks may be before
 
 @dataclass(slots=True, eq=False)
 class Question:
-    """One request ``ls`` or ``show``."""
+    """One request ``ls``, ``show`` or the like."""
 
     session: int
     rid: int
     space: str
     fresh: bool
+    selection: Selection = EVERYTHING
     began: int = 0
     steps: Iterator[int] = field(init=False)
     due: int = 0  #: when it goes on at the latest
@@ -72,14 +74,14 @@ class Questions:
         self.unsent: deque[tuple[bytes, bool]] = deque()  #: what a full send queue has refused; in safe order?
         self._queued: dict[int, deque[Question]] = {}  #: those that have not begun, by session
         self._ticket = 0
-        self._others: set[int] = set()  #: members that answer questions
+        self.others: set[int] = set()  #: members that answer questions
         self._offsets: dict[int, int] = {}  #: this node's clock minus that of another node
 
     # -- requests
 
     def show(self, question: Question, key: bytes) -> None:
         """Reply with the row of one name."""
-        self._add(question, self._show(question, key))
+        self.add(question, self._show(question, key))
 
     def show_local(self, question: Question, key: bytes) -> None:
         """Reply at once with what this node knows of a name."""
@@ -88,7 +90,7 @@ class Questions:
 
     def ls(self, question: Question, prefix: bytes, after: bytes, limit: int) -> None:
         """Reply with the first rows after ``after``. Only an empty reply says that there are no more."""
-        self._add(question, self._ls(question, prefix, after, limit))
+        self.add(question, self._ls(question, prefix, after, limit))
 
     def close(self, session: int) -> None:
         """A client has gone."""
@@ -98,15 +100,15 @@ class Questions:
     # -- the steps of a question
 
     def _show(self, question: Question, key: bytes) -> Iterator[int]:
-        yield from self._catch_up(question)
-        rows = yield from self._rows(question, [key])
+        yield from self.catch_up(question)
+        rows = yield from self.rows(question, [key])
         self._reply(question, rows[0] if rows else None)
 
     def _ls(self, question: Question, prefix: bytes, after: bytes, limit: int) -> Iterator[int]:
-        yield from self._catch_up(question)
+        yield from self.catch_up(question)
         while True:
             keys = self._replica.table.keys.page(prefix, after, PAGE_NAMES)
-            page = yield from self._page(question, keys, limit)
+            page = yield from self._page(question, question.selection.candidates(self._replica.table, keys), limit)
             if page or not limit or len(keys) < PAGE_NAMES:
                 break
             after = keys[-1]
@@ -119,14 +121,15 @@ class Questions:
         for start in range(0, len(keys), BATCH):
             if start:
                 yield self._replica.now  # the token and other clients have their turn
-            for row in (yield from self._rows(question, keys[start : start + BATCH])):
+            rows = yield from self.rows(question, keys[start : start + BATCH])
+            for row in filter(question.selection.has_row, rows):
                 size += listing.size(row)
                 if len(page) == limit or (page and size > PAGE_BYTES):
                     return page
                 page.append(row)
         return page
 
-    def _catch_up(self, question: Question) -> Iterator[int]:
+    def catch_up(self, question: Question) -> Iterator[int]:
         """For a fresh question: wait until the table has all that was granted before."""
         while question.fresh:
             yield from self._until_current(question)
@@ -142,13 +145,13 @@ class Questions:
                 raise BadArgument("this node is not in a primary view: it has no fresh answer", code="no_quorum")
             yield self._pause(question)
 
-    def _rows(self, question: Question, keys: Sequence[bytes]) -> Generator[int, None, list[Row]]:
-        """Return the rows of those names that have locks."""
+    def rows(self, question: Question, keys: Sequence[bytes], end: int = 0) -> Generator[int, None, list[Row]]:
+        """Return the rows of those names that have locks. Other nodes are not waited for beyond ``end``."""
         replica, rows = self._replica, question.rows
         rows.clear()
         question.heard.clear()
         question.uses.clear()
-        end = replica.now + PATIENCE_US
+        end = end or replica.now + PATIENCE_US
         while len(rows) < len(keys):
             if question.fresh:
                 yield from self._until_current(question)
@@ -182,7 +185,7 @@ class Questions:
         else:
             unsure = (one for one in resource.locks.values() if not one.dated or one.cached)
             nodes = {lock.key[0] for lock in unsure if (key, lock.key[0]) not in question.heard}
-        nodes &= self._others
+        nodes &= self.others
         if not nodes:
             question.rows[key] = self._answers.row(key, entry, resource, question.uses)
         return sorted(nodes)
@@ -199,7 +202,8 @@ class Questions:
 
     # -- taking turns
 
-    def _add(self, question: Question, steps: Iterator[int]) -> None:
+    def add(self, question: Question, steps: Iterator[int]) -> None:
+        """Begin a question. Its ``steps`` reply, or raise ``BadArgument``."""
         question.began, question.steps = self._replica.now, steps
         if sum(each.session == question.session for each in self.waiting.values()) < AT_ONCE:
             self._step(question)
@@ -233,8 +237,8 @@ class Questions:
 
     def entered(self, view: View) -> None:
         """A regular view: ask again. A member that reports no lease is of release 78ab309, and would not answer."""
-        self._others = {node for node, entry in view.entries.items() if ASIDE in entry.announcements}
-        self._others.discard(self._replica.me)
+        self.others = {node for node, entry in view.entries.items() if ASIDE in entry.announcements}
+        self.others.discard(self._replica.me)
         self.unsent.clear()
         for question in self.waiting.values():
             question.due = self._replica.now

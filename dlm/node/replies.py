@@ -45,6 +45,8 @@ class Replies:
         self.callbacks = BlockingCallbacks(replica.host)
         self.deferred = DeferredReplies()
         self.lost = 0  #: locks that have ended although their clients did not release them
+        self.grants = 0  #: of which clients were told
+        self.refusals = dict.fromkeys(("again", "timeout", "deadlock", "canceled", "other"), 0)  #: by code
         self._suspended = False  #: clients have heard so, and not yet that it is over
 
     # -- outcomes --------------------------------------------------------------------------------------------
@@ -141,6 +143,7 @@ class Replies:
         if effect.cycle:
             more["cycle"] = self._cycle(handle.session, effect.cycle)
         code = effect.code or "canceled"
+        self.refusals[code if code in self.refusals else "other"] += 1
         self._host.refuse(handle.session, request.rid, code, _TEXTS.get(code, code), **more)
         if effect.what is What.CANCELED or handle.mode == NONE:  # the cancel's own outcome finds no handle any more
             self.answer_cancel(handle, code == "canceled")
@@ -184,6 +187,7 @@ class Replies:
         The handle is valid in this lease generation only, whatever the client finds in its page by now.
         """
         handle.mode, handle.fence = effect.mode, effect.fence
+        self.grants += 1
         reply: dict[str, Any] = {
             "fence": effect.fence,
             "mode": effect.mode,
@@ -201,6 +205,7 @@ class Replies:
         """Refuse the request of a handle, if there is one. The caller sees to the lock."""
         request, handle.request, handle.outcome = handle.request, None, None
         if request is not None:
+            self.refusals[code if code in self.refusals else "other"] += bool(request.rid)  # once for a multi-lock
             self._host.refuse(handle.session, request.rid, code, text or _TEXTS[code])
         return request is not None
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -19,7 +20,8 @@ from dlm.types.names import name_bytes
 from dlm.types.why import Why, Withheld
 
 __all__ = [
-    "LS_LIMIT", "contenders", "held_at", "history", "holders", "locked", "ls", "show", "snapshot", "waiting", "why",
+    "LS_LIMIT", "contenders", "find", "held_at", "history", "holders", "locked", "ls", "show", "snapshot",
+    "waiting", "waits", "why",
 ]  # fmt: skip
 
 LS_LIMIT = 10_000  #: names
@@ -52,33 +54,45 @@ async def ls(
     The list ends after ``limit`` names; ``None`` is no limit. If the default limit leaves names out, a warning is
     logged. The list does not show one moment: locks may change while it is made.
     """
-    found = await _first(self, prefix, LS_LIMIT if limit is None else limit, fresh)
-    part = found
-    while limit is None and len(part) == LS_LIMIT:
-        part = await _first(self, prefix, LS_LIMIT, fresh, found[-1].name)
-        found += part
-    if len(found) == limit == LS_LIMIT and await _first(self, prefix, 1, fresh, found[-1].name):
+    if limit != LS_LIMIT:
+        return await find(self, prefix, limit, fresh, {})
+    found = await find(self, prefix, LS_LIMIT + 1, fresh, {})
+    if len(found) > LS_LIMIT:
         _log.warning("ls() has left out all but the first %d names; ls(limit=None) returns all", limit)
-    return found
+    return found[:limit]
 
 
-async def _first(
-    self: LockClient[Any], prefix: str | bytes, limit: int, fresh: bool, after: bytes = b""
+async def find(
+    self: LockClient[Any], prefix: str | bytes, limit: int | None, fresh: bool, whose: Mapping[str, int]
 ) -> list[LockInfo]:
+    """Return what ``ls`` returns. With ``node`` or ``pid`` in ``whose``: only names where that one has a lock."""
     found: list[LockInfo] = []
-    args = {"prefix": name_bytes(prefix), "limit": limit, **({"after": after} if after else {})}
-    while len(found) < limit:  # a long list comes in several replies
+    after = b""
+    verb = "find" if whose else "ls_fresh" if fresh else "ls"
+    args: dict[str, Any] = {"prefix": name_bytes(prefix), **({**whose, "fresh": fresh} if whose else {})}
+    while limit is None or len(found) < limit:  # a long list comes in several replies
         try:
-            rows = await self.call("ls_fresh" if fresh else "ls", args)
+            rows = await self.call(verb, {**args, "limit": LS_LIMIT if limit is None else limit - len(found)})
         except NotSupported:
-            raise NotSupported("this host's daemon has no fresh lists: upgrade it", code="not_supported") from None
+            raise _too_old("lists by node or process" if whose else "fresh lists") from None
         page = {info.name: info for info in map(LockInfo.from_row, rows) if info.name > after}
         if not page:
             break
         found += [info for name in sorted(page) if (info := await _completed(self, page[name], fresh))]
-        after = max(page)
-        args = {**args, "after": after, "limit": limit - len(found)}
+        after = args["after"] = max(page)
     return found
+
+
+async def waits(self: LockClient[Any], args: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the node's reply to ``waits``; docs/ipc.md has the arguments."""
+    try:
+        return dict(await self.call("waits", args))
+    except NotSupported:
+        raise _too_old("list of waits") from None
+
+
+def _too_old(what: str) -> NotSupported:
+    return NotSupported(f"this host's daemon has no {what}: upgrade it", code="not_supported")
 
 
 async def _completed(self: LockClient[Any], info: LockInfo, fresh: bool) -> LockInfo | None:

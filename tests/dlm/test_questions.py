@@ -39,7 +39,7 @@ def answer(bus: Bus, rid: int) -> Any:
     raise AssertionError("no reply")
 
 
-def ask(bus: Bus, node: int, verb: str = "show", **args: Any) -> Any:
+def ask(bus: Bus, node: int, /, verb: str = "show", **args: Any) -> Any:
     return answer(bus, bus.call(node, verb, **{"name": b"R", **args}))
 
 

@@ -41,6 +41,7 @@ REQUESTS = [
     ("dlm", "lock_all", {"h": 5, "locks": [[b"a", 3], [b"d", 5]], **_WHOSE}),
     ("dlm", "convert", {"h": 1, "mode": 5, "value": b"", "timeout_us": 1000, "convdeadlk": True}),
     *(("dlm", verb, _LIST) for verb in ("ls", "ls_fresh")),
+    *(("dlm", verb, {**_LIST, "contains": b"a", "node": 1, "pid": 1, "fresh": True}) for verb in ("find", "waits")),
     *(("dlm", verb, {**_NAME, "local": False}) for verb in ("show", "show_fresh", "why")),
     *(("dlm", verb, {**_NAME, "limit": 5, "position": 3, "at": 3}) for verb in ("history", "held_at")),
     ("dlm", "in_use", {"h": 4}),

@@ -15,7 +15,7 @@ from statistics import median, quantiles
 
 from vsync.bench.ordering.ring_load import Measurement, Nodes
 from vsync.option_types import duration, whole
-from vsync.text_table import show
+from vsync.text_table import show_all
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig
 
@@ -47,7 +47,7 @@ def main(argv: Sequence[str] | None = None) -> int:
                     for senders in SENDERS:
                         loading = (size, senders, windows[window])
                         rows += _rows(loading, [_turn(nodes, n, loading, args.seconds) for n in range(args.turns)])
-        show((f"{name.upper()}, {args.turns} TURNS; PACKETS BEHIND THE TOKEN:", *SETTINGS), rows)
+        show_all((f"{name.upper()}, {args.turns} TURNS; PACKETS BEHIND THE TOKEN:", *SETTINGS), rows)
         print(flush=True)
     return 0
 

@@ -21,7 +21,7 @@ from vsync.bench.report.options import Options, Tell
 from vsync.bench.report.rows import Row, machine, print_rows, row_text, to_json
 from vsync.errors import VsyncError
 from vsync.testing import network_namespaces as netns
-from vsync.text_table import show
+from vsync.text_table import show_all
 from vsync.transport.config import TRANSPORTS
 
 __all__ = ["report", "view_change"]
@@ -133,10 +133,10 @@ def _print(measured: Sequence[Measured], rounds: int, absent: Mapping[str, str],
         return
     columns = [m.subject for m in measured]
     rows = [(text, *(_ms(m.median(fault)) for m in measured)) for fault, text in (FAULTS | CABLE_FAULTS).items()]
-    show((f"MEDIAN OF {rounds}, MS", *columns), rows)
+    show_all((f"MEDIAN OF {rounds}, MS", *columns), rows)
     print()
     cuts = [summary(m.link_cuts) if m.link_cuts else {} for m in measured]
-    show(
+    show_all(
         (f"ONE OF TWO LINKS CUT, {rounds} TIMES", *columns),
         [(text, *(_cell(cut.get(key)) for cut in cuts)) for key, text in LINK_ROWS.items()],
     )

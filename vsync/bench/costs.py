@@ -19,7 +19,7 @@ from vsync.clock import boot_us
 from vsync.errors import VsyncError
 from vsync.option_types import duration, whole
 from vsync.testing.local_cluster import LocalCluster, free_ports
-from vsync.text_table import show
+from vsync.text_table import show_all
 from vsync.transport import Transport
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TRANSPORTS, TransportConfig, open_transport
@@ -46,7 +46,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         for key in (None, ClusterKey.generate()):
             cells = (frame_us(TransportConfig(kind, key), size, args.batches) for size in SIZES)
             rows.append((kind + ", key" * (key is not None), *(f"{send:.1f}, {get:.1f}" for send, get in cells)))
-    show(("µs A FRAME: SEND, RECEIVE", *(f"{size} bytes" for size in SIZES)), rows)
+    show_all(("µs A FRAME: SEND, RECEIVE", *(f"{size} bytes" for size in SIZES)), rows)
     if args.idle_seconds:
         idle = [
             (f"{kind}, {links} link{'s' * (links > 1)}", f"{idle_percent(kind, links, args.idle_seconds):.2f}")
@@ -54,7 +54,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             for links in (1, 2)
         ]
         print()
-        show(("IDLE RING OF THREE, WITH A KEY", "% OF A CPU, A NODE"), idle)
+        show_all(("IDLE RING OF THREE, WITH A KEY", "% OF A CPU, A NODE"), idle)
     return 0
 
 

@@ -28,7 +28,7 @@ PARTS: dict[str, Callable[[Bench], Iterator[LoadRow]]] = {
     "load-groups": many_groups,
     "load-members": many_members,
 }
-_LINE = "{:<40} {:>9} {:>9} {:>10} {:>12}  {}"
+_LINE = "{:<39} {:>7} {:>8} {:>10} {:>12}"
 
 
 def load(options: Options, as_json: bool, tell: Tell) -> int:
@@ -44,9 +44,11 @@ def load(options: Options, as_json: bool, tell: Tell) -> int:
         found = [{"what": what, **asdict(row)} for what, row in rows]
         print(json.dumps({"v": 1, "bench": LOAD, "transport": transport, **where, "rows": found}, indent=2))
         return 0
-    _print("WORK", "SIZE", "TIME, S", "PAUSE, MS", "VIEW CHANGES", "")
+    _print("WORK", "SIZE", "TIME, S", "PAUSE, MS", "VIEW CHANGES")
     for _, row in rows:
-        _print(row.case, row.size, f"{row.seconds:.2f}", f"{row.pause_ms:.0f}", row.view_changes, row.note)
+        _print(row.case, row.size, f"{row.seconds:.2f}", f"{row.pause_ms:.0f}", row.view_changes)
+        if row.note:
+            print(f"  {row.note}", flush=True)
     print(f"{transport}, default timers, {where['cpus']} CPUs, Python {where['python']}")
     return 0
 

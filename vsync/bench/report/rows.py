@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass, fields
 from statistics import median
 from typing import Any
 
-from vsync.text_table import show
+from vsync.text_table import show_all
 
 __all__ = [
     "Row", "Sample", "machine", "middle", "print_rows", "row_text", "rows_of", "sample", "sample_ms", "to_json",
@@ -157,7 +157,7 @@ def print_rows(rows: Sequence[Row], rounds: int, absent: Mapping[str, str], comp
     """Print a table of the columns that have a value in any row; times in µs."""
     cells = [[_cell(value) for value in asdict(row).values()] for row in rows]
     used = [at for at in range(len(COLUMNS)) if any(row[at] != "-" for row in cells)]
-    show([COLUMNS[at] for at in used], [[row[at] for at in used] for row in cells])
+    show_all([COLUMNS[at] for at in used], [[row[at] for at in used] for row in cells])
     where = machine()
     print(
         f"median of {rounds}; times in µs; {where['cpus']} CPUs, Python {where['python']} ({where['python_build']})"

@@ -1,0 +1,117 @@
+"""``dlm ls``: the names that have locks, or the requests that wait, in the whole cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import click
+from click.core import ParameterSource
+
+import dlm
+from dlm.cli.output import fresh_option, in_space, json_option, print_json, print_locks, print_table
+from dlm.session import inspection
+from dlm.session.flows import blocking
+from dlm.types.names import name_bytes, name_text
+from vsync.option_types import MAX_COUNT
+from vsync.text_table import say
+
+__all__ = ["ls"]
+
+WAIT_COLUMNS = ("RESOURCE", "SPACE", "WAITED", "ASKED", "NODE", "PID", "PROGRAM", "BLOCKED BY")
+
+Row = Mapping[str, Any]
+
+
+@click.command("ls")
+@click.argument("prefix", default="")
+@click.option("--waiting", is_flag=True, help="List the requests that wait instead, the longest wait first.")
+@click.option("--node", metavar="NODE", help="Only what this node holds or waits for; a name or an id.")
+@click.option("--pid", type=click.IntRange(1, MAX_COUNT), metavar="PID", help="The same for a process.")
+@click.option("--limit", type=click.IntRange(1, 10**9), metavar="N", help="Only the first N lines; default: all.")
+@in_space
+@fresh_option
+@json_option
+@click.pass_context
+def ls(
+    context: click.Context, prefix: str, waiting: bool, node: str | None, pid: int | None, limit: int | None,
+    space_name: str, fresh: bool, as_json: bool,
+) -> None:  # fmt: skip
+    """List the names that have locks and begin with PREFIX.
+
+    Every node lists the whole cluster. Without --space, --waiting looks into all lockspaces that you may open.
+    """
+    everywhere = waiting and context.get_parameter_source("space_name") is ParameterSource.DEFAULT
+    with dlm.connect(context.obj, space=space_name, create=False) as locks:
+        whose = {"node": _node_id(locks, node), "pid": pid or 0} if node is not None or pid else {}
+        if waiting:
+            args = {"prefix": name_bytes(prefix), "limit": limit or MAX_COUNT, "fresh": fresh, **whose}
+            answer = blocking(inspection.waits)(locks, {**args, "space": None if everywhere else space_name})
+            reasons = list(map(dlm.Withheld.from_row, answer["withheld"]))
+        else:
+            names = blocking(inspection.find)(locks, prefix, limit and limit + 1, fresh, whose)
+            reasons = locks.waiting()
+    if as_json:
+        found = _waits_json(answer) if waiting else {"locks": [info.to_json() for info in names[:limit]]}
+        print_json(**found, waiting=[each.to_json() for each in reasons])
+    else:
+        if waiting:
+            print_table(WAIT_COLUMNS, map(_wait_cells, answer["waits"]), spare=("ASKED", "PROGRAM"))
+        else:
+            print_locks(names[:limit])
+        for line in (line for each in reasons for line in each.lines()):
+            say(line)
+    if waiting:
+        _say_what_is_missing(answer)
+    elif limit is not None and len(names) > limit:
+        say(f"dlm: there are more names than these {limit}; without --limit all are listed", err=True)
+
+
+def _node_id(locks: dlm.Client, node: str | None) -> int:
+    """Return the id of the node with this name or id; 0 for ``None``."""
+    if node is None:
+        return 0
+    rows = locks.session.channel.call("node", "members", {})
+    ids: dict[str, int] = {str(row[key]): row["id"] for key in ("id", "name") for row in rows}
+    if node not in ids:
+        raise click.UsageError(f"there is no node {node!r}; there are {', '.join(row['name'] for row in rows)}")
+    return ids[node]
+
+
+def _say_what_is_missing(answer: Row) -> None:
+    if (shown := len(answer["waits"])) < answer["total"]:
+        say(f"dlm: these are the longest {shown} of {answer['total']} waits; dlm ls has all waiters", err=True)
+    if answer["hidden"]:
+        say(f"dlm: waits in lockspaces that you may not open: {answer['hidden']}; root sees all", err=True)
+
+
+def _wait_cells(row: Row) -> tuple[object, ...]:
+    blockers = [*map(_blocker, row["by"]), *([f"{row['others']} more"] if row["others"] else [])]
+    what = name_text(row["name"]), row["space"], _span(row["waited_us"] / 1e6), row["asked"]
+    return *what, row["node"], row["pid"], row["program"] or None, ", ".join(blockers) or None
+
+
+def _blocker(one: Row) -> str:
+    how = "ahead" if one["how"] == "ahead" else one["mode"] + "(orphan)" * one["orphan"]
+    return f"{one['node']}/{one['pid'] or one['session']}:{how} {one['program']}".rstrip()
+
+
+def _span(seconds: float) -> str:
+    """Return ``4.2s``, ``3m07s`` or ``26h03m``."""
+    minutes, rest = divmod(int(seconds), 60)
+    if minutes >= 60:
+        return f"{minutes // 60}h{minutes % 60:02}m"
+    return f"{minutes}m{rest:02}s" if minutes else f"{seconds:.1f}s"
+
+
+def _waits_json(answer: Row) -> dict[str, Any]:
+    """Return the waits with the keys and units of the other commands."""
+
+    def party(row: Row) -> dict[str, Any]:
+        return {"handle" if key == "h" else key: value for key, value in row.items() if key != "waited_us"}
+
+    def wait(row: Row) -> dict[str, Any]:
+        by = list(map(party, row["by"]))
+        return {**party(row), "name": name_text(row["name"]), "waited_s": row["waited_us"] / 1e6, "by": by}
+
+    return {"waits": list(map(wait, answer["waits"])), "total": answer["total"], "hidden": answer["hidden"]}
