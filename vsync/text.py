@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import shlex
 
-__all__ = ["one_line", "setting", "shell_words", "word"]
+__all__ = ["duration", "one_line", "setting", "shell_words", "word"]
 
 #: Python takes these for printable, and they look like nothing or like a blank.
 _UNSEEN = frozenset("\u034f\u115f\u1160\u17b4\u17b5\u2800\u3164\uffa0")
@@ -42,6 +42,15 @@ def shell_words(name: str, options: str = "") -> str:
         data = name.encode(errors="surrogateescape")
         quoted = "$'" + "".join(chr(c) if bytes([c]).isalnum() else f"\\{c:03o}" for c in data) + "'"
     return " ".join(filter(None, (options, "--", quoted) if name.startswith("-") else (quoted, options)))
+
+
+def duration(us: int) -> str:
+    """Return a time roughly: ``0.4 s``, ``3 s``, ``54 min``, ``5 h``, ``12 d``."""
+    seconds = us / 1_000_000
+    for unit, size in (("d", 86_400), ("h", 3600), ("min", 60)):
+        if seconds >= 2 * size:
+            return f"{seconds / size:.0f} {unit}"
+    return f"{seconds:.1f} s" if seconds < 2.95 else f"{seconds:.0f} s"
 
 
 def setting(value: object) -> str:

@@ -12,7 +12,7 @@ from dlm.node import why
 from dlm.node.lockspace_visibility import history_begins
 from dlm.node.longest_waits import waits
 from dlm.node.node import LockNode
-from dlm.node.notices import notices
+from dlm.node.notices import findings, notices
 from dlm.node.orphan_permissions import administers
 from dlm.node.questions import Question
 from dlm.node.selection import Selection
@@ -34,6 +34,7 @@ def status(service: LockNode) -> dict[str, Any]:
     return {
         "state": service.replica.state.value,
         "notice": ". ".join(notices(service).values()),
+        "findings": findings(service),
         "ring": str(table.ring),
         "applied": table.applied,
         "names": len(table.names),

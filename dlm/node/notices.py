@@ -17,9 +17,14 @@ from vsync.text import shell_words, word
 if TYPE_CHECKING:
     from dlm.node.node import LockNode
 
-__all__ = ["EVENTS", "notices", "without_agent"]
+__all__ = ["EVENTS", "findings", "notices", "without_agent"]
 
 LEASES, OPTIONS, AGENTS = EVENTS = "dlm.leases_differ", "dlm.options_differ", "dlm.no_fence_agent"
+_FINDINGS = {
+    LEASES: {"check": "configuration"},
+    OPTIONS: {"check": "configuration"},
+    AGENTS: {"check": "fencing", "remedy": "add [dlm.fencing.NODE] to the files, and restart node by node"},
+}
 
 
 def notices(service: LockNode) -> dict[str, str]:
@@ -33,6 +38,16 @@ def notices(service: LockNode) -> dict[str, str]:
         wanting = [space.name for space in service.table.spaces if space.options.fencing]
         found[AGENTS] = without_agent(wanting, service.fencing.uncovered_by_all())
     return {event: text for event, text in found.items() if text}
+
+
+def findings(service: LockNode) -> list[dict[str, str]]:
+    """Return the same for ``vsync check``, and whether all locks are refused for lack of fence agents."""
+    rows = [{"level": "warning", "cause": text, **_FINDINGS[event]} for event, text in notices(service).items()]
+    quorum = service.host.config.quorum
+    if not quorum.excludes and (nodes := ", ".join(service.fencing.uncovered())):
+        cause = f"all locks are refused: policy {quorum.policy} needs fencing, and there is no agent for {nodes}"
+        rows.append({"level": "critical", "cause": cause, **_FINDINGS[AGENTS]})
+    return rows
 
 
 def _other_options(service: LockNode) -> Iterator[str]:

@@ -14,7 +14,8 @@ ROOT = Path(__file__).parents[2]
 #: What each package may import of its own distribution, besides itself. ``base``: the other files at the top.
 BASE = "base"
 VSYNC = (
-    BASE, "wire", "quorum", "ring", "services", "core", "transport", "config", "ipc", "client", "runtime", "daemon",
+    BASE, "health",
+    "wire", "quorum", "ring", "services", "core", "transport", "config", "ipc", "client", "runtime", "daemon",
     "testing", "bench", "demo", "cli",
 )  # fmt: skip
 MAY_IMPORT = {
@@ -44,7 +45,7 @@ TOP = {"testing", "bench", "cli", "demo"}
 PURE = (
     "vsync.wire", "vsync.quorum", "vsync.ring", "vsync.services", "vsync.core", "vsync.config.table",
     "vsync.errors", "vsync.node_list", "vsync.service", "vsync.settings", "vsync.text", "vsync.timing",
-    "vsync.types", "vsync.limits", "vsync.shapes",
+    "vsync.types", "vsync.limits", "vsync.shapes", "vsync.health",
     "dlm.idle_page",
     "dlm.modes", "dlm.types", "dlm.errors", "dlm.arguments", "dlm.table", "dlm.replication", "dlm.node",
 )  # fmt: skip

@@ -1,0 +1,19 @@
+"""What is wrong with a cluster, and what to do: the status of a node goes in, findings come out. Pure.
+
+A status of an older release has fewer facts, and gives fewer findings.
+"""
+
+from __future__ import annotations
+
+from vsync.health import hosts, membership, network, services
+from vsync.health.finding import CHECKS, Finding, Level, Status, level
+from vsync.health.hosts import unreachable
+from vsync.health.services import longest_wait
+
+__all__ = ["CHECKS", "Finding", "Level", "findings", "level", "longest_wait", "unreachable"]
+
+
+def findings(status: Status) -> list[Finding]:
+    """Return all that needs an operator now, the worst first."""
+    found = [*membership.check(status), *network.check(status), *hosts.check(status), *services.check(status)]
+    return sorted(dict.fromkeys(found), key=lambda each: (-each.level, CHECKS.index(each.check)))

@@ -1,0 +1,74 @@
+"""Checks of the view: quorum, absent nodes, a ring that does not last."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from vsync.health.finding import LOG, Finding, Level, Status, advice, names, warning
+from vsync.health.network import broken_paths, refused_nodes
+
+__all__ = ["check"]
+
+LATELY_US = 60_000_000
+BREAKS = 4  #: of the ring in that time, if they cost the same node or none
+
+_LOOK = "run vsync check on {}; if the host is down, see to its power; if vsyncd runs there, repair the network"
+_REMEDIES = {
+    "left": "start vsyncd on {}; or vsync nodes remove, if it is gone for good",
+    "died": f"read why it ended ({LOG}), and start vsyncd on {{}}",
+    "failed": "remove that cause, and start vsyncd on {}",
+    "disk_hung": "repair the disk of the state directory on {}",
+    "never_heard": "run vsync check on {}; if vsyncd runs there, compare the addresses and open the firewall",
+    "apart": "wait a moment; if it lasts, run vsync check on {}",
+}
+
+
+def check(status: Status) -> Iterator[Finding]:
+    """Return the findings."""
+    yield from _quorum(status)
+    yield from _absent(status)
+    yield from _breaks(status)
+
+
+def _quorum(status: Status) -> Iterator[Finding]:
+    view, why, me = status["view"], status["quorum"]["why"], status["node"]["name"]
+    missing = names(status, (row["id"] for row in status["nodes"] if not row["member"]))
+    if view is None:
+        remedy = f"wait a moment; if it lasts, read the log ({LOG})"
+        yield Finding(Level.CRITICAL, "quorum", f"{me} grants no locks: it has no view yet", remedy)
+    elif not view["primary"]:
+        # An override is never advised: this node cannot know whether the others go on without it.
+        otherwise = f"restore contact with {missing}" if missing else "docs/quorum.md explains this result"
+        cause, remedy = advice(why, otherwise)
+        yield Finding(Level.CRITICAL, "quorum", f"{me} has no quorum and grants no locks: {cause}", remedy)
+    elif missing and "overridden" in why:
+        yield warning("quorum", why, f"keep {missing} off until the network to this node works")
+
+
+def _absent(status: Status) -> Iterator[Finding]:
+    """One finding for all nodes that are absent for one cause."""
+    if status["view"] is None:
+        return
+    told = {row["id"]: row for row in status.get("absent", ())}
+    refused, cut = refused_nodes(status), {node for path in broken_paths(status) for node in path}
+    by_remedy: dict[str, dict[int, str]] = {}
+    for node in (row["id"] for row in status["nodes"] if not row["member"]):
+        row = told.get(node, {"cause": "silent", "text": "for a cause that this daemon does not tell"})
+        remedy, text = _REMEDIES.get(row["cause"], _LOOK), row["text"]
+        if node in refused:
+            remedy, text = "correct what {} is refused for, and restart vsyncd where the file was wrong", "refused"
+        elif node in cut:
+            remedy = "repair the broken path; the ring then takes {} back"
+        by_remedy.setdefault(remedy, {})[node] = f"{names(status, [node])}, {text}"
+    for remedy, texts in by_remedy.items():
+        yield warning("members", f"absent: {'; '.join(texts.values())}", remedy.format(names(status, texts)))
+
+
+def _breaks(status: Status) -> Iterator[Finding]:
+    """A rolling restart costs each node once, and is no finding."""
+    lately = [row for row in status.get("history", ()) if row["ago_us"] < LATELY_US]
+    breaks = [[row for row in lately if node["id"] in row["left"]] for node in status["nodes"]]
+    most = max([*breaks, [row for row in lately if not row["left"] and not row["joined"]]], key=len)
+    if len(most) >= BREAKS:
+        cause = f"the ring was formed anew {len(most)} times in the last minute; last: {most[-1]['text']}"
+        yield warning("ring", cause, "look for pauses and loss in vsync status; or raise token_ms and lease_ms")

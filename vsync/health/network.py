@@ -1,0 +1,91 @@
+"""Checks of what is between the nodes: refusals, paths, redundant links, keys."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+
+from vsync.health.finding import Finding, Status, advice, fresh_facts, names, warning
+
+__all__ = ["broken_paths", "check", "refused_nodes"]
+
+STARTED_US = 5_000_000  #: a younger daemon may not have its connections yet
+
+
+def check(status: Status) -> Iterator[Finding]:
+    """Return the findings."""
+    transport = status.get("transport", {})
+    yield from _refused(status)
+    yield from _paths(status)
+    yield from _links(status)
+    for text in transport.get("warnings", ()):
+        yield warning("links", *advice(text, "correct the address, or repair the name server or the route"))
+    if changing := [row["node"] for row in transport.get("keys", ()) if row["next_key"] or row["previous_key"]]:
+        cause = f"two cluster keys are accepted at {names(status, changing)}"
+        yield warning("keys", cause, "finish the change of the key: see vsync keys show")
+
+
+def refused_nodes(status: Status) -> set[int]:
+    """Return the ids of the nodes that this one refuses."""
+    return {row["node"] for row in _refusals(status) if row["node"]}
+
+
+def broken_paths(status: Status) -> set[tuple[int, int]]:
+    """Return sender and receiver wherever both run, and no link carries frames from the one to the other."""
+    running = [row for row in fresh_facts(status) if row["uptime_us"] > STARTED_US]
+    found = {(a["id"], b["id"]) for a in running for b in running if a is not b and a["id"] not in b["hears"]}
+    refused = refused_nodes(status)
+    return {path for path in found if refused.isdisjoint(path)}
+
+
+def _refusals(status: Status) -> list[Status]:
+    return [*status["ring"]["refused"], *status.get("transport", {}).get("refused", ())]
+
+
+def _refused(status: Status) -> Iterator[Finding]:
+    absent = {row["id"]: row["name"] for row in status["nodes"] if not row["member"]}
+    for row in _refusals(status):
+        cause, remedy = advice(row["why"], "correct the configuration of the sender, or stop it")
+        # A sender with the id of a member is another process: nobody must be sent to stop the member.
+        who = absent.get(row["node"]) or row.get("source", "a sender")
+        yield warning("refused", f"{who} is refused: {cause}", remedy)
+
+
+def _paths(status: Status) -> Iterator[Finding]:
+    broken = broken_paths(status)
+    for node, others in _by_common_end({(a, b) for a, b in broken if a < b and (b, a) in broken}):
+        ends = f"{names(status, [node])} and {names(status, others)}"
+        remedy = f"repair the path between {ends}: firewall, route or switch"
+        yield warning("paths", f"{ends} do not hear each other, though they run", remedy)
+    one_way = {(a, b) for a, b in broken if (b, a) not in broken}
+    for node in sorted({b for _, b in one_way}):
+        receiver, senders = names(status, [node]), names(status, (a for a, b in one_way if b == node))
+        remedy = f"repair the path from {senders} to {receiver}: firewall, route or ARP entry"
+        yield warning("paths", f"{receiver} does not hear {senders}, but the other direction works", remedy)
+
+
+def _links(status: Status) -> Iterator[Finding]:
+    """Links between members. Those of an absent node are down as a matter of course."""
+    me, members = status["node"]["id"], {row["id"] for row in status["nodes"] if row["member"]}
+    own = [row for row in status.get("transport", {}).get("links", ()) if row["node"] in members]
+    down = {(me, row["node"], row["link"]) for row in own if row["state"] == "down"}
+    down |= {(row["id"], node, link) for row in fresh_facts(status) for node, link in row["links_down"]}
+    links = sorted({row["link"] for row in own})
+    count = Counter((a, b) for a, b, _ in down)
+    # If all links between members count as down, one has just come, or the ring is about to drop it.
+    down = {(a, b, link) for a, b, link in down if {a, b} <= members and count[a, b] < len(links)}
+    for link in links:
+        for node, others in _by_common_end({(min(a, b), max(a, b)) for a, b, each in down if each == link}):
+            left = len(links) - max(max(count[node, other], count[other, node]) for other in others)
+            rest = "no redundancy is left" if left <= 1 else f"{left} links are left"
+            cause = f"link {link} is down between {names(status, [node])} and {names(status, others)}: {rest}"
+            where = names(status, [node] if len(others) > 1 else [node, *others])
+            yield warning("links", cause, f"check cable, interface and switch port of link {link} at {where}")
+
+
+def _by_common_end(pairs: set[tuple[int, int]]) -> Iterator[tuple[int, list[int]]]:
+    """Return the pairs by the node that most of them have, as the fault is probably there."""
+    while pairs:
+        ((node, _),) = Counter(end for pair in sorted(pairs) for end in pair).most_common(1)
+        yield node, [a if b == node else b for a, b in pairs if node in (a, b)]
+        pairs = {pair for pair in pairs if node not in pair}
