@@ -61,7 +61,7 @@ def _other_options(service: LockNode) -> Iterator[str]:
             file, force = (", ".join(f"{row[0]} = {row[at]}" for row in rows) for at in (1, 2))
             command = "dlm space set " + shell_words(name, " ".join(row[3] for row in rows))
             differs = f"lockspace {word(name)} has {force}, this node's file says {file}"
-            yield f"{differs}: {command}, or correct the file"
+            yield f"{differs}: {command}, or correct the file and restart this node"
 
 
 def _differences(file: Options, force: Options) -> Iterator[tuple[str, Any, Any, str]]:

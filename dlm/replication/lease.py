@@ -142,7 +142,7 @@ class Lease:
         self.grace_until = 0  #: an absent node may have valid leases until then, so grants are not answered yet
         self.unknown_holders_until = 0  #: until then it is not even known which locks it held
         self.grace_since = 0  #: when the grace period began
-        self.entered = 0  #: when the last regular view was installed, or the catch-up ended
+        self.entered = now  #: of the start, the last regular view, or the end of the catch-up
         self.vanished: tuple[int, ...] = ()  #: the absent nodes, if they are known
         self.why = ""  #: the reason for people, if they are not known
         self.agreed_position = 0  #: names private since this position need no grace period: the absent node knew

@@ -51,7 +51,7 @@ def test_an_option_that_came_with_a_rolling_restart_is_not_in_force(log, option,
     file = str(value).lower()
     text = (
         f"lockspace default has {option} = {force}, this node's file says {option} = {file}: "
-        f"dlm space set default {argument}, or correct the file"
+        f"dlm space set default {argument}, or correct the file and restart this node"
     )
     assert [notice(bus, node) for node in (1, 2, 3)] == [text] * 3
     assert log.count(("dlm.options_differ", text)) == 3

@@ -20,15 +20,19 @@ from tests.fuzz.freezing import frozen
 from tests.fuzz.mutation import flipped, mutated
 from tests.fuzz.target import Target
 from tests.fuzz.traffic import NAME, SECOND, config, story
+from tests.vsync.test_facts import FACTS
+from vsync.cli import render_facts
 from vsync.core.commit_entry import decode_payload
 from vsync.errors import FrameError
 from vsync.node_list import NodeList
 from vsync.ring.state_record import StateRecord
+from vsync.runtime.overview import Overview
 from vsync.settings import Settings
 from vsync.transport import redundant, udp
 from vsync.transport.bundles import BUNDLE_MAGIC, encode_bundle
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig
+from vsync.transport.facts import FactExchange, encode_facts
 from vsync.transport.key_change import Fingerprints, Keys, encode_notice
 from vsync.transport.link_monitor import LinkTiming
 from vsync.transport.udp_encryption import Decryptor, Encryptor
@@ -114,7 +118,7 @@ _Links.__abstractmethods__ = frozenset()  # it has no sockets
 
 
 class LinkFrames(Target):
-    """Pings, their replies, bundles and notices of keys, of both transports."""
+    """Pings, their replies, bundles and notices of keys and facts, of both transports."""
 
     inputs, msgpack_at = 1_300_000, None
 
@@ -124,11 +128,33 @@ class LinkFrames(Target):
         self.seeds = [peer._put_link_frame(1, 0, kind) and peer.sent for kind in range(1, 7)]
         self.seeds.append(encode_bundle([b"packet", b"token"]))
         self.seeds.append(encode_notice(TAG, 2, Fingerprints("01020304")))
+        self.seeds.append(encode_facts(TAG, 2, 3, 9, FACTS))
 
     def take(self, data):
         self.links.counters["link_frames_bad"] = 0
         (self.links._unbundle if data[:2] == BUNDLE_MAGIC else self.links._link_frame)(data)
         return not self.links.counters["link_frames_bad"]
+
+
+class FactNotices(Target):
+    """What is taken can be passed on, sent to a client, and shown."""
+
+    inputs, msgpack_at = 200_000, len(encode_facts(TAG, 2, 2, 0, {})) - 1
+
+    def prepare(self):
+        odd = {"ended": "failed"}, {"links_down": [(1, 0)]}, {"disk": FACTS["disk"] | {"state": "hung"}}
+        self.seeds = [encode_facts(TAG, 2, about, 9, FACTS | more) for about in (2, 3) for more in ({}, *odd)]
+
+    def take(self, data):
+        exchange, now = FactExchange(TAG, 1), 9 * SECOND
+        exchange.own = lambda now: FACTS
+        exchange.take(encode_facts(TAG, 2, 2, 0, FACTS | {"uptime_us": 0}), {2, 3}, now - SECOND)
+        if not exchange.take(data, {2, 3}, now):
+            return False
+        list(exchange.notices({2, 3}, now))
+        seen = Overview(config(1), exchange, FACTS, {}, 0, now)
+        status = {"facts": list(seen.rows.values()), "absent": seen.absent(()), "transport": {"links": []}}
+        return bool(packb([status, *render_facts.troubles(status), *render_facts.matrix(status)]))
 
 
 class _Udp(udp.UdpTransport):

@@ -198,10 +198,11 @@ def test_a_stopped_daemon(cluster: LocalCluster) -> None:
             held.check()
         assert granted.fence > held.fence
         cluster.wait_view(["a", "b"])
-        for process in asked:
+        causes = f": process {cluster['c'].pid} is stopped", "; is the process stopped"
+        for process, cause in zip(asked, causes, strict=True):
             out, said = process.communicate(timeout=30)
             assert (process.returncode, out) == (4, ""), said
-            assert f"the daemon at {cluster['c'].url} does not answer; is the process stopped" in said
+            assert f"the daemon at {cluster['c'].url} does not answer{cause}" in said
         cluster.cont("c")
         cluster.wait_view(["a", "b", "c"])
         assert held.lost.wait(20)

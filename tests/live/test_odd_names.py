@@ -28,6 +28,7 @@ NO_TEXT = "x\nFORGED\udcff"  #: an argument that is not UTF-8
 
 #: ``@`` stands for the odd name. These print what others have named.
 SHOWING = [
+    "vsync status --verbose",
     "vsync status", "vsync groups", "dlm ls --space @", "dlm show @ --space @", "dlm show @ --why --space @",
     "dlm history @ --space @", "dlm space ls", "dlm failures",
 ]  # fmt: skip

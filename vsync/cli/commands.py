@@ -17,6 +17,7 @@ from vsync.cli.config import config
 from vsync.cli.keys import keys
 from vsync.cli.nodes import nodes
 from vsync.cli.options import EXIT_NOT_PRIMARY, SCHEMA, daemon_options, print_json
+from vsync.cli.status import status
 from vsync.client.client import connect
 from vsync.errors import VsyncError
 from vsync.option_types import MAX_COUNT
@@ -34,17 +35,7 @@ def cli() -> None:
     """
 
 
-@cli.command()
-@daemon_options
-def status(url: str | None, as_json: bool) -> int:
-    """Show the cluster, its view, and what runs on it."""
-    with connect(url, "vsync") as client:
-        answer = client.status(brief=not as_json)
-    if as_json:
-        print_json(answer)
-    else:
-        render.status(answer)
-    return _verdict(answer)
+cli.add_command(status)
 
 
 @cli.command()

@@ -5,15 +5,39 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from vsync.cli import render_facts
+from vsync.cli.render_facts import matrix
 from vsync.client.events import ClusterView
-from vsync.text import setting, word
+from vsync.text import duration, setting, word
 from vsync.text_table import say, show
 
-__all__ = ["groups", "links", "members", "status", "view_line"]
+__all__ = ["groups", "links", "matrix", "members", "status", "view_line"]
+
+VIEWS = 5  #: past ones that are shown without --verbose
 
 
-def status(answer: Mapping[str, Any]) -> None:
+def status(answer: Mapping[str, Any], verbose: bool = False) -> None:
     """``vsync status``."""
+    _view(answer)
+    for line in render_facts.troubles(answer):
+        say(line)
+    _complaints(answer)
+    say("")
+    if "facts" in answer:
+        render_facts.nodes(answer)
+        if lines := matrix(answer):
+            for line in ("", *lines):
+                say(line)
+        _history(answer["history"], verbose)
+    else:
+        say("This daemon is too old to know versions, pauses and who hears whom.")
+    if verbose or "facts" not in answer:
+        _addresses(answer)
+    if verbose:
+        _counters(answer)
+
+
+def _view(answer: Mapping[str, Any]) -> None:
     node, view, ring = answer["node"], answer["view"], answer["ring"]
     say(f"Cluster {answer['cluster']}, seen from node {node['name']} ({node['id']})")
     if view is None:
@@ -21,11 +45,16 @@ def status(answer: Mapping[str, Any]) -> None:
     else:
         verdict = "PRIMARY" if view["primary"] else "NON-PRIMARY"
         votes = f"{answer['votes']} of {answer['expected_votes']} votes"
-        say(f"View    {view['id']}  {verdict}  {votes}  since {_duration(answer['since_us'])}")
-        say(f"Reason  {view['reason']}")
+        say(f"View    {view['id']}  {verdict}  {votes}  since {duration(answer['since_us'])}")
+        say(f"Reason  {answer['history'][-1]['text'] if answer.get('history') else view['reason']}")
         why = answer["quorum"]["why"]
         if why != votes:  # it is not primary, or not by votes alone
             say(f"Quorum  {why}")
+    if ring["state"] != "operational":
+        say(f"Ring    a new view is being formed ({ring['state']})")
+
+
+def _complaints(answer: Mapping[str, Any]) -> None:
     if remedy := answer["services"].get("nodes", {}).get("remedy"):
         say(f"Nodes   {remedy}")
     for row in answer["services"].get("nodes", {}).get("settings", ()):
@@ -34,7 +63,7 @@ def status(answer: Mapping[str, Any]) -> None:
     for name, service in answer["services"].items():
         if isinstance(notice := service.get("notice"), str) and notice:  # not a process group called so
             say(f"{name:<7} {notice}")
-    for row in ring["refused"]:
+    for row in answer["ring"]["refused"]:
         say(f"Refused node {row['node']}: {row['why']}")
     for row in answer.get("transport", {}).get("refused", ()):
         say(f"Refused {row['source']}: {row['why']}")
@@ -42,13 +71,36 @@ def status(answer: Mapping[str, Any]) -> None:
         say("Keys    two keys are accepted until their change is finished: see vsync keys show")
     for warning in answer.get("transport", {}).get("warnings", ()):
         say(f"Network {warning}")
-    say(f"Ring    {ring['state']}  delivered {ring['delivered']}  waiting {ring['queue']}")
+    for name, service in answer["services"].items():
+        for row in _waiting(service.get("waiting")) or ():
+            say(f"{name}: {row['text']}")
+            say(f"{' ' * len(name)}  {row['remedy']}")
+
+
+def _history(views: Sequence[Mapping[str, Any]], verbose: bool) -> None:
+    shown = views[::-1][: None if verbose else VIEWS]
+    if len(shown) > 1:
+        say("")
+        rows = [(v["id"], duration(v["ago_us"]), len(v["members"]), v["primary"], v["text"]) for v in shown]
+        show(("VIEW", "AGO", "NODES", "PRIMARY", "REASON"), rows)
+    if len(shown) < len(views):
+        say(f"and {len(views) - len(shown)} earlier: vsync status --verbose")
+
+
+def _addresses(answer: Mapping[str, Any]) -> None:
     say("")
     members(answer["nodes"])
-    say("")
     if answer.get("transport", {}).get("links"):
-        links(answer["transport"])
         say("")
+        links(answer["transport"])
+
+
+def _counters(answer: Mapping[str, Any]) -> None:
+    ring = answer["ring"]
+    say("")
+    say(f"Ring    {ring['state']}  delivered {ring['delivered']}  waiting {ring['queue']}")
+    if answer["view"] is not None:
+        say(f"Change  {answer['view']['reason']}")
     own = {k: v for k, v in answer["services"].get("nodes", {}).items() if k in ("version", "under_way")}
     sections: dict[str, Any] = {**answer["services"], "nodes": own}
     sections |= {"ring": ring["counters"], "io": answer.get("io", {})}
@@ -104,10 +156,7 @@ def view_line(view: ClusterView) -> str:
 
 def _section(name: str, section: Mapping[str, Any]) -> None:
     """Print the status of a service, whatever it contains: numbers and words as they are, collections by their
-    size.
-
-    What the service waits for (``waiting``: rows with ``text`` and ``remedy``) is printed in words, as people look
-    for it.
+    size. Its notice and what it waits for have been printed in words.
     """
     waiting = _waiting(section.get("waiting"))
     parts = []
@@ -120,9 +169,6 @@ def _section(name: str, section: Mapping[str, Any]) -> None:
             parts.append(f"{word(key)}={value}")
     if parts:
         say(f"{name}: {'  '.join(parts)}")
-    for row in waiting or ():
-        say(f"{name}: {row['text']}")
-        say(f"{' ' * len(name)}  {row['remedy']}")
 
 
 def _waiting(rows: object) -> Sequence[Mapping[str, Any]] | None:
@@ -132,15 +178,3 @@ def _waiting(rows: object) -> Sequence[Mapping[str, Any]] | None:
     if not isinstance(rows, list | tuple):
         return None
     return rows if all(isinstance(row, Mapping) and {"text", "remedy"} <= row.keys() for row in rows) else None
-
-
-def _duration(us: int | None) -> str:
-    seconds = (us or 0) / 1_000_000
-    if seconds < 60:
-        return f"{seconds:.1f} s"
-    minutes, s = divmod(int(seconds), 60)
-    hours, m = divmod(minutes, 60)
-    days, h = divmod(hours, 24)
-    if days:
-        return f"{days}d {h:02}:{m:02}"
-    return f"{h}:{m:02}:{s:02}"

@@ -9,7 +9,12 @@ from pathlib import Path
 
 from vsync.errors import TransportError
 
-__all__ = ["listen", "lock"]
+__all__ = ["listen", "lock", "second_socket"]
+
+
+def second_socket(path: str) -> str:
+    """Return where the daemon at ``path`` says whether it waits for its disk."""
+    return f"{path}.why"
 
 
 def lock(path: Path) -> int:

@@ -10,10 +10,11 @@ from vsync import limits
 from vsync.ipc.socket_session import SocketSession
 from vsync.limits import Shares
 
-__all__ = ["Room"]
+__all__ = ["KEPT_DESCRIPTORS", "NO_DESCRIPTORS", "OWN_DESCRIPTORS", "Room"]
 
 OWN_DESCRIPTORS = 32  #: for the node itself: connections to other nodes, recordings, fence agents
 KEPT_DESCRIPTORS = 32  #: for operators; as many more are for users with few connections
+NO_DESCRIPTORS = "it has too few file descriptors for more clients (ulimit -n, LimitNOFILE)"
 FEW = 8  #: connections
 
 
@@ -55,7 +56,7 @@ class Room:
         # All numbers below that of a new descriptor are in use. Each session takes one more for its lease page.
         in_use = max(session.connection.fileno() + len(self.silent) + 1, 2 * self._all)
         if in_use >= resource.getrlimit(resource.RLIMIT_NOFILE)[0] - kept:
-            return "it has too few file descriptors for more clients (ulimit -n, LimitNOFILE)"
+            return NO_DESCRIPTORS
         return ""
 
     def count_requests(self, session: SocketSession) -> None:

@@ -23,10 +23,10 @@ from vsync import limits
 from vsync.clock import boot_us
 from vsync.errors import ProtocolError, TransportError
 from vsync.forked import close_in_child
-from vsync.ipc.framing import PROTOCOL_VERSION
+from vsync.ipc.framing import PROTOCOL_VERSION, encode
 from vsync.ipc.lease_page import LeasePage
 from vsync.ipc.listener import listen, lock
-from vsync.ipc.room import Room
+from vsync.ipc.room import NO_DESCRIPTORS, Room
 from vsync.ipc.sessions import SessionHost
 from vsync.ipc.socket_session import SocketSession
 from vsync.ipc.turns import FRAMES_IF_LIGHT, UserQueue
@@ -256,8 +256,8 @@ class Server:
         _log.error("accept_failed", error=error.strerror)
         if error.errno in (errno.EMFILE, errno.ENFILE):
             os.close(self._spare)
-            with contextlib.suppress(OSError):
-                self._listener.accept()[0].close()
+            with contextlib.suppress(OSError), self._listener.accept()[0] as client:
+                client.send(encode(["error", "busy", NO_DESCRIPTORS]))
             self._take_spare()
 
     def _take_spare(self) -> None:

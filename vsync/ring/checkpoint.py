@@ -26,8 +26,8 @@ from vsync.wire import frames, membership_frames
 
 __all__ = ["GIVEN", "capture", "decode", "encode", "held_bytes", "restore"]
 
-#: Attributes that are not state: the caller of ``restore`` gives them.
-GIVEN = frozenset({"config", "timing", "compose_payload", "decode_payload", "recorder"})
+#: Attributes that are not state: the caller of ``restore`` gives them, or they are only for the status.
+GIVEN = frozenset({"config", "timing", "compose_payload", "decode_payload", "recorder", "_refused_at"})
 
 _MODULES: tuple[ModuleType, ...] = (
     types, node_list, settings, timing, frames, membership_frames, engine_state, outputs, state_record, states,

@@ -22,7 +22,7 @@ from typing import Any
 
 from vsync.errors import Backpressure, FrameError, MessageTooLarge
 from vsync.node_list import NodeList
-from vsync.ring.engine_state import DELIVERIES, NOTE_EVERY, EngineState, Gathering
+from vsync.ring.engine_state import DELIVERIES, EngineState, Gathering
 from vsync.ring.membership import admission, commit, gather, merge_detect, node_lists, outdated
 from vsync.ring.ordering import delivery, token_hold, token_visit
 from vsync.ring.outputs import Output, Stopped
@@ -57,6 +57,7 @@ __all__ = ["Engine"]
 
 MAX_LARGE = 64  #: waiting messages beyond which no message larger than a packet is accepted, to limit the memory
 REFUSED = 8  #: refusals that the status shows
+REFUSED_US = 2_000_000  #: for this time after the last refused frame
 
 _read_header = lru_cache(maxsize=1024)(decode_header)  # a member sends the same few headers again and again
 
@@ -167,6 +168,7 @@ class Engine(EngineState):
         self.gathering = Gathering({self.me})
         self.backoff.clear()
         self._complained.clear()
+        self._refused_at.clear()
 
     def primary_installed(
         self, view: RingId, cluster_id: int, voters: VoterSet, node_list: NodeList | None, now: int
@@ -264,10 +266,10 @@ class Engine(EngineState):
         self.budget = DELIVERIES
 
     def _refused(self) -> list[dict[str, Any]]:
-        """Return which nodes were refused lately and why, the latest first."""
-        lately = [(at, key) for key, at in self._complained.items() if self.now - at < 2 * NOTE_EVERY]
-        latest = sorted(lately, key=lambda row: (-row[0], row[1]))[:REFUSED]
-        return [{"node": node, "why": why} for _, (node, why) in latest]
+        """Return which nodes are refused and why, by node. One that still runs asks again and again."""
+        since = self.now - max(REFUSED_US, 4 * self.timing.merge)
+        latest = sorted((at, key) for key, at in self._refused_at.items() if at > since)[-REFUSED:]
+        return [{"node": node, "why": why} for node, why in sorted(key for _, key in latest)]
 
     # ------------------------------------------------------------ the gate
 

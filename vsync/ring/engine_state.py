@@ -133,6 +133,7 @@ class EngineState:
         self._tag = cluster_tag(config.cluster)
         self.headers = {kind: encode_header(kind, self._tag, self.me) for kind in FrameType}
         self._complained: dict[tuple[int, str], int] = {}
+        self._refused_at: dict[tuple[int, str], int] = {}  # the last time of each complaint, for the status
         self.change = ViewChangeLog()  #: the present view change
 
         self.update_settings()
@@ -256,8 +257,10 @@ class EngineState:
         if said is None or self.now - said >= NOTE_EVERY:
             if len(self._complained) > 1000:
                 self._complained.clear()
+                self._refused_at.clear()
             self._complained[node, why] = self.now
             self.log("bad_frame", node=node, why=why)
+        self._refused_at[node, why] = self.now
 
     def jitter(self, limit: int) -> int:
         """Return 0 to ``limit`` µs: different for each node and time, the same in every replay."""

@@ -38,8 +38,10 @@ from vsync.runtime.leases import Leases
 from vsync.runtime.recordings import Recordings
 from vsync.runtime.state_directory import Storage
 from vsync.runtime.subprocesses import Subprocesses
+from vsync.runtime.vitals import Vitals
 from vsync.service import Credentials, Kill, Spawn
 from vsync.transport import Transport
+from vsync.transport.facts import LEFT
 from vsync.transport.link_monitor import NEVER
 from vsync.transport.redundant import RedundantLinks
 
@@ -57,7 +59,12 @@ class Loop:
     """
 
     def __init__(
-        self, core: Core, transport: Transport, storage: Storage, recordings: Recordings | None = None
+        self,
+        core: Core,
+        transport: Transport,
+        storage: Storage,
+        recordings: Recordings | None = None,
+        vitals: Vitals | None = None,
     ) -> None:
         self.failure: Exception | None = None  #: why the node died, if it did
         self.stopped: str | None = None  #: why the loop ends
@@ -66,6 +73,7 @@ class Loop:
         self._links = transport if isinstance(transport, RedundantLinks) else None  # others make no bundles
         self._storage = storage
         self._recordings = recordings
+        self._vitals = vitals
         self._server: Server | None = None
         self._server_door = -1
         self._subprocesses = Subprocesses(self._program_ended)
@@ -154,6 +162,8 @@ class Loop:
     def run(self) -> None:
         """Work until the end. Never raises: see ``failure``."""
         try:
+            if self._vitals is not None:
+                self._vitals.start(self._server.path if self._server else None)
             self._core.start(boot_us())
             self._carry_out()
             while self.stopped is None:
@@ -272,19 +282,17 @@ class Loop:
                 self._transport.send(to, frame)
 
     def _carry_out_rare(self, output: CoreOutput) -> None:
-        if isinstance(output, Persist):
-            self.counters["persists"] += 1
-            self._storage.write(output.record)
+        if isinstance(output, Persist | StoreLease | StoreIncarnation):
+            with self._vitals.disk.writing() if self._vitals else contextlib.nullcontext():
+                self._store(output)
         elif isinstance(output, LogEvent):
             self._publish_all = True
             log = _log.warning if output.name in self._warnings else _log.info
             log(output.name, **{f"{k}_" if k == "event" else k: v for k, v in output.fields.items()})
             if output.name in self._alarms and self._recordings is not None:
                 self._recordings.start(output.name)
-        elif isinstance(output, StoreLease):
-            self._storage.former_lease(output.lease)
-        elif isinstance(output, StoreIncarnation):
-            self._storage.store_incarnation(output.incarnation)
+            if self._vitals is not None:
+                self._vitals.logged(output)
         elif isinstance(output, UpdatePeers):
             self._transport.update_peers(output.peers)
         elif isinstance(output, SendOnce):
@@ -298,6 +306,15 @@ class Loop:
         else:
             assert isinstance(output, Stopped), output
             self.stopped = output.reason
+
+    def _store(self, output: Persist | StoreLease | StoreIncarnation) -> None:
+        if isinstance(output, Persist):
+            self.counters["persists"] += 1
+            self._storage.write(output.record)
+        elif isinstance(output, StoreLease):
+            self._storage.former_lease(output.lease)
+        else:
+            self._storage.store_incarnation(output.incarnation)
 
     def _program_ended(self, wanted: Spawn, code: int | None, output: bytes) -> None:
         """Called by the thread that has waited for the program."""
@@ -324,6 +341,8 @@ class Loop:
             session.lease(0, 0)
         for session in adopted:
             session.end(code, self.stopped)
+        if self._vitals is not None:
+            self._vitals.close(self.stopped if self.failure or self.stopped == LEFT else None)
         if self._server is not None:
             self._server.close(code, self.stopped)
         self._transport.close()
@@ -393,4 +412,5 @@ class Loop:
     def _io_status(self) -> dict[str, Any]:
         """What only this loop knows of the node's status."""
         io = {**self.counters, "sessions": len(self._sessions), **self._transport.counters}
-        return {"transport": self._transport.status(), "io": io}
+        transport = self._transport.status()
+        return {"transport": transport, "io": io, **(self._vitals.status(transport) if self._vitals else {})}

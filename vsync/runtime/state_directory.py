@@ -35,7 +35,7 @@ from vsync.logs import get_logger
 from vsync.runtime.record_file import Damaged, RecordFile, blank
 from vsync.shapes import unpacked
 
-__all__ = ["MemoryStorage", "StateDirectory", "Storage", "remembered_leases"]
+__all__ = ["SLOW_US", "MemoryStorage", "StateDirectory", "Storage", "remembered_leases"]
 
 SLOW_US = 200_000  #: a record that takes longer to write is logged
 _MAGIC = b"vsync-1\n"
@@ -291,4 +291,3 @@ def remembered_leases(known: list[list[int]], lease: int, now: int) -> list[list
     """
     longer = [[former, until or now + 2 * former] for former, until in known if former > lease]
     return [*([former, until] for former, until in longer if until > now), [lease, 0]]
-

@@ -24,6 +24,7 @@ from vsync.ring.state_record import stored_lease
 from vsync.runtime.loop import Loop
 from vsync.runtime.recordings import Recordings
 from vsync.runtime.state_directory import MemoryStorage, StateDirectory, Storage
+from vsync.runtime.vitals import Vitals
 from vsync.service import Service
 from vsync.transport import Transport
 from vsync.transport.config import TransportConfig, check_addresses, open_transport
@@ -88,7 +89,7 @@ class NodeThread:
                     f"state directory {settings.state_dir}: the record cannot be used: {e}"
                 ) from e
             core.reload_keys = partial(_reload_keys, settings.transport, transport)
-            self._loop = Loop(core, transport, storage, recordings)
+            self._loop = Loop(core, transport, storage, recordings, self._vitals(core, transport))
             opened.callback(self._loop.discard)
             if settings.socket is not None:
                 self._loop.listen(settings.socket, settings.runtime_dir or settings.socket.parent)
@@ -143,6 +144,11 @@ class NodeThread:
             return None
         folder = Path(self._settings.state_dir).absolute() / "flight"
         return Recordings(Recorder(self._settings.recorder_bytes), folder)
+
+    def _vitals(self, core: Core, transport: Transport) -> Vitals:
+        folder, options = self._settings.state_dir, self._settings.transport
+        file = options.file if isinstance(options, TransportConfig) else ""
+        return Vitals(core, transport, None if folder is None else os.path.abspath(folder), file)
 
     def _open_transport(self, incarnation: int) -> Transport:
         if isinstance(self._settings.transport, TransportConfig):

@@ -27,6 +27,7 @@ from vsync.quorum.policy import REMOVED, MemberFlags, evaluate, voter_set_of
 from vsync.service import Host, Service
 from vsync.services.host import NodeHost, check_administrator
 from vsync.services.settings import file_differences, settings_listing
+from vsync.settings import Settings
 from vsync.types import ClusterConfig, Member, Peer, View
 
 __all__ = ["NodesService"]
@@ -64,6 +65,10 @@ class NodesService(Service):
     host: NodeHost
 
     def __init__(self, check: Callable[[ClusterConfig], None] | None = None) -> None:
+        #: What the configuration files say if they were edited since the start: this node's nodes, and any
+        #: member's settings. That is for people only, so that a corrected file is not complained about.
+        self.edited_nodes: NodeList | None = None
+        self.edited_settings: Callable[[int], Settings | None] | None = None
         self._check = check
         self._commands: dict[int, _Command] = {}
         self._serial = 0
@@ -265,11 +270,14 @@ class NodesService(Service):
     def _settings(self) -> dict[str, Any]:
         """Return the reply to ``settings``, and to a change of them that is in force."""
         host = self.host
-        return settings_listing(host.config.settings, host.view, host.node_list, host.config.name)
+        return settings_listing(
+            host.config.settings, host.view, host.node_list, host.config.name, self.edited_settings
+        )
 
     def _differs(self) -> list[str]:
         """Return how this node's file differs from the node list. The file counts for the node's first address."""
-        node_list, file, me = self.host.node_list, self.host.engine.peers.file, self.host.me.node
+        node_list, me = self.host.node_list, self.host.me.node
+        file = self.edited_nodes or self.host.engine.peers.file
         own = file.peer(me)
 
         def as_here(peer: Peer) -> Peer:

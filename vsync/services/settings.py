@@ -12,18 +12,24 @@ from vsync.types import View
 
 __all__ = ["file_differences", "settings_listing"]
 
+Edited = Callable[[int], Settings | None] | None  #: what a member's file says, if it was edited since its start
 
-def file_differences(view: View | None, node_list: NodeList) -> dict[int, dict[str, tuple[Any, Any]]]:
+
+def file_differences(
+    view: View | None, node_list: NodeList, edited: Edited = None
+) -> dict[int, dict[str, tuple[Any, Any]]]:
     """Return by member and key what its file says otherwise than the cluster: that value, and the one in force."""
     agreed = node_list.settings
     if view is None or agreed is None:
         return {}
     files = {node: file for node, file in sorted(file_settings(view.entries).items()) if file is not None}
+    if edited is not None:
+        files = {node: edited(node) or file for node, file in files.items()}
     return {node: file.differences(agreed) for node, file in files.items() if file != agreed}
 
 
 def settings_listing(
-    own: Settings, view: View | None, node_list: NodeList, name: Callable[[int], str]
+    own: Settings, view: View | None, node_list: NodeList, name: Callable[[int], str], edited: Edited = None
 ) -> dict[str, Any]:
     """Return the values in force, whether all nodes have agreed on them, and which files differ."""
     return {
@@ -31,7 +37,7 @@ def settings_listing(
         "settings": (node_list.settings or own).by_key(),
         "differ": [
             {"id": node, "name": name(node), "key": key, "file": said, "in_force": value}
-            for node, keys in file_differences(view, node_list).items()
+            for node, keys in file_differences(view, node_list, edited).items()
             for key, (said, value) in keys.items()
         ],
     }

@@ -11,6 +11,7 @@ from vsync.quorum.policy import PolicyFlags, bootstrapped, evaluate, policy_flag
 from vsync.ring import State
 from vsync.service import Service
 from vsync.services.host import NodeHost, check_administrator
+from vsync.services.view_history import ViewHistory
 from vsync.types import ClusterConfig, Member, QuorumResult, View
 
 __all__ = ["StatusService"]
@@ -33,12 +34,14 @@ class StatusService(Service):
 
     def __init__(self) -> None:
         self._watchers: set[int] = set()  #: sessions that are sent every view
-        self._since = 0  #: when the current view was installed
+        self.since = 0  #: when the current view was installed
+        self.history = ViewHistory()
 
     def view(self, view: View, now: int) -> None:
         """Send the view to those who watch."""
         if not view.transitional:
-            self._since = now
+            self.since = now
+            self.history.add(view, self.host.config, now)
         for session in sorted(self._watchers):
             self._push(session, view)
 
@@ -116,11 +119,12 @@ class StatusService(Service):
             "node": _member_dict(host.me, host.config),
             "cluster": host.config.cluster,
             "view": _view_dict(view, host.config) if view is not None else None,
-            "since_us": host.now - self._since if view is not None else None,
+            "since_us": host.now - self.since if view is not None else None,
             "votes": quorum.votes,
             "expected_votes": quorum.expected,
             "quorum": self._quorum(quorum.why),
             "nodes": [self._node_row(peer.node) for peer in host.config.peers],
+            "history": self.history.rows(host.now),
             "ring": host.engine.status(),
             "services": {each.name: groups if each is host.groups else each.status() for each in host.services},
             "bad_messages": self.host.bad_messages,

@@ -11,7 +11,6 @@ from __future__ import annotations
 import secrets
 import struct
 from abc import ABC, abstractmethod
-from collections import deque
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict
 from typing import Any, ClassVar
@@ -21,22 +20,21 @@ from vsync.errors import ConfigError, FrameError
 from vsync.logs import get_logger
 from vsync.transport import new_counters
 from vsync.transport.bundles import Outgoing, by_receiver, decode_bundle, encode_bundle
+from vsync.transport.facts import FactExchange
 from vsync.transport.key_change import Fingerprints, Keys, decode_notice, encode_notice, obstacle
-from vsync.transport.link_monitor import NEVER, LinkState, LinkTiming, PeerLinks
+from vsync.transport.link_monitor import NEVER, LinkState, LinkTiming
 from vsync.transport.refusals import Refusals
+from vsync.transport.remote_peer import RemotePeer
 from vsync.transport.routes import Routes, Sockets
 from vsync.types import ClusterConfig, Peer
 from vsync.wire.frames import FrameType, cluster_tag
 
-__all__ = ["BATCH", "LINK_MAGIC", "RedundantLinks", "RemotePeer"]
+__all__ = ["BATCH", "LINK_MAGIC", "RedundantLinks"]
 
 BATCH = 32  #: ``receive`` reads no more when it has so many frames
 LINK_MAGIC = b"VL"
-RECENT = 64  #: frames that are kept in case their link turns out to be broken
-RECENT_BYTES = 4 << 20
 TELL_KEYS_US = 1_900_000  #: after this time the next ping to a peer is followed by the fingerprints of the keys
 ASK_BUNDLES_US = 1_000_000  #: between two questions to a peer that does not answer
-KEYS_KNOWN_US = 10_000_000  #: what a peer has said about its keys counts for this time
 
 _PING, _PONG, _TOUCH, _TROUBLE = 1, 2, 3, 4  # no reply to a touch; trouble: that link fails to another node
 _ASK_BUNDLES, _KNOWS_BUNDLES = 5, 6  # release 0.1 ignores them
@@ -44,34 +42,6 @@ _COMMIT = bytes([FrameType.COMMIT])
 _FRAME = struct.Struct("!2sBBQIBI")  # magic, version, kind, cluster tag, sender, link, number
 _VERSION = 1
 _log = get_logger("vsync.transport")
-
-
-class RemotePeer:
-    """Another node, with the links to it."""
-
-    def __init__(self, peer: Peer, count: int, now: int, timing: LinkTiming) -> None:
-        self.peer = peer
-        self.node = peer.node
-        self.links = PeerLinks(count, now, timing)
-        self.woken = False  #: something was sent since the last tick
-        self.recent: deque[tuple[int, bytes]] | None = deque() if count > 1 else None
-        self.recent_bytes = 0
-        self.knows_bundles = False
-        self.challenge_at = self.tell_keys_at = self.ask_bundles_at = 0  #: not before these times
-        self.said_keys: tuple[int, Fingerprints | None] = 0, None  #: when, and which
-
-    def keys(self, now: int) -> Fingerprints | None:
-        """Return the keys that it has, if it has said so of late."""
-        at, keys = self.said_keys
-        return keys if now - at < KEYS_KNOWN_US else None
-
-    def remember(self, wire: bytes, now: int) -> None:
-        """Keep a frame that was sent, in case its link turns out to be broken."""
-        assert self.recent is not None
-        self.recent.append((now, wire))
-        self.recent_bytes += len(wire)
-        while len(self.recent) > RECENT or self.recent_bytes > RECENT_BYTES:
-            self.recent_bytes -= len(self.recent.popleft()[1])
 
 
 class RedundantLinks(Sockets, ABC):
@@ -93,6 +63,7 @@ class RedundantLinks(Sockets, ABC):
         self._refusals = Refusals()
         self._routes = Routes(self)
         self._tag = cluster_tag(config.cluster)
+        self.facts = FactExchange(self._tag, me.node)
         now = boot_us()
         self._peers: dict[int, RemotePeer] = {}
         self._peers = {peer.node: self._remote(peer, now) for peer in config.peers if peer.node != me.node}
@@ -163,6 +134,7 @@ class RedundantLinks(Sockets, ABC):
         for node, _ in gone:
             if node in self._peers:
                 self._peers[node].said_keys = 0, None
+                self.facts.dead_at[node] = boot_us()
         return gone
 
     def next_deadline(self) -> int | None:
@@ -179,7 +151,25 @@ class RedundantLinks(Sockets, ABC):
         for remote in self._peers.values():
             if now >= remote.links.deadline:
                 self._tick(remote, now)
+        if now >= self.facts.due:
+            self.tell_facts(now)
         self._plan()
+
+    def tell_facts(self, now: int) -> None:
+        """Send the facts of this node to all peers, and those of others to peers that do not hear them."""
+        for node, frame in self.facts.notices(self._peers, now):
+            wire = self._wrap(node, frame)
+            for link in self._peers[node].links.use:
+                self._put(node, link, wire)
+
+    def facts_changed(self, now: int) -> None:
+        """Tell the peers soon."""
+        self.facts.soon(now)
+        self._deadline = min(self._deadline, self.facts.due)
+
+    def links_down(self) -> list[tuple[int, int]]:
+        """Return them as node and link."""
+        return [key for key in self._peer_addresses() if not self._link_up(*key)]
 
     def link_status(self) -> dict[str, Any]:
         """Return one row for each peer and link, who is refused, and what is wrong with addresses."""
@@ -226,13 +216,18 @@ class RedundantLinks(Sockets, ABC):
     def _link_frame(self, frame: bytes) -> None:
         """A ping or a reply to one has come. Frames that make no sense are counted and dropped."""
         if len(frame) != _FRAME.size:
-            self._hear_keys(frame)
+            if self.facts.take(frame, self._peers, boot_us()):
+                self._deadline = min(self._deadline, self.facts.due)
+            else:
+                self._hear_keys(frame)
             return
         _, version, kind, tag, node, link, number = _FRAME.unpack(frame)
         remote = self._peers.get(node)
         if remote is None or tag != self._tag or version != _VERSION or link >= len(remote.links.links):
             self.counters["link_frames_bad"] += 1
             return
+        self.facts.heard(node, boot_us())
+        self._deadline = min(self._deadline, self.facts.due)
         if kind == _PING:
             self._put_link_frame(node, link, _PONG, number)
         elif kind == _TROUBLE:
@@ -260,6 +255,7 @@ class RedundantLinks(Sockets, ABC):
     def _link_made(self, node: int, link: int, now: int) -> None:
         self._peers[node].links.made(link, now)
         self._peers[node].tell_keys_at = 0
+        self.facts.soon(now)
         self._plan()
 
     def _link_broke(self, node: int, link: int, now: int) -> None:
@@ -403,7 +399,7 @@ class RedundantLinks(Sockets, ABC):
         self._deadline = min(self._deadline, remote.links.deadline)
 
     def _plan(self) -> None:
-        self._deadline = min((r.links.deadline for r in self._peers.values()), default=NEVER)
+        self._deadline = min([self.facts.due, *(r.links.deadline for r in self._peers.values())])
 
     def _moved(self, remote: RemotePeer) -> None:
         """Log which links have changed, and repeat over the new ones what the former ones may have lost."""
@@ -425,6 +421,7 @@ class RedundantLinks(Sockets, ABC):
             if link.state is LinkState.SUSPECT or self._said.get(key, LinkState.DOWN) is link.state:
                 continue
             self._said[key] = link.state
+            self.facts_changed(boot_us())
             if link.state is LinkState.DOWN:
                 self._routes.broke(*key, boot_us())
             _log.info(

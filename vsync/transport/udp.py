@@ -30,6 +30,7 @@ from vsync.node_list import parse_address
 from vsync.transport.address import Target, join_address, not_bound, target_of
 from vsync.transport.bundles import BUNDLE_MAGIC
 from vsync.transport.config import TransportConfig
+from vsync.transport.facts import FACTS_MAGIC
 from vsync.transport.key_change import Keys, decode_notice
 from vsync.transport.link_monitor import LinkTiming
 from vsync.transport.redundant import BATCH, LINK_MAGIC, RedundantLinks
@@ -279,12 +280,13 @@ class UdpTransport(RedundantLinks):
         if self._replies_to(self._challenge, frame):
             self._decryptor.prove()
             self._tell_keys(remote, now)
+            self.facts_changed(now)
             return True
         if now >= remote.challenge_at:
             remote.challenge_at = now + _CHALLENGE_US
             self._send_challenge(endpoint, source, node)
         if frame[:2] == LINK_MAGIC:
-            return decode_notice(self._tag, frame) is None
+            return decode_notice(self._tag, frame) is None and not frame.startswith(FACTS_MAGIC)
         if frame[:2] == BUNDLE_MAGIC:
             return False
         return int.from_bytes(frame[_TAG_AT]) != self._tag or frame[_KIND_AT] == FrameType.NODE_LIST

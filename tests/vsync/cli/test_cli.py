@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import os
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -13,6 +14,8 @@ import pytest
 import vsync
 from vsync.cli import render, run
 from vsync.client.events import ClusterView, NodeLife
+from vsync.client.probe import Trouble, probe
+from vsync.ipc.listener import listen
 from vsync.text_table import plain
 from vsync.transport.memory import MemoryHub
 from vsync.types import ClusterConfig, Peer, Timing
@@ -62,10 +65,16 @@ def test_status(url: str, capsys: pytest.CaptureFixture[str]) -> None:
     lines = out.splitlines()
     assert lines[0] == "Cluster prod, seen from node alpha (1)"
     assert "PRIMARY  2 of 3 votes" in lines[1]
-    assert lines[2].startswith("Reason  asked by a layer above")
+    assert lines[2] == "Reason  an operator or a service asked for a new view"
     assert "Quorum" not in out  # by votes, and that stands in the line above
-    assert "operational" in lines[3]
+    assert lines[3].startswith("Absent  beta, not heard since this node started")
+    assert ["1", "alpha", "member", vsync.__version__] in [line.split()[:4] for line in lines]
     assert out.isascii()
+    assert "=" not in out
+    assert max(map(len, lines)) <= 80
+    assert run(["status", "--verbose", "--url", url]) == 0
+    lines = capsys.readouterr().out.splitlines()
+    assert any(line.startswith("Ring    operational") for line in lines)
     table = [line.split() for line in lines if "127.0.0.1" in line]
     assert table == [
         ["1", "alpha", "127.0.0.1:7001", "2", "member", "local", "representative"],
@@ -131,12 +140,24 @@ def test_status_shows_what_a_service_waits_for(capsys: pytest.CaptureFixture[str
         "cluster": "prod", "node": {"name": "alpha", "id": 1}, "view": None, "nodes": [],
         "services": {"dlm": {"state": "running", "fences": [1], "waiting": waiting}},
         "ring": {"state": "operational", "delivered": 0, "queue": 0, "refused": [], "counters": {}},
-    })  # fmt: skip
-    assert capsys.readouterr().out.splitlines()[-3:] == [
-        "dlm: state=running  fences[1]",
-        "dlm: waiting for the fencing of node 3 since 41 s",
-        "     dlm fence-ack c",
-    ]
+    }, verbose=True)  # fmt: skip
+    lines = capsys.readouterr().out.splitlines()
+    assert lines[2:4] == ["dlm: waiting for the fencing of node 3 since 41 s", "     dlm fence-ack c"]
+    assert lines[-1] == "dlm: state=running  fences[1]"
+
+
+def test_a_wait_in_vain_ends_with_what_there_is(minority: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["status", "--wait", "0.1", "--url", f"{minority}.none"]) == 4
+    assert run(["status", "--wait", "0.1", "--url", minority]) == 3
+    assert capsys.readouterr().out.count("NON-PRIMARY") == 1
+
+
+def test_a_daemon_that_is_silent_for_no_known_cause_is_named_and_waited_for(tmp_path: Path) -> None:
+    said: list[Trouble] = []
+    with listen(tmp_path / "s"):
+        found = probe(tmp_path / "s", timeout=0.01, patience=0.01, on_busy=said.append)
+    assert said == [found.trouble]
+    assert f"process {os.getpid()} is busy or stuck" in said[0].text
 
 
 def test_names_of_groups_are_text_and_no_part_of_the_status(url: str, capsys: pytest.CaptureFixture[str]) -> None:
@@ -145,7 +166,7 @@ def test_names_of_groups_are_text_and_no_part_of_the_status(url: str, capsys: py
     with vsync.connect(url, "evil\u202e\nprogram") as client:
         for name in ("waiting", forged, "y=1  z"):
             client.join(name)
-        assert run(["status", "--url", url]) == 0
+        assert run(["status", "--verbose", "--url", url]) == 0
         lines = capsys.readouterr().out.splitlines()
         assert [line for line in lines if line.startswith("group: ")] == [
             f"group: waiting[1]  {forged!r}[1]  'y=1  z'[1]"

@@ -1,0 +1,63 @@
+"""``vsync status``."""
+
+from __future__ import annotations
+
+import time
+from argparse import ArgumentTypeError
+
+import click
+
+from vsync.cli import render
+from vsync.cli.options import EXIT_NOT_PRIMARY, daemon_options, print_json
+from vsync.client.probe import Probe, Trouble, probe
+from vsync.errors import NotConnected
+from vsync.option_types import duration
+from vsync.text_table import say
+
+__all__ = ["status"]
+
+BUSY_S = 10  #: for a daemon that runs, and in which nothing wrong is found
+LAST_S = 2  #: the same at the end of --wait
+AGAIN_S = 0.1
+
+
+def _seconds(text: str) -> float:
+    try:
+        return duration()(text)
+    except ArgumentTypeError as error:
+        raise click.BadParameter(str(error)) from None
+
+
+@click.command()
+@daemon_options
+@click.option("--wait", type=_seconds, metavar="N", help="Wait up to N seconds for the daemon and a primary view.")
+@click.option("-v", "--verbose", is_flag=True, help="Also addresses, links, all past views and raw counters.")
+def status(url: str | None, as_json: bool, wait: float | None, verbose: bool) -> int:
+    """Show the cluster: its view, its nodes, who hears whom, and who is absent and why."""
+    if wait is None:
+        found = probe(url, brief=not as_json, patience=BUSY_S, on_busy=_say_busy)
+    else:
+        found = _wait(url, not as_json, time.monotonic() + wait)
+    if found.status is None:
+        raise NotConnected(str(found.trouble))
+    if as_json:
+        print_json(found.status)
+    else:
+        render.status(found.status, verbose)
+    return 0 if _primary(found) else EXIT_NOT_PRIMARY
+
+
+def _wait(url: str | None, brief: bool, deadline: float) -> Probe:
+    while True:
+        found = probe(url, brief=brief, patience=max(deadline - time.monotonic(), 0) + LAST_S)
+        if _primary(found) or time.monotonic() >= deadline:
+            return found
+        time.sleep(AGAIN_S)
+
+
+def _say_busy(trouble: Trouble) -> None:
+    say(f"vsync: {trouble.text}; waiting up to {BUSY_S} s for it", err=True)
+
+
+def _primary(found: Probe) -> bool:
+    return bool(found.status and found.status["view"] and found.status["view"]["primary"])

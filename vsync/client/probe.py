@@ -1,0 +1,185 @@
+"""Asks a daemon for its status within a limited time. If none comes, it finds out why."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import socket
+import struct
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from vsync.client import process_state
+from vsync.errors import ProtocolError
+from vsync.ipc.framing import PROTOCOL_VERSION, Decoder, encode
+from vsync.ipc.listener import second_socket
+from vsync.ipc.socket_channel import RECEIVE, socket_path, url_of
+from vsync.text import duration
+
+__all__ = ["Probe", "Trouble", "probe"]
+
+TIMEOUT_S = 0.5
+SECOND_S = 0.1  #: for the answer at the second socket
+HUNG_US = 400_000  #: a write that lasts this long is why the daemon does not answer
+_CREDENTIALS = struct.Struct("iII")
+_DISK = "repair the disk (see dmesg), or set another [daemon] state_dir and restart vsyncd"
+
+
+@dataclass(frozen=True, slots=True)
+class Trouble:
+    """Why there is no status."""
+
+    kind: str  #: not_running, denied, stopped, disk_hung, no_descriptors, refused, no_answer
+    text: str
+    remedy: str
+    pid: int | None = None
+
+    def __str__(self) -> str:
+        return f"{self.text}; {self.remedy}"
+
+
+@dataclass(frozen=True, slots=True)
+class Probe:
+    """Exactly one of the two is set."""
+
+    status: dict[str, Any] | None = None
+    trouble: Trouble | None = None
+
+
+def probe(
+    url: str | os.PathLike[str] | None = None,
+    *,
+    name: str = "vsync",
+    brief: bool = True,
+    timeout: float = TIMEOUT_S,
+    patience: float = 0,
+    on_busy: Callable[[Trouble], None] | None = None,
+) -> Probe:
+    """Return the status of the daemon, or after ``timeout`` seconds why there is none.
+
+    A daemon that seems only busy gets ``patience`` seconds more; ``on_busy`` is called before them.
+    Raises ``NotConnected`` if ``url`` is no address.
+    """
+    with contextlib.closing(_Question(url_of(url), name, brief)) as question:
+        found = question.wait(timeout)
+        if patience and found.trouble is not None and found.trouble.kind == "no_answer":
+            if on_busy is not None:
+                on_busy(found.trouble)
+            found = question.wait(patience)
+        return found
+
+
+class _Question:
+    """One connection. It is no ``Channel``: it needs neither a thread nor the lease page."""
+
+    def __init__(self, url: str, name: str, brief: bool) -> None:
+        self._url, self._path, self._name, self._brief = url, socket_path(url), name, brief
+        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        self._decoder = Decoder()
+        self._connected = False
+        self._pid: int | None = None
+
+    def close(self) -> None:
+        self._socket.close()
+
+    def wait(self, seconds: float) -> Probe:
+        """Go on for this time at most."""
+        try:
+            return Probe(self._status(time.monotonic() + seconds))
+        except TimeoutError:
+            self._pid = self._pid or process_state.holder_of(f"{self._path}.lock")
+            kind, text, remedy = self._why_silent()
+        except (OSError, ProtocolError) as error:
+            kind, text, remedy = self._why_refused(error)
+        return Probe(trouble=Trouble(kind, f"the daemon at {self._url} {text}", remedy, self._pid))
+
+    def _status(self, deadline: float) -> dict[str, Any]:
+        if not self._connected:
+            self._connect(deadline)
+        while True:
+            match _next_frame(self._socket, self._decoder, deadline):
+                case ["welcome", int(), dict()]:
+                    self._send([1, "node", "status", {"brief": self._brief}])
+                case [1, True, dict(status)]:
+                    return status
+                case ["error", str(code), str(text)] | [1, False, {"code": str(code), "message": str(text)}]:
+                    raise ProtocolError(f"{text} ({code})")
+                case [0, *_]:
+                    pass  # a push
+                case _:
+                    raise ProtocolError("the answer is no status: is this a vsyncd socket?")
+
+    def _connect(self, deadline: float) -> None:
+        self._socket.setblocking(False)
+        while not self._connected:
+            try:
+                self._socket.connect(self._path)
+                self._connected = True
+            except BlockingIOError:  # too many others wait to be accepted
+                if time.monotonic() >= deadline:
+                    raise TimeoutError from None
+                time.sleep(0.01)
+        peer = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+        self._pid = _CREDENTIALS.unpack(peer)[0] or None  # 0: it is in another namespace
+        self._send(["vsync", PROTOCOL_VERSION, {"name": self._name, "pid": os.getpid()}])
+
+    def _send(self, frame: list[Any]) -> None:
+        with contextlib.suppress(BrokenPipeError):  # the daemon may have said why
+            self._socket.sendall(encode(frame), socket.MSG_NOSIGNAL)
+
+    def _why_silent(self) -> tuple[str, str, str]:
+        pid, states = self._pid, process_state.thread_states(self._pid)
+        process = f"does not answer: process {pid}"
+        if "T" in states:
+            return "stopped", f"{process} is stopped (SIGSTOP or Ctrl-Z)", f"continue it: kill -CONT {pid}"
+        if states == {"t"}:
+            return "stopped", f"{process} is stopped by a debugger", "end the debugger"
+        if process_state.is_frozen(pid):
+            return "stopped", f"{process} is frozen", "thaw it: systemctl thaw vsyncd, or docker unpause"
+        match self._ask_second_socket():
+            case [int(writing), str(folder)] if writing >= HUNG_US:
+                write = f"a write to the state directory {folder} has not returned for {duration(writing)}"
+                return "disk_hung", f"does not answer: its disk hangs, {write}", _DISK
+            case None if "D" in states and "D" in process_state.thread_states(pid):
+                return "disk_hung", f"{process} waits for a disk that hangs (state D)", _DISK
+        if process_state.lacks_descriptors(pid):
+            return self._no_descriptors()
+        if not states:
+            return "no_answer", "does not answer", "is the process stopped or overloaded? (systemctl status vsyncd)"
+        return "no_answer", f"{process} is busy or stuck", f"look at its log, and at the load: top -H -p {pid}"
+
+    def _ask_second_socket(self) -> Any:
+        with contextlib.suppress(OSError, ProtocolError), socket.socket(socket.AF_UNIX) as second:
+            second.setblocking(False)
+            second.connect(second_socket(self._path))
+            return _next_frame(second, Decoder(), time.monotonic() + SECOND_S)
+        return None
+
+    def _why_refused(self, error: OSError | ProtocolError) -> tuple[str, str, str]:
+        if isinstance(error, PermissionError):
+            return "denied", "may not be used by this user", "ask for access to the socket's directory"
+        if isinstance(error, FileNotFoundError | ConnectionRefusedError):
+            return "not_running", "is not there", "start vsyncd, or set VSYNC_URL or --url to its socket"
+        said = getattr(error, "strerror", None) or str(error)
+        says_so = "file descriptors" in said or os.strerror(errno.EMFILE) in said
+        if says_so or process_state.lacks_descriptors(self._pid):
+            return self._no_descriptors()
+        return "refused", f"cannot be used: {said}", "look at the daemon's log"
+
+    def _no_descriptors(self) -> tuple[str, str, str]:
+        now = f"prlimit --pid {self._pid or 'PID'} --nofile=65536"
+        remedy = f"end some clients, or raise the limit: now by {now}, for good by LimitNOFILE or ulimit -n"
+        return "no_descriptors", "has too few file descriptors for more clients", remedy
+
+
+def _next_frame(connection: socket.socket, decoder: Decoder, deadline: float) -> Any:
+    while (frame := decoder.next()) is None:
+        connection.settimeout(max(deadline - time.monotonic(), 0.001))
+        data = connection.recv(RECEIVE)
+        if not data:
+            raise ProtocolError("it has closed the connection")
+        decoder.feed(data)
+    return frame

@@ -1,0 +1,124 @@
+"""Collects the facts of this node, for the other nodes and for the status."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import vsync
+from vsync.clock import boot_us, wall_us
+from vsync.core.core import Core
+from vsync.node_list import NodeList
+from vsync.ring.outputs import LogEvent
+from vsync.runtime.disk_watch import DiskWatch
+from vsync.runtime.gauges import Gauges
+from vsync.runtime.overview import Overview
+from vsync.settings import Settings
+from vsync.text import one_line
+from vsync.transport import Transport
+from vsync.transport.facts import FactExchange, Facts
+from vsync.transport.redundant import RedundantLinks
+from vsync.types import ClusterConfig
+
+__all__ = ["Vitals"]
+
+LAST_WORDS = 300  #: characters
+
+
+class Vitals:
+    """Used by the node's thread. ``file``: the configuration file, if there is one."""
+
+    def __init__(self, core: Core, transport: Transport, state_dir: str | None, file: str) -> None:
+        self.disk = DiskWatch(state_dir, self._tell)
+        self._core, self._state_dir = core, state_dir
+        self._links = transport if isinstance(transport, RedundantLinks) else None  # others carry no notices
+        self._exchange = self._links.facts if self._links else FactExchange(0, core.me.node)
+        self._gauges = Gauges(state_dir, file, core.me.node, self._file_changed)
+        self._file: Settings | None = None  # what the file says, if it was edited
+        self._started = boot_us()
+        self._pauses = {"count": 0, "last_us": 0, "longest_us": 0}
+        self._paused_at: int | None = None
+        self._ended: str | None = None
+        self._view = core.view
+
+    def start(self, socket: Path | None) -> None:
+        """Begin to watch and to tell. ``socket``: where the node serves clients."""
+        self._exchange.own = self._own
+        self._core.nodes.edited_settings = self._edited_settings
+        self.disk.start(socket)
+        self._gauges.start()
+        self._tell_soon()
+
+    def close(self, last_words: str | None) -> None:
+        """End the threads, and tell the other nodes why this one ends."""
+        if last_words is not None:
+            self._ended = one_line(last_words)[:LAST_WORDS]
+            with contextlib.suppress(Exception):  # it may be the transport that has failed
+                self._tell()
+        self.disk.close()
+        self._gauges.close()
+
+    def logged(self, event: LogEvent) -> None:
+        """The core has logged something. It does with each pause and each view."""
+        if event.name == "process_pause":
+            pauses, took = self._pauses, event.fields["paused_ms"] * 1000
+            pauses.update(count=pauses["count"] + 1, last_us=took, longest_us=max(took, pauses["longest_us"]))
+            self._paused_at = boot_us()
+        if (view := self._core.view) is not self._view and view is not None:
+            self._view = view
+            self._exchange.members = {member.node: member.incarnation for member in view.members}
+            self._tell_soon()
+
+    def status(self, transport: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the part of the status that is about all nodes. ``transport`` is the transport's part."""
+        core, now = self._core, boot_us()
+        overview = Overview(
+            core.config, self._exchange, self._own(now), core.node.history.left, core.node.since, now
+        )
+        refused = {row["node"] for row in (*core.engine.status()["refused"], *transport.get("refused", ()))}
+        here = {"state_dir": self._state_dir and one_line(self._state_dir), "pid": os.getpid()}
+        return {"facts": list(overview.rows.values()), "absent": overview.absent(refused), **here}
+
+    def _own(self, now: int) -> Facts:
+        core, view, links = self._core, self._view, self._links
+        members = list(view.nodes) if view else []
+        others = [peer.node for peer in core.config.peers if peer.node != core.me.node]
+        return {
+            "version": vsync.__version__,
+            "incarnation": core.me.incarnation,
+            "uptime_us": now - self._started,
+            "wall_us": wall_us() - (boot_us() - now),
+            "view": str(view.id) if view else None,
+            "members": members,
+            "primary": bool(view and view.primary),
+            "hears": [node for node in others if (self._exchange.hears(node, now) if links else node in members)],
+            "links_down": links.links_down() if links else [],
+            "pauses": {**self._pauses, "last_ago_us": self._paused_at and now - self._paused_at},
+            "disk": self.disk.facts(self._gauges.free_bytes, now),
+            "descriptors": self._gauges.descriptors,
+            "file": self._file.encode() if self._file else b"",
+            "ended": self._ended,
+        }
+
+    def _tell(self) -> None:
+        if self._links is not None:
+            self._links.tell_facts(boot_us())
+
+    def _tell_soon(self) -> None:
+        if self._links is not None:
+            self._links.facts_changed(boot_us())
+
+    def _file_changed(self, config: ClusterConfig) -> None:
+        """Called by the thread of the gauges. Only what people are told depends on these two."""
+        self._file, self._core.nodes.edited_nodes = config.settings, NodeList.of_file(config.peers)
+
+    def _edited_settings(self, node: int) -> Settings | None:
+        if node == self._core.me.node:
+            return self._file
+        said = self._exchange.said.get(node)
+        if said is None or said.facts["incarnation"] != self._exchange.members.get(node):
+            return None
+        return Settings.decode(said.facts["file"])

@@ -1,0 +1,73 @@
+"""The last views of a node, each with its reason in words."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+from vsync.ring.states import Reason
+from vsync.types import ClusterConfig, View
+
+__all__ = ["VIEWS", "ViewHistory"]
+
+VIEWS = 32  #: that are kept
+
+_CAUSES = {Reason.LEAVE: "left", Reason.CONNECTION: "died", Reason.STALLED: "stalled"}
+_WORDS = {
+    "left": "said goodbye",
+    "died": "left: the process ended",
+    "stalled": "left: no messages arrived there",
+    "silent": "left: not heard by all",
+    "removed": "left: removed from the cluster",
+    "restarted": "restarted",
+    "joined": "joined",
+}
+_SAME_MEMBERS = {
+    Reason.NODES: "the nodes or settings of the cluster were changed",
+    Reason.ASKED: "an operator or a service asked for a new view",
+    Reason.TOKEN_LOST: "the token was lost; the members are the same",
+}
+
+
+class ViewHistory:
+    """Times are in µs."""
+
+    def __init__(self) -> None:
+        self.left: dict[int, tuple[int, str]] = {}  #: former members: when they left, and the cause
+        self._views: deque[tuple[int, dict[str, Any]]] = deque(maxlen=VIEWS)
+        self._members: dict[int, int] = {}  # incarnations
+        self._names: dict[int, str] = {}  # of removed nodes, too
+
+    def add(self, view: View, config: ClusterConfig, now: int) -> None:
+        """A regular view was installed."""
+        before, self._members = (
+            self._members,
+            {m.node: m.incarnation for m in view.members if m.node != config.node},
+        )
+        self._names |= {node: config.name(node) for node in self._members}
+        joined = [node for node, incarnation in self._members.items() if before.get(node) != incarnation]
+        left = [node for node, incarnation in before.items() if self._members.get(node) != incarnation]
+        causes = {node: _cause(node, view.reason) if config.peer(node) else "removed" for node in left}
+        self.left |= {node: (now, cause) for node, cause in causes.items()}
+        for node in joined:
+            causes[node] = "restarted" if node in before else "joined"
+            self.left.pop(node, None)
+        text = _in_words(causes, self._names.__getitem__, view.reason) if self._views else Reason.START.value
+        row = {"id": str(view.id), "primary": view.primary, "members": list(view.nodes), "joined": joined}
+        self._views.append((now, {**row, "left": left, "reason": view.reason, "text": text}))
+
+    def rows(self, now: int) -> list[dict[str, Any]]:
+        """Return the views, the oldest first."""
+        return [{**row, "ago_us": now - at} for at, row in self._views]
+
+
+def _cause(node: int, reason: str) -> str:
+    """The reason may come from another node, so it is known only as text."""
+    return next((cause for each, cause in _CAUSES.items() if f"{each.value} (node {node})" in reason), "silent")
+
+
+def _in_words(causes: dict[int, str], name: Callable[[int], str], reason: str) -> str:
+    names = {wanted: [name(node) for node, cause in causes.items() if cause == wanted] for wanted in _WORDS}
+    parts = [f"{', '.join(names[cause])} {words}" for cause, words in _WORDS.items() if names[cause]]
+    return "; ".join(parts) or next((text for each, text in _SAME_MEMBERS.items() if each.value in reason), reason)
