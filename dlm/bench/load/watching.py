@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 import dlm
+from dlm.bench.load.stalls import LATE_S, Sleepers, Span, net
 from vsync.bench.worker_processes import Handler, Workers
 from vsync.testing.local_cluster import LocalCluster
 
@@ -29,14 +30,16 @@ class LoadRow:
     pause_ms: float = 0.0  #: the longest lock and unlock of a bystander
     view_changes: int = 0
     note: str = ""
+    net_ms: float = 0.0  #: the longest pause without the times in which a CPU stood still
 
 
 class Watched:
     """A running cluster and its bystanders."""
 
-    def __init__(self, cluster: LocalCluster, bystanders: Workers) -> None:
+    def __init__(self, cluster: LocalCluster, bystanders: Workers, sleepers: Sleepers) -> None:
         self.cluster = cluster
         self._bystanders = bystanders
+        self._sleepers = sleepers
 
     @contextlib.contextmanager
     def measure(self, case: str, size: int, *, ring: bool = True) -> Iterator[LoadRow]:
@@ -50,8 +53,14 @@ class Watched:
         began = time.monotonic()
         yield row
         row.seconds = time.monotonic() - began
-        pauses, views = zip(*self._bystanders.each("end"), strict=True)
-        row.pause_ms, row.view_changes = max(pauses) * 1000, max(views)
+        for pauses, views in self._bystanders.each("end"):
+            row.pause_ms = max(row.pause_ms, _longest_ms(pauses, []))
+            row.net_ms = max(row.net_ms, _longest_ms(pauses, self._sleepers.stalls()))
+            row.view_changes = max(row.view_changes, views)
+
+
+def _longest_ms(pauses: Sequence[Span], stalls: Sequence[Span]) -> float:
+    return max(net(pause, stalls) for pause in pauses) * 1000
 
 
 @contextlib.contextmanager
@@ -60,8 +69,9 @@ def watched(transport: str, nodes: int = 3, at: Sequence[str] = ("a",)) -> Itera
     with (
         LocalCluster(nodes, settings={"transport": transport}) as cluster,
         Workers((_stand_by, (cluster[name].url, name)) for name in at) as bystanders,
+        Sleepers() as sleepers,
     ):
-        yield Watched(cluster, bystanders)
+        yield Watched(cluster, bystanders, sleepers)
 
 
 class _Bystander:
@@ -78,28 +88,31 @@ class _Bystander:
         self._pair(self._name)
         self._views_before = self._views()
         self._over.clear()
-        self._longest = self._thread.submit(self._watch, ring)
+        self._pauses = self._thread.submit(self._watch, ring)
 
-    def end(self) -> tuple[float, int]:
-        """Return the longest pause in seconds, and the number of view changes."""
+    def end(self) -> tuple[list[Span], int]:
+        """Return the long pauses, and the number of view changes."""
         self.stop()
-        return self._longest.result(), self._views() - self._views_before
+        return self._pauses.result(), self._views() - self._views_before
 
     def stop(self) -> None:
         self._over.set()
 
-    def _watch(self, ring: bool) -> float:
-        longest = 0.0
+    def _watch(self, ring: bool) -> list[Span]:
+        pauses, longest = [], 0.0
         while True:
             self._count += 1
-            longest = max(longest, self._pair(f"{self._name}/{self._count}" if ring else self._name))
+            began, ended = self._pair(f"{self._name}/{self._count}" if ring else self._name)
+            if ended - began > min(longest, LATE_S):
+                pauses.append((began, ended))
+                longest = ended - began
             if self._over.wait(PACE_S):
-                return longest
+                return pauses
 
-    def _pair(self, name: str) -> float:
+    def _pair(self, name: str) -> Span:
         began = time.monotonic()
         self._locks.acquire(name, timeout=WAIT_S, cache=False).release(wait=True)
-        return time.monotonic() - began
+        return began, time.monotonic()
 
     def _views(self) -> int:
         return int(
