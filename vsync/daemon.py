@@ -11,7 +11,6 @@ If it is ignored from the start, as under nohup, it stays ignored. Exit codes: 0
 from __future__ import annotations
 
 import argparse
-import logging
 import os
 import signal
 import socket
@@ -24,10 +23,11 @@ import vsync
 from vsync.config.file import DEFAULT_CONFIG, Settings, load, with_paths
 from vsync.config.service_user import check_as_service
 from vsync.errors import VsyncError
-from vsync.logs import configure, get_logger
+from vsync.logs import configure, get_logger, print_error
 from vsync.plugins import load_services
 from vsync.runtime.node import Node
 from vsync.runtime.process_setup import set_up_process
+from vsync.runtime.reload import reload
 from vsync.service import complete
 from vsync.text import one_line
 from vsync.transport.config import name_warnings
@@ -56,7 +56,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         configure(args.log_level or settings.daemon.log_level, settings.daemon.log_format)
         return _serve(settings, args)
     except VsyncError as e:
-        print(one_line(f"vsyncd: {e}"), file=sys.stderr)
+        print_error(f"vsyncd: {e}")
         return 1
 
 
@@ -140,7 +140,7 @@ def _serve(settings: Settings, args: argparse.Namespace) -> int:
         if cause == RECORD:
             node.record(RECORD)
         else:
-            _reload(node, args)
+            _reload(node, settings, args)
     if cause != ENDED:
         _log.info("leaving", signal=cause)
         node.leave()  # first, as the other nodes wait for it
@@ -149,7 +149,7 @@ def _serve(settings: Settings, args: argparse.Namespace) -> int:
         node.stop()
     events.ignore()
     if node.failure is not None:
-        print(one_line(f"vsyncd: {node.failure}"), file=sys.stderr)
+        print_error(f"vsyncd: {node.failure}")
         return 1
     return 0
 
@@ -163,19 +163,11 @@ def _has_terminal() -> bool:
     return True
 
 
-def _reload(node: Node, args: argparse.Namespace) -> None:
-    """Read the configuration again, for the log level and the cluster keys."""
-    try:
-        level = args.log_level or load(args.config, args.node).daemon.log_level
-    except VsyncError as e:
-        _log.error("not_reloaded", error=str(e))
-        return
-    try:
-        node.reload_keys()
-    except VsyncError as e:
-        _log.error("keys_not_changed", error=str(e))
-    _log.info("reloaded", log_level=level, all_else="takes a restart")
-    logging.getLogger().setLevel(level.upper())
+def _reload(node: Node, started: Settings, args: argparse.Namespace) -> None:
+    def read() -> Settings:
+        return with_paths(load(args.config, args.node), args.socket, args.state_dir)
+
+    reload(started, read, node.reload_keys, args.log_level)
 
 
 class _Events:

@@ -22,10 +22,12 @@ import structlog
 
 from vsync.text import one_line, word
 
-__all__ = ["configure", "get_logger"]
+__all__ = ["configure", "get_logger", "print_error", "set_format"]
 
 WAITING = 4096  #: texts for standard error, most of them lines of the log, that may wait for its reader
 CLOSE_S = 1.0  #: how long the end of the process waits for the reader
+
+_PRIORITIES = ((logging.CRITICAL, 2), (logging.ERROR, 3), (logging.WARNING, 4), (logging.INFO, 6))  # of syslog
 
 _Event = MutableMapping[str, Any]
 
@@ -129,19 +131,46 @@ class _StandardError:
                 data = data[os.write(self._fd, data) :]
 
 
+class _JournalFormatter(logging.Formatter):
+    """Begins each line with its priority, as in ``<4>``. journald takes that off again (sd-daemon(3))."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        priority = next((number for level, number in _PRIORITIES if record.levelno >= level), 7)
+        return "\n".join(f"<{priority}>{line}" for line in super().format(record).split("\n"))
+
+
+def _is_journal() -> bool:
+    """True if stderr goes to journald. The variable alone does not say so: children with other files inherit it."""
+    try:
+        stream = os.fstat(2)
+    except OSError:
+        return False
+    return os.environ.get("JOURNAL_STREAM") == f"{stream.st_dev}:{stream.st_ino}"
+
+
+def print_error(text: str) -> None:
+    """Write the sentence with which a daemon ends. It is no event, but journald gets its priority."""
+    sys.stderr.write(f"{'<3>' if _is_journal() else ''}{one_line(text)}\n")
+
+
+def set_format(log_format: str) -> None:
+    """Write events from now on as ``json``, as ``text``, or ``auto``: as text on a terminal only."""
+    global _renderer
+    json = log_format == "json" or (log_format == "auto" and not sys.stderr.isatty())
+    _renderer = structlog.processors.JSONRenderer(default=str) if json else _to_text
+
+
 def configure(level: str = "info", log_format: str = "auto") -> None:
     """For programs that are daemons: log ``level`` and above to stderr. ``log_format``: auto, json, text.
 
     From now on nothing that is written to ``sys.stderr`` makes its writer wait.
     """
-    global _renderer
-    json = log_format == "json" or (log_format == "auto" and not sys.stderr.isatty())
-    _renderer = structlog.processors.JSONRenderer(default=str) if json else _to_text
+    set_format(log_format)
     stream = _StandardError(sys.stderr.fileno())
     sys.stderr = cast(TextIO, stream)
     atexit.register(stream.close)
     handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(logging.Formatter("%(message)s"))
+    handler.setFormatter(_JournalFormatter() if _is_journal() else logging.Formatter())
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(level.upper())

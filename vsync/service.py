@@ -135,6 +135,8 @@ class Service:
     #: Changes when the same messages mean something else. Nodes form a ring only if theirs are equal.
     rule_version: int = 1
     warnings: frozenset[str] = frozenset()  #: names of its events that the log shows as warnings
+    error_events: frozenset[str] = frozenset()  #: those that it shows as errors
+    debug_events: frozenset[str] = frozenset()  #: those that it shows at the level ``debug`` only
     alarms: frozenset[str] = frozenset()  #: names of its events after which the flight recorder writes a file
     #: For a service whose clients hold locks: (generation, deadline in µs) of the session with this number, whose
     #: locks are valid until then.

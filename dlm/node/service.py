@@ -54,7 +54,12 @@ class DlmService(LockNode, Service):
 
     name = "dlm"
     tag = TAG
-    warnings = frozenset(EVENTS)
+    warnings = frozenset({
+        *EVENTS, "dlm.failed", "dlm.fence_ack", "dlm.fenced", "dlm.fencing", "dlm.garbage", "dlm.transfer_damaged",
+        "dlm.draining", "dlm.lock_broken",
+    })  # fmt: skip
+    error_events = frozenset({"dlm.diverged", "dlm.fence_failed"})
+    debug_events = frozenset({"dlm.view"})
     alarms = frozenset({"dlm.diverged"})
     common_lease = True
     releasing = frozenset({"unlock", "unlock_all", "convert", "cancel", "in_use", "space_close"})

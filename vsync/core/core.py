@@ -17,6 +17,7 @@ from typing import Any
 from vsync.core.commit_entry import as_view, compose, decode_payload
 from vsync.core.flight_recorder import RecordedEngine, Recorder
 from vsync.core.under_way import UnderWay
+from vsync.core.view_event import view_fields
 from vsync.errors import Backpressure, MessageTooLarge, RequestFailed
 from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import node_list_of
@@ -383,21 +384,13 @@ class Core:
 
     def _install(self, c: Configuration, now: int) -> None:
         view = as_view(c)
+        fields = view_fields(view, self.view, self.engine.last_change, self.config.name)
         if not view.transitional:
             self.view = view
             self._log_decisions(view)
             self._tell_ring(view, now)
             self._store_record()
-        self.event(
-            "transitional_view" if view.transitional else "view_installed",
-            ring=str(view.id),
-            members=list(view.nodes),
-            joined=[m.node for m in view.joined],
-            left=[m.node for m in view.left],
-            primary=view.primary,
-            reason=view.reason,
-            **({} if view.primary else {"why": view.quorum.why}),
-        )
+        self.event("transitional_view" if view.transitional else "view_installed", **fields)
         if not view.transitional and len(view.members) == 1 and len(self.config.peers) > 1:
             self._log_alone()
         for service in self.by_name.values():

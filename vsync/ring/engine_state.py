@@ -203,7 +203,9 @@ class EngineState:
 
     def change_ends(self) -> None:
         """The new view is installed: report why the view changed and how long it took."""
-        self.last_change = self.change.report(str(self.ring.id))
+        self.last_change = self.change.report(str(self.ring.id)) | {
+            "departed": sorted(m.node for m in self.departed)
+        }
         self.log("view_change", **self.last_change)
         self.change = ViewChangeLog()
 

@@ -34,6 +34,7 @@ from vsync.ipc.server import Server
 from vsync.ipc.sessions import Encoded, Session
 from vsync.logs import get_logger
 from vsync.ring.outputs import LogEvent, Persist, Send, SendOnce, Stopped, StoreLease, UpdatePeers
+from vsync.runtime.event_levels import EventLevels
 from vsync.runtime.leases import Leases
 from vsync.runtime.recordings import Recordings
 from vsync.runtime.state_directory import Storage
@@ -92,7 +93,7 @@ class Loop:
         self._leases = next(leases, None)
         self._held = core.under_way.held
         self.releasing = frozenset((service.name, verb) for service in services for verb in service.releasing)
-        self._warnings = frozenset[str]().union(*(service.warnings for service in services))
+        self._levels = EventLevels(services)
         self._alarms = frozenset[str]().union(*(service.alarms for service in services))
         self._unsent: dict[int, Session] = {}  # sessions with something to send
         self._publish_all = True
@@ -287,7 +288,7 @@ class Loop:
                 self._store(output)
         elif isinstance(output, LogEvent):
             self._publish_all = True
-            log = _log.warning if output.name in self._warnings else _log.info
+            log = getattr(_log, self._levels.of(output))
             log(output.name, **{f"{k}_" if k == "event" else k: v for k, v in output.fields.items()})
             if output.name in self._alarms and self._recordings is not None:
                 self._recordings.start(output.name)

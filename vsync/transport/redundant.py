@@ -424,7 +424,8 @@ class RedundantLinks(Sockets, ABC):
             self.facts_changed(boot_us())
             if link.state is LinkState.DOWN:
                 self._routes.broke(*key, boot_us())
-            _log.info(
+            log = _log.warning if link.state is LinkState.DOWN else _log.info
+            log(
                 f"link_{link.state.value}",
                 node=remote.node,
                 link=link.index,

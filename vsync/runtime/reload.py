@@ -1,0 +1,80 @@
+"""What ``vsyncd`` does on SIGHUP: it applies log settings and keys, and says what other changes need."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from dataclasses import asdict
+from typing import Any
+
+from vsync.config.file import Settings
+from vsync.errors import VsyncError
+from vsync.logs import get_logger, set_format
+
+__all__ = ["not_applied", "reload"]
+
+_log = get_logger("vsync.daemon")
+
+_RESTART = "restart this node"
+_ALL_AT_ONCE = "stop all nodes, then start them with the new value"
+_SHARED = "vsync config show says what is in force; vsync config set changes it at all nodes"
+#: By the beginning of a key. All other keys need a restart.
+_REMEDIES = {
+    "cluster.name": _ALL_AT_ONCE,
+    "cluster.transport": _ALL_AT_ONCE,
+    "nodes": "vsync nodes says which nodes are in force, and changes them",
+    "timing.": _SHARED,
+    "quorum.": _SHARED,
+}
+
+
+def reload(
+    started: Settings, read: Callable[[], Settings], reload_keys: Callable[[], object], level: str | None
+) -> None:
+    """Read the configuration again. ``level`` comes from the command line, and goes before that of the file."""
+    try:
+        settings = read()
+    except VsyncError as e:
+        _log.error("not_reloaded", error=str(e))
+        return
+    level = level or settings.daemon.log_level
+    root = logging.getLogger()
+    root.setLevel(min(root.level, logging.getLevelNamesMapping()[level.upper()]))  # either level shows the report
+    set_format(settings.daemon.log_format)
+    try:
+        reload_keys()
+    except VsyncError as e:
+        _log.error("keys_not_changed", error=str(e))
+    remedies = not_applied(started, settings)
+    if level != settings.daemon.log_level != started.daemon.log_level:
+        remedies["restart this node without --log-level"] = ["daemon.log_level"]
+    for remedy, keys in remedies.items():
+        _log.warning("settings_not_applied", changed=", ".join(keys), remedy=remedy)
+    _log.info("reloaded", log_level=level)
+    root.setLevel(level.upper())
+
+
+def not_applied(started: Settings, now: Settings) -> dict[str, list[str]]:
+    """Return the changed keys that a reload does not apply, by remedy. Values stay out: some are passwords."""
+    old, new = _by_key(started), _by_key(now)
+    found: dict[str, list[str]] = {}
+    for key in sorted(old.keys() | new.keys()):
+        if old.get(key) != new.get(key):
+            remedy = next((text for start, text in _REMEDIES.items() if key.startswith(start)), _RESTART)
+            found.setdefault(remedy, []).append(key)
+    return found
+
+
+def _by_key(settings: Settings) -> dict[str, Any]:
+    cluster, transport = settings.cluster, settings.transport
+    return {
+        "cluster.name": cluster.cluster,
+        "cluster.transport": transport.kind,
+        "cluster.mtu": transport.mtu,
+        "nodes": cluster.peers,
+        "node.id": cluster.node,
+        "node.listen": transport.listen,
+        **cluster.settings.by_key(),
+        **{f"daemon.{key}": value for key, value in asdict(settings.daemon).items() if not key.startswith("log_")},
+        **{f"{name}.{key}": value for name, table in cluster.sections.items() for key, value in table.items()},
+    }
