@@ -9,13 +9,18 @@ Each side writes its own word and then reads the other. So at least one sees wha
 never taken back and used again. Both may see it. Then the node counts the lock as used, and the client releases it.
 
 The words are numbers of locks, not bits, so what an earlier lock has left in a slot means nothing.
+
+The node's word is the negative number of a lock, cached or not, that was broken (``dlm.node.broken_locks``).
 """
 
 from __future__ import annotations
 
 from vsync.service import SHARED_WORDS, SharedMemory
 
-__all__ = ["SLOTS", "begin_use", "end_use", "is_idle", "occupant", "occupants", "offer", "present_use", "take_back"]
+__all__ = [
+    "SLOTS", "begin_use", "end_use", "is_idle", "mark_broken", "occupant", "occupants", "offer", "present_use",
+    "take_back",
+]  # fmt: skip
 
 SLOTS = SHARED_WORDS // 2  #: the node's words come first
 _USES = 1 << 11  #: more than one grant has fencing tokens
@@ -57,8 +62,13 @@ def take_back(page: SharedMemory, serial: int) -> bool:
     return page.words[slot] == serial and page.write_then_read(slot, 0, SLOTS + slot) == serial
 
 
+def mark_broken(page: SharedMemory, serial: int) -> None:
+    """Let the client see without a message that a lock is lost. No cached lock may have the slot."""
+    page.words[serial % SLOTS] = -serial
+
+
 def occupants(page: SharedMemory) -> list[int]:
-    """Return the numbers of all cached locks."""
+    """Return the numbers of all cached locks, and the marks."""
     return list(filter(None, page.words[:SLOTS]))
 
 

@@ -9,7 +9,7 @@ The first byte of every ordered payload is the *tag* of the service that it belo
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
@@ -142,6 +142,8 @@ class Service:
     #: locks are valid until then.
     lease: Callable[[int], tuple[int, int]] | None = None
     common_lease: bool = False  #: ``lease`` returns the same for every number, so it is asked once for all sessions
+    #: Exceptions to ``common_lease``: sessions whose deadline has stopped moving. Set it once, in ``__init__``.
+    own_leases: Container[int] = ()
     #: Verbs that give something back. They are taken even from a user who has too many waiting requests.
     releasing: frozenset[str] = frozenset()
 

@@ -24,7 +24,7 @@ from dlm.client import lockspaces
 from dlm.client.base import ClientBase
 from dlm.recipes import Recipes
 from dlm.recipes.lock_object import refuse_plain_number
-from dlm.session import inspection, replies
+from dlm.session import breaking, inspection, replies
 from dlm.session.connection import Connection, Dropped
 from dlm.session.deadline import Timeout
 from dlm.session.flows import async_call
@@ -181,6 +181,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
     recoveries = node_failures.recoveries
     next_recovery = node_failures.next_recovery
     recovered = node_failures.recovered
+    break_lock = breaking.break_lock
     purge = node_failures.purge
 
     # -- the session

@@ -14,6 +14,7 @@ import click
 
 import dlm
 from dlm.cli.bench import bench
+from dlm.cli.break_lock import break_lock
 from dlm.cli.failures import failures, fence_ack, fence_check, fences, recovered
 from dlm.cli.history import history
 from dlm.cli.locked_command import UNREACHABLE
@@ -68,7 +69,7 @@ def program(context: click.Context, url: str | None) -> None:
 
 
 for _command in (
-    ls, bench, space, history, failures, recovered, fences, fence_ack, fence_check, record, replay,
+    ls, bench, space, history, failures, recovered, fences, fence_ack, fence_check, record, replay, break_lock,
 ):  # fmt: skip
     program.add_command(_command)
 

@@ -116,11 +116,13 @@ class LockedCommand:
         if isinstance(error, errors.Deadlock) and error.cycle:
             if len({(each.space, each.name) for each in error.cycle}) == 1:
                 return f"{lock}: deadlock: a dlm run around this one holds it"
-            return f"{lock}: deadlock: {cycle_text(each for each in error.cycle if each.asked is not Mode.NL)}"
+            cycle = cycle_text(each for each in error.cycle if each.asked is not Mode.NL)
+            return f"{lock}: deadlock: {cycle}. Let all scripts take these locks in the same order"
         return str(error)
 
     def _run_with(self, locks: Client) -> int:
         options = self._options
+        locks.connection.confirms_breaks = options.on_lost != "kill"  # the command ends before others begin
         xids = [*nesting.outer_xids(), locks.transaction().xid]
         held = self._acquire(locks, xids)
         variables = {"DLM_LOCK": options.name, "DLM_SPACE": options.space, "DLM_MODE": held.mode.name}

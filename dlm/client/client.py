@@ -22,7 +22,7 @@ from dlm.client.base import ClientBase
 from dlm.client.lock import Lock, LockAll
 from dlm.recipes import Recipes, ReentrantLock
 from dlm.recipes.lock_object import refuse_plain_number
-from dlm.session import inspection, replies
+from dlm.session import breaking, inspection, replies
 from dlm.session.connection import Connection, Dropped
 from dlm.session.deadline import Timeout, checked_timeout
 from dlm.session.flows import Claims, blocking, blocking_call, run
@@ -214,6 +214,7 @@ class Client(ClientBase[Held, HeldAll], Recipes):
     recoveries = blocking(node_failures.recoveries)
     next_recovery = blocking(node_failures.next_recovery)
     recovered = blocking(node_failures.recovered)
+    break_lock = blocking(breaking.break_lock)
     purge = blocking(node_failures.purge)
 
     # -- the session

@@ -296,12 +296,13 @@ class HandleCounts:
 class Session:
     """A local client."""
 
-    __slots__ = ("handles", "spaces", "who")
+    __slots__ = ("handles", "reads_marks", "spaces", "who")
 
     def __init__(self, number: int, who: Credentials) -> None:
         self.who = who
         self.spaces: dict[str, Space] = {DEFAULT.name: DEFAULT}  #: the lockspaces that it has open
         self.handles = Handles(number)
+        self.reads_marks = False  #: it looks for broken locks in the idle page
 
 
 class Sessions(dict[int, Session]):

@@ -26,7 +26,7 @@ from dlm.table.budget import ITEM_COST
 from dlm.table.lock import Key
 from vsync.service import SharedMemory
 
-__all__ = ["CACHED_FOR_US", "MOST", "IdleLocks", "Uses"]
+__all__ = ["AT_ONCE", "CACHED_FOR_US", "MOST", "IdleLocks", "Uses", "Which"]
 
 CACHED_FOR_US = 10_000_000  #: after its request
 MOST = 8192  #: cached locks of one node; of more, the oldest are taken back
@@ -63,6 +63,7 @@ class IdleLocks:
         self._offers: OrderedDict[Which, _Offer] = OrderedDict()  #: oldest first
         self.names: dict[bytes, dict[Which, _Offer]] = {}  #: the same by name
         self.uses: Uses = {}  #: where the table has only the first use; some of these locks have ended
+        self.marks: dict[int, dict[int, int]] = {}  #: by session and slot: broken locks whose marks must stay
         self.in_the_way = replies.callbacks.cached
         self.cached_for = CACHED_FOR_US  #: µs; the simulator draws others
 
@@ -72,7 +73,7 @@ class IdleLocks:
         """True if a new lock may be cached. Unless the program has asked for that, the name must be private and
         free: then the lock keeps no value block alive, and no other lock has fencing tokens between its own.
         """
-        if self._sessions[session].who.shared is None:
+        if self._sessions[session].who.shared is None or session in self.marks:
             return False
         return on_purpose or ((resource := self._owned.local(key)) is not None and not resource.locks)
 

@@ -12,7 +12,14 @@ from typing import Any
 from dlm import arguments
 from dlm.arguments import BadArgument
 from dlm.modes import CACHE, CANCEL, EX, IVVALBLK, NL, NONE, NOQUEUE, NOTIFY, ORPHAN, PERSISTENT, PW, VALBLK
-from dlm.node import failure_requests, inspection_requests, lockspace_requests, lockspaces, multilocks
+from dlm.node import (
+    failure_requests,
+    inspection_requests,
+    lockspace_requests,
+    lockspaces,
+    multilocks,
+    operator_requests,
+)
 from dlm.node.handles import Handle, MultiLock, Request, Session
 from dlm.node.lock_shares import lock_size
 from dlm.node.node import LockNode
@@ -60,6 +67,8 @@ def handle(service: LockNode, session: int, rid: int, verb: str, args: Args) -> 
     if caller is not None and caller.handles.many:
         caller.handles.pack()
     try:
+        if service.drain.by:
+            service.drain.check(session, verb, args)
         VERBS[verb](service, session, rid, args)
     except BadArgument as bad:
         service.host.refuse(session, rid, bad.code, str(bad), **({"rule": bad.rule} if bad.rule else {}))
@@ -203,6 +212,8 @@ def _unlock(service: LockNode, session: int, rid: int, args: Args) -> None:
     flags = arguments.flags(args)
     if flags:
         arguments.check_unlock(flags)
+    if service.broken.count and not flags & CANCEL:
+        service.broken.released(session, arguments.number(args, "h", 1))
     found = _handle(service, session, args)
     value = _value(service, found, args) if "value" in args else None
     if found is None:
@@ -224,6 +235,8 @@ def _unlock_all(service: LockNode, session: int, rid: int, args: Args) -> None:
     for row in rows:
         flags = arguments.flags(row)
         arguments.check_unlock(flags)
+        if service.broken.count:
+            service.broken.released(session, arguments.number(row, "h", 1))
         found = _handle(service, session, row)
         if found is not None:
             asked[found.h] = found, flags & (VALBLK | IVVALBLK), _value(service, found, row)
@@ -306,5 +319,6 @@ VERBS: dict[str, Verb] = {
     "purge": _purge,
     **lockspace_requests.VERBS,
     **failure_requests.VERBS,
+    **operator_requests.VERBS,
     **inspection_requests.VERBS,
 }

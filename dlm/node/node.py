@@ -11,6 +11,9 @@ from functools import partial
 
 from dlm.modes import NL
 from dlm.node.answers import Answers
+from dlm.node.breaks import Breaks
+from dlm.node.broken_locks import BrokenLocks
+from dlm.node.drain import Drain
 from dlm.node.failures import FailureRecovery
 from dlm.node.fence_agent_config import agents_of
 from dlm.node.fencing import Fencing
@@ -64,7 +67,8 @@ TRANSFERS = 3  #: that may come damaged in a row; then the next view must bring 
 _REQUESTS = frozenset({Kind.LOCK, Kind.LOCK_ALL})
 _LONG = frozenset({Kind.GOODBYE, Kind.SPACE_RELEASE})  #: these concern any number of waiting requests
 _EFFECTS_AT_ONCE = 64
-_BESIDE_TABLE = frozenset({Kind.CHUNK, Kind.CATCH_UP, Kind.CHECK, Kind.VOTE, Kind.QUESTION, Kind.ANSWER})
+_BREAKS = frozenset({Kind.BREAK, Kind.BROKEN})
+_BESIDE_TABLE = _BREAKS | {Kind.CHUNK, Kind.CATCH_UP, Kind.CHECK, Kind.VOTE, Kind.QUESTION, Kind.ANSWER}
 
 HeldBack = list[tuple[bool, Member, Message]]  #: (after the transitional view?, origin, message)
 
@@ -77,6 +81,7 @@ class LockNode:
         self.configured = Configured(config)
         self.agents = agents_of(config)
         self.leaving_now = False  #: no new locks, and soon a goodbye
+        self.lease_ends: dict[int, int] = {}  #: by session: its lease is not extended beyond this time
         self._noticed: dict[str, str] = {}  #: what the log has been told to correct
         self.last_view: View | None = None  #: the last regular view
         self._damaged = 0  #: transfers in a row
@@ -107,6 +112,11 @@ class LockNode:
         self.waiters = Waiters(self.replica, self.owned)
         answers = Answers(self.replica, self.idle)
         self.questions = Questions(self.replica, self.lockspaces, answers)
+        self.broken = BrokenLocks(self.replica, self.sessions, self.operations, self.idle, self.lease_ends)
+        self.breaks = Breaks(
+            self.replica, self.sessions, self.operations, self.idle, self.broken, self.questions.send
+        )
+        self.drain = Drain(self.replica, self.sessions, self.replies, self.operations, self.idle)
 
     @property
     def table(self) -> Table:
@@ -136,6 +146,8 @@ class LockNode:
             if replica.diverges(origin, message):
                 self._drop_copy("diverged")
                 self.host.reform("this node's lock table has diverged from the others'")
+        elif message.kind in _BREAKS:
+            self.breaks.deliver(origin, message)
         else:
             self.questions.deliver(origin, message)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from dlm.node.handles import Sessions
+from dlm.node.handles import Handle, Sessions
 from dlm.node.orphans import Orphan
 from dlm.replication.replica import Replica
 from dlm.table.messages import Kind, split_key
@@ -21,11 +21,11 @@ def administers(replica: Replica, uid: int) -> bool:
     return uid in (0, replica.host.config.uid)
 
 
-def may_drop(replica: Replica, uid: int, orphan: Orphan) -> bool:
+def may_drop(replica: Replica, uid: int, lock: Orphan | Handle) -> bool:
     """True if the lock was this user's, or the user owns its lockspace or is an administrator."""
-    if uid == orphan.uid or administers(replica, uid):
+    if uid == lock.uid or administers(replica, uid):
         return True
-    space = replica.table.spaces.get(split_key(orphan.key)[0])
+    space = replica.table.spaces.get(split_key(lock.key)[0])
     return space is not None and space.owned_by(uid)
 
 

@@ -250,10 +250,11 @@ class Questions:
         now = question.sent = self._replica.now
         question.awaited = set(wanted) or {self._replica.me}
         body = question.ticket, question.fresh, now - question.began, tuple(wanted.items())
-        self._send(Kind.QUESTION, body, safe=not wanted)
+        self.send(Kind.QUESTION, body, safe=not wanted)
         return now + PATIENCE_US
 
-    def _send(self, kind: Kind, body: tuple[Any, ...], safe: bool = False) -> None:
+    def send(self, kind: Kind, body: tuple[Any, ...], safe: bool = False) -> None:
+        """Send a message that does not change the table. A view may drop it."""
         self.unsent.append((encode(kind, NO_RING, 0, body), safe))
         self.flush()
 
@@ -280,7 +281,7 @@ class Questions:
         if origin == me:
             self._answered(ticket, me.node, now, ())
         elif keys := dict(wanted).get(me.node):
-            self._send(Kind.ANSWER, (*origin, ticket, now, self._answers.about(keys, now - age)))
+            self.send(Kind.ANSWER, (*origin, ticket, now, self._answers.about(keys, now - age)))
 
     def _answered(self, ticket: int, node: int, time: int, answers: Sequence[Answer]) -> None:
         question = self.waiting.get(ticket)

@@ -21,6 +21,8 @@ from typing import Any
 import msgpack
 
 from dlm.node import lock_requests
+from dlm.node.breaks import BREAKS_ASIDE
+from dlm.node.broken_locks import BrokenLocks
 from dlm.node.failures import FailureRecovery
 from dlm.node.fence_agent_config import unfenced_peers
 from dlm.node.fencing import Fencing
@@ -46,7 +48,7 @@ __all__ = ["DlmService"]
 
 MAX_PROGRAM = 64  #: characters of a client's name that are kept with its locks
 
-_Timed = Timeouts | OwnedNames | IdleLocks | FailureRecovery | Fencing | Donor | Questions
+_Timed = Timeouts | OwnedNames | IdleLocks | FailureRecovery | Fencing | Donor | Questions | BrokenLocks
 
 
 class DlmService(LockNode, Service):
@@ -62,10 +64,11 @@ class DlmService(LockNode, Service):
     debug_events = frozenset({"dlm.view"})
     alarms = frozenset({"dlm.diverged"})
     common_lease = True
-    releasing = frozenset({"unlock", "unlock_all", "convert", "cancel", "in_use", "space_close"})
+    releasing = frozenset({"unlock", "unlock_all", "convert", "cancel", "in_use", "space_close", "confirm_break"})
 
     def __init__(self, config: ClusterConfig) -> None:
         super().__init__(config)
+        self.own_leases = self.lease_ends
         self._held: HeldBack = []  #: came while a view was being installed
         self._goodbye_due = False  #: the handles have ended, the goodbye is still to be sent
 
@@ -100,8 +103,8 @@ class DlmService(LockNode, Service):
         return summary.encode()
 
     def asides(self, attempts: Sequence[View] = ()) -> dict[int, bytes]:
-        """This node's lease, for the same entry. Releases that do not know of it pass over it."""
-        return {ASIDE: self.replica.lease.report(attempts, self.replica.now).encode()}
+        """This node's lease, and that it breaks locks, for the same entry. Older releases pass over them."""
+        return {ASIDE: self.replica.lease.report(attempts, self.replica.now).encode(), BREAKS_ASIDE: b""}
 
     # -- the ordered sequence --------------------------------------------------------------------------------
 
@@ -139,6 +142,7 @@ class DlmService(LockNode, Service):
         enter = self.enter_primary if view.primary else self.enter_frozen
         enter(old, view, held, now)
         backlog.then(partial(self.questions.entered, view))
+        backlog.then(partial(self.breaks.entered, view))
         backlog.then(self.log_notices)
         if any(_takes_locks(message) for _, _, message in held):
             backlog.run()
@@ -172,6 +176,7 @@ class DlmService(LockNode, Service):
     def _close(self, session: int) -> None:
         self.recorders.close(session)
         self.questions.close(session)
+        self.broken.close(session)
         self.idle.of_session(session)
         gone = self.sessions.pop(session, None)
         self.recovery.close(session)
@@ -197,7 +202,10 @@ class DlmService(LockNode, Service):
 
     def lease(self, session: int) -> tuple[int, int]:
         """(generation, deadline µs) for the session's page: its handles are valid before it."""
-        return self.replica.lease.generation, self.replica.lease.deadline
+        lease = self.replica.lease
+        if session in self.own_leases:
+            return lease.generation, min(lease.deadline, self.lease_ends[session])
+        return lease.generation, lease.deadline
 
     def shows_group(self, session: int, group: str) -> bool:
         """False for the group of a recipe in a lockspace that the session may not open."""
@@ -248,6 +256,8 @@ class DlmService(LockNode, Service):
             self.owned.run(now)
             if self.idle.names or self.idle.in_the_way:
                 self.idle.run(now)
+            if self.broken.unreleased:
+                self.broken.run(now)
         if self.questions.waiting:
             self.questions.run()
 
@@ -274,6 +284,8 @@ class DlmService(LockNode, Service):
                 timed += (self.owned,)
             if self.idle.names or self.idle.in_the_way:
                 timed += (self.idle,)
+            if self.broken.unreleased:
+                timed += (self.broken,)
             if replica.table.failures.all:
                 timed += (self.recovery, self.fencing)
         if replica.donor is not None and replica.catch_up_sender is None and not replica.frozen:

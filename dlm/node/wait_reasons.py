@@ -19,7 +19,10 @@ from vsync.text import shell_words, word
 
 __all__ = ["FOR", "records"]
 
-FOR = ("quorum", "catch-up", "transfer", "lease", "leaving", "horizon", "fencing", "recovery", "delay", "stable")
+FOR = (
+    "quorum", "catch-up", "transfer", "lease", "leaving", "draining", "horizon", "fencing", "recovery", "delay",
+    "stable",
+)  # fmt: skip
 
 Row = dict[str, Any]
 
@@ -55,6 +58,9 @@ def _node(service: LockNode) -> Iterator[Row]:
         yield _row("lease", text, "see vsync status: a member does not answer, or this host is overloaded", since)
     if service.leaving_now:
         yield _row("leaving", "this node is leaving the cluster: no new locks", "ask another node")
+    elif drain := service.drain.status():
+        text = f"draining since {_span(drain['since_us'])}, by {drain['by']}: this node gives no new locks"
+        yield _row("draining", text, "restart vsyncd as planned, or: vsync drain --undo", drain["since_us"])
 
 
 def _horizon(service: LockNode, key: bytes | None) -> Iterator[Row]:

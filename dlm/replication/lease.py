@@ -150,6 +150,12 @@ class Lease:
         self.alone = False  #: the ring has one node
         self._last_token = 0  #: when the ring of the current view was last known to be complete
         self._forming = False
+        self._before_view = 0  #: the latest deadline that a view has cut short
+
+    @property
+    def given_until(self) -> int:
+        """No client has been given a later deadline."""
+        return max(self.deadline, self._before_view)
 
     def announced(self) -> None:
         """The node has left its ring: it reports its state for the next one."""
@@ -241,6 +247,7 @@ class Lease:
             self._lease = leases.given(self._own, self._least)
             self._theirs = max(self._own, SILENT) if leases.silent else self._own
         self._known, self._older = leases.known, now + stretched(leases.known)
+        self._before_view = self.given_until
         self.deadline = min(self.deadline, now + self._lease)  # so longer leases of earlier rings end soon
         self.running = view.primary and current
         if not self.running:

@@ -48,6 +48,7 @@ class Connection:
         self.reconnect = reconnect
         self.dropped = dropped
         self.clock_us: Callable[[], int] = boot_us
+        self.confirms_breaks = True  #: else a broken lock stays until its release, or for the rest of the lease
         self.closed = False  #: by the program
         self.session: Session | None = None  #: the latest one; it may have ended
         self.on_state: list[OnState] = []

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 from weakref import ref
 
 from dlm.errors import DLMError, InvalidRequest, LockBusy, LockLost, LockTimeout, NotHeld
+from dlm.idle_page import SLOTS
 from dlm.modes import COMPATIBLE
 from dlm.session import replies
 from dlm.session.any_handle import AnyHandle, Released, Unlock
@@ -155,7 +156,11 @@ class LockHandle(AnyHandle):
         if ended := session.root._closed or ("evicted" if generation > self.generation else None):
             self.mark_lost(ended)
             return ended
-        return None if generation == self.generation and session.clock_us() < deadline else "lease"
+        if session.marks[self.serial % SLOTS] == -self.serial:
+            self.mark_lost("broken")
+            return "broken"
+        # The reason is read last: the confirmation of a break may have brought this lease, or freed the slot.
+        return self.lost_reason if generation == self.generation and session.clock_us() < deadline else "lease"
 
     @property
     def valid(self) -> bool:

@@ -37,7 +37,7 @@ LOST_TEXT = {
     "released": "its lockspace was released",
     "space_closed": "the client closed its lockspace while it held the lock",
     "forked": "it belongs to the parent process",
-    "broken": "it was broken by an administrator",
+    "broken": "it was broken; dlm history says by whom",
 }
 
 

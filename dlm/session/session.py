@@ -85,12 +85,15 @@ class Session:
         self.registered: dict[int, Registration] = {}  #: by number
         self.recoveries: dict[str, list[Any]] = defaultdict(list)  #: by lockspace: pushed, and not taken yet
         self.cache = LockCache(self)  #: locks that stay after their release
+        self.marks = self.cache.locks.page.words  #: the node marks broken locks there (``dlm.idle_page``)
         self.shared: dict[str, Any] = {}  #: what recipes have once for each session
         self.farewell = ""  #: why the channel has ended, in the daemon's words if it had any
         self._closed: str | None = None
         close_in_child(self._forked)
         channel.on_push(SERVICE, self._on_push)
         channel.on_close(self._on_close)
+        if channel.shared is not None:
+            self.post("reads_marks", {})
 
     def within(self, space: str, value_limit: int = VALUE_LIMIT) -> Self:
         """Return a view of this session for the names of another lockspace."""
@@ -215,9 +218,7 @@ class Session:
             if (note := self.registered.get(data["h"])) and (handle := note()):
                 handle.note_blocking(int(data["mode"]))
         elif kind == "lost":
-            self.cache.locks.end(data["h"])
-            if (note := self.registered.get(data["h"])) and (handle := note()):
-                handle.mark_lost(str(data.get("reason", "broken")))
+            self._on_lost(data["h"], str(data.get("reason", "broken")))
         elif kind == "space_lost":  # so many locks that the push for each comes later
             self.cache.locks.leave(data["space"])
             for handle in self.handles():
@@ -226,6 +227,15 @@ class Session:
         elif kind == "recover":
             self.recoveries[data["space"]].append(data)
         self.changed.notify()
+
+    def _on_lost(self, serial: int, reason: str) -> None:
+        self.cache.locks.end(serial)
+        if (note := self.registered.get(serial)) and (handle := note()):
+            handle.mark_lost(reason)
+            if reason == "broken":  # also during its release: after the confirmation nothing else shows the loss
+                handle.lost_reason = handle.lost_reason or reason
+        if reason == "broken" and self.connection.confirms_breaks:
+            self.post("confirm_break", {"h": serial})
 
     # -- endings
 

@@ -11,6 +11,8 @@ before and after. So the state at an earlier position follows if the later event
 * ``late``: what deferred changes did (``dlm.table.deferred``). These events have the position of the change, so
   they come in no order of positions.
 
+A short fourth list, ``breaks``, says who broke which lock. These events change nothing: the release follows.
+
 Other nodes know of a private name only that it is private, until its locks are published.
 
 ``dlm.table.resource`` and ``dlm.table.table`` record each change once, at the cost of two tuples and an append.
@@ -39,6 +41,7 @@ __all__ = [
 ]  # fmt: skip
 
 LIMIT = 10_000  #: events in each list
+BREAKS = 1000  #: events in ``breaks``
 BATCH = 256  #: events that go into the checksum at once
 
 _PACK = msgpack.Packer().pack
@@ -114,7 +117,9 @@ class RollingChecksum:
 class History:
     """The events of one table."""
 
-    __slots__ = ("_table", "began", "change", "last_write", "late", "lost", "own", "rolling", "shared", "written")
+    __slots__ = (
+        "_table", "began", "breaks", "change", "last_write", "late", "lost", "own", "rolling", "shared", "written",
+    )  # fmt: skip
 
     def __init__(self, table: Table, limit: int = LIMIT) -> None:
         self._table = table
@@ -122,6 +127,7 @@ class History:
         self.shared: deque[tuple[Any, ...]] = deque(maxlen=limit)
         self.own: deque[tuple[Any, ...]] = deque(maxlen=limit)
         self.late: deque[tuple[Any, ...]] = deque(maxlen=limit)
+        self.breaks: deque[tuple[Any, ...]] = deque(maxlen=BREAKS)
         self.change: tuple[int, int] | None = None  #: position and time of the deferred change that is being made
         self.lost = 0  #: the highest position of the events dropped from ``late``
         self.rolling = RollingChecksum()
@@ -209,6 +215,14 @@ class History:
             self.lost = max(self.lost, self.late[0][0][0])
         self.late.append((row, self.change[1], False, holders))
 
+    # -- what the node tells ---------------------------------------------------------------------------------
+
+    def broke(self, key: bytes, lock: Key, held: Held, by: str) -> None:
+        """Somebody has broken a lock. Older nodes do not hear of that, so it is not in the checksum."""
+        mode, fence, pid, program = held
+        row = (self._table.applied, key, "broken", lock, mode, mode, fence, mode, fence, pid, program, f"by {by}")
+        self.breaks.append((row, self._table.now, True))
+
     # -- questions -------------------------------------------------------------------------------------------
 
     @property
@@ -222,11 +236,15 @@ class History:
         """The first position from which on all own events are known."""
         return self.own[0][0][0] if len(self.own) == self.own.maxlen else self.began
 
+    def was_broken(self, key: bytes, lock: Key, fence: int) -> bool:
+        """True if this grant is among the last that were broken."""
+        return any(row[6] == fence and row[3] == lock and row[1] == key for row, _, _ in self.breaks)
+
     def events(self, key: bytes) -> list[Event]:
         """Return the known events of a name: of one position first the ordered ones, then this node's own."""
-        rings = self.shared, self.late, self.own
+        rings = self.shared, self.late, self.breaks, self.own
         found = [Event(*each) for ring in rings for each in ring if each[0][1] == key]
-        found.sort(key=lambda event: (event.row[0], event.own))  # stable
+        found.sort(key=lambda event: (event.row[0], event.own, event.own and event.at))  # stable
         return found
 
 

@@ -2,7 +2,7 @@
 
 The array is ``(kind, ring seq, ring rep, serial, *body)``. The ring admitted the sender's membership, and serial
 numbers have no gaps: so messages of an earlier membership do not count, and repeated ones count once. CHUNK,
-CATCH_UP, CHECK, VOTE, QUESTION and ANSWER have neither, because they do not change the table themselves.
+CATCH_UP, CHECK, VOTE and the kinds from QUESTION on have neither, because they do not change the table themselves.
 
 | kind | body |
 |---|---|
@@ -33,6 +33,8 @@ CATCH_UP, CHECK, VOTE, QUESTION and ANSWER have neither, because they do not cha
 | VOTE | view seq, view rep, position, mark or nil – of the sender |
 | QUESTION | ticket, fresh, its age, ((node, names), ..) – who holds these names? (``dlm.node.questions``) |
 | ANSWER | node that asked, its incarnation, ticket, the sender's time, ((name, row or nil, times), ..) |
+| BREAK | ticket, name, (node, session, h), fence, uid or 0 for an operator, who asks (``dlm.node.breaks``) |
+| BROKEN | node that asked, its incarnation, ticket, outcome, nil or (name, lock, what it held, who asked) |
 
 Names in messages are *keys*: the lockspace and the name in one byte string (``key_of``).
 """
@@ -92,6 +94,8 @@ class Kind(IntEnum):
     IN_USE = 26
     QUESTION = 27
     ANSWER = 28
+    BREAK = 29
+    BROKEN = 30
 
 
 LOCK, UNLOCK = Kind.LOCK, Kind.UNLOCK  # Python 3.11 is slow to look up a member of an enum
@@ -161,6 +165,7 @@ _LOCK = (
 _LISTED_LOCK = dict.fromkeys(("session", "h", "fence", "since_us"), int)
 _LISTED = {queue: [_LISTED_LOCK] for queue in ("holders", "converting", "waiters")}
 _ANSWER = (_is_key, either(None, _LISTED), either(None, [((int, int, int), int)]))
+_BROKEN = (_is_key, (int, int, int), (_MODE, int, int, str), str)
 #: Shapes (``vsync.shapes``) of the other bodies.
 _BODIES: dict[int, Any] = {
     Kind.END: (int, _are_numbered_names),
@@ -185,6 +190,8 @@ _BODIES: dict[int, Any] = {
     Kind.LOOK: ([bytes],),
     Kind.QUESTION: (int, bool, int, [(int, [_is_key])], ...),
     Kind.ANSWER: (int, int, int, int, [_ANSWER], ...),
+    Kind.BREAK: (int, _is_key, (int, int, int), int, int, str, ...),
+    Kind.BROKEN: (int, int, int, str, either(None, _BROKEN), ...),
 }
 
 

@@ -37,6 +37,7 @@ class ClientRequests:
         self._by_session: dict[tuple[int, int, int], Client] = {}  #: by node, its incarnation and session
         self._pages: dict[int, Page] = {}
         self._purged: set[int] = set()  #: nodes whose orphans may be removed at any time
+        self._broken: set[tuple[int, int]] = set()  #: session and handle of locks that may be broken at any time
         self._unanswered: dict[tuple[int, int], Operation] = {}  #: multi-locks, by session and request
         self._holders = HolderRules()
         self._fences = FenceRules()
@@ -60,7 +61,8 @@ class ClientRequests:
         """End the client process: its handles first, then its socket. Persistent locks become orphans."""
         client.alive = False
         for handle in client.handles.values():
-            if handle.persistent and handle.held and client.node.id not in self._purged:
+            stays = client.node.id not in self._purged and (client.session, handle.h) not in self._broken
+            if handle.persistent and handle.held and stays:
                 self.orphans.append(handle)
             else:
                 handle.over = True
@@ -142,6 +144,19 @@ class ClientRequests:
             self._purged.add(node)  # the other node removes them later, and this client gets no notice of it
         self._forget_orphans(lambda orphan: orphan.client.node.id == node)
         return self.ask("purge", Handle(client, 0, b""), NONE, False, {"node": node})
+
+    def break_lock(self, client: Client, handle: Handle) -> Operation:
+        """Break the lock of any client. That one relies on it as long as it is valid; nobody does on an orphan."""
+        holder = handle.client
+        self._broken.add((holder.session, handle.h))
+        self._forget_orphans(lambda orphan: orphan is handle)
+        lock = {"node": holder.node.id, "session": holder.session, "h": handle.h, "fence": handle.fence}
+        return self.ask("break", Handle(client, 0, handle.name), NONE, False, {"name": handle.name, **lock})
+
+    def post(self, client: Client, verb: str, **args: Any) -> None:
+        """Send a request that gets no reply."""
+        if client.connected:
+            client.node.request(client.session, 0, "dlm", verb, args)
 
     def ask(
         self,

@@ -21,6 +21,7 @@ from typing import Any
 from dlm import idle_page
 from dlm.modes import EX, MODES
 from dlm.node import deferred_replies
+from dlm.node.broken_locks import BrokenLocks
 from dlm.node.fencing import Fencing
 from dlm.node.node import LockNode
 from dlm.node.private_names import OwnedNames
@@ -91,6 +92,7 @@ UPGRADES = _stress(pause=1, crash=1, evidence=1.0, fault_interval=300_000, chaos
 CONFIGURED = _stress(crash=1, evidence=1.0, fault_interval=500_000, chaos=3_000_000, settings_interval=300_000)
 #: Few faults besides those that come with the clients (``unheard``, ``claiming``).
 CALM = _stress(partition=1, fault_interval=3_000_000)
+LONG_CALM = replace(CALM, chaos=3_000_000)
 CALM_5 = replace(CALM, nodes=5)
 
 # ------------------------------------------------------------ clients
@@ -117,6 +119,8 @@ flagged = _clients(flags=0.15, modes=MODES, end=0.1)
 holding = _clients(interval=100_000)
 #: So do these, and they read their sockets late.
 reading_late = _clients(interval=100_000, late=500_000)
+#: They also break each other's locks.
+breaking = _clients(names=1, interval=150_000, late=900_000, breaking=0.8)
 #: Names are claimed and returned all the time, and daemons crash right after a grant.
 claiming = _clients(idle=1_000, sudden=0.05)
 #: Different nodes use a name in turn and return it.
@@ -252,6 +256,12 @@ MUTANTS = (
         (idle_page.take_back, "(slot, 0, ", "(slot, serial, "), stress=CALM, plugins=keeping_late),
     _mutant("a client uses a cached lock without a word in the idle page", "K11",
         (idle_page.begin_use, "-(now * _USES + use)", "serial"), stress=CALM, plugins=keeping),
+    _mutant("a broken lock is released before its holder knows", "K11",
+        (BrokenLocks._release_at, FIRST, "due = self._replica.now"), stress=LONG_CALM, plugins=breaking),
+    _mutant("the lease of a broken lock is extended", "K11",
+        (DlmService.lease, "session in self.own_leases", "False"), seed=6, stress=LONG_CALM, plugins=breaking),
+    _mutant("a broken lock has no mark in the idle page", "K11",
+        (idle_page.mark_broken, FIRST, "return"), seed=3, stress=LONG_CALM, plugins=breaking),
     _mutant("a joiner works with a table that is not whole", "K15",
         (LockNode._begin_anew, FIRST, "full = frozenset()"), stress=DEATHS),
     _mutant("an agent whose result is unknown has fenced the node", "FENCED",

@@ -49,6 +49,7 @@ class LockOptions:
     unheard: int = 0  #: mean µs between two faults of ``dlm.testing.unheard_node``; 0: none
     other_clocks: float = 0.0  #: share of clients whose clock is not their daemon's (``dlm.testing.client_clocks``)
     unknown: float = 0.0  #: share of fence agents whose result cannot be known
+    breaking: float = 0.0  #: chance that a client breaks somebody's lock before its next action
 
     @staticmethod
     def draw(seed: int, chaos: int, token: int) -> LockOptions:
@@ -74,6 +75,7 @@ class LockOptions:
             cached_for=rng.choice([CACHED_FOR_US, token, token // 10]),
             other_clocks=reality.choice([0.0, 0.0, 0.5]),
             unknown=reality.choice([0.0, 0.5]),
+            breaking=reality.choice([0.0, 0.0, 0.05, 0.3]),
         )
 
 
@@ -126,6 +128,9 @@ class RandomClients:
     def _appear(self, node: SimNode, incarnation: int) -> None:
         if node.up and node.incarnation == incarnation and not self.over:
             client = self._clients.connect(node)
+            if self._options.breaking and self._rng.random() < 0.5:
+                client.reads_marks = True
+                self._clients.post(client, "reads_marks")
             self._scheduler.sometime(self._rng, self._options.interval, self._act, client)
             if self._options.caching and not client.on_purpose:
                 self._scheduler.sometime(self._rng, self._options.interval, self._repeat, client, None)
@@ -151,6 +156,8 @@ class RandomClients:
             self._clients.end(client)
             self._scheduler.after(rng.randint(1, 50_000), self._appear, client.node, client.incarnation)
             return
+        if self._options.breaking and rng.random() < self._options.breaking:
+            self._break(client)
         handles = list(client.handles.values())
         if rng.random() < self._options.flags / 4:
             self._clients.purge(client, rng.choice(sorted(self._clients.cluster.nodes)))
@@ -164,6 +171,11 @@ class RandomClients:
         else:
             self._use(rng.choice(handles))
         self._scheduler.sometime(rng, self._options.interval, self._act, client)
+
+    def _break(self, client: Client) -> None:
+        held = [handle for other in self._clients.clients for handle in other.handles.values() if handle.held]
+        if held or self._clients.orphans:
+            self._clients.break_lock(client, self._rng.choice([*held, *self._clients.orphans]))
 
     def _lock(self, client: Client) -> None:
         rng, options = self._rng, self._options

@@ -18,6 +18,7 @@ EXPECTED = {  #: error codes that a correct client may get, by verb
     "unlock_all": {"lost"},
     "cancel": set(),
     "purge": set(),
+    "break": {"no_quorum", "not_supported"},
 }
 OUTCOMES = {"demoted": DEMOTED, "altmode": ALTMODE, "valnotvalid": VALNOTVALID}
 

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from dlm import idle_page
 from dlm.modes import CR, NL, NONE, is_down, is_middle
 from dlm.session.cache_policy import CachedLocks, Entry
 from vsync.service import SharedMemory
@@ -29,6 +30,7 @@ class Page:
     generation: int = 0
     deadline: int = 0  #: boot-time µs of its host
     written: int = 0  #: when, by the same clock
+    own: dict[int, Page] = field(default_factory=dict)  #: by session: the pages that differ from this one
 
 
 @dataclass(slots=True)
@@ -77,6 +79,8 @@ class Handle:
 
     def valid(self) -> bool:
         """True if the client may rely on the lock now."""
+        if self.client.reads_marks and idle_page.occupant(self.client.cache.page, self.h) == -self.h:
+            return False
         generation, deadline = self.client.lease()
         return self.held and self.generation == generation and self.client.clock() < deadline
 
@@ -107,6 +111,7 @@ class Client:
     lag: int = 0  #: µs until it reads a message, at most; 0: at once
     other_clock: OtherClock | None = None  #: its own one; ``None``: that of its host
     alive: bool = True
+    reads_marks: bool = False  #: it looks for broken locks in the idle page
     rid: int = 0
     next_handle: int = 0
     handles: dict[int, Handle] = field(default_factory=dict)
@@ -130,7 +135,7 @@ class Client:
 
     def lease(self) -> tuple[int, int]:
         """Return generation and deadline of its lease, the deadline by its own clock."""
-        page = self.page
+        page = self.page.own.get(self.session, self.page)
         return self.other_clock.lease(page) if self.other_clock is not None else (page.generation, page.deadline)
 
     def new_handle(self, name: bytes) -> Handle:

@@ -104,6 +104,7 @@ class LockPlugin(ClientRequests, Plugin):
         if node.state != "gather" and (node.state != "operational" or running):
             return False
         pages = [self._pages[node.id], *(page for host, page in self._old_pages if host == node.id)]
+        pages += [own for page in pages for own in page.own.values()]
         return all(page.deadline <= node.clock() for page in pages)
 
     def stopped(self, node: SimNode) -> None:
@@ -152,19 +153,23 @@ class LockPlugin(ClientRequests, Plugin):
     def _read_push(self, client: Client, kind: str, data: Any) -> None:
         handle = client.handles.get(data["h"])
         client.cache.end(data["h"])
-        if handle is None:
-            return
-        if kind == "blocking":
+        if handle is not None and kind == "blocking":
             self._asked_to_yield(handle, data["mode"])
-        else:
+        elif handle is not None:
             self.met["lost"] += 1
             client.drop(handle)
+        if data.get("reason") == "broken":
+            self.met["broken"] += 1
+            verb = "confirm_break" if client.session % 2 else "unlock"  # older clients only release the handle
+            self.cluster.scheduler.after(1, partial(self.post, client, verb, h=data["h"]))
 
     def carried_out(self, node: SimNode) -> None:
         """Write the lease page as the daemon's shell does, and check the lock table."""
         locker, page = self.lockers[node.id], self._pages[node.id]
         generation, deadline = locker.lease(0)
         step = self.cluster.options.timing.lease // PAGE_STEP
+        resumed = any(session not in locker.own_leases for session in page.own)
+        page.own = {session: Page(*locker.lease(session), node.clock()) for session in locker.lease_ends}
         if generation != page.generation or deadline < page.deadline or deadline >= page.deadline + step:
             ended = generation != page.generation
             lapsed = ended or node.clock() >= page.deadline
@@ -173,6 +178,8 @@ class LockPlugin(ClientRequests, Plugin):
                 check_losses(node.id, locker, self.clients)
             if lapsed:
                 self._check_renewed(node)
+        if resumed:
+            self._check_renewed(node)
         if locker.replica.backlog.busy:
             return  # the rules of the table hold between events
         self._tables.check(node.id, locker)

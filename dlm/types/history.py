@@ -19,9 +19,10 @@ class LockEvent(Row):
     """One event in the history of a name.
 
     ``what`` happened to a lock: ``granted``, ``converted``, ``waiting``, ``refused``, ``cancelled``, ``released``,
-    ``lost`` (its node has left) or ``orphaned``. ``code`` is the reason. ``before`` and ``mode`` are the modes that
-    it held before and after the event. Or ``what`` is the new state of the name itself: ``private``, ``handover``,
-    ``shared`` or ``free``; then ``node`` is the owner of the name, if it has one.
+    ``lost`` (its node has left), ``orphaned`` or ``broken``. ``code`` is the reason, or who broke it.
+
+    ``before`` and ``mode`` are the modes that it held before and after the event. Or ``what`` is the new state of
+    the name itself: ``private``, ``handover``, ``shared`` or ``free``; then ``node`` is its owner, if it has one.
 
     ``position`` is that of the ordered message or view that caused the event, the same at all nodes. With ``own``
     this node decided alone, some time after that position. ``ago_s`` is in seconds, by the clock of the node that

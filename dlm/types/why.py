@@ -120,10 +120,10 @@ class Withheld(Row):
     """A reason for which the node defers replies, ``since_s`` seconds ago and for ``left_s`` more (``None``:
     unknown).
 
-    ``reason``: ``quorum``, ``catch-up``, ``transfer``, ``lease``, ``leaving``, ``horizon``, ``fencing``,
-    ``recovery``, ``delay`` or ``stable``; docs/failures.md explains them. ``text`` says it in a sentence,
-    ``remedy`` says what to do. ``nodes`` are the nodes concerned, ``space`` the lockspace (``None``: more than
-    one).
+    ``reason``: ``quorum``, ``catch-up``, ``transfer``, ``lease``, ``leaving``, ``draining``, ``horizon``,
+    ``fencing``, ``recovery``, ``delay`` or ``stable``; docs/failures.md explains them. ``text`` says it in a
+    sentence, ``remedy`` says what to do. ``nodes`` are the nodes concerned, ``space`` the lockspace (``None``: more
+    than one).
     """
 
     reason: str
@@ -191,4 +191,3 @@ class Why(Row):
 
     def __str__(self) -> str:
         return "\n".join(self.lines())
-

@@ -85,7 +85,8 @@ class FakeChannel:
         if self.closed:
             raise NotConnected("the channel is closed")
         self.script.get(verb, _nothing)(dict(args))
-        self._record(verb, args)
+        if verb != "reads_marks":  # a part of connecting
+            self._record(verb, args)
 
     def on_push(self, service: str, handler: Callable[[str, Any], None]) -> None:
         self._push = handler

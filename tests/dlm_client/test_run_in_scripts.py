@@ -154,6 +154,7 @@ def test_a_deadlock_of_scripts_on_two_hosts_is_found(cluster, locks, start):
     (won, _, _), (refused, _, err) = sorted([end(second), end(first)])
     assert (won, refused) == (0, 75)
     assert re.search("deadlock: .* waits for .* in EX behind .* waits for", err)
+    assert all(words in err for words in ("'left'", "'right'", "in the same order"))
 
 
 def test_the_same_name_inside_itself_is_refused(cluster, start):

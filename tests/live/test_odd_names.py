@@ -40,6 +40,7 @@ OTHERS = [
     "dlm ls @", "dlm ls a @", "dlm ls --space @2", "dlm show @", "dlm history @", "dlm history @ --at 1 --space @",
     "dlm space create @", "dlm space set @2 --recovery", "dlm space release @", "dlm recovered @ 1", "dlm fences",
     "dlm fence-ack @", "dlm fence-check @", "dlm record @/@", "dlm replay @", "dlm --url @ ls", "dlm --@",
+    "dlm break @", "vsync drain --undo",
     "dlm run --@ a --", "vsync config diff", "vsync keys show", "vsync keys reload",
 ]  # fmt: skip
 
@@ -130,6 +131,17 @@ def test_json_has_the_exact_text(line):
 @pytest.mark.parametrize("line", SHOWING + OTHERS)
 def test_arguments(line, name):
     check(run(line, name, "terminal"))
+
+
+def test_holders_that_are_drained_and_broken(scene):
+    with dlm.connect(name=ODD) as locks:
+        held = locks.acquire(ODD, timeout=60)
+        texts = [run(line) for line in ("vsync drain --timeout 0", "dlm break @", "dlm history @")]
+        run("vsync drain --undo")
+        assert not held.valid
+    for text in texts:
+        check(text)
+        assert r"x\nFORGED" in text
 
 
 def test_a_recording():

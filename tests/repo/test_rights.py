@@ -50,13 +50,15 @@ def scene(user):
 def may(user, service, verb, who):
     """True if the request has an effect on the holder's lock, or is not refused for who makes it."""
     cores = scene(user)
-    if verb == "purge":
+    if verb in ("purge", "break"):
         cores[1].close_session(HOLDER, cores.now)
     if verb.startswith("record_"):
         cores.call(1, "dlm", "record", CALLER)
     before = cores.call(1, "dlm", "show", **LOCK)
     locks = [{"h": 1}] if verb == "unlock_all" else [(b"other", NL)]
     rid, args = 1000, {"mode": NL, "node": 1, "position": 0, "force": 2, "locks": locks, **LOCK}
+    if verb == "break":
+        args |= {"session": HOLDER, "fence": before["fence"]}
     cores[1].request(CALLER, rid, service, verb, args, cores.now)
     cores.run(100_000)
     changed = cores.call(1, "dlm", "show", **LOCK) != before

@@ -14,6 +14,7 @@ import click
 import vsync
 from vsync.cli import render
 from vsync.cli.config import config
+from vsync.cli.drain import drain
 from vsync.cli.keys import keys
 from vsync.cli.nodes import nodes
 from vsync.cli.options import EXIT_NOT_PRIMARY, SCHEMA, daemon_options, print_json
@@ -109,6 +110,7 @@ def bootstrap(url: str | None, as_json: bool, override: bool, yes: bool) -> int:
 cli.add_command(nodes)
 cli.add_command(config)
 cli.add_command(keys)
+cli.add_command(drain)
 
 
 @cli.group(invoke_without_command=True)

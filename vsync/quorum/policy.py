@@ -16,11 +16,11 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from enum import IntFlag
 
-from vsync.types import NO_RING, Entry, QuorumConfig, QuorumResult, RingId, VoterSet
+from vsync.types import NO_RING, Entry, QuorumConfig, QuorumResult, RingId, View, VoterSet
 
 __all__ = [
     "REMOVED", "MemberFlags", "PolicyFlags", "bootstrapped", "cluster_id_of", "eligible", "evaluate",
-    "known_cluster_id", "newest_primary", "policy_flags", "voter_set_of",
+    "evaluate_without", "known_cluster_id", "newest_primary", "policy_flags", "voter_set_of",
 ]  # fmt: skip
 
 
@@ -75,6 +75,17 @@ def evaluate(entries: Mapping[int, Entry]) -> QuorumResult:
             policy = int(policy_flags(node_list.settings.quorum))
             result = _evaluate({node: replace(entry, policy=policy) for node, entry in entries.items()})
     return result
+
+
+def evaluate_without(view: View, node: int) -> QuorumResult:
+    """Return what would become of a primary view if this member left."""
+    stored = ((view.id, voter_set_of(view.entries)),)
+    rest = {
+        other: replace(entry, last_primary=view.id, cluster_id=1, flags=0, voter_sets=stored, also=())
+        for other, entry in view.entries.items()
+        if other != node
+    }
+    return evaluate(rest) if rest else QuorumResult(False, why="there is no other member")
 
 
 def _evaluate(entries: Mapping[int, Entry]) -> QuorumResult:

@@ -6,7 +6,7 @@ service has, but a new generation or a shorter lease is published at once.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 
 from vsync.ipc.sessions import Session
 from vsync.timing import Timing
@@ -19,13 +19,20 @@ STEP_PER_SESSION_US = 100  #: with very many sessions the steps are longer for t
 
 
 class Leases:
-    """Publishes the leases of one service. ``common``: all sessions have the same one."""
+    """Publishes the leases of one service. ``common``: all sessions have the same one, but those in ``own``."""
 
-    def __init__(self, lease: Callable[[int], tuple[int, int]], common: bool, timing: Callable[[], Timing]) -> None:
+    def __init__(
+        self,
+        lease: Callable[[int], tuple[int, int]],
+        common: bool,
+        timing: Callable[[], Timing],
+        own: Container[int] = (),
+    ) -> None:
         self.published: dict[int, tuple[int, int]] = {}  #: by session
         self._lease = lease
         self._common = common
         self._timing = timing
+        self._own = own
         self._last_pass = 0
         self._seen = 0, 0  #: the common lease in the last turn
         self._renewed = 0  #: the deadline that all sessions have
@@ -41,7 +48,7 @@ class Leases:
         elif news or now - self._last_pass >= PASS_US:
             told, self._last_pass = sessions, now
         for number, session in told.items():
-            generation, deadline = lease = common or self._lease(number)
+            generation, deadline = lease = common if common and number not in self._own else self._lease(number)
             before = self.published.get(number, (0, 0))
             if generation != before[0] or not 0 <= deadline - before[1] < step:
                 self.published[number] = lease

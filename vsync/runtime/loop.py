@@ -89,7 +89,9 @@ class Loop:
         self._ring: Callable[[], None] = partial(os.eventfd_write, self._wake, 1)
         weakref.finalize(self._ring, os.close, self._wake).atexit = False
         services = core.by_name.values()
-        leases = (Leases(s.lease, s.common_lease, lambda: core.config.timing) for s in services if s.lease)
+        leases = (
+            Leases(s.lease, s.common_lease, lambda: core.config.timing, s.own_leases) for s in services if s.lease
+        )
         self._leases = next(leases, None)
         self._held = core.under_way.held
         self.releasing = frozenset((service.name, verb) for service in services for verb in service.releasing)

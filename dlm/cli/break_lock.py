@@ -1,0 +1,41 @@
+"""``dlm break NAME``: take a lock away from a holder that is stuck."""
+
+from __future__ import annotations
+
+import click
+
+import dlm
+from dlm.cli.output import in_space, json_option, print_json
+from vsync.text import word
+from vsync.text_table import say
+
+__all__ = ["break_lock"]
+
+
+@click.command("break")
+@click.argument("name")
+@in_space
+@click.option(
+    "--fence", type=click.IntRange(1, (1 << 63) - 1), metavar="N", help="Only the holder with this fencing token."
+)
+@json_option
+@click.pass_obj
+def break_lock(url: str | None, name: str, space_name: str, fence: int | None, as_json: bool) -> int:
+    """Take NAME away from its holders, on whatever hosts.
+
+    They are told, and keep their other locks. A holder that does not react delays this by one lease. Its process
+    goes on, so end it instead if your storage checks no fencing tokens.
+
+    Users break their own locks, root all. The log and dlm history say who did. Exit code 1 if nothing was broken.
+    """
+    with dlm.connect(url, space=space_name, create=False, name="dlm") as locks:
+        broken = locks.break_lock(name, fence=fence)
+    if as_json:
+        print_json(broken=[one.to_json() for one in broken])
+    elif broken:
+        for one in broken:
+            whom = f"{'the orphan of ' * one.orphan}process {one.pid} ({word(one.program or '?')})"
+            say(f"took {name!r} from {whom} of node {one.node}, fence {one.fence}")
+    else:
+        say(f"dlm: nobody holds {name!r}{f' with fence {fence}' if fence else ''}", err=True)
+    return 0 if broken else 1

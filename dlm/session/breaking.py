@@ -1,0 +1,70 @@
+"""The clients' method that takes a lock away from its holders."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from dlm.errors import DLMError, NotSupported, PermissionDenied
+from dlm.session.inspection import show
+from dlm.session.lock_client import RETRY_S, LockClient
+from dlm.types.locks import Holder, Mode
+from dlm.types.names import name_bytes, name_text
+
+__all__ = ["break_lock"]
+
+FIRST_PAUSE_S = 0.002
+TOO_OLD = "this host's daemon is too old to break locks: upgrade it"
+
+
+async def break_lock(self: LockClient[Any], name: str | bytes, *, fence: int | None = None) -> tuple[Holder, ...]:
+    """Take ``name`` away from all who hold it now, at whatever nodes. Return them when their locks are released.
+
+    With ``fence`` only the holder with that fencing token loses it. Waiting requests and NL locks stay. A holder
+    finds its lock lost with the reason ``broken``, and keeps its other locks. If it does not react, the call takes
+    one lease. Its process goes on: see docs/break-and-drain.md.
+
+    Raises ``PermissionDenied`` for a lock of another user, and ``NotSupported`` for one at an older daemon; the
+    other holders lose the lock all the same. Raises ``NoQuorum`` and ``NotConnected``.
+    """
+    key = name_bytes(name)
+    broken: list[Holder] = []
+    refusal: DLMError | None = None
+    for holder in await _holders(self, key):
+        try:
+            if fence in (None, holder.fence) and await _ask(self, key, holder):
+                broken.append(holder)
+        except (PermissionDenied, NotSupported) as error:
+            why = TOO_OLD if getattr(error, "code", "") == "unknown_verb" else error
+            error.args = (f"lock {name_text(key)!r} stays with process {holder.pid} of node {holder.node}: {why}",)
+            refusal = error
+    await _until_released(self, key, broken)
+    if refusal is None:
+        return tuple(broken)
+    if broken:
+        refusal.args = (f"{refusal}. It was taken from {len(broken)} of its holders",)
+    raise refusal
+
+
+async def _holders(self: LockClient[Any], name: bytes) -> list[Holder]:
+    info = await show(self, name, fresh=True)
+    holding = (*(info.holders or ()), *(info.converting or ())) if info else ()
+    return [one for one in holding if one.mode is not Mode.NL]
+
+
+async def _ask(self: LockClient[Any], name: bytes, holder: Holder) -> bool:
+    """Begin the break of one lock. False if its holder has released it meanwhile."""
+    args = {"name": name, "node": holder.node, "session": holder.session, "h": holder.handle, "fence": holder.fence}
+    while (outcome := (await self.call("break", args))["outcome"]) == "again":
+        await self.connection.driver().wait(lambda: False, RETRY_S)
+    return bool(outcome == "broken")
+
+
+async def _until_released(self: LockClient[Any], name: bytes, broken: list[Holder]) -> None:
+    locks, pause = set(map(_lock_of, broken)), FIRST_PAUSE_S
+    while locks and not locks.isdisjoint(map(_lock_of, await _holders(self, name))):
+        await self.connection.driver().wait(lambda: False, pause)
+        pause = min(2 * pause, RETRY_S)
+
+
+def _lock_of(holder: Holder) -> tuple[int, int, int, int]:
+    return holder.node, holder.pid, holder.session, holder.handle

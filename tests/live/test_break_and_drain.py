@@ -1,0 +1,128 @@
+"""``dlm break`` and ``vsync drain`` with real daemons and processes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import signal
+import subprocess
+import sys
+
+import pytest
+
+import dlm
+from dlm.cli import main as dlm_main
+from tests.vsync.support import until
+from vsync import cli
+from vsync.testing.local_cluster import LocalCluster
+
+pytestmark = [pytest.mark.live, pytest.mark.long]
+
+LONG_S = 60
+#: Its event loop is blocked, so it reads no push before it has looked at its locks.
+STOPPING = """
+import asyncio, dlm, os, signal, sys, vsync.ipc.socket_channel
+vsync.ipc.socket_channel.POSSIBLE &= sys.argv[2] == "marks"
+async def main():
+    async with dlm.AsyncClient(sys.argv[1]) as locks:
+        held, other = await locks.acquire("stopped"), await locks.acquire("other")
+        print(locks.session.channel.shared is not None, flush=True)
+        os.kill(os.getpid(), signal.SIGSTOP)
+        print(held.valid, other.valid, await other.wait_valid(60), held.lost.reason)
+asyncio.run(main())
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with LocalCluster(2) as made:
+        yield made
+
+
+@pytest.fixture
+def locks(cluster):
+    with dlm.connect(cluster["b"].url, name="rival") as client:
+        yield client
+
+
+@pytest.fixture
+def holder(cluster):
+    with dlm.connect(cluster["a"].url, name="holder", patience=0) as client:
+        yield client
+
+
+@contextlib.contextmanager
+def python(*words, **more):
+    with subprocess.Popen([sys.executable, *words], stdout=subprocess.PIPE, text=True, **more) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+@pytest.mark.parametrize("way", ["marks", "lease"])
+def test_a_stopped_holder_never_finds_its_lock_valid(cluster, locks, way):
+    with python("-c", STOPPING, cluster["a"].url, way) as process:
+        marks = process.stdout.readline().strip()
+        os.waitpid(process.pid, os.WUNTRACED)
+        (former,) = locks.break_lock("stopped")
+        with locks.lock("stopped", timeout=0) as held:
+            assert (former.pid, held.fence > former.fence) == (process.pid, True)
+            assert locks.try_lock("other") is None
+            process.send_signal(signal.SIGCONT)
+            assert process.stdout.readline() == f"False {marks} True broken\n"
+
+
+def test_one_part_of_a_multi_lock_by_asyncio(cluster, holder):
+    async def break_twice():
+        async with dlm.AsyncClient(cluster["b"].url) as locks:
+            return [len(await locks.break_lock("one")) for _ in range(2)]
+
+    held = holder.all("one", "two").acquire()
+    assert asyncio.run(break_twice()) == [1, 0]
+    assert (held.valid, held["one"].valid, held["two"].valid) == (False, False, True)
+    with pytest.raises(dlm.LockLost, match="broken"):
+        held.release()
+    assert holder.show("two", fresh=True) is None
+
+
+def test_the_command_breaks_one_reader_or_all(cluster, locks, holder, capsys):
+    told = []
+    readers = [
+        each.acquire("read", "PR", on_lost=lambda _, why: told.append(why)) for each in (locks, locks, holder)
+    ]
+    command = ["--url", cluster["b"].url, "break", "read"]
+    assert dlm_main([*command, "--fence", str(readers[0].fence)]) == 0
+    assert f"took 'read' from process {os.getpid()} (rival) of node 2" in capsys.readouterr().out
+    assert [each.valid for each in readers] == [False, True, True]
+    assert dlm_main([*command, "--json"]) == 0
+    assert len(json.loads(capsys.readouterr().out)["broken"]) == 2
+    assert dlm_main(command) == 1
+    until(lambda: told == ["broken"] * 3, "the callbacks", LONG_S)
+
+
+def test_the_command_of_dlm_run_has_ended_before_the_lock_is_free(cluster, locks):
+    with python("-m", "dlm", "run", "-u", cluster["a"].url, "job", "sh", "-c", "echo $$; exec sleep 99") as run:
+        pid = int(run.stdout.readline())
+        assert locks.break_lock("job")
+        assert not os.path.exists(f"/proc/{pid}")
+        assert run.wait(LONG_S) == 76
+
+
+def test_drain(cluster, holder, capsys):
+    url = ["--url", cluster["a"].url]
+    with holder.lock("busy"):
+        assert cli.run(["drain", *url, "--timeout", "0"]) == 1
+        said = capsys.readouterr().err
+        assert all(words in said for words in ("(holder) holds 'busy' in EX", "--undo", "costs the quorum"))
+        with pytest.raises(dlm.NotConnected, match="draining"):
+            holder.acquire("new")
+        cli.run(["status", *url])
+        assert "draining" in capsys.readouterr().out
+    with python("-m", "dlm", "run", *url, "--wait", str(LONG_S), "new", "true", stderr=subprocess.STDOUT) as run:
+        assert "draining" in run.stdout.readline()
+        assert cli.run(["drain", *url]) == 0
+        assert cli.run(["drain", *url, "--undo"]) == 0
+        assert run.wait(LONG_S) == 0

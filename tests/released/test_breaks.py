@@ -1,0 +1,52 @@
+"""Breaks beside a release that does not know them: node a is old, b and c are new."""
+
+from __future__ import annotations
+
+import os
+import signal
+
+import pytest
+
+import dlm
+from tests.live.test_break_and_drain import python
+from tests.released.cluster import LIMIT_S
+from vsync import cli
+
+pytestmark = [pytest.mark.live, pytest.mark.long]
+
+STOPPING = """
+import contextlib, dlm, os, signal, sys
+with dlm.connect(sys.argv[1]) as locks:
+    held, other = locks.acquire("stopped"), locks.acquire("other")
+    os.kill(os.getpid(), signal.SIGSTOP)
+    print(held.valid)
+    with contextlib.suppress(dlm.LockLost):
+        held.release()
+    print(other.wait_valid(60))
+"""
+
+
+def test_an_old_client_loses_its_lock_to_a_client_of_an_old_node(mixed, old):
+    with (
+        python("-c", STOPPING, mixed.url("b"), env=old.env, cwd=mixed.folder) as process,
+        dlm.connect(mixed.url("a")) as rival,
+        dlm.connect(mixed.url("c")) as locks,
+    ):
+        os.waitpid(process.pid, os.WUNTRACED)
+        assert rival.try_lock("stopped") is None
+        (former,) = locks.break_lock("stopped")
+        with rival.lock("stopped", timeout=LIMIT_S) as held:
+            assert held.fence > former.fence
+            process.send_signal(signal.SIGCONT)
+            assert process.stdout.read() == "False\nTrue\n"
+    assert "dlm.lock_broken" in (mixed.folder / "b.log").read_text()
+
+
+def test_an_old_daemon_is_named(mixed, capsys):
+    with dlm.connect(mixed.url("a")) as there, dlm.connect(mixed.url("b")) as locks, there.lock("old"):
+        with pytest.raises(dlm.NotSupported, match="node a is too old"):
+            locks.break_lock("old")
+        with pytest.raises(dlm.NotSupported, match="this host's daemon is too old"):
+            there.break_lock("old")
+    assert cli.run(["drain", "--url", mixed.url("a")]) == 1
+    assert "too old" in capsys.readouterr().err

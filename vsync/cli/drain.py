@@ -1,0 +1,118 @@
+"""``vsync drain``: wait until this node can be stopped without the loss of a lock."""
+
+from __future__ import annotations
+
+import time
+from argparse import ArgumentTypeError
+from typing import Any
+
+import click
+
+from vsync.cli.options import EXIT_ERROR, daemon_options, print_json
+from vsync.client.client import Client, connect
+from vsync.errors import RequestFailed, VsyncError
+from vsync.option_types import duration
+from vsync.text import word
+from vsync.text_table import say
+
+__all__ = ["drain"]
+
+POLL_S = 0.1
+CALL_S = 10.0
+WAY_BACK = "The node is still draining; vsync drain --undo ends that."
+
+Report = dict[str, Any]
+
+
+def _seconds(text: str) -> float:
+    try:
+        return duration(endless=True)(text)
+    except ArgumentTypeError as error:
+        raise click.BadParameter(str(error)) from None
+
+
+@click.command()
+@daemon_options
+@click.option(
+    "--timeout", type=_seconds, default="60", metavar="S", help="Give up after S seconds; 60. May be inf."
+)
+@click.option("--undo", is_flag=True, help="Give locks again.")
+def drain(url: str | None, as_json: bool, timeout: float, undo: bool) -> int:
+    """Prepare this node for a restart: give no new locks, and wait for the holders.
+
+    Cached locks are given back, and waiting requests are withdrawn. The node stays a member. It drains until it is
+    restarted, or until --undo.
+
+    Exit code 0 when no lock is held here, 1 if some still are after the time-out.
+    """
+    with connect(url, "vsync") as client:
+        report, node = _ask(client, not undo), word(client.node)
+        if not undo:
+            report = _wait(client, report, timeout)
+    drained = bool(report["draining"]) and not report["held"]
+    if as_json:
+        print_json({"drained": drained, **report})
+    elif undo or drained:
+        say(
+            f"node {node} gives locks again" if undo else f"node {node} is drained: it holds no lock and gives none"
+        )
+    elif report["held"]:
+        _name_holders(f"vsync: node {node} still has locks after {timeout:g} s:", report)
+        say("Wait again, end these processes, or use dlm break NAME.", err=True)
+        say(WAY_BACK, err=True)
+    else:
+        say("vsync: somebody has undone the drain", err=True)
+    return 0 if undo or drained else EXIT_ERROR
+
+
+def _ask(client: Client, on: bool | None = None) -> Report:
+    if "dlm" not in client.channel.welcome["services"]:
+        raise VsyncError("this node runs no lock service, so there is nothing to drain")
+    try:
+        report: Report = client.channel.call("dlm", "drain", {"on": on}, CALL_S)
+    except RequestFailed as error:
+        if error.code == "unknown_verb":
+            raise VsyncError("this host's daemon is too old to drain: see dlm ls before you stop it") from None
+        raise
+    return report
+
+
+def _wait(client: Client, report: Report, timeout: float) -> Report:
+    """Return the last report. The quorum may change meanwhile, as another node stops."""
+    end, warned = time.monotonic() + timeout, _warn(report, "")
+    if report["held"] and timeout:
+        _name_holders("waiting for:", report)
+    try:
+        while report["held"] and time.monotonic() < end:
+            time.sleep(POLL_S)
+            report = _ask(client)
+            warned = _warn(report, warned)
+    except KeyboardInterrupt:
+        say(WAY_BACK, err=True)
+        raise
+    return report
+
+
+def _warn(report: Report, said: str) -> str:
+    """Say what a stop would mean for the quorum, unless that is ``said`` already. Return the text."""
+    after, text = report["without_node"], ""
+    if after is None:
+        text = "this node has no quorum now; vsync status says why"
+    elif not after["primary"]:
+        text = f"stopping this node costs the quorum: {after['why']}"
+    if text and text != said:
+        say(f"warning: {text}", err=True)
+    return text
+
+
+def _name_holders(heading: str, report: Report) -> None:
+    say(heading, err=True)
+    for row in report["held"]:
+        lock = "a lock" if row["name"] is None else repr(row["name"])
+        where = "" if row["space"] == "default" else f" of lockspace {word(row['space'])}"
+        if row["orphan"]:
+            say(f"  process {row['pid']} has left {lock}{where} as an orphan", err=True)
+        else:
+            say(f"  process {row['pid']} ({word(row['program'])}) holds {lock}{where} in {row['mode']}", err=True)
+    if report["more"]:
+        say("  and more; dlm ls lists all", err=True)
