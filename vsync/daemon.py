@@ -11,29 +11,33 @@ If it is ignored from the start, as under nohup, it stays ignored. Exit codes: 0
 from __future__ import annotations
 
 import argparse
+import faulthandler
 import os
 import signal
-import socket
 import sys
 import threading
 import time
 from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
 
 import vsync
 from vsync.config.file import DEFAULT_CONFIG, Settings, load, with_paths
 from vsync.config.service_user import check_as_service
-from vsync.errors import VsyncError
+from vsync.errors import ConfigError, VsyncError
 from vsync.logs import configure, get_logger, print_error
 from vsync.plugins import load_services
-from vsync.runtime.node import Node
+from vsync.runtime.node import Node, post_to_ring
 from vsync.runtime.process_setup import set_up_process
 from vsync.runtime.reload import reload
+from vsync.runtime.systemd import Systemd
 from vsync.service import complete
 from vsync.text import one_line
 from vsync.transport.config import name_warnings
 
 __all__ = ["main"]
 
+STDERR = 2
 ENDED = "ended"
 RECORD = "SIGUSR2"  #: writes a flight recording
 RELOAD = "SIGHUP"  #: reads log level and cluster keys again, if the daemon has no terminal
@@ -48,31 +52,27 @@ def main(argv: Sequence[str] | None = None) -> int:
     args = parser.parse_args(argv)
     if args.user is not None and not args.check_config:
         parser.error("--user belongs to --check-config: start the daemon itself as that user")
+    systemd = Systemd()
     try:
         settings = load(args.config, args.node, any_owner=args.check_config and os.geteuid() == 0)
         settings = with_paths(settings, args.socket, args.state_dir)
         if args.check_config:
             return _check(args.config, settings, args.user)
+        _open_log(settings.daemon.log_file)
         configure(args.log_level or settings.daemon.log_level, settings.daemon.log_format)
-        return _serve(settings, args)
+        return _serve(settings, args, systemd)
     except VsyncError as e:
         print_error(f"vsyncd: {e}")
+        if not args.check_config:
+            systemd.notify(one_line(f"STATUS={e}"))
         return 1
+    finally:
+        systemd.close()
 
 
-def notify(text: str) -> None:
-    """Send ``READY=1`` or ``STATUS=...`` to systemd. Nothing happens without ``$NOTIFY_SOCKET``."""
-    address = os.environ.get("NOTIFY_SOCKET")
-    if not address:
-        return
-    if address.startswith("@"):  # an abstract socket
-        address = "\0" + address[1:]
-    try:
-        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as s:
-            s.connect(address)
-            s.sendall(text.encode())
-    except OSError as e:
-        _log.warning("notify_failed", error=str(e))
+def command_lines() -> dict[str, object]:
+    """Return the parser, for man pages and shell completion."""
+    return {"vsyncd": _parser()}
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -86,10 +86,17 @@ def _parser() -> argparse.ArgumentParser:
         "-c", "--config", metavar="FILE", default=os.environ.get("VSYNC_CONFIG", str(DEFAULT_CONFIG)),
         help=f"configuration (default: $VSYNC_CONFIG, else {DEFAULT_CONFIG})",
     )  # fmt: skip
-    parser.add_argument("-n", "--node", metavar="NAME", help="which of the file's nodes this is (name or id)")
+    parser.add_argument(
+        "-n",
+        "--node",
+        metavar="NAME",
+        help="which of the file's nodes this is, by name or id (default: [node] in the file, else the host's name)",
+    )
     parser.add_argument("--socket", metavar="PATH", help="serve clients here instead of [daemon] socket")
     parser.add_argument("--state-dir", metavar="PATH", help="use this instead of [daemon] state_dir")
-    parser.add_argument("--log-level", choices=("debug", "info", "warning", "error"))
+    parser.add_argument(
+        "--log-level", choices=("debug", "info", "warning", "error"), help="use this instead of [daemon] log_level"
+    )
     parser.add_argument("--check-config", action="store_true", help="check the configuration and exit")
     parser.add_argument(
         "--user", metavar="NAME",
@@ -119,8 +126,9 @@ def _check(file: str, settings: Settings, user: str | None) -> int:
     return 0
 
 
-def _serve(settings: Settings, args: argparse.Namespace) -> int:
+def _serve(settings: Settings, args: argparse.Namespace, systemd: Systemd) -> int:
     set_up_process()
+    faulthandler.enable(STDERR)  # the watchdog sends SIGABRT: the log then shows where each thread stood
     events = _Events()
     daemon = settings.daemon
     node = Node(
@@ -133,18 +141,22 @@ def _serve(settings: Settings, args: argparse.Namespace) -> int:
     )
     node.start()
     _log.info("ready", version=vsync.__version__, node=node.name, socket=str(daemon.socket), pid=os.getpid())
-    notify(f"READY=1\nSTATUS=node {node.name} of cluster {settings.cluster.cluster}")
+    systemd.notify("READY=1", f"STATUS=node {node.name} of cluster {settings.cluster.cluster}")
+    systemd.feed_watchdog(partial(post_to_ring, node))
     _on_end(node, events)
     reloads = not _has_terminal()
     while (cause := events.get()) == RECORD or (cause == RELOAD and reloads):
         if cause == RECORD:
             node.record(RECORD)
         else:
+            systemd.notify("RELOADING=1", f"MONOTONIC_USEC={time.monotonic_ns() // 1000}")
+            _open_log_again(daemon.log_file)
             _reload(node, settings, args)
+            systemd.notify("READY=1")
     if cause != ENDED:
         _log.info("leaving", signal=cause)
         node.leave()  # first, as the other nodes wait for it
-        notify("STOPPING=1")
+        systemd.notify("STOPPING=1")
         _on_second_signal(events)
         node.stop()
     events.ignore()
@@ -152,6 +164,28 @@ def _serve(settings: Settings, args: argparse.Namespace) -> int:
         print_error(f"vsyncd: {node.failure}")
         return 1
     return 0
+
+
+def _open_log(path: Path | None) -> None:
+    """Let standard error be this file, so that it gets tracebacks, too. Raises ``ConfigError``."""
+    if path is None:
+        return
+    try:
+        fd = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK | os.O_NOCTTY, 0o640)
+    except OSError as e:
+        remedy = "make its folder for the daemon's user, or correct [daemon] log_file"
+        raise ConfigError(f"the log file {path} cannot be opened: {e.strerror}; {remedy}") from e
+    os.set_blocking(fd, True)
+    os.dup2(fd, STDERR)
+    os.close(fd)
+
+
+def _open_log_again(path: Path | None) -> None:
+    """Begin a new file if logrotate has moved the old one. If that fails, the old one stays in use."""
+    try:
+        _open_log(path)
+    except ConfigError as e:
+        _log.error("log_file_not_opened", error=str(e))
 
 
 def _has_terminal() -> bool:

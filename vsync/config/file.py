@@ -2,8 +2,8 @@
 remedy.
 
 One file can serve every node of a cluster. ``[node]`` (or ``vsyncd --node``) says which of ``[[nodes]]`` this one
-is, and ``{node}`` in a path of ``[daemon]`` stands for its name. A table with the name of an installed service
-belongs to that service (``ClusterConfig.sections``). See ``configs/three-nodes.toml``.
+is, or else the host's name does. ``{node}`` in a path of ``[daemon]`` stands for the node's name. A table with the
+name of an installed service belongs to that service (``ClusterConfig.sections``). See ``configs/three-nodes.toml``.
 """
 
 from __future__ import annotations
@@ -26,7 +26,8 @@ from vsync.transport.key_change import Keys
 from vsync.types import POLICIES, ClusterConfig, Peer, QuorumConfig
 
 __all__ = [
-    "DEFAULT_CONFIG", "DEFAULT_SOCKET", "DaemonConfig", "Settings", "key_files", "load", "load_keys", "with_paths",
+    "DEFAULT_CONFIG", "DEFAULT_SOCKET", "DaemonConfig", "Settings", "key_files", "load", "load_daemon", "load_keys",
+    "with_paths",
 ]  # fmt: skip
 
 DEFAULT_CONFIG = Path("/etc/vsync/vsyncd.toml")
@@ -52,6 +53,7 @@ class DaemonConfig:
     history: int = 10_000  #: events of the past that services keep for requests about them
     log_level: str = "info"
     log_format: str = "auto"  #: auto (JSON unless stderr is a terminal), json, text
+    log_file: Path | None = None  #: ``None``: standard error
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +84,12 @@ def load_keys(file: str) -> Keys:
     keys = _transport(cluster, any_owner=False).keys
     cluster.end()
     return keys
+
+
+def load_daemon(file: str, node: str | None) -> DaemonConfig:
+    """Return ``[daemon]`` of a file whose keys and settings may be wrong. Raises ``ConfigError``."""
+    root = _root(file)
+    return _daemon(root.table("daemon"), _own_peer(root, _peers(root), node)[0].name)
 
 
 def key_files(file: str) -> list[Path]:
@@ -195,9 +203,7 @@ def _own_peer(root: Section, peers: tuple[Peer, ...], node: str | int | None) ->
     if node is not None:
         wanted = wanted[:1]
     if not wanted:
-        if len(peers) == 1:
-            return peers[0], listen
-        root.fail("node", "which of [[nodes]] is this one? Set name under [node], or give --node NAME")
+        return peers[0] if len(peers) == 1 else _named_like_host(root, peers), listen
     found = [next((p for p in peers if w in (p.name, str(p.node))), None) for w in wanted]
     names = [p.name for p in peers]
     for text, peer in zip(wanted, found, strict=True):
@@ -207,6 +213,18 @@ def _own_peer(root: Section, peers: tuple[Peer, ...], node: str | int | None) ->
         root.fail("node", f"id {by_id} and name {by_name!r} are two different nodes; give only one of them")
     assert found[0] is not None
     return found[0], listen
+
+
+def _named_like_host(root: Section, peers: tuple[Peer, ...]) -> Peer:
+    """Return the node with the name of this host. Letter case does not matter; one of the two may lack a domain."""
+    host = os.uname().nodename.lower()
+    found = [p for p in peers if p.name.lower() == host] or [
+        p for p in peers if p.name.lower() == host.partition(".")[0] or p.name.lower().partition(".")[0] == host
+    ]
+    if len(found) != 1:
+        why = f"{'Several are' if found else 'None is'} named like this host, {host!r}"
+        root.fail("node", f"which of [[nodes]] is this one? {why}. Set name under [node], or give --node NAME")
+    return found[0]
 
 
 def _timing(table: Section) -> Timing:
@@ -236,7 +254,7 @@ def _quorum(table: Section) -> QuorumConfig:
 
 def _daemon(table: Section, node: str) -> DaemonConfig:
     default = DaemonConfig()
-    runtime = _path(table, "runtime_dir")
+    runtime, log = _path(table, "runtime_dir"), _path(table, "log_file")
     config = DaemonConfig(
         socket=_expand(_path(table, "socket", str(default.socket)), node),
         state_dir=_expand(_path(table, "state_dir", str(default.state_dir)), node),
@@ -245,6 +263,7 @@ def _daemon(table: Section, node: str) -> DaemonConfig:
         history=table.integer("history", 1, _MAX_HISTORY, default.history),
         log_level=table.choice("log_level", _LOG_LEVELS, default.log_level),
         log_format=table.choice("log_format", _LOG_FORMATS, default.log_format),
+        log_file=_expand(log, node) if log else None,
     )
     table.end()
     if len(os.fsencode(config.socket)) > _MAX_SOCKET_PATH:

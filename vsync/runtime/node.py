@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
@@ -27,7 +27,7 @@ from vsync.types import ClusterConfig
 if TYPE_CHECKING:
     from vsync.ipc.aio import LoopChannel
 
-__all__ = ["Node"]
+__all__ = ["Node", "post_to_ring"]
 
 RECORDER_BYTES = 16 << 20
 
@@ -193,6 +193,13 @@ class Node:
 
     def __exit__(self, *_: object) -> None:
         self.stop()
+
+
+def post_to_ring(node: Node, call: Callable[[], None]) -> None:
+    """For ``vsyncd``: let the ring's thread call ``call``, which must not block. Raises ``NotConnected``."""
+    running = node._started()
+    assert isinstance(running, NodeThread)
+    running.post(call)
 
 
 def _named(config: ClusterConfig, name: str | None) -> ClusterConfig:

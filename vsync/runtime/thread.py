@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from functools import partial
@@ -123,6 +123,10 @@ class NodeThread:
     def record(self, reason: str) -> None:
         """Write what the flight recorder has into a file."""
         self._loop.record(reason)
+
+    def post(self, call: Callable[[], None]) -> None:
+        """Let the ring's thread call ``call``. Raises ``NotConnected`` if the node does not run any more."""
+        self._loop.post(call)
 
     def wait(self, timeout: float | None) -> bool:
         """Wait for the end. Return false if it has not come in time."""
