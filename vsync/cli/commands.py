@@ -16,6 +16,7 @@ from vsync.cli import render
 from vsync.cli.config import config
 from vsync.cli.drain import drain
 from vsync.cli.keys import keys
+from vsync.cli.metrics import metrics
 from vsync.cli.nodes import nodes
 from vsync.cli.options import EXIT_NOT_PRIMARY, SCHEMA, daemon_options, print_json
 from vsync.cli.status import status
@@ -108,6 +109,7 @@ def bootstrap(url: str | None, as_json: bool, override: bool, yes: bool) -> int:
 
 
 cli.add_command(nodes)
+cli.add_command(metrics)
 cli.add_command(config)
 cli.add_command(keys)
 cli.add_command(drain)

@@ -1,0 +1,47 @@
+"""Rules, dashboard and page fit the exporter, and promtool accepts them."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+from vsync.health import CHECKS
+
+from dlm.node.wait_reasons import FOR
+from dlm.replication.replica import State
+from tests.monitoring.stage import CONFIGS, ROOT, RULES, promtool
+from vsync.metrics import collector, locks, node
+
+METRICS = (*collector.DAEMON, *collector.CHECK, *node.NODE, *locks.LOCKS)
+PAGE = (ROOT / "docs/monitoring.md").read_text()
+CASES = Path(__file__).with_name("alerts_test.yml")
+
+
+@pytest.mark.long
+def test_promtool_accepts_the_configuration_and_the_rules_fire_in_time():
+    promtool("check", "config", "--lint-fatal", CONFIGS / "prometheus.yml")
+    promtool("test", "rules", CASES)
+
+
+def test_every_alert_has_a_remedy_a_test_and_a_row():
+    alerts = re.findall(r"- alert: (\w+)", RULES)
+    assert RULES.count("description:") == len(alerts)
+    assert set(re.findall(r'alertname="(\w+)"', CASES.read_text())) == set(alerts)
+    assert re.findall(r"^\| `(Vsync\w+)`", PAGE, re.MULTILINE) == alerts
+    assert set(re.search(r'check!~"(.*?)"', RULES)[1].split("|")) < set(CHECKS)
+
+
+def test_the_page_lists_every_metric():
+    for metric in METRICS:
+        assert f"| `{metric.name}` | {', '.join(metric.labels)} | {metric.meaning} |" in PAGE
+
+
+def test_only_metrics_that_exist_are_used():
+    text = RULES + PAGE + (CONFIGS / "dashboard.json").read_text()
+    assert set(re.findall(r"\b(?:vsync|dlm)_\w*[a-z]\b", text)) == {metric.name for metric in METRICS}
+
+
+def test_labels_have_all_words_of_the_lock_service():
+    assert set(locks.REASONS) == set(FOR)
+    assert set(locks.STATES) == {state.value.replace(" ", "_") for state in State}

@@ -1,0 +1,113 @@
+"""The metrics of a node: quorum, ring, links, pauses, disk and descriptors."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from vsync.metrics.metric import Metric, Status, one_of, seconds
+
+__all__ = ["NODE"]
+
+RING_STATES = ("operational", "gather", "commit", "recovery")
+DISK_STATES = ("ok", "slow", "hung", "full", "failed", "none")
+LINK = ("peer", "link")
+
+
+def _own(status: Status) -> Status:
+    """The facts of this node. Those of the others are left to their own exporters."""
+    return next((row for row in status.get("facts", ()) if row["local"]), {})
+
+
+def _info(status: Status) -> dict[tuple[str, ...], int]:
+    return {(status["cluster"], status["node"]["name"], _own(status).get("version", "unknown")): 1}
+
+
+def _counted(*names: str) -> Callable[[Status], int]:
+    """The ring lists a counter only once it has counted something."""
+    return lambda status: sum(status["ring"]["counters"].get(name, 0) for name in names)
+
+
+def _each_link(read: Callable[[Status], Any]) -> Callable[[Status], Any]:
+    return lambda status: {(row["name"], row["link"]): read(row) for row in status["transport"]["links"]}
+
+
+def _clock_offsets(status: Status) -> dict[str, float | None]:
+    others = [row for row in status["facts"] if row["fresh"] and not row["local"]]
+    return {row["name"]: seconds(row["clock_offset_us"]) for row in others}
+
+
+# fmt: off
+NODE: tuple[Metric[Status], ...] = (
+    Metric("vsync_node_info", "Always 1. The labels name the daemon.",
+           _info, ("cluster_name", "node_name", "version")),
+    Metric("vsync_uptime_seconds", "Time since the daemon started.",
+           lambda s: seconds(_own(s)["uptime_us"])),
+
+    Metric("vsync_primary", "1 if the node is in a primary view: it has quorum.",
+           lambda s: bool(s["view"] and s["view"]["primary"])),
+    Metric("vsync_votes", "Votes of the node's view.",
+           lambda s: s["votes"]),
+    Metric("vsync_expected_votes", "Votes that the quorum is computed from.",
+           lambda s: s["expected_votes"]),
+    Metric("vsync_member", "For each configured node: 1 if it is in this node's view.",
+           lambda s: {row["name"]: row["member"] for row in s["nodes"]}, ("peer",)),
+    Metric("vsync_view_changes_total", "Rings that the node has installed.",
+           _counted("operational_entered")),
+
+    Metric("vsync_ring_state", "1 for the present state of the ring protocol.",
+           lambda s: one_of(RING_STATES, s["ring"]["state"]), ("state",)),
+    Metric("vsync_token_rotation_seconds", "Smoothed time between two visits of the token. An idle ring is slow.",
+           lambda s: seconds(s["ring"]["mtt_rx_token_us"])),
+    Metric("vsync_token_losses_total", "Times that the token did not come within token_ms.",
+           _counted(*(f"{state}_token_lost" for state in RING_STATES))),
+    Metric("vsync_token_retransmits_total", "Tokens that the node has sent again.",
+           _counted("token_retransmit")),
+    Metric("vsync_packet_retransmits_total", "Packets of messages that the node has sent again.",
+           _counted("mcast_retx")),
+    Metric("vsync_messages_sent_total", "Ordered messages that the node has sent.",
+           _counted("messages_tx")),
+    Metric("vsync_messages_delivered_total", "Ordered messages that the node has delivered.",
+           _counted("delivered")),
+    Metric("vsync_queued_messages", "Messages that wait for the token.",
+           lambda s: s["ring"]["queue"]),
+
+    Metric("vsync_link_up", "1 if the link to the peer works.",
+           _each_link(lambda row: row["state"] != "down"), LINK),
+    Metric("vsync_link_round_trip_seconds", "Round-trip time of a link that works.",
+           _each_link(lambda row: seconds(row["rtt_us"]) if row["state"] != "down" else None), LINK),
+    Metric("vsync_link_loss_ratio", "Share of recent pings without a reply, from 0 to 1.",
+           _each_link(lambda row: row["loss"] / 100), LINK),
+    Metric("vsync_link_failures_total", "Times that the link went down.",
+           _each_link(lambda row: row["downs"]), LINK),
+    Metric("vsync_sent_bytes_total", "Bytes sent to other nodes.",
+           lambda s: s["io"]["bytes_sent"]),
+    Metric("vsync_received_bytes_total", "Bytes received from other nodes.",
+           lambda s: s["io"]["bytes_received"]),
+    Metric("vsync_authentication_failures_total", "Packets or connections that did not fit the cluster key.",
+           lambda s: s["io"]["auth_failures"]),
+    Metric("vsync_clock_offset_seconds", "The peer's wall clock minus that of this node.",
+           _clock_offsets, ("peer",)),
+
+    Metric("vsync_pauses_total", "Times that the ring's thread stood still.",
+           lambda s: _own(s)["pauses"]["count"] if _own(s) else _counted("process_pauses")(s)),
+    Metric("vsync_last_pause_seconds", "Length of the last pause.",
+           lambda s: seconds(_own(s)["pauses"]["last_us"])),
+    Metric("vsync_disk_state", "1 for the present condition of the state directory.",
+           lambda s: one_of(DISK_STATES, _own(s)["disk"]["state"]), ("state",)),
+    Metric("vsync_disk_free_bytes", "Free space in the state directory.",
+           lambda s: _own(s)["disk"]["free_bytes"]),
+    Metric("vsync_disk_writes_total", "Writes of the state record.",
+           lambda s: s["io"]["persists"]),
+    Metric("vsync_disk_slow_writes_total", "Writes of the state record that took over 0.2 s.",
+           lambda s: _own(s)["disk"]["slow_writes"]),
+    Metric("vsync_open_fds", "File descriptors that the daemon has open.",
+           lambda s: _own(s)["descriptors"]["open"]),
+    Metric("vsync_max_fds", "File descriptors that the daemon may have open.",
+           lambda s: _own(s)["descriptors"]["limit"]),
+    Metric("vsync_sessions", "Open sessions, with that of the exporter.",
+           lambda s: s["io"]["sessions"]),
+    Metric("vsync_requests_total", "Requests of all sessions.",
+           lambda s: s["io"]["requests"]),
+)
+# fmt: on

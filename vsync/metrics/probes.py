@@ -1,0 +1,49 @@
+"""What ``/livez`` and ``/readyz`` mean. The reasons are fixed words, as anybody who reaches the port reads them."""
+
+from __future__ import annotations
+
+from vsync.client.probe import Probe
+from vsync.metrics.metric import Status
+
+__all__ = ["TROUBLES", "why_not_live", "why_not_ready"]
+
+_NOT_LIVE = {
+    "not_running": "vsyncd does not run",
+    "stopped": "vsyncd is stopped or frozen",
+    "disk_hung": "the ring's thread waits for the disk",
+    "no_answer": "the ring's thread does not reply",
+}
+#: With these the ring may well turn, and a restart would cost all clients of the node their locks.
+_NOT_ADMITTED = {
+    "denied": "the exporter's user may not use the socket of vsyncd",
+    "no_descriptors": "vsyncd has no file descriptors for new sessions",
+    "refused": "vsyncd refuses new sessions",
+}
+TROUBLES = _NOT_LIVE | _NOT_ADMITTED  #: by ``Trouble.kind``
+
+
+def why_not_live(seen: Probe) -> str | None:
+    """Return why the daemon needs a restart, if it does. Quorum has no part in it: a restart brings none."""
+    return _NOT_LIVE.get(seen.trouble.kind) if seen.trouble else None
+
+
+def why_not_ready(seen: Probe) -> str | None:
+    """Return why a new client would get no lock at this node, if that is so."""
+    if seen.trouble:
+        return TROUBLES.get(seen.trouble.kind, "vsyncd gives no status")
+    assert seen.status is not None
+    view, locks = seen.status["view"], seen.status["services"].get("dlm")
+    if not (view and view["primary"]):
+        return "no quorum"
+    return _why_no_locks(locks) if locks else None
+
+
+def _why_no_locks(locks: Status) -> str | None:
+    """Fencing and recovery do not count: they concern all nodes alike, and recovery needs a client."""
+    if locks.get("draining") is not None:
+        return "the node is draining"
+    if any(row["for"] == "leaving" for row in locks["waiting"]):
+        return "the node is leaving"
+    if locks["state"] != "running":
+        return "the node is still receiving the lock table"
+    return None if locks["lease_left_ms"] else "the node has no lease"

@@ -1,0 +1,80 @@
+"""The HTTP server of ``vsync metrics``."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from http import HTTPStatus
+from http.server import BaseHTTPRequestHandler
+from socketserver import ThreadingTCPServer
+from typing import Any
+
+from prometheus_client import CollectorRegistry
+from prometheus_client.exposition import choose_encoder
+
+from vsync.metrics.collector import StatusCollector
+from vsync.metrics.probes import why_not_live, why_not_ready
+from vsync.metrics.reader import Reader
+
+__all__ = ["Exporter"]
+
+MAX_CONNECTIONS = 64
+PROBES = {"/livez": why_not_live, "/readyz": why_not_ready}
+
+
+class Exporter(ThreadingTCPServer):
+    """Serves the metrics and probes of the daemon at ``url``. Raises ``OSError`` if it cannot listen."""
+
+    allow_reuse_address = True
+    daemon_threads = True
+    request_queue_size = MAX_CONNECTIONS
+
+    def __init__(self, host: str, port: int, url: str | None) -> None:
+        self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        self.reader = Reader(url)
+        self._connections: list[socket.socket] = []
+        super().__init__((host, port), _Handler)
+
+    def process_request(self, request: Any, client_address: Any) -> None:
+        """The oldest connection gives way, as a probe that silent ones keep out would get the daemon killed."""
+        self._connections = [each for each in self._connections if each.fileno() >= 0] + [request]
+        if len(self._connections) > MAX_CONNECTIONS:
+            with contextlib.suppress(OSError):
+                self._connections.pop(0).shutdown(socket.SHUT_RDWR)
+        super().process_request(request, client_address)
+
+
+class _Handler(BaseHTTPRequestHandler):
+    server: Exporter
+    server_version, sys_version = "vsync", ""
+    timeout = 10
+
+    def handle(self) -> None:
+        with contextlib.suppress(ConnectionError):  # the client has given up
+            super().handle()
+
+    def do_GET(self) -> None:
+        path = self.path.partition("?")[0]
+        if path == "/metrics":
+            registry = CollectorRegistry()
+            registry.register(StatusCollector(self.server.reader.read()))
+            encode, content_type = choose_encoder(self.headers.get("Accept", ""))
+            self._reply(HTTPStatus.OK, encode(registry), content_type)
+        elif path in PROBES:
+            why = PROBES[path](self.server.reader.read())
+            self._reply(HTTPStatus.SERVICE_UNAVAILABLE if why else HTTPStatus.OK, f"{why or 'ok'}\n".encode())
+        else:
+            self._reply(HTTPStatus.NOT_FOUND, b"vsync metrics serves /metrics, /livez and /readyz\n")
+
+    do_HEAD = do_GET
+
+    def _reply(self, code: HTTPStatus, body: bytes, content_type: str = "text/plain; charset=utf-8") -> None:
+        self.send_response(code)
+        self.send_header("Content-Type", content_type)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        if self.command != "HEAD":
+            self.wfile.write(body)
+
+    def log_message(self, *_: Any, **__: Any) -> None:
+        """Probes come every few seconds and would fill the log."""
