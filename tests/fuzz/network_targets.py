@@ -59,6 +59,7 @@ DECODERS = {
     FrameType.COMMIT: membership_frames.decode_commit,
     FrameType.MERGE_DETECT: membership_frames.decode_merge_detect,
     FrameType.NODE_LIST: membership_frames.decode_node_list,
+    FrameType.PATHS: membership_frames.decode_paths,
 }
 
 
@@ -81,6 +82,9 @@ class Frames(Target):
 
     def prepare(self):
         self.seeds = list({(frame[3], len(frame) // 16): frame for frame in story().frames}.values())
+        engine = story().cluster.cores[1].engine
+        paths = membership_frames.PathsFrame(engine.info, {engine.me: (1, engine.ring.member_set)})
+        self.seeds.append(membership_frames.encode_paths(engine.headers[FrameType.PATHS], paths))
 
     def take(self, data):
         frames.claimed_sender(data)

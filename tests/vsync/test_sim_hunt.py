@@ -58,8 +58,8 @@ class TestRules:
         assert rule.fires(token, "recovery", "sent", 2)
 
     def test_the_names_are_those_of_the_wire(self) -> None:
-        """NODE_LIST is left out: it is no step of the ring, and is sent again whatever becomes of it."""
-        assert [FrameType[name] for name in TYPES] == [kind for kind in FrameType if kind != FrameType.NODE_LIST]
+        """NODE_LIST and PATHS are left out: they are no steps of the ring, and are sent again in any case."""
+        assert [FrameType[name] for name in (*TYPES, "NODE_LIST", "PATHS")] == list(FrameType)
 
     def test_every_type_state_and_action_is_drawn(self) -> None:
         rng = Random(1)

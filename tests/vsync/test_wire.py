@@ -26,6 +26,9 @@ CLAIM = wire_forming.RecoveredView(RingId(6, 2), RingId(3, 2), 4, 6, 3, b"if so"
 CLAIMING = wire_forming.CommitEntry(RingId(3, 2), 4, 6, b"up", (ME,), 2, (CLAIM,), (RingId(5, 1), RingId(4, 1)))
 
 FRAMES = {
+    "paths": wire_forming.encode_paths(
+        header(wire.FrameType.PATHS), wire_forming.PathsFrame(HELLO, {ME: (3, frozenset({ME, Member(2, 5)}))})
+    ),
     "data": wire.encode_data(
         header(wire.FrameType.DATA), RING, wire.Packet(3, 1, 0, wire.pack([b"a", b"", b"x" * 300]))
     ),
@@ -49,6 +52,7 @@ FRAMES = {
     ),
 }
 DECODERS = {
+    "paths": wire_forming.decode_paths,
     "data": wire.decode_data,
     "token": wire.decode_token,
     "join": wire_forming.decode_join,
@@ -58,6 +62,7 @@ DECODERS = {
     "commit with claims": wire_forming.decode_commit,
 }
 REENCODE = {
+    "paths": lambda x: wire_forming.encode_paths(header(wire.FrameType.PATHS), x),
     "data": lambda x: wire.encode_data(header(wire.FrameType.DATA), *x),
     "token": lambda x: wire.encode_token(header(wire.FrameType.TOKEN), x),
     "join": lambda x: wire_forming.encode_join(header(wire.FrameType.JOIN), x),

@@ -20,7 +20,7 @@ from typing import Any
 from vsync import node_list, settings, timing, types
 from vsync.ring import engine_state, outputs, state_record, states
 from vsync.ring.engine import Engine
-from vsync.ring.membership import peers, view_change
+from vsync.ring.membership import paths, peers, view_change
 from vsync.ring.ordering import window
 from vsync.wire import frames, membership_frames
 
@@ -31,7 +31,7 @@ GIVEN = frozenset({"config", "timing", "compose_payload", "decode_payload", "rec
 
 _MODULES: tuple[ModuleType, ...] = (
     types, node_list, settings, timing, frames, membership_frames, engine_state, outputs, state_record, states,
-    peers, view_change, window,
+    paths, peers, view_change, window,
 )  # fmt: skip
 _CLASSES: dict[str, type] = {
     name: cls

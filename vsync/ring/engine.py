@@ -23,10 +23,11 @@ from typing import Any
 from vsync.errors import Backpressure, FrameError, MessageTooLarge
 from vsync.node_list import NodeList
 from vsync.ring.engine_state import DELIVERIES, EngineState, Gathering
-from vsync.ring.membership import admission, commit, gather, merge_detect, node_lists, outdated
+from vsync.ring.membership import admission, commit, gather, merge_detect, node_lists, outdated, survey
 from vsync.ring.ordering import delivery, token_hold, token_visit
 from vsync.ring.outputs import Output, Stopped
 from vsync.ring.states import (
+    ASK_TIMER,
     HOLD_TIMER,
     OPERATIONAL,
     RECOVERY,
@@ -51,7 +52,13 @@ from vsync.wire.frames import (
     decode_token,
     encode_header,
 )
-from vsync.wire.membership_frames import decode_commit, decode_join, decode_merge_detect, decode_node_list
+from vsync.wire.membership_frames import (
+    decode_commit,
+    decode_join,
+    decode_merge_detect,
+    decode_node_list,
+    decode_paths,
+)
 
 __all__ = ["Engine"]
 
@@ -245,6 +252,7 @@ class Engine(EngineState):
                 "failed": sorted(m.node for m in self.gathering.failed),
             },
             "backoff": {str(m.node): u - self.now for m, (u, _) in sorted(self.backoff.items()) if u > self.now},
+            "broken_paths": [{"from": source, "to": target} for source, target in self.paths.broken],
             "last_change": self.last_change,
             "refused": self._refused(),
             "aru_held_by": {str(node): visits for node, visits in sorted(self.aru_held.items()) if node},
@@ -299,6 +307,10 @@ class Engine(EngineState):
                     gather.on_join(self, sender, join, now)
             elif kind is FrameType.NODE_LIST:
                 node_lists.on_node_list(self, sender, decode_node_list(frame))
+            elif kind is FrameType.PATHS:
+                paths = decode_paths(frame)
+                if admission.acceptable(self, sender, paths.info, 0):
+                    survey.on_paths(self, sender, paths)
             else:
                 self.counters["memb_merge_detect_rx"] += 1
                 probe = decode_merge_detect(frame)
@@ -312,6 +324,8 @@ class Engine(EngineState):
     def _expired(self, timer: Timer, now: int) -> None:
         if timer is HOLD_TIMER:
             token_visit.pass_held_token(self, now)
+        elif timer is ASK_TIMER:
+            token_hold.ask_through_another(self)
         elif timer is Timer.JOIN:
             gather.on_join_interval(self, now)
         elif timer is Timer.CONSENSUS:

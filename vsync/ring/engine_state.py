@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from vsync.node_list import NodeList
+from vsync.ring.membership.paths import Paths
 from vsync.ring.membership.peers import Peers
 from vsync.ring.membership.view_change import ViewChangeLog
 from vsync.ring.ordering.window import RingWindow
@@ -19,7 +20,7 @@ from vsync.ring.outputs import LogEvent, Output, Persist, Send, UpdatePeers
 from vsync.ring.state_record import StateRecord
 from vsync.ring.states import TIMERS, TRANSITIONS, Reason, State, Timer
 from vsync.types import NO_RING, ClusterConfig, Member, RingId
-from vsync.wire.frames import WIRE_VERSION, WITH_SETTINGS, FrameType, Packet, cluster_tag, encode_header
+from vsync.wire.frames import WIRE_VERSION, WITH_PATHS, WITH_SETTINGS, FrameType, Packet, cluster_tag, encode_header
 from vsync.wire.membership_frames import CommitEntry, NodeInfo, Row
 
 __all__ = ["DELIVERIES", "ComposePayload", "DecodePayload", "EngineState", "Forming", "Gathering"]
@@ -102,9 +103,7 @@ class EngineState:
         if self.record.pending_lease > config.timing.lease:
             self.config = replace(config, former_lease=max(config.former_lease, self.record.pending_lease))
         self.peers = Peers(own, config.peers, self.record)
-        self.info = NodeInfo(
-            config.cluster, own.addresses[0], WIRE_VERSION, WITH_SETTINGS, rules, self.record.cluster
-        )
+        self.info = NodeInfo(config.cluster, own.addresses[0], WIRE_VERSION, WITH_PATHS, rules, self.record.cluster)
         self.recovered: list[Forming] = []  #: pending views whose recovery this member completed (``interrupted``)
         self.not_recovered: tuple[RingId, ...] = ()  #: pending views whose recovery it did not complete
         #: of the last ring committed to; a restarted node begins with the next one
@@ -116,6 +115,7 @@ class EngineState:
         self.whole: tuple[int, bytes] = (0, b"")  #: that message, until its last piece has a sequence number
         #: members that are alive but could not be taken in: when to try again, and the delay
         self.backoff: dict[Member, tuple[int, int]] = {}
+        self.paths = Paths()
         self.last_change: dict[str, Any] = {}  #: why and how fast the present view was formed
         self.lease_basis: int | None = None
         self.tokens = 0  #: number of tokens accepted

@@ -18,8 +18,8 @@ from __future__ import annotations
 from enum import Enum
 
 __all__ = [
-    "HOLD_TIMER", "OPERATIONAL", "RECOVERY", "RETRANSMIT_TIMER", "STOPPED", "TIMERS", "TOKEN_TIMER", "TRANSITIONS",
-    "Reason", "State", "Timer",
+    "ASK_TIMER", "HOLD_TIMER", "OPERATIONAL", "RECOVERY", "RETRANSMIT_TIMER", "STOPPED", "TIMERS", "TOKEN_TIMER",
+    "TRANSITIONS", "Reason", "State", "Timer",
 ]  # fmt: skip
 
 
@@ -41,6 +41,7 @@ class Timer(Enum):
     TOKEN = "take the ring for lost"
     RETRANSMIT = "send the last token again"
     HOLD = "pass on a token that this node holds"
+    ASK = "ask for the token again, through another member"
     DELIVER = "deliver the next messages of a long backlog"
     MERGE = "look for other rings"
 
@@ -49,7 +50,7 @@ class Timer(Enum):
 
 # For code that runs for every frame: a look-up in an enum costs as much as a call.
 OPERATIONAL, RECOVERY, STOPPED = State.OPERATIONAL, State.RECOVERY, State.STOPPED
-HOLD_TIMER, RETRANSMIT_TIMER, TOKEN_TIMER = Timer.HOLD, Timer.RETRANSMIT, Timer.TOKEN
+ASK_TIMER, HOLD_TIMER, RETRANSMIT_TIMER, TOKEN_TIMER = Timer.ASK, Timer.HOLD, Timer.RETRANSMIT, Timer.TOKEN
 
 #: Legal moves. From GATHER to GATHER: the node has learnt of more members or failures, and asks all again.
 TRANSITIONS = {
@@ -65,7 +66,7 @@ TIMERS = {
     State.GATHER: {Timer.JOIN, Timer.CONSENSUS},
     State.COMMIT: {Timer.TOKEN, Timer.RETRANSMIT},
     State.RECOVERY: {Timer.TOKEN, Timer.RETRANSMIT},
-    State.OPERATIONAL: {Timer.TOKEN, Timer.RETRANSMIT, Timer.HOLD, Timer.DELIVER, Timer.MERGE},
+    State.OPERATIONAL: {Timer.TOKEN, Timer.RETRANSMIT, Timer.HOLD, Timer.ASK, Timer.DELIVER, Timer.MERGE},
     State.STOPPED: set(),
 }
 

@@ -29,15 +29,16 @@ from vsync.node_list import MAX_NODE
 from vsync.types import Member, RingId
 
 __all__ = [
-    "DATA", "HEADER_SIZE", "SAFE", "TOKEN",
-    "WIRE_VERSION", "WITH_SETTINGS", "FrameType", "Packet", "PacketFlag", "Token", "bad", "claimed_sender",
+    "DATA", "HEADER_SIZE", "SAFE", "TOKEN", "WIRE_VERSION", "WITH_PATHS", "WITH_SETTINGS",
+    "FrameType", "Packet", "PacketFlag", "Token", "bad", "claimed_sender",
     "cluster_tag", "decode_data", "decode_header", "decode_hold_cancel", "decode_messages", "decode_packet",
     "decode_token", "encode_data", "encode_header", "encode_hold_cancel", "encode_packet", "encode_token", "pack",
     "read_ring", "unpack",
 ]  # fmt: skip
 
 WIRE_VERSION = 1  #: in the header of each frame
-WITH_SETTINGS = 2  #: the newest version that this release speaks: node lists have settings
+WITH_SETTINGS = 2  #: node lists have settings
+WITH_PATHS = 3  #: the newest version that this release speaks: it knows PATHS frames. No node demands it
 MAGIC = b"VS"
 MAX_REQUESTS = 64  #: retransmission requests one token carries
 MAX_RING_SEQ = (1 << 31) - 1  #: fencing tokens have 31 bits for it
@@ -64,6 +65,7 @@ class FrameType(IntEnum):
     MERGE_DETECT = 5  #: here is a ring: from a representative to nodes outside
     HOLD_CANCEL = 6  #: pass on the token that you are holding
     NODE_LIST = 7  #: the newest node list, for a node that has an older one
+    PATHS = 8  #: who hears whom, while a living node is outside the ring
 
 
 _KINDS = {int(kind): kind for kind in FrameType}

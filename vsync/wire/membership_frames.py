@@ -1,4 +1,4 @@
-"""Frames that form a ring: JOIN, MERGE_DETECT, NODE_LIST and the commit token.
+"""Frames that form a ring: JOIN, MERGE_DETECT, NODE_LIST, PATHS and the commit token.
 
 They travel between nodes that have no common ring yet, or are about to leave theirs. JOIN and MERGE_DETECT
 introduce their sender, as any node may have sent them. ``frames`` says how frames are built and checked.
@@ -16,9 +16,9 @@ from vsync.types import NO_RING, Member, RingId
 from vsync.wire.frames import HEADER_SIZE, MAX_RING_SEQ, MAX_U64, bad, pack, read_ring, unpack
 
 __all__ = [
-    "Commit", "CommitEntry", "Join", "MergeDetect", "NodeInfo", "NodeListFrame", "RecoveredView", "Row",
-    "decode_commit", "decode_join", "decode_merge_detect", "decode_node_list", "encode_commit", "encode_join",
-    "encode_merge_detect", "encode_node_list",
+    "Commit", "CommitEntry", "Join", "MergeDetect", "NodeInfo", "NodeListFrame", "PathsFrame", "RecoveredView",
+    "Row", "decode_commit", "decode_join", "decode_merge_detect", "decode_node_list", "decode_paths",
+    "encode_commit", "encode_join", "encode_merge_detect", "encode_node_list", "encode_paths",
 ]  # fmt: skip
 
 MAX_MEMBERS = 1024
@@ -84,6 +84,14 @@ class NodeListFrame:
     node_list: bytes
 
 
+@dataclass(frozen=True, slots=True)
+class PathsFrame:
+    """Whom the sender hears, and what other nodes have lately said of themselves."""
+
+    info: NodeInfo
+    rows: Mapping[Member, Row]
+
+
 class RecoveredView(NamedTuple):
     """A pending view whose recovery the sender completed, and what its commit entry says if the view is confirmed.
 
@@ -134,7 +142,7 @@ class Commit:
 
 def encode_join(header: bytes, join: Join) -> bytes:
     """A JOIN frame."""
-    reach = [(*member, tick, _pack_set(heard)) for member, (tick, heard) in sorted(join.connectivity.items())]
+    reach = _pack_rows(join.connectivity)
     sets = (_pack_set(join.proc), _pack_set(join.failed))
     return header + pack((_fields(join.info), join.ring_seq, *sets, join.leaving, reach, join.why[:MAX_WHY]))
 
@@ -176,6 +184,19 @@ def decode_node_list(frame: bytes) -> NodeListFrame:
     bad("malformed NODE_LIST")
 
 
+def encode_paths(header: bytes, paths: PathsFrame) -> bytes:
+    """A PATHS frame."""
+    return header + pack((_fields(paths.info), _pack_rows(paths.rows)))
+
+
+def decode_paths(frame: bytes) -> PathsFrame:
+    """Return what a PATHS frame says."""
+    match unpack(frame[HEADER_SIZE:]):
+        case [list(info), list(rows)]:
+            return PathsFrame(_node_info(info), _reach(rows))
+    bad("malformed PATHS")
+
+
 def encode_commit(header: bytes, commit: Commit) -> bytes:
     """A COMMIT frame."""
     entries = [
@@ -213,6 +234,10 @@ def _recovered_view(raw: Any) -> RecoveredView:
             if 0 <= stable <= aru <= high:
                 return RecoveredView(read_ring(ring), read_ring(old), aru, high, stable, payload, _members(senders))
     bad("malformed recovered view")
+
+
+def _pack_rows(rows: Mapping[Member, Row]) -> list[tuple[Any, ...]]:
+    return [(*member, tick, _pack_set(heard)) for member, (tick, heard) in sorted(rows.items())]
 
 
 def _reach(raw: list[Any]) -> dict[Member, Row]:

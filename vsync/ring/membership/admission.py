@@ -6,7 +6,7 @@ from vsync.errors import FrameError
 from vsync.ring.engine_state import EngineState
 from vsync.ring.membership import node_lists, outdated
 from vsync.types import Member
-from vsync.wire.frames import MAX_RING_SEQ
+from vsync.wire.frames import MAX_RING_SEQ, WITH_PATHS
 from vsync.wire.membership_frames import NodeInfo
 
 __all__ = ["acceptable", "check_ring_seq"]
@@ -66,5 +66,6 @@ def acceptable(e: EngineState, sender: Member, info: NodeInfo, ring_seq: int) ->
         outdated.tell(e, sender.node)
         return False
     e.youngest[sender.node] = sender.incarnation
+    e.paths.introduced(sender, info.wire_max >= WITH_PATHS, e.now)
     e.highest_ring_seq = max(e.highest_ring_seq, ring_seq)
     return True

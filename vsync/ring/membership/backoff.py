@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from vsync.ring.engine_state import EngineState
-from vsync.ring.membership import node_lists
+from vsync.ring.membership import node_lists, survey
 from vsync.types import Member
 
 __all__ = ["MAX_BACKOFF", "back_off", "backing_off"]
@@ -36,6 +36,8 @@ def back_off(e: EngineState, now: int) -> None:
         e.backoff[member] = (now + delay, delay)
         e.log("excluded", node=member.node, again_in_ms=delay // 1000)
     node_lists.send(e, tuple(member.node for member in excluded))  # their lists may lack this node
+    g = e.gathering
+    survey.ring_installed(e, {*excluded, *(g.failed & g.rows.keys())} - e.departed)
 
 
 def _excluded(e: EngineState) -> set[Member]:

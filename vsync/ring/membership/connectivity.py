@@ -12,12 +12,12 @@ same rows come to the same two decisions:
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from vsync.types import Member
 from vsync.wire.membership_frames import Row
 
-__all__ = ["clique", "unreachable"]
+__all__ = ["clique", "unreachable", "worth_merging"]
 
 EXACT = 20  #: candidates up to which the largest clique is searched for exactly
 
@@ -41,6 +41,19 @@ def clique(me: Member, candidates: Iterable[Member], rows: Rows) -> set[Member]:
         if me in found:
             return found
         left -= found
+
+
+def worth_merging(ring: frozenset[Member], outside: Collection[Member], rows: Rows) -> set[Member]:
+    """Return the nodes outside a ring with which a merge would give some of its members a larger one.
+
+    If a larger clique exists, these are all: any of them may be the representative of the nodes that it needs.
+    """
+    left = {*ring, *outside}
+    while len(found := _largest_clique(sorted(left), rows)) > len(ring):
+        if found & ring:
+            return set(outside)
+        left -= found
+    return {other for other in outside if all(_hears(other, member, rows) for member in ring)}
 
 
 def _hears(a: Member, b: Member, rows: Rows) -> bool:

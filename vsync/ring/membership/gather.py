@@ -17,7 +17,7 @@ about a third would keep each other from ever timing out. And a node that leaves
 from __future__ import annotations
 
 from vsync.ring.engine_state import EngineState, Gathering
-from vsync.ring.membership import backoff, commit, connectivity, interrupted
+from vsync.ring.membership import backoff, commit, connectivity, interrupted, survey
 from vsync.ring.states import Reason, State, Timer
 from vsync.types import Member
 from vsync.wire.frames import FrameType
@@ -164,7 +164,7 @@ def _note_row(e: EngineState) -> None:
 
 def _concerns_operational(e: EngineState, sender: Member, join: Join) -> bool:
     """True if a JOIN may break up a working ring. One that does not concern it must not."""
-    if backoff.backing_off(e, sender):
+    if backoff.backing_off(e, sender) or survey.keeps_out(e, sender):
         return False
     return sender in e.ring.member_set or e.me not in join.failed  # that ring will send MERGE_DETECT
 

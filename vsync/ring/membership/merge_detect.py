@@ -7,7 +7,7 @@ receives one begins to gather.
 from __future__ import annotations
 
 from vsync.ring.engine_state import EngineState
-from vsync.ring.membership import backoff, gather, node_lists
+from vsync.ring.membership import backoff, gather, node_lists, survey
 from vsync.ring.outputs import Send
 from vsync.ring.states import Reason, State, Timer
 from vsync.types import Member
@@ -19,12 +19,15 @@ __all__ = ["on_merge_detect", "probe"]
 
 def probe(e: EngineState, now: int) -> None:
     """The merge timer has expired: look for other rings."""
+    survey.on_merge_interval(e)
     refused = {m.node for m, (until, _) in e.backoff.items() if now < until}  # they could not be taken in lately
     strangers = tuple(n for n in e.others() if n not in e.ring.by_node and n not in refused)
     if strangers and e.ring.representative == e.me and not node_lists.may_not_probe(e):
         e.counters["memb_merge_detect_tx"] += 1
         frame = encode_merge_detect(e.headers[FrameType.MERGE_DETECT], MergeDetect(e.info, e.ring.id))
-        e.output(Send(strangers, frame))
+        kept_out = {member.node for member in e.paths.outside if survey.keeps_out(e, member)}
+        if invited := tuple(node for node in strangers if node not in kept_out):
+            e.output(Send(invited, frame))
         node_lists.send_now_and_then(e, strangers)
     e.timers[Timer.MERGE] = now + e.timing.merge
 
@@ -33,6 +36,8 @@ def on_merge_detect(e: EngineState, sender: Member, now: int) -> None:
     """There is another ring."""
     looking = e.state is State.GATHER and e.ring.alone  # then every member of the other ring counts
     if not looking and backoff.backing_off(e, sender):
+        return
+    if e.state is State.OPERATIONAL and survey.keeps_out(e, sender):
         return
     e.gathering.probed.add(sender)
     if (e.state is State.OPERATIONAL and sender not in e.ring.member_set) or (

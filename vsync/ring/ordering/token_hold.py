@@ -7,7 +7,7 @@ messages as they come. It sends no more packets than at any other visit. To the 
 takes longer.
 
 All members see whose packets arrive, so they know which one may be holding the token. A member that has something
-to send asks for the token with a HOLD_CANCEL frame; if that is lost, it waits until the time is over. The token is
+to send asks for the token with a HOLD_CANCEL frame; if none comes, it asks through a third member. The token is
 also passed on at once when a service waits for it to go round.
 
 A member must ask whenever another one may hold the token. So only the last sender sets its counts of visits back,
@@ -19,14 +19,16 @@ from __future__ import annotations
 from vsync.ring.engine_state import EngineState
 from vsync.ring.ordering.window import PACKETS_PER_VISIT, RingWindow
 from vsync.ring.states import (
+    ASK_TIMER,
     HOLD_TIMER,
     OPERATIONAL,
 )
 from vsync.wire.frames import FrameType, Token, encode_hold_cancel
 
-__all__ = ["ask", "keep_token", "release", "sole_sender"]
+__all__ = ["ask", "ask_through_another", "keep_token", "release", "sole_sender"]
 
 STREAK = 2  #: visits with packets of one member only before it holds the token
+ASK_AGAIN = 16  #: a member that has asked for the token waits for this part of ``Timing.hold``
 
 
 def sole_sender(ring: RingWindow) -> bool:
@@ -69,6 +71,16 @@ def ask(e: EngineState, ring: RingWindow) -> None:
         ring.cancel_sent = True
         e.counters["token_hold_cancel_tx"] += 1
         e.send(holder.node, encode_hold_cancel(e.headers[FrameType.HOLD_CANCEL], ring.id))
+        e.timers[ASK_TIMER] = e.now + e.timing.hold // ASK_AGAIN
+
+
+def ask_through_another(e: EngineState) -> None:
+    """Have a third member ask if the token has not come. The path to its holder may be broken in a working ring."""
+    ring = e.ring
+    if ring.cancel_sent and (thirds := [node for node in ring.others if node != ring.idle_holder.node]):
+        e.counters["token_hold_cancel_detours"] += 1
+        third = ring.successor.node if ring.successor.node in thirds else thirds[0]
+        e.send(third, encode_hold_cancel(e.headers[FrameType.HOLD_CANCEL], ring.id))
 
 
 def release(e: EngineState, now: int) -> None:

@@ -145,6 +145,8 @@ def on_hold_cancel(e: EngineState, sender: Member, ring_id: RingId, now: int) ->
         if ring.sent_last:
             ring.quiet_visits = 0
             token_hold.release(e, now)
+        elif ring.quiet_visits and ring.held is None and sender != ring.idle_holder:
+            token_hold.ask(e, ring)  # for the sender, which may not reach the holder
         pass_held_token(e, now)
 
 

@@ -1,7 +1,7 @@
 """A node of release 78ab309, as far as the others notice it.
 
 It speaks wire version 1 only. In the commit token it reports what its services announce, and nothing beside that.
-It cannot read a node list with settings.
+It cannot read a node list with settings, or a PATHS frame.
 """
 
 from __future__ import annotations
@@ -10,7 +10,8 @@ from dataclasses import replace
 from typing import Any
 
 from vsync.core.core import Core, CoreOutput
-from vsync.wire.frames import WIRE_VERSION
+from vsync.testing.frame_faults import TYPE_AT
+from vsync.wire.frames import WIRE_VERSION, FrameType
 
 __all__ = ["FormerCore"]
 
@@ -23,6 +24,12 @@ class FormerCore(Core):
         self.engine.info = replace(self.engine.info, wire_max=WIRE_VERSION)
         for service in self.services:
             service.asides = lambda attempts=(): {}  # type: ignore[method-assign]
+
+    def receive(self, frame: bytes, now: int) -> None:
+        """See ``Core.receive``. It takes no part in a survey of the paths."""
+        if frame[TYPE_AT] != FrameType.PATHS:
+            super().receive(frame, now)
+            self.engine.paths.understood_by.clear()
 
     def take_outputs(self) -> list[CoreOutput]:
         """See ``Core.take_outputs``. Raises ``ValueError`` if the cluster has agreed on settings."""

@@ -1,0 +1,149 @@
+"""Two hosts do not hear each other, while all others hear both."""
+
+from __future__ import annotations
+
+from itertools import combinations, permutations
+from random import Random
+
+import pytest
+
+from vsync.ring import State
+from vsync.testing.simulator.cluster import SimCluster
+from vsync.wire.frames import FrameType
+
+
+def broken(nodes, *paths, seed=1, former=()):
+    """A cluster that has had its first pause."""
+    cluster = SimCluster(nodes, seed)
+    for node in cluster:
+        node.former = node.id in former
+        node.start()
+    cluster.settle()
+    cluster.advance(Random(seed).random())
+    for path in paths:
+        cluster.network.cut(*path)
+    cluster.advance(3)
+    return cluster
+
+
+def both(a, b):
+    return (a, b), (b, a)
+
+
+def primary(cluster):
+    """The nodes that work in a primary view."""
+    return [n.id for n in cluster if n.up and n.core.engine.state is State.OPERATIONAL and n.view.primary]
+
+
+def pauses(cluster, seconds):
+    """How often nodes leave their rings in this time."""
+    counters = [node.core.engine.counters for node in cluster if node.up]
+    before = sum(each["gather_entered"] for each in counters)
+    cluster.advance(seconds)
+    return sum(each["gather_entered"] for each in counters) - before
+
+
+def named(node):
+    return [(path["from"], path["to"]) for path in node.core.engine.status()["broken_paths"]]
+
+
+def one_pause(nodes, paths, seed=1):
+    cluster = broken(nodes, *paths, seed=seed)
+    members = primary(cluster)
+    assert len(members) >= nodes - 1
+    assert pauses(cluster, 10) == 0
+    assert len(members) == nodes or all(named(node) == sorted(paths) for node in cluster)
+    cluster.heal()
+    cluster.settle(within=1)
+    assert not any(named(node) for node in cluster)
+
+
+def every_path(nodes):
+    ids = range(1, nodes + 1)
+    return [both(*pair) for pair in combinations(ids, 2)] + [(path,) for path in permutations(ids, 2)]
+
+
+@pytest.mark.parametrize("paths", every_path(3), ids=str)
+def test_one_broken_path_costs_one_pause(paths):
+    one_pause(3, paths)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("nodes", [4, 5])
+def test_any_path_of_a_larger_cluster(nodes):
+    for seed, paths in enumerate(every_path(nodes)):
+        one_pause(nodes, paths, seed)
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_the_node_comes_back_when_the_other_end_dies(nodes):
+    cluster = broken(nodes, *both(1, nodes))
+    cluster.advance(5)
+    assert primary(cluster) == list(range(1, nodes))
+    cluster.crash(1)
+    cluster.settle(within=2.5)
+    assert primary(cluster) == list(range(2, nodes + 1))
+
+
+def test_a_larger_ring_is_formed_although_a_member_has_to_go():
+    cluster = broken(5, *both(1, 5), *both(1, 4), *both(4, 5))
+    cluster.advance(5)
+    assert primary(cluster) == [1, 2, 3]
+    assert pauses(cluster, 5) == 0
+    cluster.heal()
+    for path in (*both(1, 5), *both(1, 4)):
+        cluster.network.cut(*path)
+    cluster.run_until(lambda: primary(cluster) == [2, 3, 4, 5], within=5)
+    cluster.advance(2)
+    assert pauses(cluster, 10) == 0
+
+
+def test_another_node_joins_meanwhile():
+    cluster = broken(5, *both(1, 5))
+    cluster.crash(3)
+    cluster.advance(5)
+    cluster.restart(3)
+    cluster.advance(3)
+    assert primary(cluster) == [1, 2, 3, 4]
+    assert pauses(cluster, 10) == 0
+
+
+def test_a_node_that_hears_nobody_does_not_stop_the_ring():
+    cluster = broken(3, (1, 3), (2, 3))
+    assert primary(cluster) == [1, 2]
+    assert pauses(cluster, 10) == 0
+    cluster.heal()
+    cluster.settle(within=1)
+
+
+def test_nothing_is_sent_or_said_about_a_node_that_has_died():
+    cluster = broken(3, *both(1, 3))
+    cluster.advance(1)
+    assert named(cluster[1])
+    cluster.crash(3)
+    cluster.advance(1.5)
+    assert not named(cluster[1])
+    cluster.advance(4)
+    kinds = set()
+    cluster.network.drop = lambda source, target, frame: kinds.add(frame[3])
+    cluster.advance(1)
+    assert kinds == {FrameType.TOKEN}
+
+
+@pytest.mark.parametrize("former", [(1,), (2,), (3,), (1, 2), (1, 3), (2, 3)], ids=str)
+def test_nodes_of_the_former_release_merge(former):
+    cluster = broken(3, *both(1, 3), former=former)
+    cluster.advance(5)
+    cluster.heal()
+    cluster.settle()
+
+
+@pytest.mark.parametrize(("nodes", "paths"), [(3, [(2, 1)]), (4, both(3, 1))], ids=str)
+def test_a_member_gets_a_resting_token_from_one_that_does_not_hear_it(nodes, paths):
+    """The token does not take this path, so the ring stays whole."""
+    cluster = broken(nodes, *paths)
+    assert len(primary(cluster)) == nodes
+    for sender in paths[0] * 5:
+        cluster[sender].send()
+        cluster.settle(within=0.04)
+        cluster.advance(0.03)

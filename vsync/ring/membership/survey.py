@@ -1,0 +1,99 @@
+"""Find out whether a merge can succeed, while the ring goes on working.
+
+A node that is alive may be left out of a ring because it and one member do not hear each other. Each attempt to
+take it in would stop the ring for a consensus timeout, and end as before. So as long as such a node lives, all
+nodes send each other a PATHS frame at each merge interval. It says whom the sender hears, and passes on what the
+others have said. A primary ring ignores the node until these rows promise a larger ring.
+
+A ring that is not primary has no locks to lose, and keeps trying. So does one with a node whose release does not
+know the frame. The survey only decides when Gather begins, never who is a member or which view is primary.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from vsync.ring.engine_state import EngineState
+from vsync.ring.membership import connectivity
+from vsync.ring.outputs import Send
+from vsync.types import Member
+from vsync.wire.frames import FrameType
+from vsync.wire.membership_frames import PathsFrame, encode_paths
+
+__all__ = ["keeps_out", "on_merge_interval", "on_paths", "ring_installed"]
+
+WINDOW = 4  #: merge intervals for which a frame proves a path
+FORGOTTEN = 16  #: merge intervals after which a node that none has heard counts as dead
+
+
+def keeps_out(e: EngineState, member: Member) -> bool:
+    """True if the working ring is not to be broken up for this member."""
+    paths = e.paths
+    return (
+        member in paths.outside
+        and member not in paths.welcome
+        and member.node not in e.ring.by_node  # a member has restarted: the ring is broken anyway
+        and e.record.last_primary == e.ring.id
+        and paths.understood_by >= {member.node, *e.ring.others}
+    )
+
+
+def ring_installed(e: EngineState, left_out: Iterable[Member]) -> None:
+    """Begin a survey for the members that were left out, and end it for those that are in."""
+    e.paths.outside.update(dict.fromkeys(sorted(left_out), e.now))
+    _judge(e)
+
+
+def on_merge_interval(e: EngineState) -> None:
+    """Tell all nodes who hears whom, if a living node is outside the ring."""
+    paths, after = e.paths, e.now - WINDOW * e.timing.merge
+    if not paths.outside:
+        return
+    if receivers := tuple(node for node in e.others() if node in paths.understood_by):
+        e.counters["memb_paths_tx"] += 1
+        paths.heard = {member: at for member, at in paths.heard.items() if at > after}
+        paths.note(e.me, (e.counters["memb_paths_tx"], frozenset({e.me, *paths.heard})), e.now, after)
+        e.output(Send(receivers, encode_paths(e.headers[FrameType.PATHS], PathsFrame(e.info, paths.rows(after)))))
+    _judge(e)
+
+
+def on_paths(e: EngineState, sender: Member, frame: PathsFrame) -> None:
+    """Learn the rows. One of a node outside this ring makes this node take part in the survey."""
+    paths, others = e.paths, e.others()
+    paths.heard[sender] = e.now
+    for member, row in frame.rows.items():
+        if member.node in others and (member == sender or paths.is_news(member, row)) and _is_youngest(e, member):
+            paths.note(member, row, e.now, e.now - WINDOW * e.timing.merge)
+            paths.understood_by.add(member.node)
+            if member.node not in e.ring.by_node:
+                paths.outside[member] = e.now
+
+
+def _is_youngest(e: EngineState, member: Member) -> bool:
+    return member.incarnation >= e.youngest.get(member.node, 0)
+
+
+def _judge(e: EngineState) -> None:
+    """Decide which nodes are still outside, which of them are welcome, and which paths are broken."""
+    paths, window = e.paths, WINDOW * e.timing.merge
+    paths.outside = {
+        member: at
+        for member, at in paths.outside.items()
+        if member.node not in e.ring.by_node and _is_youngest(e, member) and e.now - at < FORGOTTEN * e.timing.merge
+    }
+    if not paths.outside:
+        paths.welcome, paths.broken = set(), []
+        return
+    paths.welcome = connectivity.worth_merging(e.ring.member_set, paths.outside, paths.rows(e.now - window))
+    before, paths.broken = paths.broken, paths.find_broken(e.now - window, window)
+    for source, target in paths.broken:
+        if (source, target) not in before:
+            _log_broken(e, source, target, both=(target, source) in paths.broken, known=(target, source) in before)
+
+
+def _log_broken(e: EngineState, source: int, target: int, both: bool, known: bool) -> None:
+    if both and not known and source > target:
+        return  # the other direction has the line
+    a, b = e.config.name(source), e.config.name(target)
+    what = f"{a} and {b} do not hear each other" if both else f"{b} does not hear {a}"
+    e.log("path_broken", what=what, nodes=[source, target], remedy="check firewalls and routes between the two")
