@@ -48,6 +48,7 @@ class Gathering:
     #: members that hold this node for failed, and the last ring that they had committed to then
     rejected_by: dict[Member, int] = field(default_factory=dict)
     rows: dict[Member, Row] = field(default_factory=dict)  #: who receives from whom: the newest row of each member
+    early_rows: dict[Member, Row] = field(default_factory=dict)  #: the same, halfway to the consensus timeout
     intervals: int = 0  #: join intervals since this node's sets last changed
     informed: dict[int, int] = field(default_factory=dict)  #: by node: when one outside the ring was last answered
 

@@ -147,3 +147,51 @@ def test_a_member_gets_a_resting_token_from_one_that_does_not_hear_it(nodes, pat
         cluster[sender].send()
         cluster.settle(within=0.04)
         cluster.advance(0.03)
+
+
+def test_members_that_wait_for_the_commit_token_are_not_taken_for_deaf():
+    """They had sent their last JOIN before they heard each other. Four nodes fell into two pairs without quorum."""
+    for seed in range(12):
+        cluster = broken(4, (3, 4), seed=seed)
+        assert len(primary(cluster)) == 3
+        assert len(cluster[1].view.left) == 1
+
+
+def test_the_two_ends_of_a_path_do_not_drive_each_other_out():
+    """Node 1 fails node 3, whose answer reaches node 2 first."""
+    with SimCluster(3, 1) as cluster:
+        cluster.settle()
+        cluster.network.cut(3, 1)
+        one, two = cluster[1].core.engine, cluster[2].core.engine
+        cluster.network.drop = lambda *way: way[:2] == (1, 2) and one.gathering.failed and not two.gathering.failed
+        view = cluster[2].view
+        cluster.run_until(lambda: cluster[2].view is not view, within=3)
+        assert cluster[2].view.nodes == (1, 2)
+
+
+@pytest.mark.parametrize("paths", [[(5, 1)], [(1, 5)], both(1, 5)], ids=str)
+def test_a_ring_takes_one_of_two_nodes_that_do_not_hear_each_other(paths):
+    cluster = broken(5)
+    cluster.partition({2, 3, 4})
+    cluster.advance(3)
+    cluster.heal()
+    for path in paths:
+        cluster.network.cut(*path)
+    cluster.advance(3)
+    assert len(primary(cluster)) >= 4
+    assert pauses(cluster, 5) == 0
+
+
+@pytest.mark.long
+def test_nodes_that_meet_while_a_path_is_broken_leave_out_one():
+    """Those that had failed the other end never agreed with those that had not."""
+    for seed in range(30):
+        with SimCluster(4, seed) as cluster:
+            cluster.settle()
+            cluster.partition()
+            cluster.advance(2 + seed / 30)
+            cluster.heal()
+            cluster.network.cut(2, 3)
+            cluster.advance(2)
+            assert len(primary(cluster)) == 3
+            assert pauses(cluster, 2) == 0

@@ -45,6 +45,7 @@ def enter(e: EngineState, reason: Reason, now: int, **details: object) -> None:
     _close(e.gathering)
     e.gathering.agreed = {e.me}
     e.gathering.intervals = 0
+    e.gathering.early_rows = {}
     e.timers[Timer.CONSENSUS] = now + e.timing.consensus
     send_join(e, now)
     if reason in MAY_RING_ALONE or len(e.config.peers) == 1 or len(e.gathering.candidates()) > 1:
@@ -63,6 +64,8 @@ def on_join_interval(e: EngineState, now: int) -> None:
     """Send JOIN again. Fail a node early if no other receives from it while all others agree."""
     g = e.gathering
     g.intervals += 1
+    if e.timers[Timer.CONSENSUS] - now > e.timing.consensus // 2:
+        g.early_rows = dict(g.rows)
     present = g.heard | {e.me}
     candidates = g.candidates()
     silent = connectivity.unreachable(candidates, frozenset(present & candidates), g.rows)
@@ -118,8 +121,8 @@ def on_join(e: EngineState, sender: Member, join: Join, now: int) -> None:
 def on_consensus_timeout(e: EngineState, now: int) -> None:
     """Decide which nodes the next ring goes without.
 
-    These are, in this order: nodes that no other receives from, or that were removed from the cluster; if this node
-    does not receive from all, those outside its clique; otherwise those that do not agree. If all agree and yet
+    These are, in this order: nodes that no other receives from, or that were removed from the cluster; those
+    outside the clique of this node; those that do not agree. If all agree and yet
     there is no ring, the commit token was lost: no node is failed, and all are asked again.
     """
     g = e.gathering
@@ -128,10 +131,12 @@ def on_consensus_timeout(e: EngineState, now: int) -> None:
     present = frozenset(g.heard & candidates | {e.me})
     _note_row(e)
     failed = connectivity.unreachable(candidates, present, g.rows) or e.peers.removed(candidates)
-    if not failed and candidates - present:
-        failed = candidates - connectivity.clique(e.me, candidates, g.rows)
-        e.log("cell", excluded=sorted(m.node for m in failed), unheard=sorted(m.node for m in candidates - present))
-    elif not failed:
+    if not failed:
+        failed = candidates - connectivity.clique(e.me, candidates, _completed_rows(e))
+        if failed:
+            unheard = sorted(m.node for m in candidates - present)
+            e.log("cell", excluded=sorted(m.node for m in failed), unheard=unheard)
+    if not failed:
         failed = candidates - g.agreed
     g.failed |= failed
     g.heard = set()
@@ -156,6 +161,21 @@ def _join(e: EngineState, leaving: bool) -> Join:
     g = e.gathering
     _note_row(e)
     return Join(e.info, e.ring_seq, frozenset(g.proc), frozenset(g.failed), leaving, dict(g.rows), e.change.first())
+
+
+def _completed_rows(e: EngineState) -> connectivity.Rows:
+    """Return who has heard whom during this consensus timeout.
+
+    A node whose own timeout has just passed begins a new row, so its earlier one counts, too. A node whose JOINs
+    have stopped counts as hearing all: it has accepted a commit token, perhaps before its row was complete.
+    """
+    g = e.gathering
+    rows = dict(g.rows)
+    for member, (early, heard) in g.early_rows.items():
+        if member != e.me and member in rows:
+            tick, since = rows[member]
+            rows[member] = tick, frozenset(g.proc) if tick == early else heard | since
+    return rows
 
 
 def _note_row(e: EngineState) -> None:
@@ -226,16 +246,28 @@ def _learn(e: EngineState, sender: Member, join: Join) -> bool:
     """Add the sender's sets to those of this node. True if that brought news."""
     g = e.gathering
     before = (len(g.proc), len(g.failed))
+    unheard = sender in g.rows and e.me not in g.rows[sender][1]
     _hear(g, sender, join)
     g.proc |= join.proc | {sender}
     if e.me in join.failed:
         g.failed.add(sender)  # the two cannot be in one ring
         g.rejected_by[sender] = join.ring_seq
+        if unheard and sender in e.ring.member_set:
+            _step_back(g, (join.proc - join.failed) & e.ring.member_set, join.ring_seq)
     elif sender in e.ring.member_set:
         g.failed |= join.failed  # what another ring says about members of this one does not count
+    elif e.state is State.GATHER and g.intervals >= SILENT_JOINS:
+        g.failed |= join.failed - e.ring.member_set  # the sender insists; to wait would split those who remain
     g.failed.discard(e.me)
     _close(g)
     return (len(g.proc), len(g.failed)) != before
+
+
+def _step_back(g: Gathering, others: frozenset[Member], ring_seq: int) -> None:
+    """Leave the other members to one that does not hear this node. They would believe both, and fail both."""
+    for member in sorted(others - g.failed):
+        g.failed.add(member)
+        g.rejected_by[member] = ring_seq
 
 
 def _hear(g: Gathering, sender: Member, join: Join) -> None:
