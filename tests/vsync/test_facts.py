@@ -164,14 +164,15 @@ def test_notices_of_later_releases_are_read_and_nonsense_is_not():
 def test_the_history_says_why_and_is_bounded():
     history, config = ViewHistory(), Hosts().config
 
-    def add(incarnations, reason):
+    def add(incarnations, reason, joined=()):
         members = tuple(Member(node, each) for node, each in enumerate(incarnations, 1))
-        history.add(View(RingId(1, 1), members, (), (), QuorumResult(True), False, reason, {}), config, 0)
+        history.add(View(RingId(1, 1), members, joined, (), QuorumResult(True), False, reason, {}), config, 0)
         return history.rows(0)[-1]["text"]
 
     assert add([1], "") == "this node started"
     assert add([1, 1, 1], "another ring was found") == "host2, host3 joined"
     assert add([1, 2], "a member left (node 3)") == "host3 said goodbye; host2 restarted"
+    assert add([1, 2], "token lost", (Member(2, 2),)) == "host2 joined again after a time apart"
     assert add([1], "token lost") == "host2 left: not heard by all"
     for _ in range(VIEWS):
         assert add([1], "token lost") == "the token was lost; the members are the same"

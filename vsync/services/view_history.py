@@ -22,6 +22,7 @@ _WORDS = {
     "removed": "left: removed from the cluster",
     "restarted": "restarted",
     "joined": "joined",
+    "apart": "joined again after a time apart",
 }
 _SAME_MEMBERS = {
     Reason.NODES: "the nodes or settings of the cluster were changed",
@@ -53,6 +54,7 @@ class ViewHistory:
         for node in joined:
             causes[node] = "restarted" if node in before else "joined"
             self.left.pop(node, None)
+        causes = {m.node: "apart" for m in view.joined if m.node in before} | causes
         text = _in_words(causes, self._names.__getitem__, view.reason) if self._views else Reason.START.value
         row = {"id": str(view.id), "primary": view.primary, "members": list(view.nodes), "joined": joined}
         self._views.append((now, {**row, "left": left, "reason": view.reason, "text": text}))
