@@ -56,7 +56,9 @@ class Cluster:
         self.folder = Path(tempfile.mkdtemp(prefix="vsync-"))  # short, as sockets lie in it
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         config = (release / "cluster.toml").read_text()
-        ports = dict(zip(re.findall(r"(?<=:)\d+(?=\")", config), map(str, free_ports(len(NAMES))), strict=True))
+        stored = re.findall(r"(?<=:)\d+(?=\")", config)
+        free = [port for port in map(str, free_ports(2 * len(NAMES))) if port not in stored]  # or replaced twice
+        ports = dict(zip(stored, free[: len(NAMES)], strict=True))
         for former, port in ports.items():
             config = config.replace(f":{former}", f":{port}")
         # Absolute, since clients in other working directories cannot use a daemon of 78ab309 with a relative path.
