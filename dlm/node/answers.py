@@ -29,12 +29,15 @@ class Answers:
         self._replica = replica
         self._idle = idle
 
-    def about(self, keys: Iterable[bytes], began: int) -> list[Answer]:
-        """Return the answers that this node can give now, as many as fit into one message."""
+    def about(self, keys: Iterable[bytes], began: int, pid: int) -> list[Answer]:
+        """Return the answers that this node can give now, as many as fit into one message.
+
+        With ``pid`` a private name counts as free unless that process has a lock on it.
+        """
         found: list[Answer] = []
         size = 0
         for key in keys if self._replica.open else ():
-            answer = self._answer(key, began)
+            answer = self._answer(key, began, pid)
             if answer is not None:
                 size += listing.size(answer)
                 if found and size > ANSWER_BYTES:
@@ -42,14 +45,15 @@ class Answers:
                 found.append(answer)
         return found
 
-    def _answer(self, key: bytes, began: int) -> Answer | None:
+    def _answer(self, key: bytes, began: int, pid: int) -> Answer | None:
         entry, resource = self.look(key)
         if entry is None:
             return key, None, None
         if resource is None or self.unsettled(resource, began):
             return None
         if entry.placement is Placement.PRIVATE:
-            return key, self.row(key, entry, resource, {}), None
+            wanted = not pid or any(lock.pid == pid for lock in resource.locks.values())
+            return key, self.row(key, entry, resource, {}) if wanted else None, None
         own = [(who, lock.since) for who, lock in resource.locks.items() if who[0] == self._replica.me]
         times = [(who, since) for who, since in own if (key, who) not in self._idle.uses]
         if len(times) == len(own):

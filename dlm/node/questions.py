@@ -12,7 +12,7 @@ Each question is a generator. It yields the time at which it goes on, unless its
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -35,7 +35,9 @@ __all__ = ["PATIENCE_US", "Question", "Questions"]
 
 PAGE_BYTES = 1 << 20  #: of one reply: half of what a frame to a client may have
 PAGE_NAMES = 2048  #: looked at for one reply
-BATCH = 128  #: names in one QUESTION, and in one turn
+BATCH = 128  #: names whose rows one node makes in one turn
+WIDE_BATCH = 512  #: names in one QUESTION to several nodes
+SMALL_ROW = 1024  #: bytes; larger rows are not fetched in wide batches, as most would not fit into the reply
 AT_ONCE = 8  #: questions of one session that are worked on; the others wait for their turn
 PATIENCE_US = 5_000_000  #: for other nodes; then the reply has what this node knows
 PAUSE_US, LONGEST_PAUSE_US = 500, 50_000  #: before the next look, for example at a name in handover
@@ -117,17 +119,31 @@ class Questions:
 
     def _page(self, question: Question, keys: list[bytes], limit: int) -> Generator[int, None, list[Row]]:
         page: list[Row] = []
-        size = 0
-        for start in range(0, len(keys), BATCH):
+        size = start = 0
+        while start < len(keys) and len(page) < limit:
             if start:
                 yield self._replica.now  # the token and other clients have their turn
-            rows = yield from self.rows(question, keys[start : start + BATCH])
+            wide = start and size <= len(page) * SMALL_ROW and limit - len(page) > BATCH
+            batch = self._batch(keys[start : start + (WIDE_BATCH if wide else BATCH)])
+            start += len(batch)
+            rows = yield from self.rows(question, batch)
             for row in filter(question.selection.has_row, rows):
                 size += listing.size(row)
                 if len(page) == limit or (page and size > PAGE_BYTES):
                     return page
                 page.append(row)
         return page
+
+    def _batch(self, keys: list[bytes]) -> list[bytes]:
+        """Return the first keys, so many that no node has to make more than ``BATCH`` rows."""
+        names, counts = self._replica.table.names, Counter[int]()
+        for at, key in enumerate(keys):
+            entry = names.get(key)
+            node = entry.owner if entry is not None and entry.owner in self.others else self._replica.me
+            counts[node] += 1
+            if counts[node] > BATCH:
+                return keys[:at]
+        return keys
 
     def catch_up(self, question: Question) -> Iterator[int]:
         """For a fresh question: wait until the table has all that was granted before."""
@@ -249,7 +265,7 @@ class Questions:
         """Send a QUESTION, and return until when to wait for the answers; without nodes, for its own delivery."""
         now = question.sent = self._replica.now
         question.awaited = set(wanted) or {self._replica.me}
-        body = question.ticket, question.fresh, now - question.began, tuple(wanted.items())
+        body = question.ticket, question.fresh, now - question.began, tuple(wanted.items()), question.selection.pid
         self.send(Kind.QUESTION, body, safe=not wanted)
         return now + PATIENCE_US
 
@@ -277,11 +293,11 @@ class Questions:
             if Member(node, incarnation) == me:
                 self._answered(ticket, origin.node, time, answers)
             return
-        ticket, _, age, wanted, *_ = message.body
+        ticket, _, age, wanted, pid, *_ = *message.body, 0
         if origin == me:
             self._answered(ticket, me.node, now, ())
         elif keys := dict(wanted).get(me.node):
-            self.send(Kind.ANSWER, (*origin, ticket, now, self._answers.about(keys, now - age)))
+            self.send(Kind.ANSWER, (*origin, ticket, now, self._answers.about(keys, now - age, pid)))
 
     def _answered(self, ticket: int, node: int, time: int, answers: Sequence[Answer]) -> None:
         question = self.waiting.get(ticket)

@@ -39,7 +39,7 @@ from dlm.replication.lease import ASIDE
 from dlm.replication.state_transfer import Donor
 from dlm.replication.surviving_state import NOTHING, StateSummary, summary_if_installed
 from dlm.table import budget
-from dlm.table.messages import TAG, Kind, Message, decode
+from dlm.table.messages import ANSWER_START, ANSWER_TO, TAG, Kind, Message, answers, decode
 from vsync.errors import MessageTooLarge, RequestFailed
 from vsync.service import Credentials, Service
 from vsync.types import ClusterConfig, Member, View
@@ -111,6 +111,8 @@ class DlmService(LockNode, Service):
     def deliver(self, origin: Member, position: int, payload: bytes, installing: bool, now: int) -> None:
         """An ordered message: it counts now, or it is held back, or it does not count."""
         self._at(now)
+        if payload[:ANSWER_TO] == ANSWER_START and not answers(payload, self.replica.me):
+            return
         try:
             own = self.replica.outbox.as_sent(payload) if origin == self.host.me else None
             message = own or decode(payload)

@@ -65,7 +65,7 @@ async def ls(
 async def find(
     self: LockClient[Any], prefix: str | bytes, limit: int | None, fresh: bool, whose: Mapping[str, int]
 ) -> list[LockInfo]:
-    """Return what ``ls`` returns. With ``node`` or ``pid`` in ``whose``: only names where that one has a lock."""
+    """Return what ``ls`` returns. ``whose`` is empty, or selects by ``node`` and ``pid``; 0 is any."""
     found: list[LockInfo] = []
     after = b""
     verb = "find" if whose else "ls_fresh" if fresh else "ls"
@@ -78,9 +78,16 @@ async def find(
         page = {info.name: info for info in map(LockInfo.from_row, rows) if info.name > after}
         if not page:
             break
-        found += [info for name in sorted(page) if (info := await _completed(self, page[name], fresh))]
+        infos = [await _completed(self, page[name], fresh) for name in sorted(page)]
+        found += [info for info in infos if info and (not whose or _is_of(info, whose))]
         after = args["after"] = max(page)
     return found
+
+
+def _is_of(info: LockInfo, whose: Mapping[str, int]) -> bool:
+    """The node cannot select among the locks that ``_completed`` finds."""
+    locks = (*(info.holders or ()), *(info.converting or ()), *(info.waiters or ()))
+    return not locks or any(whose["node"] in (0, one.node) and whose["pid"] in (0, one.pid) for one in locks)
 
 
 async def waits(self: LockClient[Any], args: Mapping[str, Any]) -> dict[str, Any]:

@@ -31,7 +31,7 @@ CATCH_UP, CHECK, VOTE and the kinds from QUESTION on have neither, because they 
 | LOOK | names – whose state goes into the rolling checksum (``dlm.table.checksum``) |
 | CHECK | view seq, view rep, position, mark – of the lowest full member (``dlm.table.checksum``) |
 | VOTE | view seq, view rep, position, mark or nil – of the sender |
-| QUESTION | ticket, fresh, its age, ((node, names), ..) – who holds these names? (``dlm.node.questions``) |
+| QUESTION | ticket, fresh, its age, ((node, names), ..) [, pid] – who holds these names? (``dlm.node.questions``) |
 | ANSWER | node that asked, its incarnation, ticket, the sender's time, ((name, row or nil, times), ..) |
 | BREAK | ticket, name, (node, session, h), fence, uid or 0 for an operator, who asks (``dlm.node.breaks``) |
 | BROKEN | node that asked, its incarnation, ticket, outcome, nil or (name, lock, what it held, who asked) |
@@ -50,11 +50,11 @@ import msgpack
 
 from dlm.modes import EX, NL, NONE
 from vsync.shapes import either, fits
-from vsync.types import RingId
+from vsync.types import NO_RING, RingId
 
 __all__ = [
-    "LOCK", "OPERATIONS", "TAG", "UNLOCK", "Kind", "Message", "Op", "decode", "encode", "key_of", "keys_of",
-    "message_of", "prefix_of", "split_key",
+    "ANSWER_START", "ANSWER_TO", "LOCK", "OPERATIONS", "TAG", "UNLOCK", "Kind", "Message", "Op", "answers",
+    "decode", "encode", "key_of", "keys_of", "message_of", "prefix_of", "split_key",
 ]  # fmt: skip
 
 TAG = 1  #: of the ``dlm`` service
@@ -148,6 +148,32 @@ def _are_numbered_names(rows: Any) -> bool:
     return type(rows) is tuple and {type(row) is tuple and (*map(type, row),) for row in rows} <= {(bytes, int)}
 
 
+def _are_keys(keys: Any) -> bool:
+    """The shape ``[_is_key]``, with one call for each lockspace: every node reads every QUESTION."""
+    if type(keys) is not tuple or not {*map(type, keys)} <= {bytes}:
+        return False
+    return all(map(_is_key, {key[: key.find(0) + 1] for key in keys}))
+
+
+def _is_listed(row: Any) -> bool:
+    """True for ``None``, and for a row whose locks have the numbers that the asking node computes with."""
+    if type(row) is not dict:
+        return row is None
+    for queue in (row.get("holders"), row.get("converting"), row.get("waiters")):
+        if type(queue) is not tuple:
+            return False
+        for lock in queue:
+            if type(lock) is not dict or {*map(type, map(lock.get, ("session", "h", "fence", "since_us")))} != {
+                int
+            }:
+                return False
+    return True
+
+
+def _are_times(times: Any) -> bool:
+    return times is None or fits(times, [((int, int, int), int)])
+
+
 _REQUESTER = (int, str, int, int)
 #: The types of all fields of an operation's message. ``Op`` has defaults for the requester.
 _OPERATION_TYPES = frozenset(
@@ -162,9 +188,6 @@ _LOCK = (
     int, int, int, _ANY_MODE, _ANY_MODE, int, _is_value, int,
     int, str, int, _ANY_MODE, int, int, int, int, [_is_key],
 )  # fmt: skip
-_LISTED_LOCK = dict.fromkeys(("session", "h", "fence", "since_us"), int)
-_LISTED = {queue: [_LISTED_LOCK] for queue in ("holders", "converting", "waiters")}
-_ANSWER = (_is_key, either(None, _LISTED), either(None, [((int, int, int), int)]))
 _BROKEN = (_is_key, (int, int, int), (_MODE, int, int, str), str)
 #: Shapes (``vsync.shapes``) of the other bodies.
 _BODIES: dict[int, Any] = {
@@ -188,8 +211,8 @@ _BODIES: dict[int, Any] = {
     Kind.CLEARED: either((int, int, str, int, str), (int, int, str, int, str, _NUMBER)),
     Kind.FENCE_TRIED: (int, int, int, _NUMBER, str, bool),
     Kind.LOOK: ([bytes],),
-    Kind.QUESTION: (int, bool, int, [(int, [_is_key])], ...),
-    Kind.ANSWER: (int, int, int, int, [_ANSWER], ...),
+    Kind.QUESTION: (int, bool, int, [(int, _are_keys)], ...),
+    Kind.ANSWER: (int, int, int, int, [(_is_key, _is_listed, _are_times)], ...),
     Kind.BREAK: (int, _is_key, (int, int, int), int, int, str, ...),
     Kind.BROKEN: (int, int, int, str, either(None, _BROKEN), ...),
 }
@@ -200,6 +223,16 @@ def encode(kind: int, ring: RingId, serial: int, body: tuple[Any, ...]) -> bytes
     pack = _PACK if kind in OPERATIONS else msgpack.packb
     packed: bytes = pack((int(kind), ring[0], ring[1], serial, *body))
     return _TAG_BYTE + packed
+
+
+#: How an ANSWER begins. The node that has asked comes next.
+ANSWER_START = encode(Kind.ANSWER, NO_RING, 0, (0,) * 5)[:-5]
+ANSWER_TO = len(ANSWER_START)
+
+
+def answers(payload: bytes, node: int) -> bool:
+    """True if a payload that begins with ``ANSWER_START`` is for this node. The others need not decode it."""
+    return payload.startswith(msgpack.packb(node), ANSWER_TO)
 
 
 def decode(payload: bytes) -> Message:

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 __all__ = ["WHOLE_ROW", "Row"]
 
 WHOLE_ROW = ""  #: the key of a field that is made from the same row, not from a value in it
+_AS_IN_JSON = frozenset({bool, float, int, str, NoneType})
 
 
 class Row:
@@ -34,11 +35,11 @@ class Row:
     @classmethod
     def read(cls, row: Mapping[str, Any]) -> Self:
         """Make one from a row. Where it has no value the field gets its default, or an empty value."""
-        values = {}
-        for field, key, convert, empty in cls._columns():
+        values = []
+        for _, key, convert, empty in cls._columns():
             value = row.get(key) if key else row
-            values[field] = empty if value is None else convert(value)
-        return cls(**values)
+            values.append(empty if value is None else convert(value))
+        return cls(*values)
 
     @classmethod
     def from_row(cls, row: Mapping[str, Any]) -> Self:
@@ -51,8 +52,11 @@ class Row:
 
     def _items(self) -> Iterator[tuple[str, Any]]:
         for field, key, _, _ in self._columns():
-            value = _plain(getattr(self, field))
-            yield from [(field, value)] if key else value.items()
+            value = getattr(self, field)
+            if key:
+                yield field, value if type(value) in _AS_IN_JSON else _plain(value)
+            else:
+                yield from value.to_json().items()
 
     @classmethod
     @cache

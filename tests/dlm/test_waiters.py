@@ -7,8 +7,9 @@ import json
 import pytest
 
 from dlm.modes import EX, PR
-from dlm.node import longest_waits, questions
+from dlm.node import longest_waits, questions, service
 from dlm.node.private_names import YIELD_AFTER_US
+from dlm.table.messages import Kind, decode
 from tests.dlm.bus import MS, Bus
 from tests.dlm.test_questions import answer, ask
 from vsync.service import Credentials
@@ -158,3 +159,17 @@ def test_every_node_finds_the_same_names(bus, args, expected, monkeypatch):
 def test_nobody_is_asked_about_names_that_are_not_selected(bus):
     lock(bus, 1)
     assert bus.result(bus.call(2, "find", node=3)) == bus.result(bus.call(2, "find", contains=b"x")) == []
+
+
+def test_a_list_asks_all_masters_at_once_and_only_the_asking_node_reads_their_answers(bus, monkeypatch):
+    for number in range(14):
+        bus.lock(number % 3 + 1, b"%02d" % number)
+    bus.run()
+    read = []
+    monkeypatch.setattr(questions, "BATCH", 2)
+    monkeypatch.setattr(service, "decode", lambda payload: read.append(decode(payload)) or read[-1])
+    assert len(ask(bus, 3, "ls")) == 14
+    assert [len(each.body[4]) for each in read if each.kind == Kind.ANSWER] == [1, 1, 2, 2, 2, 2]
+    read.clear()
+    assert ask(bus, 3, "find", pid=7) == []
+    assert {row for each in read if each.kind == Kind.ANSWER for _, row, _ in each.body[4]} == {None}

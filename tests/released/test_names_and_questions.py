@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import os
+
 import pytest
 
 import dlm
+from dlm.cli import main
 from tests.released.cluster import LIMIT_S, Cluster, Package, until
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -27,6 +30,16 @@ def test_fresh_answers_are_true_between_all_releases(mixed: Cluster, holder: str
         held.release(wait=True)
         assert not other.lock(name).locked()
         assert other.show(name, fresh=True) is None
+
+
+def test_selected_lists_beside_an_old_node(mixed: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+    for option in ("--waiting", "--pid=1"):
+        assert main(["-u", mixed.url("a"), "ls", option]) == 1
+        assert capsys.readouterr().err.endswith("upgrade it\n")
+    with dlm.connect(mixed.url("a")) as mine, mine.lock("selected", timeout=LIMIT_S):
+        for pid in (os.getpid() + 1, os.getpid()):
+            assert main(["-u", mixed.url("b"), "ls", "selected", "--fresh", f"--pid={pid}"]) == 0
+            assert ("selected" in capsys.readouterr().out) == (pid == os.getpid())
 
 
 def test_an_old_node_carries_long_names(mixed: Cluster, old: Package, today: Package) -> None:

@@ -9,6 +9,7 @@ from dataclasses import asdict
 from dlm.bench.load.clients import many_clients, overload
 from dlm.bench.load.groups import many_groups, many_members
 from dlm.bench.load.locks import many_locks, many_permits
+from dlm.bench.load.operators import operators
 from dlm.bench.load.watching import LoadRow
 from dlm.bench.measuring import Bench
 from vsync.bench.report.options import Options, Tell
@@ -27,6 +28,7 @@ PARTS: dict[str, Callable[[Bench], Iterator[LoadRow]]] = {
     "load-overload": overload,
     "load-groups": many_groups,
     "load-members": many_members,
+    "load-commands": operators,
 }
 _LINE = "{:<39} {:>7} {:>8} {:>10} {:>12}"
 
