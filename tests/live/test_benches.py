@@ -177,3 +177,14 @@ def test_the_load_table_of_locks(capsys: pytest.CaptureFixture[str], monkeypatch
     assert [row["size"] for row in found] == [6] + [600] * 6
     assert all(row["seconds"] > 0 and row["pause_ms"] > 0 for row in found)
     assert all(row["view_changes"] for row in found if "joins" in row["case"])
+
+
+@pytest.mark.long
+@pytest.mark.alone
+def test_the_load_table_of_commands(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    """The bench itself checks what each command prints."""
+    monkeypatch.setattr("dlm.bench.load.operators.CALM_S", 0.1)
+    assert dlm_main(["bench", "--only", "load-commands"]) == 0
+    lines = capsys.readouterr().out.splitlines()
+    assert max(map(len, lines)) <= 80
+    assert {"no command", "vsync status", "dlm ls --waiting"} <= {line.split("  ")[0] for line in lines}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import io
 import json
 import os
 import re
@@ -43,6 +44,7 @@ def at_node_a(cluster, monkeypatch, tmp_path):
     monkeypatch.setenv("COLUMNS", "80")
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setenv("NO_COLOR", "1")
+    monkeypatch.setattr("sys.stdin", io.StringIO())
     monkeypatch.chdir(tmp_path)
 
 
@@ -94,18 +96,21 @@ def test_a_pipe_gets_the_same_whatever_the_terminal_is(line, monkeypatch):
     assert LONG in run(line, LONG)
 
 
-def test_the_tables_of_all_commands_fit_a_terminal_and_are_whole_in_a_pipe(monkeypatch):
+def test_the_tables_of_all_commands_fit_a_terminal_and_are_whole_in_a_pipe():
     """The last test, as some commands change the cluster. ``test_odd_names`` sees that the list has all."""
     cut = set()
     run("dlm record recording --seconds 0")
-    for line in ["dlm replay recording --state --space @", *all_commands.SHOWING, *all_commands.OTHERS]:
-        shown = run(line, LONG, "terminal")
+    showing = ["dlm replay recording --state --space @", "dlm ls --waiting", *all_commands.SHOWING]
+    for line in showing + all_commands.OTHERS:
+        name = LONG if line in showing else all_commands.ODD
+        shown = run(line, name, "terminal")
         if not tables(shown) or line.startswith("vsync watch"):  # that prints lines of a log
             continue
         assert max(map(width_of, tables(shown))) <= 80, f"{line}\n{shown}"
-        piped = run(line, LONG)
+        piped = run(line, name)
         assert not re.search(r"\x1b|\.\.\.|\| cat", piped), f"{line}\n{piped}"
         if piped.count(LONG) > shown.count(LONG) and not line.startswith("vsync top"):
             assert "to see all" in " ".join(shown.split()), f"{line}\n{shown}"
             cut.add(line)
+        print(line, shown, sep="\n")
     assert cut >= {"dlm ls --space @", "dlm history @ --space @", "vsync groups"}

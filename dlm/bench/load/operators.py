@@ -12,6 +12,8 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
+from http.client import HTTPConnection
+from importlib.util import find_spec
 from typing import NamedTuple
 
 import dlm
@@ -20,7 +22,7 @@ from dlm.bench.load.watching import WAIT_S, LoadRow, Watched, watched
 from dlm.bench.measuring import Bench
 from dlm.modes import EX, NL
 from vsync.errors import VsyncError
-from vsync.testing.local_cluster import LocalCluster
+from vsync.testing.local_cluster import LocalCluster, free_ports, start_child
 
 __all__ = ["operators"]
 
@@ -37,6 +39,7 @@ SMALL, FULL = Size(3, 30, 660), Size(16, 500, 11_000)
 SHARED = 11  #: one name of so many has a lock of a second node
 QUEUES = 10  #: names for which clients wait; each client waits for one
 CALM_S = 2.0
+CACHED_S = 1.1  #: servers repeat an answer for a second; the bench measures new ones
 
 #: Each command, and a text that it must print. No lock is of process 1, but all masters have to look.
 COMMANDS = {
@@ -58,6 +61,11 @@ COMMANDS = {
     "dlm space ls": "default",
     "dlm failures": "NEEDS",
     "dlm run free -- echo done": "done",
+    "dlm break queue/1": "stuck",
+}
+#: The commands that serve HTTP, their paths, and a text that each must have.
+SERVERS = {
+    "vsync metrics": {"/metrics": "vsync_up 1", "/readyz": ""},
 }
 
 
@@ -72,6 +80,11 @@ def operators(bench: Bench) -> Iterator[LoadRow]:
             with scene.measure(line, size.names) as row:
                 _run(scene.cluster, line, expected)
             yield row
+        for line in SERVERS:
+            if line == "vsync metrics" and find_spec("prometheus_client") is None:
+                bench.tell(f"{line} is not measured: it needs the extra metrics")
+            else:
+                yield from _served(scene, size, line)
         yield _calm(scene, size)
 
 
@@ -79,6 +92,34 @@ def _calm(scene: Watched, size: Size) -> LoadRow:
     with scene.measure("no command", size.names) as row:
         time.sleep(CALM_S)
     return row
+
+
+def _served(scene: Watched, size: Size, line: str) -> Iterator[LoadRow]:
+    """Start a server, and measure one request for each of its paths."""
+    cluster, (port,) = scene.cluster, free_ports(1)
+    log = cluster.folder / f"{port}.log"
+    command = [sys.executable, "-m", *line.split(), "--url", cluster["a"].url, "--listen", f"127.0.0.1:{port}"]
+    with start_child(command, log) as server:
+        try:
+            cluster.wait(
+                lambda: server.poll() is not None or "http://" in log.read_text(), f"{line} does not start"
+            )
+            if server.poll() is not None:
+                raise VsyncError(f"{line} has ended: {log.read_text()}")
+            for path, expected in SERVERS[line].items():
+                time.sleep(CACHED_S)
+                with scene.measure(f"{line.split()[1]}: GET {path}", size.names) as row:
+                    _get(port, path, expected)
+                yield row
+        finally:
+            server.kill()
+
+
+def _get(port: int, path: str, expected: str) -> None:
+    with closing(HTTPConnection("127.0.0.1", port, timeout=WAIT_S)) as connection:
+        connection.request("GET", path)
+        if expected not in (text := connection.getresponse().read().decode()):
+            raise VsyncError(f"{path} lacks {expected!r}: {text[-500:]}")
 
 
 def _fill(cluster: LocalCluster, size: Size, stack: ExitStack) -> None:
