@@ -112,5 +112,4 @@ def test_the_tables_of_all_commands_fit_a_terminal_and_are_whole_in_a_pipe():
         if piped.count(LONG) > shown.count(LONG) and not line.startswith("vsync top"):
             assert "to see all" in " ".join(shown.split()), f"{line}\n{shown}"
             cut.add(line)
-        print(line, shown, sep="\n")
     assert cut >= {"dlm ls --space @", "dlm history @ --space @", "vsync groups"}
