@@ -112,9 +112,8 @@ def _held_at(service: LockNode, session: int, rid: int, args: Args) -> None:
 
 
 def _why(service: LockNode, session: int, rid: int, args: Args) -> None:
-    key = key_of(service.lockspaces.seen(session, args), arguments.name(args))
-    service.idle.make_way(key)
-    service.host.reply(session, rid, why.explain(service, service.sessions[session], key))
+    question = Question(session, rid, service.lockspaces.seen(session, args), False)
+    service.questions.add(question, why.explain(service, question, key_of(question.space, arguments.name(args))))
 
 
 def _waiting(service: LockNode, session: int, rid: int, args: Args) -> None:

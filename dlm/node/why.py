@@ -10,7 +10,7 @@ Everything is bounded: people read the answer, and a queue of thousands has the 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from dlm.modes import NAMES, NONE
@@ -18,6 +18,7 @@ from dlm.node import wait_reasons as waiting
 from dlm.node.handles import Session
 from dlm.node.lockspace_visibility import hidden_wait, may_see
 from dlm.node.node import LockNode
+from dlm.node.questions import BATCH, Question
 from dlm.table.deadlock_search import blockers
 from dlm.table.directory import Placement
 from dlm.table.history import PLACEMENTS
@@ -33,6 +34,7 @@ MAX_BLOCKERS = 10  #: of one of them
 MAX_THEN = 5  #: other waits of one who is waited for
 MAX_DEPTH = 20
 MAX_ROWS = 500  #: in one answer
+PATIENCE_US = 300_000  #: for other nodes: the answer is needed most when the ring stands still
 
 Row = dict[str, Any]
 
@@ -43,14 +45,28 @@ _NO_DETAILS: Row = {
 }  # fmt: skip
 
 
-def explain(service: LockNode, client: Session, key: bytes) -> Row:
-    """The whole answer to ``why``, msgpack-able."""
+def explain(service: LockNode, question: Question, key: bytes) -> Iterator[int]:
+    """The steps of the question ``why``. Only its own node knows the present use of a cached lock."""
+    service.lockspaces.seen(question.session, {"space": question.space})  # it may have waited for its turn
+    service.idle.make_way(key)
+    chain = _Chain(service.table, service.sessions[question.session], service.owned.queued)
+    answer, me, now = _answer(service, chain, key), service.replica.me, service.replica.now
+    unsure = {name: None for name, lock, _ in chain.holders if lock.cached or not (lock.dated or lock.key[0] == me)}
+    yield from service.questions.rows(question, list(unsure)[:BATCH], now + PATIENCE_US)
+    for name, lock, row in chain.holders:
+        fence, began = question.uses.get((name, lock.key)) or service.idle.uses.get((name, lock.key), (0, 0))
+        if fence > row["fence"]:  # else a conversion came later
+            row.update(fence=fence, held_us=max(0, now - began))
+    service.host.reply(question.session, question.rid, answer)
+
+
+def _answer(service: LockNode, chain: _Chain, key: bytes) -> Row:
+    """The whole answer as this node knows it, msgpack-able."""
     table = service.table
     entry = None if key in table.vacant else table.find(key)
     space, plain = split_key(key)
     resource = entry.resource if entry is not None else None
     queue = [] if resource is None else [*resource.converting, *resource.waiting]
-    chain = _Chain(table, client, service.owned.queued)
     waits = [chain.wait(lock, resource, 0) for lock in queue[:MAX_WAITS] if resource is not None]
     untold = sum(handle.key == key for handle in service.replies.deferred)
     return {
@@ -72,6 +88,7 @@ class _Chain:
     """One explanation in progress."""
 
     def __init__(self, table: Table, client: Session, private: Iterable[bytes]) -> None:
+        self.holders: list[tuple[bytes, Lock, Row]] = []  #: the rows of locks that hold a mode, with their names
         self._client = client
         self._table = table
         self._told: set[tuple[bytes, Key]] = set()
@@ -87,7 +104,8 @@ class _Chain:
     def wait(self, lock: Lock, resource: Resource, depth: int) -> Row:
         """A lock that waits, and for what."""
         self._rows += 1
-        row = {**self.party(lock, resource.name), "waited_us": self._table.now - lock.since, "by": [], "others": 0}
+        row = self.party(lock, resource.name)
+        row |= {"waited_us": self._table.now - lock.since, "by": [], "others": 0}
         row["together"] = [split_key(key)[1] for key in lock.multilock]
         row["again"] = (resource.name, lock.key) in self._told
         if row["again"] or depth >= MAX_DEPTH or self._rows >= MAX_ROWS:
@@ -120,7 +138,7 @@ class _Chain:
         space, name = split_key(key)
         node, session, h = lock.key
         at = self._granted.get((key, lock.key)) if lock.mode != NONE else None
-        return {
+        row: Row = {
             "name": name,
             "space": space,
             "node": node,
@@ -135,6 +153,9 @@ class _Chain:
             "held_us": None if at is None else self._table.now - at,
             "orphan": lock.orphan,
         }
+        if lock.mode != NONE:
+            self.holders.append((key, lock, row))
+        return row
 
 
 def _holding(resource: Resource) -> list[Lock]:

@@ -64,7 +64,7 @@ class Blocker(Row):
         party = self.party
         if self.how == "holds" and party.mode is not None:
             since = "" if party.held_s is None else f" for {party.held_s:.1f} s"
-            says = f"{party.who} holds {party.mode.name}{since}"
+            says = f"{party.who} holds {party.mode.name}{since} with fence {party.fence}"
         else:
             says = f"{party.who} is ahead in the queue"
         if not self.then and party.asked is None:

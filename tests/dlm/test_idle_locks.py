@@ -105,6 +105,22 @@ def test_every_node_shows_the_present_use_of_a_shared_name(first: int, met_by: s
     assert holders(bus, first)[-1]["fence"] == higher
 
 
+@pytest.mark.parametrize("first", [1, 2])
+def test_why_has_the_present_use_of_a_shared_name(first: int) -> None:
+    bus = Bus()
+    done(bus, bus.lock(3, mode=NL)[0])
+    h, fence = idle(bus, how=ON_PURPOSE)
+    bus.advance(500 * MS)
+    assert again(bus, h, 5)
+    bus.advance(200 * MS)
+    for node in (first, 1, 2):
+        holder = ask(bus, node, "why")["held"][0]
+        assert holder["fence"] == fence + 5
+        assert 200 * MS <= holder["held_us"] < 500 * MS
+    done(bus, bus.lock(3)[0])
+    assert ask(bus, 3, "why")["waits"][0]["by"][0]["fence"] == fence + 5
+
+
 def test_a_node_forgets_the_uses_of_released_locks() -> None:
     bus = Bus()
     done(bus, bus.lock(2, mode=NL)[0])

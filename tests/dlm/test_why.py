@@ -11,7 +11,10 @@ from tests.dlm.bus import LEASE, MS, Bus
 
 
 def why(bus: Bus, node: int, name: bytes = b"A") -> Why:
-    return Why.from_answer(bus.result(bus.call(node, "why", name=name)))
+    rid = bus.call(node, "why", name=name)
+    if bus.result(rid) is None:  # it asks other nodes
+        bus.run()
+    return Why.from_answer(bus.result(rid))
 
 
 def hold(bus: Bus, node: int, name: bytes, owner: int, mode: int = EX, **args: Any) -> int:

@@ -144,10 +144,11 @@ def test_names_programs_and_arguments_are_any_bytes(cluster, locks, start, tmp_p
 # -- runs inside runs
 
 
-def test_a_deadlock_of_scripts_on_two_hosts_is_found(cluster, locks, start):
+@pytest.mark.parametrize("other", "ab", ids=["one host", "two hosts"])
+def test_a_deadlock_of_scripts_is_found(cluster, locks, start, other):
     script = "echo held; read line; $RUN {} true"
     first = start(cluster["a"], "left", "-c", script.format("between -- $RUN right"))
-    second = start(cluster["b"], "right", "-c", script.format("left"))
+    second = start(cluster[other], "right", "-c", script.format("left"))
     assert first.stdout.readline() == second.stdout.readline() == "held\n"
     go(first)
     until(lambda: waiters(locks, "right") == 3, "the request, and those of the two runs around it", LONG_S)
