@@ -39,8 +39,11 @@ def test_many_seeds(record_property: Callable[[str, object], None]) -> None:
 @pytest.mark.long
 def test_what_is_rare_is_met() -> None:
     """A rule that no run comes near is not checked."""
-    missing = {"altmode", "valnotvalid", "orphan", "timeout", "deadlock", "advice", "together"}
+    missing = {"altmode", "valnotvalid", "orphan", "timeout", "deadlock", "advice", "together", "broken"}
     for seed in range(1, 301):
+        options = LockOptions.draw(seed, 1_000_000, 100_000)
+        if missing == {"orphan"} and min(options.flags, options.end) < 0.1:
+            continue  # it would hardly have an orphan to adopt
         plugin = LockPlugin(seed)
         assert run(draw(seed, 3), [plugin]).violation is None
         missing -= set(plugin.met)

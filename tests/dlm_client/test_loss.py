@@ -25,6 +25,14 @@ def test_a_push_ends_the_handle_and_leaving_the_body_raises(channel: Any, locks:
     assert caught.value.name == b"x"
 
 
+def test_a_lease_that_follows_the_confirmation_of_a_break_does_not_count(channel: Any, locks: dlm.Client) -> None:
+    held = locks.acquire("x")
+    locks.session.lease = lambda: channel.push("lost", h=held.serial, reason="broken") or channel.page
+    assert not held.valid
+    assert channel.last("confirm_break") == {"h": held.serial}
+    locks.session.lease = channel.lease_deadline
+
+
 def test_only_the_named_handle_is_lost(channel: Any, locks: dlm.Client) -> None:
     with locks.lock("y") as other:
         one = locks.acquire("x")

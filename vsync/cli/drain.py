@@ -26,16 +26,14 @@ Report = dict[str, Any]
 
 def _seconds(text: str) -> float:
     try:
-        return duration(endless=True)(text)
+        return duration()(text)
     except ArgumentTypeError as error:
         raise click.BadParameter(str(error)) from None
 
 
 @click.command()
 @daemon_options
-@click.option(
-    "--timeout", type=_seconds, default="60", metavar="S", help="Give up after S seconds; 60. May be inf."
-)
+@click.option("--timeout", type=_seconds, default="60", metavar="S", help="Give up after S seconds; default 60.")
 @click.option("--undo", is_flag=True, help="Give locks again.")
 def drain(url: str | None, as_json: bool, timeout: float, undo: bool) -> int:
     """Prepare this node for a restart: give no new locks, and wait for the holders.
