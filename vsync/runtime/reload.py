@@ -15,6 +15,7 @@ __all__ = ["not_applied", "reload"]
 
 _log = get_logger("vsync.daemon")
 
+_APPLIED = ("log_level", "log_format")
 _RESTART = "restart this node"
 _ALL_AT_ONCE = "stop all nodes, then start them with the new value"
 _SHARED = "vsync config show says what is in force; vsync config set changes it at all nodes"
@@ -75,6 +76,6 @@ def _by_key(settings: Settings) -> dict[str, Any]:
         "node.id": cluster.node,
         "node.listen": transport.listen,
         **cluster.settings.by_key(),
-        **{f"daemon.{key}": value for key, value in asdict(settings.daemon).items() if not key.startswith("log_")},
+        **{f"daemon.{key}": value for key, value in asdict(settings.daemon).items() if key not in _APPLIED},
         **{f"{name}.{key}": value for name, table in cluster.sections.items() for key, value in table.items()},
     }

@@ -153,9 +153,7 @@ def _row(mutant: Mutant, caught: Caught | None, seeds: int, spent: float) -> str
 
 
 #: Faults that have to come together for some mutants to do harm.
-LARGE = Options(
-    timing=scaled(0.2), big=0.3, packet_bytes=1400, crash=2, partition=2, links=LinkOptions(loss=0.05)
-)
+LARGE = Options(timing=scaled(0.2), big=0.3, packet_bytes=1400, crash=2, partition=2, links=LinkOptions(loss=0.05))
 CRASHES = Options(
     nodes=4, timing=scaled(0.2), crash=4, safe=0.5, fault_interval=100_000, send_interval=5_000,
     links=LinkOptions(loss=0.1, duplicate=0.5),
@@ -235,7 +233,7 @@ MUTANTS = (
     Mutant("recovered packets are not put into the old window", "",
         (recovery.absorb, FIRST, "return"), seed=4),
     Mutant("the transitional view is made of names only", "",
-        (recovery.begin, " and entries[m.node].old_ring == old.id", ""), seed=6),
+        (recovery.begin, " and entries[m.node].old_ring == old.id", "")),
     Mutant("behind a hole everybody's messages are delivered", "",
         (recovery._leave_for, "if old.by_node[packet.origin] in senders", "if True"), seed=7),
     Mutant("a large message that was half sent is dropped", "",
@@ -252,14 +250,14 @@ MUTANTS = (
     entries = {node: replace(entry, **mark) for node, entry in c.entries.items()}
     view = replace(as_view(c), quorum=as_view(replace(c, entries=entries)).quorum)""")),
     Mutant("an attempt is not stored", "CHAIN-K7",
-        (interrupted._newest, FIRST, "return views"), seed=24, stress=ATTEMPTS),
+        (interrupted._newest, FIRST, "return views"), seed=21, stress=ATTEMPTS),
     Mutant("what was reached is not claimed", "CHAIN-K7",
-        (interrupted.recovered_views, FIRST, "return ()"), seed=3, stress=ATTEMPTS),
+        (interrupted.recovered_views, FIRST, "return ()"), seed=1, stress=ATTEMPTS),
     Mutant("who missed an attempt does not make it void", "CHAIN-K7",
-        (interrupted.resolve, "for ring in entry.not_recovered", "for ring in ()"), stress=ATTEMPTS),
+        (interrupted.resolve, "for ring in entry.not_recovered", "for ring in ()"), stress=ATTEMPTS, seed=12),
     Mutant("the members of a view in doubt are the only electorate", "CHAIN-K7",
         (policy._required_majorities, "for base in voter_sets", "for base in voter_sets[:1]"),
-        seed=5, stress=LAST_MAN),
+        seed=7, stress=LAST_MAN),
     Mutant("a node without a mark votes", "CHAIN-K8",
         (policy.eligible, "[entry for entry in every if entry.cluster_id in chains]", "every and list(entries)"),
         seed=41),
@@ -273,10 +271,10 @@ MUTANTS = (
         (counted_node_list._choose, FIRST, """
     best = max((each for names in named.values() for each in names), key=lambda n: (n.node_list.version, n[0]))
     if best.node_list.version:
-        return best.node_list, (), "" """), seed=17, stress=NODES_HURRY),
+        return best.node_list, (), "" """), seed=9, stress=NODES_HURRY),
     Mutant("what a ring that never came to be would count by counts", "CHAIN-C8",
         (counted_node_list._choose, FIRST, "named = {node: names[:1] for node, names in named.items()}"),
-        seed=17, stress=NODES_HURRY),
+        seed=9, stress=NODES_HURRY),
     Mutant("the nodes change while a view is installed", "CHAIN-C8",
         (NodesService.deliver, "installing or view is None or not self.host.in_view()", "view is None"),
         seed=38, stress=NODES_HURRY),
@@ -285,7 +283,7 @@ MUTANTS = (
     Mutant("who missed a change of the quorum counts by the former one", "QUO-Q1",
         (counted_node_list.assign_votes, "if node_list.settings else", "if False else"), stress=CONFIGURED),
     Mutant("who missed a change of the timers keeps the former ones", "SETTINGS",
-        (Engine.primary_installed, "self.update_settings()", "pass"), seed=2, stress=CONFIGURED),
+        (Engine.primary_installed, "self.update_settings()", "pass"), seed=5, stress=CONFIGURED),
 )  # fmt: skip
 
 

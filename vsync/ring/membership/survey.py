@@ -23,7 +23,7 @@ from vsync.wire.membership_frames import PathsFrame, encode_paths
 __all__ = ["keeps_out", "on_merge_interval", "on_paths", "ring_installed"]
 
 WINDOW = 4  #: merge intervals for which a frame proves a path
-FORGOTTEN = 16  #: merge intervals after which a node that none has heard counts as dead
+FORGOTTEN = 4  #: such times after which a node that none has heard counts as dead
 
 
 def keeps_out(e: EngineState, member: Member) -> bool:
@@ -46,7 +46,7 @@ def ring_installed(e: EngineState, left_out: Iterable[Member]) -> None:
 
 def on_merge_interval(e: EngineState) -> None:
     """Tell all nodes who hears whom, if a living node is outside the ring."""
-    paths, after = e.paths, e.now - WINDOW * e.timing.merge
+    paths, after = e.paths, e.now - _window(e)
     if not paths.outside:
         return
     if receivers := tuple(node for node in e.others() if node in paths.understood_by):
@@ -63,10 +63,15 @@ def on_paths(e: EngineState, sender: Member, frame: PathsFrame) -> None:
     paths.heard[sender] = e.now
     for member, row in frame.rows.items():
         if member.node in others and (member == sender or paths.is_news(member, row)) and _is_youngest(e, member):
-            paths.note(member, row, e.now, e.now - WINDOW * e.timing.merge)
+            paths.note(member, row, e.now, e.now - _window(e))
             paths.understood_by.add(member.node)
             if member.node not in e.ring.by_node:
                 paths.outside[member] = e.now
+
+
+def _window(e: EngineState) -> int:
+    """Return for how long a frame proves a path. Hosts that need a long token timeout are slow here, too."""
+    return max(WINDOW * e.timing.merge, e.timing.token * 3 // 4)
 
 
 def _is_youngest(e: EngineState, member: Member) -> bool:
@@ -75,11 +80,11 @@ def _is_youngest(e: EngineState, member: Member) -> bool:
 
 def _judge(e: EngineState) -> None:
     """Decide which nodes are still outside, which of them are welcome, and which paths are broken."""
-    paths, window = e.paths, WINDOW * e.timing.merge
+    paths, window = e.paths, _window(e)
     paths.outside = {
         member: at
         for member, at in paths.outside.items()
-        if member.node not in e.ring.by_node and _is_youngest(e, member) and e.now - at < FORGOTTEN * e.timing.merge
+        if member.node not in e.ring.by_node and _is_youngest(e, member) and e.now - at < FORGOTTEN * window
     }
     if not paths.outside:
         paths.welcome, paths.broken = set(), []
