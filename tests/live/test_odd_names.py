@@ -33,6 +33,7 @@ SHOWING = [
     "dlm history @ --space @", "dlm space ls", "dlm failures",
 ]  # fmt: skip
 OTHERS = [
+    "vsync check", "vsync check --url @", "vsync check @",
     "vsync metrics --listen @", "vsync metrics --url @://",
     "vsync members", "vsync watch -n 1", "vsync bootstrap --yes", "vsync record dump @.flight", "vsync version",
     "vsync keygen -o @.key", "vsync keygen --show @", "vsync nodes ls", "vsync nodes export", "vsync nodes add @ @",

@@ -175,6 +175,8 @@ def test_two_nodes_without_agents_give_out_no_locks() -> None:
         with pytest.raises(dlm.InvalidRequest, match=r"no agent for b") as caught:
             locks.acquire(NAME, timeout=20)
         assert caught.value.code == "unsafe"
+        checked = run("vsync", "check", "--timeout", "20", "--url", cluster["a"].url)
+        assert (checked.returncode, "all locks are refused" in checked.stdout) == (2, True)
 
 
 @pytest.mark.skipif(not shutil.which("fence_dummy", path="/usr/sbin:/usr/bin"), reason="no fence-agents here")

@@ -13,6 +13,7 @@ import click
 
 import vsync
 from vsync.cli import render
+from vsync.cli.check import check
 from vsync.cli.config import config
 from vsync.cli.drain import drain
 from vsync.cli.keys import keys
@@ -108,6 +109,7 @@ def bootstrap(url: str | None, as_json: bool, override: bool, yes: bool) -> int:
     return 0
 
 
+cli.add_command(check)
 cli.add_command(nodes)
 cli.add_command(metrics)
 cli.add_command(config)

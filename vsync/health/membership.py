@@ -50,15 +50,15 @@ def _absent(status: Status) -> Iterator[Finding]:
     if status["view"] is None:
         return
     told = {row["id"]: row for row in status.get("absent", ())}
-    refused, cut = refused_nodes(status), {node for path in broken_paths(status) for node in path}
+    refused, cut = refused_nodes(status), broken_paths(status)
     by_remedy: dict[str, dict[int, str]] = {}
     for node in (row["id"] for row in status["nodes"] if not row["member"]):
         row = told.get(node, {"cause": "silent", "text": "for a cause that this daemon does not tell"})
         remedy, text = _REMEDIES.get(row["cause"], _LOOK), row["text"]
         if node in refused:
-            remedy, text = "correct what {} is refused for, and restart vsyncd where the file was wrong", "refused"
-        elif node in cut:
-            remedy = "repair the broken path; the ring then takes {} back"
+            remedy, text = "correct the side that differs from the rest, and restart it", "refused"
+        elif cut and row["cause"] in ("cut", "apart"):
+            remedy = "repair the broken path; the nodes then join by themselves"
         by_remedy.setdefault(remedy, {})[node] = f"{names(status, [node])}, {text}"
     for remedy, texts in by_remedy.items():
         yield warning("members", f"absent: {'; '.join(texts.values())}", remedy.format(names(status, texts)))

@@ -33,6 +33,7 @@ def refused_nodes(status: Status) -> set[int]:
 def broken_paths(status: Status) -> set[tuple[int, int]]:
     """Return sender and receiver wherever both run, and no link carries frames from the one to the other."""
     running = [row for row in fresh_facts(status) if row["uptime_us"] > STARTED_US]
+    running = [row for row in running if row["disk"]["state"] != "hung"]  # it reads no frames meanwhile
     found = {(a["id"], b["id"]) for a in running for b in running if a is not b and a["id"] not in b["hears"]}
     refused = refused_nodes(status)
     return {path for path in found if refused.isdisjoint(path)}

@@ -1,0 +1,108 @@
+"""Findings from made-up statuses: limits, false alarms, and what tests/live/test_incidents.py does not stage."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from vsync.health import CHECKS, Level, findings, level, longest_wait
+
+S = 1_000_000
+NODES = {1: "a", 2: "b", 3: "c"}
+
+
+def facts(node):
+    return {
+        "id": node, "name": NODES[node], "fresh": True, "age_us": 0, "version": "1.0", "uptime_us": 60 * S,
+        "hears": [other for other in NODES if other != node], "links_down": [], "clock_offset_us": 0,
+        "pauses": {"last_ago_us": None}, "disk": {"state": "ok"}, "descriptors": {"short": False}, "ended": None,
+    }  # fmt: skip
+
+
+@pytest.fixture
+def status():
+    """Of node a in a healthy cluster with three links."""
+    return {
+        "node": {"id": 1, "name": "a"},
+        "view": {"primary": True},
+        "quorum": {"why": "3 of 3 votes"},
+        "nodes": [{"id": node, "name": name, "member": True} for node, name in NODES.items()],
+        "ring": {"refused": []},
+        "transport": {"links": [{"node": n, "link": link, "state": "up"} for n in (2, 3) for link in range(3)]},
+        "services": {"dlm": {}},
+        "facts": [facts(node) for node in NODES],
+    }
+
+
+@pytest.mark.parametrize(
+    ("fact", "cause"),
+    [
+        ({"pauses": {"last_us": 20 * S, "last_ago_us": 30 * S}}, "a stood still for 20 s, 30 s ago"),
+        ({"disk": {"state": "slow", "slow_us": 20 * S}}, "is slow: a write took 20 s"),
+        ({"disk": {"state": "failed"}}, "has failed"),
+        ({"clock_offset_us": -30 * S}, "the clock of a is 30 s behind"),
+        ({"version": "1.1"}, "1.0 at b, c; 1.1 at a"),
+        ({"hears": []}, "a does not hear b, c"),
+        ({"links_down": [[2, 1], [3, 1]]}, "link 1 is down between a and b, c: 2 links are left"),
+    ],
+)
+def test_a_fact_is_a_warning_while_it_is_fresh(status, fact, cause):
+    status["facts"][0] |= fact
+    (found,) = findings(status)
+    assert (found.level, cause in found.cause, bool(found.remedy)) == (Level.WARNING, True, True), found
+    status["facts"][0]["fresh"] = False
+    assert findings(status) == []
+
+
+@pytest.mark.parametrize(
+    "fact",
+    [
+        {"pauses": {"last_us": S, "last_ago_us": 301 * S}},
+        {"clock_offset_us": 9 * S},
+        {"hears": [], "uptime_us": S},
+        {"disk": {"state": "none"}},
+    ],
+)
+def test_no_false_alarm(status, fact):
+    status["facts"][2] |= fact
+    assert findings(status) == []
+
+
+@pytest.mark.parametrize(("left", "checks"), [((1, 2, 3, 3), []), ((3, 3, 3, 3), ["ring"])])
+def test_a_ring_that_keeps_breaking_is_not_a_rolling_restart(status, left, checks):
+    status["history"] = [{"ago_us": S, "left": [node], "joined": [], "text": ""} for node in left]
+    assert [each.check for each in findings(status)] == checks
+
+
+@pytest.mark.parametrize(
+    ("reason", "seconds", "code"),
+    [("recovery", 0, 2), ("lease", 1, 0), ("lease", 3, 2), ("horizon", 9, 0), ("transfer", 1, 0),
+     ("transfer", 9, 1), ("draining", 0, 1)],
+)  # fmt: skip
+def test_what_grants_wait_for(status, reason, seconds, code):
+    status["services"]["dlm"]["waiting"] = [{"for": reason, "since_us": seconds * S, "text": "x", "remedy": "y"}]
+    assert level(findings(status)) == code
+
+
+def test_the_worst_comes_first_and_no_override_is_advised(status):
+    status["view"]["primary"] = status["nodes"][1]["member"] = status["nodes"][2]["member"] = False
+    status["transport"]["keys"] = [{"node": 1, "next_key": "k", "previous_key": None}]
+    assert [(each.level, each.check) for each in findings(status)] == [(2, "quorum"), (1, "members"), (1, "keys")]
+    assert "bootstrap" not in str(findings(status))
+
+
+def test_groups_and_other_services_may_use_any_key(status):
+    status["services"]["group"] = {"findings": [{"level": "critical", "cause": "forged"}]}
+    status["services"]["other"] = {"findings": 3, "waiting": [1, {}], "notice": []}
+    assert findings(status) == []
+
+
+def test_a_long_wait_is_a_warning_only_above_a_limit(status):
+    status["services"]["dlm"]["longest_wait"] = {"space": "web", "waited_us": 50 * S}
+    assert [longest_wait(status, limit).level for limit in (None, 60 * S, 40 * S)] == [0, 0, 1]
+
+
+def test_the_page_has_every_check():
+    page = (Path(__file__).parents[2] / "docs/troubleshooting.md").read_text()
+    assert [check for check in CHECKS if f"\n| `{check}` |" not in page] == []

@@ -1,0 +1,113 @@
+"""``vsync check``: what is wrong and what to do, with the output and the exit codes of a monitoring plugin."""
+
+from __future__ import annotations
+
+import re
+import sys
+import textwrap
+from collections.abc import Sequence
+
+import click
+
+from vsync.cli.options import daemon_options, print_json
+from vsync.client.probe import probe
+from vsync.errors import VsyncError
+from vsync.health import Finding, Level, findings, level, longest_wait, unreachable
+from vsync.health.finding import Status
+from vsync.text import one_line
+
+__all__ = ["check"]
+
+WIDTH = 80
+OLD = "this daemon is too old to report paths, pauses, disks, descriptors, clocks, missing agents and long waits"
+#: These stay in one line: a command, so that it can be pasted, and a number with its unit.
+_UNBROKEN = re.compile(r"(?<=: )(?:dlm|vsync|kill) .*|\((?:dlm|vsync|journalctl) .*?\)|\d (?:s|min|h|d)\b")
+
+
+class _Plugin(click.Command):
+    """A usage error is UNKNOWN: its usual exit code would mean CRITICAL."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        as_json = "--json" in args
+        try:
+            return super().parse_args(ctx, args)
+        except click.UsageError as error:
+            ctx.exit(_unknown(error.format_message(), "see vsync check --help", as_json))
+
+
+@click.command(cls=_Plugin)
+@daemon_options
+@click.option(
+    "--max-wait", type=click.IntRange(1, 1_000_000_000), metavar="SECONDS",
+    help="Warn if a request has waited longer for a lock.",
+)  # fmt: skip
+@click.option(
+    "-t", "--timeout", type=click.IntRange(1, 3600), default=3, show_default=True, metavar="SECONDS",
+    help="A daemon that does not answer in this time is critical.",
+)  # fmt: skip
+def check(url: str | None, as_json: bool, max_wait: int | None, timeout: int) -> int:
+    """Say what is wrong with the cluster, and what to do.
+
+    Exit codes: 0 fine, 1 warning, 2 critical (also: no daemon), 3 unknown (also: wrong usage).
+    """
+    try:
+        summary, found = _examine(url, max_wait, timeout)
+    except (VsyncError, UnicodeError) as error:
+        return _unknown(str(error), "see vsync check --help", as_json)
+    except Exception as error:  # noqa: BLE001 - a traceback ends with 1, which would mean WARNING
+        return _unknown(repr(error), "use the vsync of the daemon's release; if this is it, report a bug", as_json)
+    return _report(summary, found, as_json)
+
+
+def _examine(url: str | None, max_wait: int | None, timeout: int) -> tuple[str, list[Finding]]:
+    answer = probe(url, timeout=1, patience=timeout - 1)
+    status = answer.status
+    if status is None:
+        assert answer.trouble is not None
+        return "the daemon gives no status", [unreachable(answer.trouble)]
+    found = findings(status)
+    if wait := longest_wait(status, max_wait and max_wait * 1_000_000):
+        found.append(wait)
+    if "facts" not in status:
+        found.append(Finding(Level.OK, "versions", OLD, "upgrade and restart it"))
+    return _summary(status, found), found
+
+
+def _summary(status: Status, found: Sequence[Finding]) -> str:
+    members = sum(row["member"] for row in status["nodes"])
+    view = f"{status['node']['name']} is in a view of {members} of {len(status['nodes'])} nodes"
+    failed = ", ".join(dict.fromkeys(each.check for each in found if each.level))
+    return "; ".join(filter(None, (failed, view if status["view"] else "no view yet")))
+
+
+def _unknown(cause: str, remedy: str, as_json: bool) -> int:
+    return _report("nothing was checked", [Finding(Level.UNKNOWN, "daemon", cause, remedy)], as_json)
+
+
+def _report(summary: str, found: Sequence[Finding], as_json: bool) -> int:
+    worst = level(found)
+    try:
+        if as_json:
+            rows = [each.as_dict() for each in found]
+            print_json({"level": worst.name.lower(), "code": int(worst), "summary": summary, "findings": rows})
+        else:
+            click.echo(_text(f"{worst.name}: {summary}", found))
+    except BrokenPipeError:  # the exit code counts, even if nobody reads on
+        sys.stdout = None
+    return int(worst)
+
+
+def _text(head: str, found: Sequence[Finding]) -> str:
+    lines = [one_line(head)]
+    for each in found:
+        label = each.level.name if each.level else "NOTE"
+        lines += ["", _paragraph(label, each.cause), _paragraph("  remedy", each.remedy)]
+    return "\n".join(lines).replace("|", r"\x7c")  # monitoring systems take what follows a bar for measurements
+
+
+def _paragraph(label: str, text: str) -> str:
+    whole = _UNBROKEN.sub(lambda words: words[0].replace(" ", "\0"), one_line(text))
+    return textwrap.fill(
+        whole, WIDTH, initial_indent=f"{label:<10}", subsequent_indent=" " * 10,
+        break_long_words=False, break_on_hyphens=False,
+    ).replace("\0", " ")  # fmt: skip
