@@ -301,6 +301,8 @@ class Fencing:
         text = f"actor node {row['actor']}"
         if row["exit"] is not None:
             text += f"; agent exit {row['exit']}"
+        elif row["given_up"] and not row["said"]:
+            text += "; earlier attempts have failed"
         return f"{text}: {row['said']}" if row["said"] else text
 
     # -- details

@@ -85,7 +85,7 @@ def _fencing(service: LockNode, failures: list[Failure]) -> Iterator[Row]:
         remedy = f"if the node is certainly down: dlm fence-ack {name}"
         if row["actor"] is None:
             remedy = f"configure an agent, [dlm.fencing.{name}], at some node; or {remedy}"
-        elif row["exit"] is not None or row["attempts"]:
+        elif row["exit"] is not None or row["attempts"] or row["given_up"]:
             remedy = f"repair the agent or its device; or {remedy}"
         spaces = {each.space for each in mine}
         yield _about(_row("fencing", text, remedy, since), member.node, spaces.pop() if len(spaces) == 1 else None)
