@@ -75,13 +75,19 @@ def main(arguments: Sequence[str]) -> int:
     return 0
 
 
-def _parse(arguments: Sequence[str]) -> argparse.Namespace:
+def command_line() -> argparse.ArgumentParser:
+    """Return the parser of the arguments."""
     parser = argparse.ArgumentParser(prog="vsync demo", description=(__doc__ or "").split("\n")[0])
     parser.add_argument("--keep", action="store_true", help="leave a cluster running until Ctrl-C")
     parser.add_argument(
         "--nodes", type=whole(1, MAX_NODES), default=3, metavar="N", help=f"2 to {MAX_NODES}; default 3"
     )
     parser.add_argument("--json", action="store_true", help="with --keep: one line when it is ready")
+    return parser
+
+
+def _parse(arguments: Sequence[str]) -> argparse.Namespace:
+    parser = command_line()
     options = parser.parse_args(list(arguments))
     if options.json and not options.keep:
         parser.error("--json goes with --keep")

@@ -7,13 +7,15 @@ A distribution offers a service by an entry point of group ``vsync.services``: a
 from __future__ import annotations
 
 from collections.abc import Sequence
-from importlib.metadata import entry_points
+from importlib import import_module
+from importlib.metadata import distribution, entry_points
+from types import ModuleType
 
 from vsync.errors import ConfigError
 from vsync.service import Service
 from vsync.types import ClusterConfig
 
-__all__ = ["ENTRY_POINT_GROUP", "check_services", "load_services", "service_names"]
+__all__ = ["ENTRY_POINT_GROUP", "check_services", "load_services", "program_modules", "service_names"]
 
 ENTRY_POINT_GROUP = "vsync.services"
 
@@ -21,6 +23,12 @@ ENTRY_POINT_GROUP = "vsync.services"
 def service_names() -> list[str]:
     """Return the names of the installed services, which are those of their entry points. No service is loaded."""
     return sorted({point.name for point in entry_points(group=ENTRY_POINT_GROUP)})
+
+
+def program_modules() -> list[ModuleType]:
+    """Return the modules of the programs that come with vsync. Man pages and reports cover all of them."""
+    points = distribution("vsync").entry_points.select(group="console_scripts")
+    return [import_module(point.module) for point in points]
 
 
 def load_services(config: ClusterConfig) -> list[Service]:

@@ -24,6 +24,21 @@ def main(argv: Sequence[str] | None = None) -> int:
     return commands(arguments)
 
 
+def command_lines() -> dict[str, object]:
+    """Return the parsers, for man pages and shell completion."""
+    from dlm.cli.commands import program
+    from dlm.cli.run import command_line
+
+    return {"dlm": program, "dlm run": command_line()}
+
+
+def report_part(url: str) -> dict[str, object]:
+    """Return what ``vsync report`` says about locks."""
+    from dlm.cli.report import locks_without_values
+
+    return locks_without_values(url)
+
+
 def _leading_url(arguments: list[str]) -> tuple[str | None, list[str]]:
     """Return the value of a ``--url`` before the command, and the other arguments."""
     match arguments:

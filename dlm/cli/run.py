@@ -14,7 +14,7 @@ from dlm.types.names import name_bytes, name_text
 from vsync.option_types import duration, whole
 from vsync.text import one_line
 
-__all__ = ["main", "parse"]
+__all__ = ["command_line", "main", "parse"]
 
 EPILOG = """
 The command runs in a process group of its own. Its environment has DLM_LOCK, DLM_SPACE, DLM_MODE and DLM_FENCE (the
@@ -53,7 +53,7 @@ def main(arguments: Sequence[str], url: str | None = None) -> int:
 
 def parse(arguments: Sequence[str]) -> tuple[Options, str | None]:
     """Return the options and the URL. Exits with 2 and a message if the usage is wrong."""
-    parser = _parser()
+    parser = command_line()
     before, command = _split(list(arguments))
     name = None
     if command and command[0].startswith("-") and command[1:2] == ["--"]:  # dlm run -- -NAME -- CMD
@@ -91,7 +91,8 @@ def _split(arguments: list[str]) -> tuple[list[str], list[str] | None]:
     return arguments[:at], arguments[at + 1 :]
 
 
-def _parser() -> argparse.ArgumentParser:
+def command_line() -> argparse.ArgumentParser:
+    """Return the parser of the arguments."""
     parser = argparse.ArgumentParser(
         prog="dlm run",
         usage="dlm run [options] NAME -- CMD [ARGUMENT ...]\n       dlm run [options] NAME -c STRING\n"

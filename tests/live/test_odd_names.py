@@ -35,6 +35,7 @@ SHOWING = [
 OTHERS = [
     "vsync check", "vsync check --url @", "vsync check @",
     "vsync metrics --listen @", "vsync metrics --url @://",
+    "vsync install --root @ --list", "vsync install --root @ --prefix @", "vsync report -o @/@ -c @",
     "vsync members", "vsync watch -n 1", "vsync bootstrap --yes", "vsync record dump @.flight", "vsync version",
     "vsync keygen -o @.key", "vsync keygen --show @", "vsync nodes ls", "vsync nodes export", "vsync nodes add @ @",
     "vsync nodes remove @", "vsync nodes replace @", "vsync nodes set @ --votes 1", "vsync nodes add-link @=@",

@@ -27,6 +27,13 @@ def main() -> NoReturn:
     sys.exit(run())
 
 
+def command_lines() -> dict[str, object]:
+    """Return the parsers, for man pages and shell completion."""
+    from vsync.demo import command_line
+
+    return {"vsync": cli, "vsync demo": command_line()}
+
+
 def run(argv: Sequence[str] | None = None) -> int:
     """Run the command line ``argv`` (default: that of the process). Return its exit code."""
     arguments = list(sys.argv[1:] if argv is None else argv)

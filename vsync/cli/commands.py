@@ -16,10 +16,12 @@ from vsync.cli import render
 from vsync.cli.check import check
 from vsync.cli.config import config
 from vsync.cli.drain import drain
+from vsync.cli.install import install
 from vsync.cli.keys import keys
 from vsync.cli.metrics import metrics
 from vsync.cli.nodes import nodes
 from vsync.cli.options import EXIT_NOT_PRIMARY, SCHEMA, daemon_options, print_json
+from vsync.cli.report import report
 from vsync.cli.status import status
 from vsync.client.client import connect
 from vsync.errors import VsyncError
@@ -110,6 +112,8 @@ def bootstrap(url: str | None, as_json: bool, override: bool, yes: bool) -> int:
 
 
 cli.add_command(check)
+cli.add_command(install)
+cli.add_command(report)
 cli.add_command(nodes)
 cli.add_command(metrics)
 cli.add_command(config)

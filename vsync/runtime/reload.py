@@ -72,6 +72,7 @@ def _by_key(settings: Settings) -> dict[str, Any]:
         "cluster.name": cluster.cluster,
         "cluster.transport": transport.kind,
         "cluster.mtu": transport.mtu,
+        "daemon.log_file": settings.daemon.log_file,
         "nodes": cluster.peers,
         "node.id": cluster.node,
         "node.listen": transport.listen,

@@ -1,0 +1,99 @@
+"""The installed unit under a real systemd, in a container."""
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.frameworks.pages import ROOT, needs, until
+from tests.operating.container import AS_NOBODY, ENV, booted
+
+pytestmark = [pytest.mark.long, pytest.mark.live]
+
+CONFIG = """
+cluster = { name = "test", key = "cluster.key" }
+nodes = [
+  { id = 1, name = "alpha", address = "127.0.0.1:7410" },
+  { id = 2, name = "beta", address = "127.0.0.1:7420", votes = 0 },
+]
+dlm.fencing.beta = { agent = "/etc/agent", options = { password = "correct horse" } }
+"""
+#: What real agents need: a terminal for ssh, its known hosts, the network.
+AGENT = f"""#!{sys.executable}
+import os, socket, sys, tempfile
+assert "correct horse" in sys.stdin.read() and "NOTIFY_SOCKET" not in os.environ
+os.openpty(), tempfile.TemporaryFile(), socket.if_nameindex(), socket.socket().listen()
+print("user" if os.getuid() else "root", *(path for path in ("/run", "/var/lib/vsync") if os.access(path, os.W_OK)))
+"""
+DROP_INS = "/etc/systemd/system/vsyncd.service.d"
+#: The source may lie in /tmp, which the unit hides.
+SOURCE = f"""[Service]
+BindReadOnlyPaths={ROOT} {sys.prefix}
+Environment=PYTHONPYCACHEPREFIX={ENV["PYTHONPYCACHEPREFIX"]}
+RestartSec=0.1
+Nice=0
+"""
+
+
+@pytest.fixture(scope="module")
+def host(tmp_path_factory):
+    with booted(tmp_path_factory.mktemp("host"), "alpha.example.org") as host:
+        assert "systemctl enable" in host(f"{Path(sys.executable).parent}/vsync install")
+        host.write(f"{DROP_INS}/test.conf", SOURCE)
+        host.write("/etc/vsync/vsyncd.toml", CONFIG)
+        host.write("/etc/agent", AGENT)
+        host("chmod 755 /etc/agent; vsync keygen -o /etc/vsync/cluster.key; systemd-tmpfiles --create vsync.conf")
+        host("vsyncd --check-config --user vsync; systemctl enable --now vsyncd")
+        until(lambda: host.attempt("vsync bootstrap").returncode == 0, "the first view")
+        yield host
+
+
+def unit(host, name):
+    return host(f"systemctl show --value -p {name} vsyncd")
+
+
+def test_clients_and_agents_work_under_the_hardening(host):
+    status = host(f"cat /proc/{unit(host, 'MainPID')}/status")
+    assert "Seccomp:\t2" in status
+    assert "CapBnd:\t0000000000000000" in status
+    assert host(f"{AS_NOBODY} dlm run --wait 60 --on-lost ignore job -- echo held") == "held"
+    assert host("dlm fence-check beta").endswith("user /var/lib/vsync")
+
+
+def test_a_reload_fails_with_a_wrong_file_and_the_daemon_stays(host):
+    pid = unit(host, "MainPID")
+    host.write("/etc/vsync/vsyncd.toml", CONFIG + "wrong = 1")
+    assert host.attempt("systemctl reload vsyncd").returncode
+    host.write("/etc/vsync/vsyncd.toml", CONFIG)
+    host("systemctl reload vsyncd")
+    until(lambda: '"reloaded"' in host("journalctl -u vsyncd"), "the reload")
+    assert unit(host, "MainPID") == pid
+
+
+def test_the_signal_of_the_watchdog_leaves_a_traceback_and_a_new_daemon(host):
+    host("systemctl kill --signal=ABRT vsyncd")
+    until(lambda: (unit(host, "NRestarts"), unit(host, "SubState")) == ("1", "running"), "the restart")
+    until(lambda: "loop.py" in host("journalctl -u vsyncd"), "the traceback")
+    report = host("cd /tmp; tar xOf $(vsync report)")
+    assert "NRestarts=1" in report
+    assert "loop.py" in report
+    assert "correct horse" not in report
+
+
+def test_logrotate(host):
+    needs(programs=["logrotate"])
+    host.write("/etc/vsync/vsyncd.toml", CONFIG + 'daemon.log_file = "/var/log/vsync/vsyncd.log"')
+    host("systemctl restart vsyncd")
+    until(lambda: "ready" in host("cat /var/log/vsync/vsyncd.log"), "the log")
+    host("logrotate --force --state /run/rotated /etc/logrotate.d/vsync; grep ready /var/log/vsync/vsyncd.log.1")
+    until(lambda: "reloaded" in host.attempt("cat /var/log/vsync/vsyncd.log").stdout, "the new log")
+
+
+def test_agents_that_need_root_and_the_way_back(host):
+    check = "systemctl daemon-reload; systemctl restart vsyncd; dlm fence-check beta"
+    assert host(f"cp /usr/local/share/vsync/root-agents.conf {DROP_INS}; {check}").endswith(
+        "root /run /var/lib/vsync"
+    )
+    assert host(f"rm {DROP_INS}/root-agents.conf; {check}").endswith("user /var/lib/vsync")
+    host("systemctl stop vsyncd; test -d /run/vsync")
+    assert unit(host, "Result") == "success"

@@ -1,0 +1,61 @@
+"""``vsync report``: one archive for a bug report."""
+
+from __future__ import annotations
+
+import os
+from datetime import UTC, datetime
+from pathlib import Path
+
+import click
+
+from vsync.errors import VsyncError
+from vsync.text_table import say
+
+__all__ = ["report"]
+
+
+@click.command()
+@click.option("-o", "--output", metavar="FILE", help="Default: vsync-report-HOST-TIME.tar.gz.")
+@click.option("-c", "--config", metavar="FILE", help="Default: $VSYNC_CONFIG, else /etc/vsync/vsyncd.toml.")
+@click.option("-n", "--node", metavar="NAME", help="As for vsyncd.")
+@click.option("-u", "--url", metavar="URL", help="The daemon. Default: $VSYNC_URL, else [daemon] socket.")
+@click.option("--state-dir", metavar="DIR", help="As for vsyncd.")
+@click.option("--log", metavar="FILE", help="The daemon's log, if it is neither in the journal nor in log_file.")
+def report(
+    output: str | None,
+    config: str | None,
+    node: str | None,
+    url: str | None,
+    state_dir: str | None,
+    log: str | None,
+) -> int:
+    """Pack all that a bug report needs, without secrets.
+
+    Run it as root on each host, also if the daemon is dead. The archive has versions, configuration, status, locks,
+    the log, and the protocol events of flight recordings, all as text.
+
+    It has no cluster keys, options of fence agents, value blocks or messages. It does have addresses, and names of
+    hosts, users, programs, groups and locks.
+    """
+    from vsync.config.file import DEFAULT_CONFIG
+    from vsync.report.collect import Report, Sources
+
+    name = f"vsync-report-{os.uname().nodename}-{datetime.now(UTC):%Y%m%dT%H%M%SZ}"
+    path = output or f"{name}.tar.gz"
+    config = config or os.environ.get("VSYNC_CONFIG") or str(DEFAULT_CONFIG)
+    paths = (Path(os.path.realpath(each)) if each else None for each in (state_dir, log))
+    try:
+        with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+            try:
+                collected = Report(Sources(config, node, url, *paths))
+                collected.pack(file, name)
+                file.flush()
+            except BaseException:
+                os.unlink(path)
+                raise
+    except OSError as e:
+        raise VsyncError(f"{path}: cannot be written: {e.strerror}; name another file with --output") from e
+    for line in collected.missing:
+        say(f"vsync: left out {line}", err=True)
+    say(path)
+    return 0

@@ -1,0 +1,1 @@
+"""``vsync report``: what a bug report needs, without secrets."""
