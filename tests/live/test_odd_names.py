@@ -34,6 +34,7 @@ SHOWING = [
 ]  # fmt: skip
 OTHERS = [
     "vsync check", "vsync check --url @", "vsync check @",
+    "vsync top --once", "vsync top --once --url @", "vsync web --listen @",
     "vsync metrics --listen @", "vsync metrics --url @://",
     "vsync install --root @ --list", "vsync install --root @ --prefix @", "vsync report -o @/@ -c @",
     "vsync members", "vsync watch -n 1", "vsync bootstrap --yes", "vsync record dump @.flight", "vsync version",

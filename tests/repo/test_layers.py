@@ -16,7 +16,7 @@ BASE = "base"
 VSYNC = (
     BASE, "health",
     "wire", "quorum", "ring", "services", "core", "transport", "config", "ipc", "client", "runtime", "daemon",
-    "metrics", "testing", "bench", "demo", "install", "report", "cli",
+    "metrics", "web", "testing", "bench", "demo", "install", "report", "cli",
 )  # fmt: skip
 MAY_IMPORT = {
     "vsync": {package: set(VSYNC[:place]) for place, package in enumerate(VSYNC)},

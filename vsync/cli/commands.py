@@ -23,6 +23,8 @@ from vsync.cli.nodes import nodes
 from vsync.cli.options import EXIT_NOT_PRIMARY, SCHEMA, daemon_options, print_json
 from vsync.cli.report import report
 from vsync.cli.status import status
+from vsync.cli.top import top
+from vsync.cli.web import web
 from vsync.client.client import connect
 from vsync.errors import VsyncError
 from vsync.option_types import MAX_COUNT
@@ -41,6 +43,8 @@ def cli() -> None:
 
 
 cli.add_command(status)
+cli.add_command(top)
+cli.add_command(web)
 
 
 @cli.command()

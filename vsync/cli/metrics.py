@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-import re
 import signal
 import sys
 from importlib.util import find_spec
 
 import click
 
+from vsync.cli.options import listen_address
 from vsync.errors import VsyncError
 from vsync.ipc.socket_channel import socket_path, url_of
 from vsync.text_table import say
 
 __all__ = ["metrics"]
-
-LISTEN = r"(?:([A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]):)?([0-9]{1,5})"
 
 
 @click.command()
@@ -33,7 +31,7 @@ def metrics(url: str | None, listen: str) -> int:
     Runs beside the daemon until it is interrupted. /livez fails if the daemon has ended or hangs. /readyz also
     fails if the node grants no locks, as without quorum or after vsync drain.
     """
-    host, port = _address(listen)
+    host, port = listen_address(listen)
     path = socket_path(url_of(url))
     if find_spec("prometheus_client") is None:
         raise VsyncError("metrics need the package prometheus_client: install vsync with its extra, vsync[metrics]")
@@ -50,11 +48,3 @@ def metrics(url: str | None, listen: str) -> int:
             say(f"vsync_up is 0 for now: {trouble.text}", err=True)
         server.serve_forever()
     return 0
-
-
-def _address(text: str) -> tuple[str, int]:
-    match = re.fullmatch(LISTEN, text)
-    if not match or int(match[2]) > 65535:
-        forms = "PORT, HOST:PORT or [IPV6]:PORT with a port from 0 to 65535"
-        raise click.BadParameter(f"{text!r} is not {forms}", param_hint="--listen")
-    return match[1] or "127.0.0.1", int(match[2])

@@ -3,26 +3,51 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
 import click
 
-__all__ = ["EXIT_ERROR", "EXIT_NOT_PRIMARY", "EXIT_UNREACHABLE", "SCHEMA", "daemon_options", "print_json"]
+__all__ = [
+    "EXIT_ERROR",
+    "EXIT_NOT_PRIMARY",
+    "EXIT_UNREACHABLE",
+    "SCHEMA",
+    "daemon_options",
+    "listen_address",
+    "print_json",
+    "url_option",
+]
 
 EXIT_ERROR, EXIT_NOT_PRIMARY, EXIT_UNREACHABLE = 1, 3, 4
+LISTEN = r"(?:([A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]):)?([0-9]{1,5})"
 SCHEMA = 1  #: the "v" of every JSON object
 
 
 def daemon_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add ``--url`` and ``--json`` to a command."""
     command = click.option("--json", "as_json", is_flag=True, help="JSON instead of a table.")(command)
+    return url_option(command)
+
+
+def url_option(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add ``--url`` to a command."""
     return click.option(
         "-u",
         "--url",
         metavar="URL",
         help="The daemon: unix:///path or a path. Default: $VSYNC_URL, else unix:///run/vsync/vsyncd.sock.",
     )(command)
+
+
+def listen_address(text: str) -> tuple[str, int]:
+    """Return host and port of ``--listen``. An IPv6 address keeps its brackets."""
+    match = re.fullmatch(LISTEN, text)
+    if not match or int(match[2]) > 65535:
+        forms = "PORT, HOST:PORT or [IPV6]:PORT with a port from 0 to 65535"
+        raise click.BadParameter(f"{text!r} is not {forms}", param_hint="--listen")
+    return match[1] or "127.0.0.1", int(match[2])
 
 
 def print_json(answer: Mapping[str, Any]) -> None:

@@ -1,0 +1,77 @@
+"""The graph of waits and the sharing of answers, without a daemon."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+
+from vsync.web.locks import Query
+from vsync.web.shared_answers import SEARCH_US, SharedAnswers
+from vsync.web.wait_graph import MAX_BOXES, wait_graph
+
+
+def wait(program, name, *blockers, how="holds"):
+    place = {"node": "a", "pid": 1}
+    by = [{**place, "program": each, "how": how} for each in blockers]
+    return {**place, "program": program, "space": "default", "name": name, "by": by, "others": 0, "waited": "1 s"}
+
+
+def test_a_chain_begins_with_the_program_that_waits_for_nothing():
+    graph = wait_graph([*(wait(f"w{n}", "y", "middle") for n in range(199)), wait("middle", "x", "root")])
+    boxes = sorted(graph["boxes"], key=lambda box: box["column"])
+    assert [box["title"] for box in boxes] == ["root", "x", "middle", "y", "199 requests"]
+    assert graph["drawn"] == 200
+
+
+def test_only_the_arrows_of_a_cycle_are_marked():
+    graph = wait_graph([wait("p", "x", "q"), wait("q", "y", "p"), wait("r", "x", "p", how="ahead")])
+    assert [arrow["cycle"] for arrow in graph["arrows"]] == [True] * 4 + [False] * 2
+
+
+def test_any_graph_is_small_and_no_boxes_share_a_place():
+    for seed in range(20):
+        rng = random.Random(seed)
+        names = [str(n) for n in range(rng.choice((3, 10, 300)))]
+        boxes = wait_graph([wait(*rng.choices(names, k=rng.randint(2, 6))) for _ in range(200)])["boxes"]
+        assert len({(box["row"], box["column"]) for box in boxes}) == len(boxes) < 3 * MAX_BOXES
+
+
+class CountingMonitor:
+    def __init__(self):
+        self.now, self.calls = 0, Counter()
+
+    def snapshot(self):
+        self.calls["snapshot"] += 1
+        return {"taken_us": self.now}
+
+    def find(self, query):
+        self.calls["find"] += 1
+        return {"text": query.text}
+
+
+def calls_in_the_second_minute(viewers):
+    """Each viewer has a search of its own."""
+    monitor = CountingMonitor()
+    answers = SharedAnswers(monitor, lambda: monitor.now)
+    for second in range(120):
+        if second == 60:
+            monitor.calls.clear()
+        for viewer in range(viewers):
+            monitor.now += 1_000_000 // viewers
+            assert answers.state()["age_ms"] < 1000
+            page = answers.names(Query(str(viewer)))
+            assert second < 60 or (page["text"] == str(viewer) and page["age_ms"] <= 2000 * viewers)
+    return monitor.calls
+
+
+def test_many_viewers_cost_the_daemon_no_more_than_one():
+    assert calls_in_the_second_minute(20) == calls_in_the_second_minute(1) == {"snapshot": 60, "find": 30}
+
+
+def test_new_searches_keep_their_distance():
+    monitor = CountingMonitor()
+    answers = SharedAnswers(monitor, lambda: monitor.now)
+    for number in range(100):
+        monitor.now += SEARCH_US // 10
+        answers.names(Query(str(number)))
+    assert monitor.calls == {"find": 10}

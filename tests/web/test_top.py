@@ -1,0 +1,105 @@
+"""``vsync top`` on a pseudo-terminal and in a pipe."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import select
+import subprocess
+import termios
+
+import pytest
+
+from tests.vsync.support import until
+from tests.web.scene import ODD_SHOWN, VSYNC
+from vsync import cli
+from vsync.web.frame import frame
+from vsync.web.monitor import Monitor
+
+pytestmark = [pytest.mark.live, pytest.mark.long]
+
+HOME, OWN_SCREEN, SHELL_SCREEN = "\x1b[H", "\x1b[?1049h", "\x1b[?1049l"
+
+
+class Terminal(contextlib.ExitStack):
+    def __init__(self, url):
+        super().__init__()
+        self.outer, self.inner = os.openpty()
+        self.callback(os.close, self.outer)
+        self.callback(os.close, self.inner)
+        termios.tcsetwinsize(self.inner, (24, 80))
+        self.mode, self._printed = termios.tcgetattr(self.inner), b""
+        env = {key: value for key, value in os.environ.items() if key not in ("COLUMNS", "LINES")} | {
+            "TERM": "xterm"
+        }
+        streams = dict.fromkeys(("stdin", "stdout", "stderr"), self.inner)
+        self.top = self.enter_context(
+            subprocess.Popen([*VSYNC, "top", "-u", url], env=env, start_new_session=True, **streams)
+        )
+        self.callback(self.top.kill)
+
+    def read(self):
+        while select.select([self.outer], [], [], 0.02)[0]:
+            self._printed += os.read(self.outer, 65536)
+        return self._printed.decode(errors="replace")
+
+    def wait(self, condition):
+        """Return the first whole screen that meets the condition."""
+
+        def look():
+            screen = re.sub(r"\x1b\[[\d;?]*[mhl]|\r", "", self.read().rpartition(HOME)[2])
+            return "quit" in screen and condition(screen) and screen
+
+        return until(look, "the screen", 60)
+
+
+def test_keys_a_new_size_and_a_restart_of_the_daemon(cluster):
+    with Terminal(cluster["c"].url) as terminal:
+        assert terminal.wait(lambda screen: "3 of 3 members" in screen and "orders" in screen).count("\n") == 23
+        os.write(terminal.outer, b"w")
+        termios.tcsetwinsize(terminal.inner, (30, 300))
+        terminal.wait(lambda screen: "UPTIME" not in screen and ODD_SHOWN in screen)
+        cluster.leave("c")
+        terminal.wait(lambda screen: "The daemon does not answer. What you see is" in screen)
+        cluster.restart("c")
+        terminal.wait(lambda screen: "3 of 3 members" in screen)
+        os.write(terminal.outer, b"q")
+        until(lambda: SHELL_SCREEN in terminal.read())
+        assert terminal.top.wait(60) == 0
+        assert termios.tcgetattr(terminal.inner) == terminal.mode
+
+
+def test_ctrl_z_and_sigterm_give_the_terminal_back(cluster):
+    with Terminal(cluster["a"].url) as terminal:
+        terminal.wait(bool)
+        os.write(terminal.outer, b"\x1a")  # without a shell nothing stops, so it goes on at once
+        until(lambda: "quit" in terminal.read().partition(SHELL_SCREEN)[2].partition(OWN_SCREEN)[2])
+        terminal.top.terminate()
+        until(lambda: terminal.read().count(SHELL_SCREEN) == 2)
+        assert terminal.top.wait(60) == 0
+        assert termios.tcgetattr(terminal.inner) == terminal.mode
+
+
+def test_a_pipe_gets_one_whole_frame(cluster, tmp_path, capsys):
+    until(lambda: cli.run(["top", "-u", cluster["a"].url]) == 0)
+    text = capsys.readouterr().out
+    assert re.search(r"orders +EX +\d+/migrate@b +\d+/backup@a", text)
+    assert ODD_SHOWN in text
+    assert "\x1b" not in text
+    assert cli.run(["top", "--once", "-u", str(tmp_path / "none")]) == 4
+
+
+@pytest.mark.parametrize(("width", "height"), [(80, 23), (40, 15), (132, 50)])
+def test_a_large_cluster_fits_and_says_what_is_left_out(cluster, width, height):
+    with contextlib.closing(Monitor(cluster["a"].url, "test")) as monitor:
+        state = until(lambda: ((state := monitor.snapshot())["locks"] or {}).get("waits") and state)
+    first = state["cluster"]["nodes"][0]
+    state["cluster"]["nodes"] = [first] * 15 + [{**first, "name": "last", "member": False}]
+    state["locks"] |= {"waits": state["locks"]["waits"] * 50, "total": 500}
+    state["findings"] = []
+    lines = frame(state, width, height)
+    assert len(lines) == height
+    assert max(line.cell_len for line in lines) <= width
+    assert any("more lines of waits: press w" in line for line in lines)
+    assert any(line.plain.startswith("last") for line in lines)

@@ -1,0 +1,40 @@
+"""``vsync top``."""
+
+from __future__ import annotations
+
+import contextlib
+
+import click
+
+from vsync.cli.options import EXIT_NOT_PRIMARY, EXIT_UNREACHABLE, url_option
+
+__all__ = ["top"]
+
+
+@click.command()
+@url_option
+@click.option("--once", is_flag=True, help="Print one frame and end, as in a pipe.")
+@click.option(
+    "-d",
+    "--interval",
+    type=click.IntRange(1, 60),
+    default=1,
+    show_default=True,
+    metavar="SECONDS",
+    help="Between two frames.",
+)
+def top(url: str | None, once: bool, interval: int) -> int:
+    """Show findings, nodes, waiting requests and views, live.
+
+    The keys f, n, w and v show one of these alone, a shows all, q ends.
+    """
+    from vsync.web import screen
+    from vsync.web.monitor import Monitor
+
+    with contextlib.closing(Monitor(url, "vsync top")) as monitor:
+        if not once and screen.is_interactive():
+            screen.watch(monitor, interval)
+            return 0
+        state = monitor.snapshot()
+    screen.print_once(state)
+    return EXIT_UNREACHABLE if state["gone"] else 0 if state["cluster"]["primary"] else EXIT_NOT_PRIMARY

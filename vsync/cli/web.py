@@ -1,0 +1,64 @@
+"""``vsync web``."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import signal
+import socket
+
+import click
+
+from vsync.cli.options import listen_address, url_option
+from vsync.errors import VsyncError
+from vsync.text_table import say
+
+__all__ = ["web"]
+
+SECRET_VARIABLE = "VSYNC_WEB_SECRET"
+
+
+@click.command()
+@url_option
+@click.option("--listen", default="127.0.0.1:7480", show_default=True, metavar="[HOST:]PORT", help="Port 0: any.")
+@click.option("--public", is_flag=True, help="No secret; show only lockspaces that are open to all.")
+@click.option(
+    "--allow-host", "hosts", multiple=True, metavar="NAME", help="One more name of this host, or a proxy's."
+)
+def web(url: str | None, listen: str, public: bool, hosts: tuple[str, ...]) -> int:
+    """Serve a live, read-only page of the cluster and its locks.
+
+    It prints the address of the page, which ends in a secret. Whoever knows that sees all that you may see.
+    $VSYNC_WEB_SECRET sets a secret that stays the same.
+    """
+    from vsync.web.monitor import Monitor
+    from vsync.web.server import PageServer
+    from vsync.web.shared_answers import SharedAnswers
+
+    host, port = listen_address(listen)
+    secret, monitor = "" if public else _secret(), Monitor(url, "vsync web", public)
+    answers = SharedAnswers(monitor)
+    try:
+        server = PageServer((host.strip("[]"), port), answers, secret, hosts)
+    except OSError as error:
+        raise VsyncError(f"cannot listen on {listen}: {error.strerror}; choose another with --listen") from None
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with server, contextlib.closing(monitor), contextlib.suppress(KeyboardInterrupt):
+        bound, port = server.socket.getsockname()[:2]
+        host = socket.gethostname() if bound in ("0.0.0.0", "::") else f"[{bound}]" if ":" in bound else bound
+        shown = f"${SECRET_VARIABLE}" if SECRET_VARIABLE in os.environ else secret  # a service prints to a log
+        say(f"http://{host}:{port}/" + (f"#{shown}" if secret else ""))
+        if not bound.startswith("127.") and bound != "::1":
+            say("vsync: other hosts can reach the page, and it is not encrypted", err=True)
+        if (state := answers.state())["gone"]:
+            say(f"vsync: the page waits for the daemon: {state['findings'][0]['cause']}", err=True)
+        server.serve_forever()
+    return 0
+
+
+def _secret() -> str:
+    secret = os.environ.get(SECRET_VARIABLE, os.urandom(16).hex())
+    if not re.fullmatch(r"[\w-]{16,200}", secret, re.ASCII):
+        raise click.UsageError(f"${SECRET_VARIABLE} must be 16 to 200 letters, digits, - or _")
+    return secret

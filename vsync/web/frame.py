@@ -1,0 +1,138 @@
+"""One frame of ``vsync top``: a snapshot as lines that fit a screen."""
+
+from __future__ import annotations
+
+import sys
+import textwrap
+from collections.abc import Sequence
+
+from rich.text import Text
+
+from vsync.clock import boot_us
+from vsync.table_layout import Column, fit, lines
+from vsync.text import duration
+from vsync.web.cluster import Row
+
+__all__ = ["PARTS", "frame"]
+
+PARTS = {"f": "findings", "n": "nodes", "w": "waits", "v": "views"}  #: by the key that shows one alone
+COLOURS = {"ok": "green", "warning": "yellow", "critical": "red", "unknown": "magenta"}
+PROSE_WIDTH = 80  #: in a pipe
+
+
+def frame(state: Row, width: int | None = None, height: int = sys.maxsize, only: str = "") -> list[Text]:
+    """Return the lines. Without a ``width`` no cell is cut. ``only`` is a key of ``PARTS``."""
+    parts = {"f": _findings(state["findings"], width)}
+    if cluster := state["cluster"]:
+        parts["n"] = _nodes(cluster["nodes"], width)
+        parts["w"] = _waits(state["locks"], width)
+        parts["v"] = _views(cluster["history"], width)
+    parts = (
+        {only: parts.get(only) or [Text(f"No {PARTS[only]}.")]} if only else {k: v for k, v in parts.items() if v}
+    )
+    result = _head(state, width)
+    shares = _shares({key: len(part) for key, part in parts.items()}, height - len(result) - len(parts))
+    for key, part in parts.items():
+        if len(part) > shares[key]:
+            remedy = "vsync top --once prints them" if only else f"press {key}"
+            missing = Text(f"({len(part) - shares[key] + 1} more lines of {PARTS[key]}: {remedy})", "dim")
+            part = [*part[: shares[key] - 1], missing]
+        result += [Text(), *(Text(line.plain, "dim") if state["gone"] and key != "f" else line for line in part)]
+    return result[:height]
+
+
+def _shares(needs: dict[str, int], room: int) -> dict[str, int]:
+    """Deal the lines out in rounds. Views get fewer than the rest, as they are the past."""
+    shares = dict.fromkeys(needs, 1)
+    while sum(shares.values()) < room and (short := [key for key in needs if shares[key] < needs[key]]):
+        shares[min(short, key=lambda key: shares[key] * (2 if key == "v" else 1))] += 1
+    return shares
+
+
+def _head(state: Row, width: int | None) -> list[Text]:
+    cluster = state["cluster"]
+    verdict = state["level"].upper(), f"bold reverse {COLOURS[state['level']]}"
+    if state["gone"]:
+        age = f" What you see is {duration(boot_us() - state['taken_us'])} old." if cluster else ""
+        return [Text.assemble(verdict, (f"  The daemon does not answer.{age}", "bold"))]
+    members = f"{sum(node['member'] for node in cluster['nodes'])} of {len(cluster['nodes'])} members"
+    view = f"{'Primary' if cluster['primary'] else 'NON-PRIMARY'} view for {cluster['since']}"
+    figures = {
+        "Names": cluster["names"],
+        "Waiting": state["locks"].get("total"),
+        "Grants/s": cluster["grants_per_s"],
+    }
+    return [
+        Text.assemble(verdict, "  ", (cluster["name"], "bold"), f", seen from {cluster['node']}"),
+        *_prose(f"{view}, {members}, {cluster['votes']}" if cluster["view"] else "No view yet", width),
+        *_prose("   ".join(f"{title} {value:,}" for title, value in figures.items() if value is not None), width),
+    ]
+
+
+def _findings(findings: Sequence[Row], width: int | None) -> list[Text]:
+    result = []
+    for each in findings:
+        result += _prose(f"{each['level'].upper()}: {each['cause']}", width, COLOURS[each["level"]])
+        result += _prose(f"  -> {each['remedy']}", width)
+    return result
+
+
+def _nodes(nodes: Sequence[Row], width: int | None) -> list[Text]:
+    """Nodes in trouble come first, so that a small screen has them."""
+    rows = []
+    for node in nodes:
+        deaf = [each["name"] for each in nodes if each["member"] and node["paths"].get(str(each["id"])) == "broken"]
+        hears = f"not {', '.join(deaf)}" if deaf else "all members" if node["uptime"] else None
+        links = "this node" if node["local"] else ", ".join(link["text"] for link in node["links"])
+        troubled = deaf or not all(link["up"] for link in node["links"])
+        cells = node["name"], node["state"], node["version"], node["uptime"], node["pauses"], links, hears
+        rows.append(("red" if not node["member"] else "yellow" if troubled else "", cells))
+    rows.sort(key=lambda row: not row[0])
+    return _table(("NODE", "STATE", "VERSION", "UPTIME", "PAUSES", "LINKS", "HEARS"), rows, width)
+
+
+def _waits(locks: Row, width: int | None) -> list[Text]:
+    if not locks.get("total"):
+        return _prose(locks.get("problem", "No request waits for another lock."), width)
+    rows = []
+    for wait in locks["waits"]:
+        more = len(wait["by"][1:]) + wait["others"]
+        by = "".join(map(_program, wait["by"][:1])) + (f" +{more}" if more else "")
+        rows.append(("", (wait["waited"], wait["space"], wait["name"], wait["asked"], _program(wait), by)))
+    result = _table(("WAITED", "SPACE", "NAME", "MODE", "PID/PROGRAM", "WAITS FOR"), rows, width)
+    if missing := locks["total"] - len(rows):
+        result += _prose(f"({missing} more, {locks['hidden']} of them in closed lockspaces)", width, "dim")
+    return result
+
+
+def _program(row: Row) -> str:
+    return f"{row['pid']}/{row['program']}@{row['node']}"  # a narrow column keeps both ends
+
+
+def _views(history: Sequence[Row], width: int | None) -> list[Text]:
+    rows = [
+        (
+            "" if view["primary"] else "red",
+            (view["ago"], view["members"], "yes" if view["primary"] else "no", view["text"]),
+        )
+        for view in history
+    ]
+    return _table(("AGO", "MEMBERS", "PRIMARY", "VIEW CHANGE"), rows, width)
+
+
+def _table(titles: Sequence[str], rows: Sequence[tuple[str, Sequence[object]]], width: int | None) -> list[Text]:
+    """Each row is a style and its cells."""
+    if not rows:
+        return []
+    texts = [["-" if cell is None else str(cell) for cell in cells] for _, cells in rows]
+    whole = [Column(cells, False, right=False, wraps=False) for cells in zip(titles, *texts, strict=True)]
+    kept = whole if width is None else fit(whole, width, ())
+    result = list(map(Text, lines(kept), ["bold", *(style for style, _ in rows)]))
+    if missing := [column.cells[0] for column in whole if column not in kept]:
+        result += _prose(f"(Left out: {', '.join(missing)})", width, "dim")
+    return result
+
+
+def _prose(text: str, width: int | None, style: str = "") -> list[Text]:
+    wrapped = textwrap.wrap(text, max(width or PROSE_WIDTH, 20), subsequent_indent=" " * 5, break_on_hyphens=False)
+    return [Text(line, style) for line in wrapped]

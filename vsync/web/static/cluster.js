@@ -1,0 +1,69 @@
+// Findings, figures, nodes, paths and views.
+
+import { chip, count, html, number, shorten, show, small, table } from "./dom.js";
+import { ring, toneOf } from "./ring.js";
+
+const PATHS = {
+  fine: ["●", "hears"],
+  degraded: ["◐", "has a link down to"],
+  broken: ["✕", "does not hear"],
+  unknown: ["?", "has not said whether it hears"],
+};
+
+export function showFindings(findings) {
+  show("findings", findings.map(({ level, cause, remedy }) =>
+    html("li", { class: level }, html("b", {}, level), html("span", {}, cause), small(`→ ${remedy}`))));
+}
+
+export function showCluster(cluster, locks) {
+  show("title", cluster.name, " ", small(`seen from ${cluster.node}`));
+  show("figures", figures(cluster, locks));
+  show("ring", ring(cluster));
+  const columns = ["Id", "Name", "State", "Version", "Uptime", "Pauses", "Links from here"];
+  show("nodes", table(columns, cluster.nodes.map(nodeCells)));
+  show("matrix", matrix(cluster.nodes));
+  show("history", cluster.history.map(view));
+}
+
+function figures(cluster, locks) {
+  const members = cluster.nodes.filter((node) => node.member).length, all = cluster.nodes.length;
+  const since = cluster.view ? `for ${cluster.since}, ${cluster.ring}` : "no view yet";
+  return [
+    ["Quorum", cluster.primary ? "Primary" : "None", cluster.votes, cluster.primary ? "ok" : "critical"],
+    ["Members", `${members} of ${all}`, since, members < all ? "warning" : ""],
+    ["Names", number(cluster.names), "in the lock table"],
+    ["Waiting requests", number(locks.total), locks.waits?.length ? `for up to ${locks.waits[0].waited}` : ""],
+    ["Grants a second", number(cluster.grants_per_s), "at this node"],
+  ].map(([title, value, detail, tone = ""]) =>
+    html("div", { class: tone }, html("dt", {}, title), html("dd", {}, html("strong", {}, value), small(detail))));
+}
+
+function nodeCells(node) {
+  const links = node.links.map((link) => chip(link.up ? "ok" : "critical", link.text, link.detail));
+  return [
+    small(node.id),
+    html("span", { title: node.address }, node.name),
+    [chip(toneOf(node), node.state), node.why && html("small", { class: "text" }, node.why)],
+    node.version, node.uptime, node.pauses,
+    node.local ? small("this node") : links,
+  ];
+}
+
+function matrix(nodes) {
+  const cell = (node, sender) => {
+    if (node === sender) return html("td", {});
+    const state = node.paths[sender.id], [sign, words] = PATHS[state], title = `${node.name} ${words} ${sender.name}`;
+    return html("td", { class: state, title, "aria-label": title }, sign);
+  };
+  return html("table", {},
+    html("thead", {}, html("tr", {}, html("td", {}), nodes.map((node) => html("th", { title: node.name }, node.id)))),
+    html("tbody", {}, nodes.map((node) => html("tr", {},
+      html("th", { scope: "row" }, `${shorten(node.name, 13)} · ${node.id}`),
+      nodes.map((sender) => cell(node, sender))))));
+}
+
+function view({ id, ago, primary, members, left, text }) {
+  return html("li", { class: !primary ? "critical" : left ? "warning" : "ok", title: `view ${id}` },
+    small(`${ago} ago`), html("i", {}), html("span", {}, text),
+    small(count(members, "member") + (primary ? "" : ", no quorum")));
+}

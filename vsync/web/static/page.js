@@ -1,0 +1,147 @@
+// Asks vsync web for news, says when there are none, and follows the keyboard.
+
+import { showCluster, showFindings } from "./cluster.js";
+import { byId, chip, count, duration, html, show } from "./dom.js";
+import { showNames, showWaits } from "./locks.js";
+
+const POLL_MS = 1000, SOON_MS = 250, OLD_MS = 5000, PATIENCE_MS = 10000;
+const VERDICTS = { ok: "OK", warning: "Warning", critical: "Critical", unknown: "Unknown" };
+const NO_SERVER = "vsync web does not answer. The page keeps trying.";
+const NO_SECRET = "The secret is missing or wrong. Open the whole address that vsync web has printed.";
+
+let state = null; // the last answer
+let failure = ""; // why there is no newer one
+let found = null; // the last page of the present search
+let pages = []; // where each page after the first begins
+let paused = false;
+let locksInSight = false; // a search takes cached locks back, so it is repeated only for somebody who looks
+
+async function get(path) {
+  try {
+    const headers = { "Vsync-Secret": location.hash.slice(1) };
+    const response = await fetch(path, { headers, signal: AbortSignal.timeout(PATIENCE_MS) });
+    if (!response.ok) return { problem: response.status === 403 ? NO_SECRET : NO_SERVER };
+    const answer = await response.json();
+    return { ...answer, taken: Date.now() - answer.age_ms };
+  } catch {
+    return { problem: NO_SERVER };
+  }
+}
+
+async function refreshState() {
+  const answer = await get("state");
+  if (paused) return;
+  failure = answer.problem ?? "";
+  if (failure) return;
+  state = answer;
+  showFindings(state.findings);
+  byId("data").hidden = !state.cluster;
+  if (!state.cluster) return;
+  showCluster(state.cluster, state.locks);
+  showWaits(state.locks);
+  showSpaces(state.locks.spaces ?? []);
+}
+
+function showSpaces(spaces) {
+  const select = byId("space"), key = select.value, all = [{ key: "", name: "All lockspaces" }, ...spaces];
+  if (!all.some((space) => space.key === key)) all.push({ key, name: select.selectedOptions[0].text });
+  show("space", all.map((space) => html("option", { value: space.key }, space.name)));
+  if (select.value !== key) select.value = key;
+}
+
+const query = () =>
+  String(new URLSearchParams({ text: byId("search").value, space: byId("space").value, after: pages.at(-1) ?? "" }));
+
+async function refreshNames() {
+  if (!state?.cluster || state.gone || failure || document.hidden || (found && !locksInSight)) return;
+  const asked = query(), answer = state.locks.problem ? state.locks : await get(`names?${asked}`);
+  if (paused || asked !== query() || answer.pending) return;
+  found = answer;
+  showNames(found.names ?? []);
+  byId("previous").disabled = pages.length === 0;
+  byId("next").disabled = !found.next;
+}
+
+function namesNote() {
+  if (!found) return state?.gone || failure ? "The search waits for the daemon." : "Searching…";
+  const age = Date.now() - found.taken;
+  return found.problem ?? [
+    `${count(found.names.length, "name")}${pages.length || found.next ? ` on page ${pages.length + 1}` : ""}.`,
+    found.next && "The search goes on with Next.",
+    (state.public || found.closed > 0) && "Closed lockspaces are left out.",
+    age > OLD_MS && `This list is ${duration(age)} old.`,
+  ].filter(Boolean).join(" ");
+}
+
+function whyOld() {
+  if (paused) return "Paused.";
+  if (failure || !state) return failure;
+  if (state.gone) return "The daemon does not answer. The page keeps trying.";
+  return Date.now() - state.taken > OLD_MS ? "No news from vsync web." : "";
+}
+
+function showFreshness() {
+  const reason = whyOld(), known = state && (!reason || (state.gone && !failure && !paused));
+  const level = known ? state.level : "unknown";
+  byId("notice").hidden = !reason;
+  show("reason", reason);
+  show("age", reason && state?.cluster ? `What you see is ${duration(Date.now() - state.taken)} old.` : "");
+  show("verdict", chip(level, VERDICTS[level]));
+  show("names-note", namesNote());
+  byId("data").classList.toggle("old", Boolean(reason) && !paused);
+  byId("findings").classList.toggle("old", !known && !paused);
+  byId("names").classList.toggle("old", !found);
+  document.title = [VERDICTS[level], state?.cluster?.name, "vsync"].filter(Boolean).join(" · ");
+}
+
+async function repeat(refresh, urgent) {
+  for (let last = -Infinity; ; await new Promise((done) => setTimeout(done, SOON_MS))) {
+    if (paused || (performance.now() - last < POLL_MS && !urgent())) continue;
+    await refresh().catch(reportError);
+    last = performance.now();
+    showFreshness();
+  }
+}
+
+function pause(wanted) {
+  paused = wanted;
+  byId("pause").setAttribute("aria-pressed", paused);
+  showFreshness();
+}
+
+function search(positions = []) {
+  pages = positions;
+  found = null;
+  pause(false);
+}
+
+function onKey(event) {
+  if (event.ctrlKey || event.metaKey || event.altKey) return;
+  if (event.key === "Escape") {
+    byId("search").value = "";
+    byId("search").blur();
+    search();
+  } else if (!event.target.matches("input, select")) {
+    const control = [...document.querySelectorAll("[aria-keyshortcuts]")]
+      .find((each) => each.getAttribute("aria-keyshortcuts") === event.key);
+    if (!control) return;
+    event.preventDefault();
+    if (control === byId("search")) byId("locks").scrollIntoView();
+    control.focus();
+    control.click();
+  }
+}
+
+const dark = matchMedia("(prefers-color-scheme: dark)"), theme = document.documentElement.classList;
+theme.toggle("dark", dark.matches);
+dark.onchange = () => theme.toggle("dark", dark.matches);
+byId("theme").onclick = () => theme.toggle("dark");
+byId("pause").onclick = () => pause(!paused);
+byId("search").oninput = byId("space").onchange = () => search();
+byId("next").onclick = () => found?.next && search([...pages, found.next]);
+byId("previous").onclick = () => search(pages.slice(0, -1));
+document.addEventListener("keydown", onKey);
+new IntersectionObserver((entries) => { locksInSight = entries.at(-1).isIntersecting; }).observe(byId("locks"));
+setInterval(showFreshness, POLL_MS);
+repeat(refreshState, () => false);
+repeat(refreshNames, () => !found);

@@ -1,0 +1,99 @@
+"""Who waits for whom, as boxes on a grid. An arrow leads from a program to a lock, and on to those in its way.
+
+Programs that wait for nothing stand in the first column: they are the ones to look at.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Hashable, Sequence
+
+from vsync.web.cluster import Row
+
+__all__ = ["wait_graph"]
+
+MAX_BOXES = 24  #: no further lock is drawn once there are so many
+CROWD = 3  #: so many requests for one lock share a box, if their programs appear nowhere else
+
+
+def wait_graph(waits: Sequence[Row]) -> Row:
+    """Return ``boxes``, ``arrows`` between their numbers, and how many waits are ``drawn``: the first ones."""
+    queues: dict[Hashable, list[Row]] = {}
+    for wait in waits:
+        blockers = frozenset((_who(each), each["how"]) for each in wait["by"])
+        queues.setdefault((wait["space"], wait["name"], blockers), []).append(wait)
+    appears = Counter(who for queue in queues.values() for who in {_who(wait) for wait in queue})
+    appears.update(_who(each) for wait in waits for each in wait["by"])
+    graph = _Graph()
+    for lock, queue in queues.items():
+        if len(graph.boxes) < MAX_BOXES:
+            graph.add(lock, queue, appears)
+    return graph.drawing()
+
+
+def _who(program: Row) -> Hashable:
+    return program["node"], program["pid"], program["program"]
+
+
+class _Graph:
+    def __init__(self) -> None:
+        self.boxes: dict[Hashable, Row] = {}
+        self._targets: dict[Hashable, dict[Hashable, str]] = {}  #: the arrows from each box, and their labels
+        self._drawn = 0
+
+    def add(self, lock: Hashable, queue: list[Row], appears: Counter[Hashable]) -> None:
+        first = queue[0]
+        self._box(lock, "lock", first["name"], first["space"])
+        for each in first["by"]:
+            self._targets[lock][self._program(each)] = "held by" if each["how"] == "holds" else "behind"
+        if first["others"]:
+            self._targets[lock][self._box((lock, "others"), "crowd", f"{first['others']} more", "holders")] = (
+                "held by"
+            )
+        crowd = [wait for wait in queue if appears[_who(wait)] == 1 or len(queue) > MAX_BOXES]
+        if len(crowd) >= CROWD:
+            programs = ", ".join(dict.fromkeys(wait["program"] for wait in crowd))
+            box = self._box((lock, "crowd"), "crowd", f"{len(crowd)} requests", programs)
+            self._targets[box][lock] = crowd[0]["waited"]
+        for wait in queue:
+            if len(crowd) < CROWD or wait not in crowd:
+                self._targets[self._program(wait)].setdefault(lock, wait["waited"])
+        self._drawn += len(queue)
+
+    def drawing(self) -> Row:
+        rows = 0
+        for key in sorted(
+            self.boxes, key=lambda key: (bool(self._targets[key]), self.boxes[key]["kind"] == "lock")
+        ):
+            if "row" not in self.boxes[key]:
+                rows = self._place(key, 0, rows)
+        number = {key: index for index, key in enumerate(self.boxes)}
+        arrows = [
+            {"from": number[key], "to": number[target], "label": label, "cycle": self._reaches(target, key)}
+            for key, targets in self._targets.items()
+            for target, label in targets.items()
+        ]
+        return {"boxes": list(self.boxes.values()), "arrows": arrows, "drawn": self._drawn}
+
+    def _program(self, row: Row) -> Hashable:
+        return self._box(_who(row), "program", row["program"], f"pid {row['pid']} on {row['node']}")
+
+    def _box(self, key: Hashable, kind: str, title: str, detail: str) -> Hashable:
+        self.boxes.setdefault(key, {"kind": kind, "title": title, "detail": detail})
+        self._targets.setdefault(key, {})
+        return key
+
+    def _place(self, key: Hashable, column: int, row: int) -> int:
+        """Place a box, and to its right all that waits for it. Return the first free row."""
+        self.boxes[key].update(column=column, row=row)
+        free = row
+        for other, targets in self._targets.items():
+            if key in targets and "row" not in self.boxes[other]:
+                free = self._place(other, column + 1, free)
+        return max(free, row + 1)
+
+    def _reaches(self, start: Hashable, goal: Hashable) -> bool:
+        found = [start]
+        for key in found:
+            found += [target for target in self._targets[key] if target not in found]
+        return goal in found
