@@ -36,14 +36,17 @@ def test_many_seeds(record_property: Callable[[str, object], None]) -> None:
     hunt_for(LONG_S, "dlm.testing", lock_plugins, NODES, record_property, jobs=2)
 
 
+def adoptions_to_expect(seed: int) -> float:
+    """A measure for the rarest event: it needs persistent locks whose clients end."""
+    locks = LockOptions.draw(seed, 1_000_000, 100_000)
+    return locks.flags * locks.end * locks.clients * (1 - locks.caching) / locks.interval
+
+
 @pytest.mark.long
 def test_what_is_rare_is_met() -> None:
     """A rule that no run comes near is not checked."""
     missing = {"altmode", "valnotvalid", "orphan", "timeout", "deadlock", "advice", "together", "broken"}
-    for seed in range(1, 301):
-        options = LockOptions.draw(seed, 1_000_000, 100_000)
-        if missing == {"orphan"} and min(options.flags, options.end) < 0.1:
-            continue  # it would hardly have an orphan to adopt
+    for seed in sorted(range(1, 301), key=adoptions_to_expect, reverse=True):
         plugin = LockPlugin(seed)
         assert run(draw(seed, 3), [plugin]).violation is None
         missing -= set(plugin.met)
