@@ -103,7 +103,7 @@ def test_the_tables_of_all_commands_fit_a_terminal_and_are_whole_in_a_pipe():
     showing = ["dlm replay recording --state --space @", "dlm ls --waiting", *all_commands.SHOWING]
     for line in showing + all_commands.OTHERS:
         name = LONG if line in showing else all_commands.ODD
-        shown = run(line, name, "terminal")
+        shown = re.sub(r"\x1b\[[\d;]*m", "", run(line, name, "terminal"))  # bold type takes no room
         if not tables(shown) or line.startswith("vsync watch"):  # that prints lines of a log
             continue
         assert max(map(width_of, tables(shown))) <= 80, f"{line}\n{shown}"

@@ -45,6 +45,9 @@ CACHED_S = 1.1  #: servers repeat an answer for a second; the bench measures new
 COMMANDS = {
     "vsync version": "vsync",
     "vsync status": "PRIMARY",
+    "vsync check --json": "findings",
+    "vsync top --once": "queue/",
+    "vsync report -c a.toml --log a.log": ".tar.gz",
     "vsync members": "local",
     "vsync groups": "groups",
     "vsync nodes ls": "VOTES",
@@ -66,6 +69,7 @@ COMMANDS = {
 #: The commands that serve HTTP, their paths, and a text that each must have.
 SERVERS = {
     "vsync metrics": {"/metrics": "vsync_up 1", "/readyz": ""},
+    "vsync web --public": {"/state": "queue/", "/names": "item/", "/names?text=queue": "queue/0"},
 }
 
 
@@ -157,7 +161,8 @@ def _run(cluster: LocalCluster, line: str, expected: str) -> None:
         )  # fmt: skip
     except subprocess.TimeoutExpired:
         raise VsyncError(f"{line} has not ended within {WAIT_S:g} s") from None
-    if done.returncode or expected not in done.stdout:
+    tolerated = (0, 1) if line.startswith("vsync check") else (0,)  # it warns of long waits
+    if done.returncode not in tolerated or expected not in done.stdout:
         raise VsyncError(
             f"{line} has failed with exit code {done.returncode}: {(done.stdout + done.stderr)[-500:]}"
         )
