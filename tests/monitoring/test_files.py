@@ -6,11 +6,11 @@ import re
 from pathlib import Path
 
 import pytest
-from vsync.health import CHECKS
 
 from dlm.node.wait_reasons import FOR
 from dlm.replication.replica import State
 from tests.monitoring.stage import CONFIGS, ROOT, RULES, promtool
+from vsync.health import CHECKS
 from vsync.metrics import collector, locks, node
 
 METRICS = (*collector.DAEMON, *collector.CHECK, *node.NODE, *locks.LOCKS)
