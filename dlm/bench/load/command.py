@@ -30,7 +30,7 @@ PARTS: dict[str, Callable[[Bench], Iterator[LoadRow]]] = {
     "load-members": many_members,
     "load-commands": operators,
 }
-_LINE = "{:<39} {:>7} {:>8} {:>10} {:>12}"
+_LINE = "{:<39} {:>7} {:>7} {:>9} {:>7} {:>5}"
 
 
 def load(options: Options, as_json: bool, tell: Tell) -> int:
@@ -46,9 +46,11 @@ def load(options: Options, as_json: bool, tell: Tell) -> int:
         found = [{"what": what, **asdict(row)} for what, row in rows]
         print(json.dumps({"v": 1, "bench": LOAD, "transport": transport, **where, "rows": found}, indent=2))
         return 0
-    _print("WORK", "SIZE", "TIME, S", "PAUSE, MS", "VIEW CHANGES")
+    _print("WORK", "SIZE", "TIME, S", "PAUSE, MS", "NET, MS", "VIEWS")
     for _, row in rows:
-        _print(row.case, row.size, f"{row.seconds:.2f}", f"{row.pause_ms:.0f}", row.view_changes)
+        _print(
+            row.case, row.size, f"{row.seconds:.2f}", f"{row.pause_ms:.0f}", f"{row.net_ms:.0f}", row.view_changes
+        )
         if row.note:
             print(f"  {row.note}", flush=True)
     print(f"{transport}, default timers, {where['cpus']} CPUs, Python {where['python']}")
