@@ -22,7 +22,8 @@ def one_line(text: str) -> str:
     """
     if text.isascii() and text.isprintable():
         return text
-    return "".join(c if c.isprintable() and c not in _UNSEEN else c.encode("unicode_escape").decode() for c in text)
+    # Not the codec unicode_escape: its first use opens a file, and a daemon may have no descriptor left.
+    return "".join(c if c.isprintable() and c not in _UNSEEN else ascii(c)[1:-1] for c in text)
 
 
 def word(text: str) -> str:

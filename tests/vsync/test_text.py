@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import subprocess
+import sys
 from typing import Any
 
 import pytest
@@ -78,3 +79,11 @@ def test_nor_can_the_text_of_an_exception(caplog: pytest.LogCaptureFixture) -> N
     assert rest[0] == "  Traceback (most recent call last):"
     assert rest[-1] == r"  2026-01-01T00:00:00Z info    all_is_well\x1b[2J"
     assert all(line.startswith("  ") for line in rest)
+
+
+def test_text_is_escaped_without_a_free_descriptor():
+    program = (
+        "import resource; from vsync.text import one_line;"
+        "resource.setrlimit(resource.RLIMIT_NOFILE, (0, 0)); print(one_line('a\\n'))"
+    )
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "a\\n\n"
