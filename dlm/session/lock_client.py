@@ -131,6 +131,8 @@ class LockClient(Generic[H]):
                     claims.abandon()
                 raise await self._explained(late) from None
             except (NotConnected, LockLost) as error:
+                if repeat and isinstance(error, LockLost) and error.reason == "session_closed":
+                    raise NotConnected("the client was closed during this call") from None  # it never got the lock
                 patience = patience or Deadline(connection.patience)
                 if not self._may_pass(error) or (begun and not repeat):
                     raise

@@ -10,6 +10,7 @@ import pytest
 
 import dlm
 from dlm.recipes import Permit, Semaphore
+from dlm.session.handle import LockHandle
 from tests.vsync.support import until
 
 InThread = Callable[[Callable[[], Any]], Any]
@@ -263,3 +264,10 @@ def test_what_they_look_like(three: Any, name: str) -> None:
     assert repr(semaphore) == f"<dlm.Semaphore {name!r} permits=2 timeout=None>"
     with semaphore.acquire(LONG_S) as permit:
         assert repr(permit).startswith(f"<Permit 0 of {name!r}: <Held")
+
+
+def test_a_client_that_is_closed_at_the_grant_has_lost_no_lock(three: Any, name: str, monkeypatch: Any) -> None:
+    locks, mark_granted = three.client("a"), LockHandle.mark_granted
+    monkeypatch.setattr(LockHandle, "mark_granted", lambda *args: (mark_granted(*args), locks.close()))
+    with pytest.raises(dlm.NotConnected):
+        locks.semaphore(name, 1).acquire(LONG_S)
