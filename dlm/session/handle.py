@@ -61,6 +61,7 @@ class LockHandle(AnyHandle):
     _value_valid = False
     _value_dirty = False
     _granted = False
+    _grant_lost: str | None = None  #: why a grant is worth nothing, should the reply be one
     _released = False
     _invalidate = False  #: the release marks the value block as not valid
     _at_node = False  #: the node may have the lock or its request, and no unlock has been sent
@@ -345,6 +346,14 @@ class LockHandle(AnyHandle):
         self.held_since = time.time()
         self._take(result, written=False)
         self._granted = True
+        if self._grant_lost is not None:
+            self.mark_lost(self._grant_lost)
+
+    def _lose_grant(self, reason: str) -> None:
+        """Note that the lock is lost if it was granted. The reply may still wait for its thread or task."""
+        self._grant_lost = reason  # first, as another thread may be in ``mark_granted``
+        if self._granted:
+            self.mark_lost(reason)
 
     def mark_lost(self, reason: str) -> None:
         """Note that the lock is lost. The first reason stays."""

@@ -222,8 +222,8 @@ class Session:
         elif kind == "space_lost":  # so many locks that the push for each comes later
             self.cache.locks.leave(data["space"])
             for handle in self.handles():
-                if handle.space == data["space"] and handle._granted:
-                    handle.mark_lost(data["reason"])
+                if handle.space == data["space"]:
+                    handle._lose_grant(data["reason"])
         elif kind == "recover":
             self.recoveries[data["space"]].append(data)
         self.changed.notify()

@@ -47,3 +47,15 @@ def test_one_push_ends_all_locks_of_a_lockspace(channel: Any, locks: dlm.Client)
     assert not held.valid
     assert held.lost_reason == "released"
     held.abandon()
+
+
+def test_that_push_also_ends_a_grant_that_its_caller_has_not_seen_yet(channel: Any, locks: dlm.Client) -> None:
+    request = channel.request
+
+    def reply_then_push(*args: Any, **more: Any) -> None:
+        request(*args, **more)
+        channel.push("space_lost", space="default", reason="released")
+
+    channel.request = reply_then_push
+    with pytest.raises(dlm.LockLost, match="lockspace was released"):
+        locks.acquire("one")
