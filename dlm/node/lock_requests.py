@@ -200,6 +200,8 @@ def _convert(service: LockNode, session: int, rid: int, args: Args) -> None:
     value = _value(service, found, args)
     if found is None or (found.mode == NONE and found.request is None):
         raise BadArgument("no such lock", "E8", "unknown")
+    if (session, found.h) in service.broken.unreleased:
+        raise BadArgument("the lock was broken", "E8", "unknown")
     if found.request is not None:
         raise BadArgument("an operation on this lock is in progress", "E10", "busy")
     arguments.check_convert(args, found.mode, mode, flags)

@@ -171,3 +171,14 @@ def test_views():
     assert done(bus, rid) == {"outcome": "again"}
     assert done(bus, ask(bus, *lock)) == GONE
     assert done(bus, ask(bus, *lock, at=1)) == "no_quorum"
+
+
+def test_a_broken_holder_writes_no_value_by_a_conversion():
+    bus = Bus()
+    h, fence = hold(bus)
+    done(bus, bus.lock(2, mode=NL)[0])
+    done(bus, ask(bus, h, fence))
+    conversion = done(bus, bus.call(1, "convert", h=h, mode=NL, valblk=True, value=b"late"))
+    bus.call(1, "confirm_break", h=h)
+    got = done(bus, bus.lock(2, valblk=True)[0])
+    assert (got["value"], got["value_valid"], conversion) == (b"", False, "unknown")
