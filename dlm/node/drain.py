@@ -10,7 +10,7 @@ from collections.abc import Generator, Iterator, Mapping
 from typing import Any
 
 from dlm import arguments
-from dlm.modes import NAMES, NL, NONE
+from dlm.modes import NAMES, NL, NONE, ORPHAN
 from dlm.node.handles import Handle, Session, Sessions
 from dlm.node.idle_locks import IdleLocks
 from dlm.node.lockspace_visibility import may_see
@@ -84,9 +84,8 @@ class Drain:
         for session in list(self._sessions.values()):
             for each in session.handles.busy():
                 yield ITEM_COST
-                request, first = each.request, each.multilock.first if each.multilock else each
-                waits = request is not None and request.kind is LOCK and request.mode != NL and not each.ending
-                if self.by and waits and self._sessions.find(each.session, each.h) is each:
+                first = each.multilock.first if each.multilock else each
+                if self.by and _wants_new_lock(each) and self._sessions.find(each.session, each.h) is each:
                     self._replies.refuse(first, "lost", REFUSAL)
                     self._operations.unlock(first, 0, 0, None)
 
@@ -116,6 +115,14 @@ class Drain:
         shown = name_text(name) if may_see(self._replica.table.spaces, caller, space) else None
         held = NAMES[mode] if mode != NONE else None
         return {"space": space, "name": shown, "mode": held, "pid": pid, "program": program, "orphan": False}
+
+
+def _wants_new_lock(handle: Handle) -> bool:
+    """True if its request would add a holder. An adoption does not, and its withdrawal would release the orphan."""
+    request = handle.request
+    if request is None or handle.ending:
+        return False
+    return request.kind is LOCK and request.mode != NL and not request.flags & ORPHAN
 
 
 def _counts(handle: Handle) -> bool:

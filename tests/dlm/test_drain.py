@@ -69,3 +69,17 @@ def test_many_locks_are_cut_and_orphans_count():
 def test_the_quorum_without_the_node(quorum, goes_on):
     cores = Cores(len(goes_on), quorum=QuorumConfig(**quorum))
     assert [cores.call(node, "dlm", "drain")["without_node"]["primary"] for node in cores.cores] == goes_on
+
+
+def test_a_persistent_lock_stays_while_it_is_being_adopted():
+    bus = Bus()
+    hold(bus, persistent=True)
+    done(bus, bus.lock(2, mode=NL)[0])
+    bus.close(1)
+    waiter, _ = bus.lock(2)
+    bus.run()
+    adoption, _ = bus.lock(1, session=2, orphan=True)
+    assert drain(bus)["held"]
+    assert not bus.granted(waiter)
+    assert bus.granted(adoption)
+    assert [(row["name"], row["orphan"]) for row in drain(bus)["held"]] == [("R", False)]
