@@ -89,6 +89,7 @@ def orphans(cluster: Cluster, node: str) -> set[str]:
         return {lock.name.decode()[-1] for lock in locks.ls("orphan/") if lock.holders}
 
 
+@pytest.mark.alone  # a disk that others keep busy may delay a view change beyond the lease
 @pytest.mark.timeout(400)
 def test_a_rolling_upgrade_costs_only_the_clients_of_the_node_that_restarts(
     fresh: Cluster, old: Package, today: Package
