@@ -1,6 +1,7 @@
 """Each test of this folder runs over daemons and over embedded nodes."""
 
 import contextlib
+import gc
 import signal
 
 import pytest
@@ -10,7 +11,9 @@ from tests.dlm_client.sessions.hosts import Daemons, Embedded
 
 @pytest.fixture(scope="module", params=[Daemons, Embedded])
 def kind(request):
-    return request.param
+    gc.freeze()  # a collection of all that pytest keeps would stop the embedded nodes
+    yield request.param
+    gc.unfreeze()
 
 
 @pytest.fixture(scope="module")
