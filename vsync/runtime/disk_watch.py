@@ -1,6 +1,6 @@
-"""Times the writes of a node's thread, and speaks for that thread while one of them hangs.
+"""Times the writes of a node's thread, and reports a write that hangs.
 
-It tells the other nodes, and whoever connects to the second socket (``vsync.client.probe``).
+The report goes to the other nodes, and to programs that connect to ``<socket>.why`` (``vsync.client.probe``).
 """
 
 from __future__ import annotations
