@@ -65,7 +65,7 @@ __all__ = ["HeldBack", "LockNode"]
 
 TRANSFERS = 3  #: that may come damaged in a row; then the next view must bring a better one
 _REQUESTS = frozenset({Kind.LOCK, Kind.LOCK_ALL})
-_LONG = frozenset({Kind.GOODBYE, Kind.SPACE_RELEASE})  #: these concern any number of waiting requests
+_LONG = frozenset({Kind.GOODBYE, Kind.SPACE_RELEASE, Kind.SPACE_ANSWER})  #: these concern any number of names
 _EFFECTS_AT_ONCE = 64
 _BREAKS = frozenset({Kind.BREAK, Kind.BROKEN})
 _BESIDE_TABLE = _BREAKS | {Kind.CHUNK, Kind.CATCH_UP, Kind.CHECK, Kind.VOTE, Kind.QUESTION, Kind.ANSWER}
@@ -180,11 +180,14 @@ class LockNode:
         """Apply a message that may take several turns (``dlm.replication.backlog``)."""
         backlog, goodbye = self.replica.backlog, message.kind == Kind.GOODBYE
         jobs: list[Iterator[int]] = []
-        effects = self.replica.apply(origin, message, position, backlog.start if goodbye else jobs.append)
+        forced = message.kind == Kind.SPACE_RELEASE and message.body[3]
+        effects = self.replica.apply(origin, message, position, jobs.append if forced else backlog.start)
         if effects is None:
             return
         if goodbye:
             jobs.append(self._many_outcomes(effects))
+        elif not forced:
+            backlog.then(partial(self.outcomes, effects))
         else:
             self.outcomes(effects)  # first, so that holders hear of their loss in this turn
         backlog.then(self.tidy)

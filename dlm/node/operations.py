@@ -218,10 +218,10 @@ class Operations:
             yield ITEM_COST
         self._replies.tell_suspended(False)
 
-    def leave(self) -> None:
-        """End every handle and every request, on purpose: the node is leaving."""
+    def leave(self) -> Iterator[int]:
+        """A job: end every handle and every request, on purpose: the node is leaving."""
         self.closings.clear()  # all locks end with the membership
-        self._replica.lease.new_generation()
         self.closings.lose_packed(b"", "leaving")
         for handle in self._sessions.busy():
             self._replies.lose(handle, "leaving")
+            yield ITEM_COST

@@ -13,7 +13,7 @@ Inputs wait while an event takes several turns (``dlm.replication.backlog``).
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -311,21 +311,28 @@ class DlmService(LockNode, Service):
         """End all handles, then say goodbye in the ordered stream.
 
         The goodbye is not sent here but at the next event: the shell writes the sessions' pages after this one, and
-        a handle has ended only when its page says so.
+        a handle has ended only when its page says so. The goodbye also waits for the replies to the clients.
         """
         self._at(now)
-        self.replica.backlog.run()
-        self.leaving_now = self._goodbye_due = True
+        self.leaving_now = True
         self.fencing.leaving()
-        for key in list(self.idle.names):
-            self.idle.make_way(key)  # else the goodbye would mark the value blocks of idle locks as not valid
-        self.operations.leave()
+        self.replica.lease.new_generation()
         self.replica.lease.running = False
+        self.replica.backlog.add_input(partial(self.replica.backlog.start, self._leave()))
+
+    def _leave(self) -> Iterator[int]:
+        yield from self.idle.of_lockspace()  # else the goodbye would mark their value blocks as not valid
+        yield from self.operations.leave()
+        self._goodbye_due = True
 
     def may_leave(self) -> bool:
-        """True if the goodbye is delivered, or there is no member to say it to."""
+        """True if the goodbye is delivered, or the clients have their replies and no member can hear a goodbye."""
         member = self.table.members.get(self.replica.me)
-        if not self.replica.open or member is None or member.said_goodbye:
+        if member is not None and member.said_goodbye:
+            return True
+        if self.replica.backlog.busy:
+            return False
+        if not self.replica.open or member is None:
             return True
         return not self._goodbye_due and not len(self.replica.outbox)
 

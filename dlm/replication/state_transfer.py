@@ -31,6 +31,7 @@ ROWS = 50  #: names in one message, at most
 LARGEST = 256 * 1024  #: a larger name is sent in pieces of this size
 WINDOW = 4  #: chunks in flight at once
 READ = 32 * ITEM_COST  #: units of a turn (``dlm.table.budget``) for reading, which costs more than other work
+FREED = 64  #: effects that are freed in one step
 RATE = 12_000  #: names a second
 BURST = 4 * ROWS  #: names sent at once without a pause, which is enough for a small table
 
@@ -125,6 +126,7 @@ class Joiner:
         self._unread = self._all = False  #: of what has come, and whether that is all
         self._replaying = False  #: the state was there, and the log has been begun
         self._log: deque[tuple[int, Member, Message]] = deque()
+        self._event: Iterator[int] = iter(())  #: the rest of the message that is being applied
 
     @property
     def whole(self) -> bool:
@@ -171,8 +173,22 @@ class Joiner:
         return budget.run_for(self._applying(kept), units)
 
     def _applying(self, kept: ReplayLog) -> Iterator[int]:
-        while self._log:
-            position, origin, message = self._log.popleft()
-            if self.table.apply(origin, message) is not None:
-                kept.append((position, origin, message))
+        while True:
+            while (cost := next(self._event, None)) is not None:  # ``yield from`` would close it with this turn
+                yield cost
+            if not self._log:
+                return
+            self._event = self._apply(*self._log.popleft(), kept)
+
+    def _apply(self, position: int, origin: Member, message: Message, kept: ReplayLog) -> Iterator[int]:
+        """A job: apply one message. A goodbye or the release of a lockspace may take many turns."""
+        jobs: list[Iterator[int]] = []
+        effects = self.table.apply(origin, message, jobs.append)
+        if effects is not None:
+            kept.append((position, origin, message))
+        for job in jobs:
+            yield from job
+        while effects and len(effects) > FREED:
+            del effects[-FREED:]
             yield ITEM_COST
+        yield ITEM_COST

@@ -6,15 +6,29 @@ in a test, in the simulator and on a slow machine.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
+from typing import TypeVar
 
-__all__ = ["ITEM_COST", "TURN_BUDGET", "UNLIMITED", "BackgroundJobs", "Start", "run_for"]
+__all__ = ["ITEM_COST", "TURN_BUDGET", "UNLIMITED", "BackgroundJobs", "Start", "Steps", "result_of", "run_for"]
 
 ITEM_COST = 16  #: for a message, a lock or a name that changes, 5 to 10 µs; a mere look costs 1
 TURN_BUDGET = 128 * ITEM_COST  #: for one kind of work in one turn
 UNLIMITED = 1 << 62
 
 Start = Callable[[Iterator[int]], object]  #: takes a job; ``sum`` does it at once
+
+_T = TypeVar("_T")
+Steps = Generator[int, None, _T]  #: a part of a job that has a result
+
+
+def result_of(steps: Steps[_T]) -> _T:
+    """Do all steps at once, and return their result."""
+    try:
+        while True:
+            next(steps)
+    except StopIteration as end:
+        result: _T = end.value
+        return result
 
 
 def run_for(job: Iterator[int], left: int) -> tuple[int, bool]:

@@ -12,18 +12,22 @@ request, without a message or a timer.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from dlm.table import cached_locks
+from dlm.table.budget import ITEM_COST, result_of
 from dlm.table.deadlock_search import cycle_through, find_cycle
 from dlm.table.lock import Key, Lock, LockEffects, State, Step
 from dlm.table.multilock import Part, enter, refuse_request
 from dlm.table.resource import Resource
 from dlm.table.state import TableState
+from dlm.table.waits import MANY
 
 __all__ = ["break_cycles", "break_private_cycle", "enter_multilock", "mark_in_use"]
 
 
-def break_cycles(table: TableState, out: LockEffects) -> None:
-    """At the end of an event: refuse requests until there is no deadlock.
+def break_cycles(table: TableState, out: LockEffects) -> Iterator[int]:
+    """A job at the end of an event: refuse requests until there is no deadlock.
 
     If the event has only queued one request, that one has closed the cycle and is refused. It need not be on the
     cycle itself: with HEADQUE, or as a conversion, it can stand in the way of those that are. Otherwise the
@@ -33,22 +37,45 @@ def break_cycles(table: TableState, out: LockEffects) -> None:
     locks of a session are released one after the other.
     """
     waits = table.waits
+    cost = 0  # most events end without a yield
     for lock in waits.new_requests:
         lock.wait_position = table.applied
+        if (cost := cost + 1) > MANY:
+            yield cost
+            cost = 0
     latest = waits.only_new_request()
-    while roots := [owner for owner in waits.changed_owners if waits.may_be_in_cycle(owner)]:
+    while True:
+        roots = []
+        for owner in waits.changed_owners:
+            if waits.may_be_in_cycle(owner):
+                roots.append(owner)
+            if (cost := cost + 2 + (len(waits.locks[owner]) if owner in waits.queued else 0)) > MANY:
+                yield MANY
+                cost = 0
+        if not roots:
+            break
         waits.searches += 1
-        cycle = find_cycle(waits.queued, roots)
+        cycle = yield from find_cycle(waits.queued, roots)
         if not cycle:
             break
-        waits.found += 1
-        if latest is not None:
-            cycle = cycle_through(waits.queued, latest) or [latest, *_starting_with(cycle, latest)]
-            latest = None
-        steps = tuple(Step.of(waits.queued[lock.waiter][lock].name, lock) for lock in cycle)
-        victim = cycle[0]  # others may be granted something then, and change the graph
-        refuse_request(table, waits.queued[victim.waiter][victim], victim, steps, out)
+        yield from _break(table, cycle, latest, out)
+        latest = None
     waits.event_done()
+
+
+def _break(table: TableState, cycle: list[Lock], latest: Lock | None, out: LockEffects) -> Iterator[int]:
+    """Refuse ``latest``, or else the first request of the cycle. Others may be granted something then."""
+    queued = table.waits.queued
+    table.waits.found += 1
+    if latest is not None:
+        cycle = (yield from cycle_through(queued, latest)) or [latest, *_starting_with(cycle, latest)]
+    steps = []
+    for lock in cycle:
+        steps.append(Step.of(queued[lock.waiter][lock].name, lock))
+        yield 4
+    victim, before = cycle[0], len(out)
+    refuse_request(table, queued[victim.waiter][victim], victim, tuple(steps), out)
+    yield ITEM_COST * (len(out) - before)
 
 
 def _starting_with(cycle: list[Lock], lock: Lock) -> list[Lock]:
@@ -72,7 +99,7 @@ def break_private_cycle(table: TableState, resource: Resource, key: Key, out: Lo
     queued: dict[Key, dict[Lock, Resource]] = {}
     for other in (*resource.converting, *resource.waiting):
         queued.setdefault(other.waiter, {})[other] = resource
-    cycle = cycle_through(queued, lock)
+    cycle = result_of(cycle_through(queued, lock))
     if cycle:
         refuse_request(table, resource, cycle[0], tuple(Step.of(resource.name, each) for each in cycle), out)
 

@@ -10,16 +10,19 @@ An owner (``Lock.waiter``) is stuck while one of its requests is stuck. Nobody o
 graph of these two: ``owner -> request -> owner or request -> ..``. NODLCKWT requests have no edges. No edge leads
 to a NODLCKBLK lock, or to a cached lock whose client may have nothing to release.
 
-The result does not depend on the order of any dict, so it is the same at every member.
+The result does not depend on the order of any dict, so it is the same at every member. A search yields the
+cost of its steps (``dlm.table.budget``). No lock may change until it is done.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Mapping
+from heapq import heappop, heappush
 from typing import NamedTuple
 
 from dlm.modes import ALTERNATIVES, CONFLICTING, NODLCKBLK, NODLCKWT, NONE, NOORDER
+from dlm.table.budget import Steps, result_of
 from dlm.table.lock import Key, Lock, State
 from dlm.table.resource import Resource
 
@@ -30,6 +33,8 @@ Queued = Mapping[Key, Mapping[Lock, Resource]]  #: the waiting locks by owner, e
 _CLASH = tuple(sum(1 << mode for mode in modes) for modes in CONFLICTING)
 _SPECIAL = NOORDER | NODLCKWT | NODLCKBLK  #: requests behind such a lock do not wait for all that it waits for
 _NO_LOCKS: dict[Lock, Resource] = {}
+_EDGE_COST = 4
+_NOWHERE = 1 << 62
 
 
 class Blocker(NamedTuple):
@@ -90,21 +95,14 @@ def _for_good(lock: Lock, bars: int) -> bool:
     return lock.state is not State.CONVERTING or not _possible(lock) & ~bars
 
 
-def _parts(lock: Lock, mine: Mapping[Lock, Resource]) -> list[Lock]:
-    """Return the lock, or all members of its multi-lock. ``mine`` are the requests of its owner."""
-    if not lock.multilock:
-        return [lock]
-    node, session, h = lock.key
-    first = h - lock.multilock.index(mine[lock].name)
-    return sorted(
-        (
-            other
-            for other, where in mine.items()
-            if other.multilock == lock.multilock
-            and other.key == (node, session, first + lock.multilock.index(where.name))
-        ),
-        key=lambda part: part.key,
-    )
+def _multilocks(mine: Mapping[Lock, Resource]) -> dict[Lock, list[Lock]]:
+    """Return for each member of a multi-lock among an owner's requests all members, in the order of their keys."""
+    wholes: dict[tuple[Key, tuple[bytes, ...]], list[Lock]] = {}
+    for lock in sorted((lock for lock in mine if lock.multilock), key=lambda part: part.key):
+        node, session, h = lock.key
+        first = node, session, h - lock.multilock.index(mine[lock].name)
+        wholes.setdefault((first, lock.multilock), []).append(lock)
+    return {lock: whole for whole in wholes.values() for lock in whole}
 
 
 # -- the search ----------------------------------------------------------------------------------------------
@@ -132,9 +130,15 @@ class _Graph:
     def __init__(self, queued: Queued) -> None:
         self._queued = queued
         self._lines: dict[Resource, tuple[list[Lock], dict[Lock, int]]] = {}
-        self._wholes: dict[Lock, list[Lock]] = {}
+        self._wholes: dict[Key, dict[Lock, list[Lock]]] = {}
+        self._looks = 0  #: at locks, since the last step
 
-    def successors(self, node: Node) -> list[Node]:
+    def _cost(self) -> int:
+        """Return the cost of the step that has just been made."""
+        looks, self._looks = self._looks, 0
+        return _EDGE_COST + looks
+
+    def successors(self, node: Node) -> Iterable[Node]:
         """Return what must happen before ``node`` can continue."""
         if isinstance(node, Lock):
             found: list[Node] = []
@@ -143,16 +147,16 @@ class _Graph:
             return found
         if isinstance(node, _Holders):
             return self._holders(node.resource, node.modes)
-        return list(dict.fromkeys(self._first(lock) for lock in self._queued.get(node, _NO_LOCKS)))
+        return map(self._first, self._queued.get(node, _NO_LOCKS))  # there may be very many
 
     def parts(self, lock: Lock) -> list[Lock]:
         """Return the lock, or all members of its multi-lock."""
         if not lock.multilock:
             return [lock]
-        if lock not in self._wholes:
-            whole = _parts(lock, self._queued[lock.waiter])
-            self._wholes.update(dict.fromkeys(whole, whole))
-        return self._wholes[lock]
+        if lock.waiter not in self._wholes:
+            self._wholes[lock.waiter] = _multilocks(self._queued[lock.waiter])
+            self._looks += len(self._queued[lock.waiter])
+        return self._wholes[lock.waiter][lock]
 
     def _first(self, lock: Lock) -> Lock:
         return self.parts(lock)[0] if lock.multilock else lock
@@ -168,6 +172,7 @@ class _Graph:
             direct = True
             for index in range(where[lock] - 1, -1, -1):
                 ahead = line[index]
+                self._looks += 1
                 if not ahead.flags & NODLCKBLK:
                     if direct:
                         found.append(self._first(ahead))
@@ -189,73 +194,92 @@ class _Graph:
         if known is None:
             line = [*resource.converting, *resource.waiting]
             known = self._lines[resource] = line, {lock: index for index, lock in enumerate(line)}
+            self._looks += len(line)
         return known
 
-    @staticmethod
-    def _holders(resource: Resource, bars: int, lock: Lock | None = None) -> list[Node]:
+    def _holders(self, resource: Resource, bars: int, lock: Lock | None = None) -> list[Node]:
+        self._looks += len(resource.locks)
         return [
             other.waiter if _for_good(other, bars) else other
             for other in resource.locks.values()
             if _holds(other, bars) and other is not lock and not (other.flags & NODLCKBLK or other.cached)
         ]
 
-    def has_cycle(self, roots: Iterable[Node]) -> bool:
-        """True if a cycle can be reached. Depth first, each node once, without recursion."""
-        done: set[Node] = set()
-        for root in roots:
-            if root in done:
-                continue
-            above: set[Node] = {root}  # what is on the stack
-            stack = [(root, iter(self.successors(root)))]
-            while stack:
-                node, rest = stack[-1]
-                for following in rest:
-                    if following in above:
-                        return True
-                    if following not in done:
-                        above.add(following)
-                        stack.append((following, iter(self.successors(following))))
-                        break
-                else:
-                    stack.pop()
-                    above.discard(node)
-                    done.add(node)
-        return False
+    def on_cycles(self, roots: Iterable[Node]) -> Steps[list[Node]]:
+        """Return the nodes of all cycles that can be reached. This is Tarjan's search for strongly connected
+        components: depth first, each node once, without recursion.
+        """
+        found: list[Node] = []
+        undecided: list[Node] = []
+        places: dict[Node, int] = {}  # in ``undecided``; -1 when the node's component is known
+        stack = [(-1, iter(roots))]  # the place of each node on the path, and the rest of its edges
+        lowest = [_NOWHERE]  # for each of them: the lowest place that it leads to
+        while True:
+            yield self._cost()
+            place, rest = stack[-1]
+            node = next(rest, None)
+            if node is None:
+                if place < 0:
+                    return found
+                stack.pop()
+                low = lowest.pop()
+                if low < place:
+                    lowest[-1] = min(lowest[-1], low)
+                    continue
+                while len(undecided) > place:
+                    places[node := undecided.pop()] = -1
+                    if low == place:
+                        found.append(node)
+                        yield 1
+            elif node not in places:
+                places[node] = len(undecided)
+                stack.append((len(undecided), iter(self.successors(node))))
+                undecided.append(node)
+                lowest.append(_NOWHERE)
+            elif 0 <= places[node] < lowest[-1]:
+                lowest[-1] = places[node]
 
-    def reachable(self, roots: Iterable[Node]) -> list[Node]:
-        """Return all nodes that can be reached."""
-        todo = list(dict.fromkeys(roots))
-        seen = set(todo)
-        for node in todo:  # the loop adds to it
-            for following in self.successors(node):
-                if following not in seen:
-                    seen.add(following)
-                    todo.append(following)
-        return todo
-
-    def shortest_cycle(self, start: Node) -> list[Node]:
-        """Return a shortest path from a node back to it, empty if there is none."""
+    def shortest_cycle(self, start: Node) -> Steps[list[Lock]]:
+        """Return the queued locks on a shortest path from a node back to it, empty if there is none."""
         came: dict[Node, Node] = {}
         todo = deque([start])
         while todo:
             node = todo.popleft()
-            for following in sorted(self.successors(node), key=self._rank):
+            new: list[tuple[tuple[int, bytes, Key], Node]] = []  # a heap, as a sort would be one long step
+            for following in self.successors(node):
                 if following == start:
-                    way = [node]
-                    while way[-1] != start:
-                        way.append(came[way[-1]])
-                    return way[::-1]
+                    came[start] = node
+                    return (yield from self._locks_back_from(start, came))
                 if following not in came:
                     came[following] = node
-                    todo.append(following)
+                    heappush(new, (self._rank(following), following))
+                yield self._cost()
+            while new:
+                todo.append(heappop(new)[1])
+                yield _EDGE_COST
+            yield self._cost()
         return []
 
-    def locks(self, way: list[Node]) -> list[Lock]:
+    def _locks_back_from(self, start: Node, came: Mapping[Node, Node]) -> Steps[list[Lock]]:
         """Return the queued locks on a cycle; of a multi-lock the member that waits for the next one."""
         found: list[Lock] = []
-        for node, following in zip(way, way[1:] + way[:1], strict=True):
+        following = start
+        while True:
+            node = came[following]
             if isinstance(node, Lock):
                 found.append(next(part for part in self.parts(node) if following in self.request(part)))
+            if node == start:
+                return found[::-1]
+            following = node
+            yield self._cost()
+
+    def youngest(self, nodes: Iterable[Node]) -> Steps[Lock | None]:
+        """Return the request among these nodes that was queued last."""
+        found = None
+        for node in nodes:
+            if isinstance(node, Lock) and (found is None or self.age(node) > self.age(found)):
+                found = node
+            yield self._cost()
         return found
 
     def age(self, lock: Lock) -> tuple[int, int, Key]:
@@ -276,28 +300,22 @@ class _Graph:
 
 def has_cycle(queued: Queued) -> bool:
     """True if there is any cycle."""
-    return _Graph(queued).has_cycle(queued)
+    return bool(result_of(_Graph(queued).on_cycles(queued)))
 
 
-def find_cycle(queued: Queued, roots: Iterable[Key]) -> list[Lock]:
+def find_cycle(queued: Queued, roots: Iterable[Key]) -> Steps[list[Lock]]:
     """Return a cycle that these owners are in or wait for: the queued locks on it in order, empty if there is none.
 
     It begins with the request that was queued last, of all requests on such cycles. Each waits for the next one or
     its owner, and the last for the first.
     """
     graph = _Graph(queued)
-    roots = list(roots)
-    if not graph.has_cycle(roots):
-        return []
-    waiting = [node for node in graph.reachable(roots) if isinstance(node, Lock)]
-    for lock in sorted(waiting, key=graph.age, reverse=True):
-        way = graph.shortest_cycle(lock)
-        if way:
-            return graph.locks(way)
-    raise AssertionError("a cycle without a request")
+    nodes = yield from graph.on_cycles(roots)
+    lock = yield from graph.youngest(nodes)
+    return [] if lock is None else (yield from graph.shortest_cycle(lock))
 
 
-def cycle_through(queued: Queued, lock: Lock) -> list[Lock]:
+def cycle_through(queued: Queued, lock: Lock) -> Steps[list[Lock]]:
     """Return a cycle that begins with this queued lock, or with another member of its multi-lock."""
     graph = _Graph(queued)
-    return graph.locks(graph.shortest_cycle(graph.parts(lock)[0]))
+    return graph.shortest_cycle(graph.parts(lock)[0])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from dlm.table.budget import ITEM_COST
+from dlm.table.budget import ITEM_COST, Steps
 from dlm.table.deferred import DeferredChange
 from dlm.table.directory import DirectoryEntry
 from dlm.table.effects import AskForLocks, Effects, LockspaceEnded, LockspaceReply
@@ -14,7 +14,9 @@ from dlm.table.lockspaces import Release, Space
 from dlm.table.members import Membership
 from dlm.table.state import TableState
 
-__all__ = ["nodes_gone", "on_answer", "on_create", "on_release", "on_set", "remove_contended"]
+__all__ = ["nodes_gone", "on_answer", "on_create", "on_forced_release", "on_release", "on_set", "remove_contended"]
+
+_PAGE = 64  #: names that are listed in one step
 
 
 def on_create(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
@@ -35,28 +37,40 @@ def on_set(table: TableState, sender: Membership, body: tuple[Any, ...], out: Ef
     out.append(LockspaceReply(sender.node, session, ticket, name, "no_space" if space is None else ""))
 
 
-def on_release(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
-    """The first step of a release, and with ``force`` the only one."""
-    name, session, ticket, force = body
+def _to_release(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> Space | None:
+    """Return the lockspace that a release names, or refuse the release."""
+    name, session, ticket, _ = body
     space = table.spaces.get(name)
     if space is None or space.release is not None:
         out.append(LockspaceReply(sender.node, session, ticket, name, "no_space" if space is None else "closing"))
-        return
-    if force:
+        return None
+    return space
+
+
+def on_forced_release(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
+    """A release with ``force`` asks nobody."""
+    name, session, ticket, _ = body
+    if (space := _to_release(table, sender, body, out)) is not None:
         _end(table, space, out)
         out.append(LockspaceReply(sender.node, session, ticket, name))
+
+
+def on_release(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> Iterator[int]:
+    """A job: the first step of a release without ``force``."""
+    name, session, ticket, _ = body
+    if (space := _to_release(table, sender, body, out)) is None:
         return
     # The releasing node has looked at its own names before it sent this.
-    _bring_up_to_date(table, space)
+    yield from _bring_up_to_date(table, space)
     asked = tuple(sorted(table.spaces.masters.get(name, {}).keys() - {0, sender.node}))
     table.spaces.close(space, Release(sender.node, session, ticket, table.applied, asked))
-    _judge(table, space, out)
+    yield from _judge(table, space, out)
     if asked and space.release is not None:
         out.append(AskForLocks(name, table.applied, asked))
 
 
-def on_answer(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
-    """The second step: a master says whether its private names have locks."""
+def on_answer(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> Iterator[int]:
+    """A job, the second step: a master says whether its private names have locks."""
     name, position, busy = body
     space = table.spaces.get(name)
     if space is None or space.release is None or space.release.position != position:
@@ -65,11 +79,11 @@ def on_answer(table: TableState, sender: Membership, body: tuple[Any, ...], out:
     if sender.node not in asked:
         return
     space.release = space.release._replace(asked=tuple(node for node in asked if node != sender.node))
-    _judge(table, space, out, busy)
+    yield from _judge(table, space, out, busy)
 
 
-def nodes_gone(table: TableState, nodes: Iterable[int], out: Effects) -> None:
-    """These nodes are no longer members: a release does not wait for their answers."""
+def nodes_gone(table: TableState, nodes: Iterable[int], out: Effects) -> Iterator[int]:
+    """A job: these nodes are no longer members, so a release does not wait for their answers."""
     if not table.spaces.closing:
         return
     dead = frozenset(nodes)
@@ -77,16 +91,16 @@ def nodes_gone(table: TableState, nodes: Iterable[int], out: Effects) -> None:
         if space.release is not None:
             asked = tuple(node for node in space.release.asked if node not in dead)
             space.release = space.release._replace(asked=asked)
-            _judge(table, space, out)
+            yield from _judge(table, space, out)
 
 
-def _judge(table: TableState, space: Space, out: Effects, busy: bool = False) -> None:
+def _judge(table: TableState, space: Space, out: Effects, busy: bool = False) -> Iterator[int]:
     """Decide a release if possible: it fails at the first lock, and succeeds when all masters have answered."""
     release = space.release
     assert release is not None
-    if not busy and _has_shared_locks(table, space):
-        _bring_up_to_date(table, space)
-        busy = _has_shared_locks(table, space)
+    if not busy and (yield from _has_shared_locks(table, space)):
+        yield from _bring_up_to_date(table, space)
+        busy = yield from _has_shared_locks(table, space)
     if not busy and release.asked:
         return
     if busy:
@@ -145,19 +159,32 @@ def remove_contended(table: TableState, name: str) -> Iterator[int]:
         yield cost
 
 
-def _has_shared_locks(table: TableState, space: Space) -> bool:
+def _has_shared_locks(table: TableState, space: Space) -> Steps[bool]:
     """True if a name is in handover, or is shared and has locks. Deferred changes can only make that false."""
     vacant = sum(key.startswith(space.prefix) for key in table.vacant)
     shared = table.spaces.masters.get(space.name, {}).get(0, 0)
-    return shared > vacant or any(key.startswith(space.prefix) for key in table.handovers)
+    yield len(table.vacant)
+    if shared > vacant:
+        return True
+    for key in table.handovers:
+        if key.startswith(space.prefix):
+            return True
+        yield 1
+    return False
 
 
-def _bring_up_to_date(table: TableState, space: Space) -> None:
+def _bring_up_to_date(table: TableState, space: Space) -> Iterator[int]:
     """Make the deferred changes to the names of a lockspace, so that all members count the same.
 
     There seldom are any: a node asks for a release only when it has made its own.
     """
-    if any(not change.on_demand for change in table.deferred):
-        for key in table.keys.page(space.prefix, b"", len(table.names)):
-            if (entry := table.names[key]).change_number != table.change_number:
+    if all(change.on_demand for change in table.deferred):
+        return
+    key = b""
+    while page := table.keys.page(space.prefix, key, _PAGE):
+        for key in page:
+            entry = table.names[key]
+            if entry.change_number != table.change_number:
+                yield ITEM_COST * (1 if entry.resource is None else 1 + len(entry.resource.locks))
                 table.bring_up_to_date(key, entry)
+        yield len(page)

@@ -48,8 +48,8 @@ class Table(TableState):
     def apply(self, origin: Member, message: Message, start: Start = sum) -> Effects | None:
         """Apply one message. Return ``None`` if it does not count.
 
-        A goodbye and the release of a lockspace give ``start`` a job, which must be done before the next event.
-        That of a goodbye adds to the effects.
+        A goodbye and each step of the release of a lockspace give ``start`` a job, which must be done before the
+        next event. The job adds to the effects, except that of a forced release.
         """
         sender = self.members.get(origin.node)
         if (
@@ -70,10 +70,12 @@ class Table(TableState):
                 self.operate(body[0], Op(kind, sender.node, sender.ring, *body[1:]), out)
         elif kind in _HANDLERS:
             _HANDLERS[kind](self, sender, body, out)
-            if kind == Kind.SPACE_RELEASE and out and isinstance(out[0], LockspaceEnded):
+        elif kind == Kind.SPACE_RELEASE and body[3]:
+            lockspace_messages.on_forced_release(self, sender, body, out)
+            if isinstance(out[0], LockspaceEnded):
                 start(lockspace_messages.remove_contended(self, body[0]))
-        elif kind == Kind.GOODBYE:
-            start(self._goodbye(sender, out))
+        elif kind in _JOBS:
+            start(self._long_event(_JOBS[kind](self, sender, body, out), out))
             return out
         if self.changed_names or self.waits.changed_owners:
             self.finish_event(out)
@@ -82,6 +84,13 @@ class Table(TableState):
         if not self.applied % checksum.EVERY:
             checksum.take_mark(self)
         return out
+
+    def _long_event(self, job: Iterator[int], out: Effects) -> Iterator[int]:
+        """A job: the work of a message, then the end of its event."""
+        yield from job
+        yield from self._finishing_event(out)
+        if not self.applied % checksum.EVERY:
+            checksum.take_mark(self)
 
     def _short_way(self, kind: int, node: int, body: tuple[Any, ...], out: Effects) -> bool:
         """Do what ``operate`` does for the first lock of a name, and for a lock or unlock of a shared name where no
@@ -213,10 +222,19 @@ class Table(TableState):
     def finish_event(self, out: Effects) -> None:
         """At the end of an event: break its deadlocks, and review the names that multi-locks have changed."""
         if self.waits.changed_owners:
-            break_cycles(self, out)
+            sum(break_cycles(self, out))
         touched, self.changed_names = self.changed_names, {}
         for key in touched:
             self._review_changed(key, out)
+
+    def _finishing_event(self, out: Effects) -> Iterator[int]:
+        """The same as a job."""
+        if self.waits.changed_owners:
+            yield from break_cycles(self, out)
+        touched, self.changed_names = self.changed_names, {}
+        for key in touched:
+            self._review_changed(key, out)
+            yield 2
 
     def _review_changed(self, key: bytes, out: Effects) -> None:
         entry = self.find(key)
@@ -262,12 +280,10 @@ class Table(TableState):
         if entry is not None:
             self.reserve_fences(entry)
 
-    def _goodbye(self, sender: Membership, out: Effects) -> Iterator[int]:
+    def _on_goodbye(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> Iterator[int]:
         """The sender leaves cleanly: it has released its locks, so nobody has to wait for its leases."""
         sender.said_goodbye = True
         yield from self.removing_members([sender], out)
-        if not self.applied % checksum.EVERY:
-            checksum.take_mark(self)
 
     def _on_cleared(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
         """Something that failures had to wait for has happened."""
@@ -293,7 +309,7 @@ class Table(TableState):
     def removing_members(self, members: list[Membership], out: Effects) -> Iterator[int]:
         """The same as a job. Nothing else may use the table until it is done."""
         yield from self._remove_members(members, out)
-        nodes_gone(self, [member.node for member in members], out)
+        yield from nodes_gone(self, [member.node for member in members], out)
 
     def _remove_members(self, members: list[Membership], out: Effects) -> Iterator[int]:
         """Drop all locks of these members, and grant what that makes possible, name by name in sorted order.
@@ -324,12 +340,7 @@ class Table(TableState):
                 self.changed_names[key] = None
             else:
                 self.remove(key)
-        if self.waits.changed_owners:
-            break_cycles(self, out)
-        touched, self.changed_names = self.changed_names, {}
-        for key in touched:
-            self._review_changed(key, out)
-            yield 2
+        yield from self._finishing_event(out)
 
     def _affected_by(self, dead: frozenset[int]) -> Generator[int, None, list[tuple[bool, bytes]]]:
         """Steps of a job: return the names that cannot be changed later, as a heap of (in handover?, name)."""
@@ -393,10 +404,13 @@ _HANDLERS: dict[int, Callable[[Table, Membership, tuple[Any, ...], Effects], Non
     Kind.UNLOCK_ALL: multilock_messages.on_unlock_all,
     Kind.CANCEL_ALL: multilock_messages.on_cancel_all,
     Kind.SPACE_CREATE: lockspace_messages.on_create,
-    Kind.SPACE_RELEASE: lockspace_messages.on_release,
-    Kind.SPACE_ANSWER: lockspace_messages.on_answer,
     Kind.SPACE_SET: lockspace_messages.on_set,
     Kind.CLEARED: Table._on_cleared,
     Kind.FENCE_TRIED: fencing.on_fence_tried,
     Kind.LOOK: checksum.on_look,
+}
+_JOBS: dict[int, Callable[[Table, Membership, tuple[Any, ...], Effects], Iterator[int]]] = {
+    Kind.GOODBYE: Table._on_goodbye,
+    Kind.SPACE_RELEASE: lockspace_messages.on_release,
+    Kind.SPACE_ANSWER: lockspace_messages.on_answer,
 }

@@ -10,7 +10,7 @@ from dlm.table.lock import Key, Lock, State
 from dlm.table.resource import Resource
 from dlm.table.sharded import MAX_PLAIN, sharded
 
-__all__ = ["WaitIndex"]
+__all__ = ["MANY", "WaitIndex"]
 
 MANY = 256  #: an owner with more locks is searched without a look at each of them first
 

@@ -214,7 +214,7 @@ MUTANTS = (
     _mutant("a new life has the old generation", "D9",
         (Lease.new_generation, "self.generation += 1", "pass"), stress=AWAY, plugins=reading_late),
     _mutant("the goodbye comes before the handles end", "K11",
-        (DlmService.leaving, "self.fencing.leaving()", "return"), stress=LEAVES),
+        (DlmService.leaving, "self.fencing.leaving()", "self._goodbye_due = True; return"), stress=LEAVES),
     _mutant("a purge takes what is held, at its delivery", "K11, D7",
         (Table._on_purge, FIRST, """
     for key, entry in sorted(self.names.items()):

@@ -28,6 +28,7 @@ from dlm.modes import (
     QUECVT_FROM,
 )
 from dlm.table import deadlock_search as graph
+from dlm.table.budget import result_of
 from dlm.table.conversions import convert
 from dlm.table.deadlock_search import blockers, find_cycle
 from dlm.table.lock import Lock, State, Step
@@ -92,7 +93,7 @@ def edges(queued: graph.Queued) -> set[tuple[Any, Any]]:
 
 def _request(lock: Lock, queued: graph.Queued) -> Step:
     mine = queued[lock.waiter]
-    first = graph._parts(lock, mine)[0]
+    first = graph._Graph(queued).parts(lock)[0]
     return Step.of(mine[first].name, first)
 
 
@@ -127,7 +128,7 @@ def test_the_edges_left_out_follow_from_the_others(seed: int) -> None:
         for owner in sorted(queued):
             within = reachable(owner, whole)
             reaches = circular(pair for pair in whole if pair[0] in within)
-            circle = find_cycle(queued, [owner])
+            circle = result_of(find_cycle(queued, [owner]))
             assert bool(circle) == reaches
             if circle:
                 found += 1
@@ -180,7 +181,7 @@ def test_a_queue_of_thousands_is_searched_in_one_pass(monkeypatch: pytest.Monkey
     names.lock(1, size + 1)  # somebody waits for the last one
     names.lock(0, size)
     assert names.waits.may_be_in_cycle((1, 1, size))
-    assert find_cycle(names.waits.queued, [(1, 1, size)]) == []
+    assert result_of(find_cycle(names.waits.queued, [(1, 1, size)])) == []
     assert looked <= size + 2
     assert edges_seen <= 8 * size
 
@@ -199,7 +200,7 @@ def test_a_publication_with_a_thousand_waiters_is_one_pass(monkeypatch: pytest.M
     names.lock(0, 1)
     for owner in range(2, 1000):
         names.lock(0, owner)
-    assert find_cycle(names.waits.queued, list(names.waits.queued)) == []
+    assert result_of(find_cycle(names.waits.queued, list(names.waits.queued))) == []
     assert looked <= 1000
 
 
@@ -209,7 +210,7 @@ def test_a_circle_of_thousands_of_names_needs_no_stack() -> None:
     for i in range(size):
         names.lock(i, i + 1)
     waits = [names.lock((i + 1) % size, i + 1) for i in range(size)]
-    circle = find_cycle(names.waits.queued, [(1, 1, 1)])
+    circle = result_of(find_cycle(names.waits.queued, [(1, 1, 1)]))
     assert len(circle) == size
     assert circle[0] is waits[-1]
 
