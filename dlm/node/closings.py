@@ -66,6 +66,17 @@ class Closings(PacedJobs):
             self._replies.closed(handle)
         self.start(self._close(handles, who, rid))
 
+    def leave_orphan(self, handle: Handle, rid: int) -> None:
+        """End the handle of a persistent lock as if its client had gone, and reply to ``rid``."""
+        owner = self._sessions[handle.session]
+        self._replies.answer_cancel(handle, self._replies.refuse(handle, "canceled"))
+        self._replies.deferred.forget(handle)
+        owner.handles.pop(handle.h)
+        closing = _Closing(owner.handles, owner.who, self._outbox.ring)
+        self._release(closing, handle)
+        self._send(closing)
+        self._host.reply(handle.session, rid, {})
+
     def finish(self, prefix: bytes = b"") -> Iterator[int]:
         """Steps of a job: finish the closings that have begun, or those with locks in one lockspace."""
         for closing in list(self._open.values()):
@@ -136,6 +147,8 @@ class Closings(PacedJobs):
         if self._outbox.ring != closing.membership or not handle.sent or handle.ending:
             return  # nothing is left of it
         if handle.persistent:
+            if handle.session in self._sessions:
+                self._sessions[handle.session].left_orphans = True
             self._sessions.orphans.add(
                 handle.session, handle.h, Orphan(handle.key, closing.who.pid, closing.who.uid, handle.size)
             )

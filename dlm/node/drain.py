@@ -118,7 +118,7 @@ class Drain:
 
 
 def _wants_new_lock(handle: Handle) -> bool:
-    """True if its request would add a holder. An adoption does not, and its withdrawal would release the orphan."""
+    """True if its request would add a holder. An adoption does not."""
     request = handle.request
     if request is None or handle.ending:
         return False

@@ -16,9 +16,9 @@ from zlib import crc32
 
 import msgpack
 
-from dlm.modes import NONE
+from dlm.modes import NONE, ORPHAN
 from dlm.node.orphans import Orphans
-from dlm.table.lock import Effect
+from dlm.table.lock import GRANTED, Effect
 from dlm.table.lockspaces import DEFAULT, Space
 from dlm.table.messages import Kind
 from dlm.table.sharded import MAX_PLAIN, sharded
@@ -86,6 +86,16 @@ class Handle:
         """True if the lock is granted and nothing is under way about it."""
         asked = self.request or self.outcome or self.multilock or self.ending or self.unlock_rid or self.cancel_rid
         return self.sent and self.mode != NONE and not asked and self.blocking == NONE
+
+    @property
+    def refused(self) -> bool:
+        """True if the table has ended its lock request without a grant, and the client has no reply yet."""
+        return self.mode == NONE and self.outcome is not None and self.outcome.what is not GRANTED
+
+    @property
+    def adopting(self) -> bool:
+        """True if it has taken an orphan, or may still do so, and the client has no reply yet."""
+        return self.sent and self.request is not None and bool(self.request.flags & ORPHAN) and not self.refused
 
 
 class MultiLock:
@@ -296,13 +306,14 @@ class HandleCounts:
 class Session:
     """A local client."""
 
-    __slots__ = ("handles", "reads_marks", "spaces", "who")
+    __slots__ = ("handles", "left_orphans", "reads_marks", "spaces", "who")
 
     def __init__(self, number: int, who: Credentials) -> None:
         self.who = who
         self.spaces: dict[str, Space] = {DEFAULT.name: DEFAULT}  #: the lockspaces that it has open
         self.handles = Handles(number)
         self.reads_marks = False  #: it looks for broken locks in the idle page
+        self.left_orphans = False  #: orphans may have some of its handle numbers
 
 
 class Sessions(dict[int, Session]):
@@ -311,6 +322,7 @@ class Sessions(dict[int, Session]):
     def __init__(self) -> None:
         super().__init__()
         self.orphans = Orphans()
+        self.dropping: set[tuple[int, int]] = set()  #: orphans of connected clients whose release is on the way
         self.closing: dict[Handles, None] = {}  #: handles whose locks are still to be released
         self.counts = HandleCounts()  #: of all handles, also those of sessions that are being closed
 

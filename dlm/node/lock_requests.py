@@ -101,6 +101,8 @@ def _plain_lock(service: LockNode, session: int, rid: int, args: Args) -> Handle
     caching = service.idle.may_cache(session, key, False) if cache == "private" else cache or fences != 1
     if caching or key in service.idle.names:
         return None
+    if service.broken.count or caller.left_orphans:
+        _take_number(service, session, h)
     deadline = service.replica.now + timeout if timeout else 0
     made = Handle(session, h, key, Request(LOCK, rid, mode, VALBLK * valblk, None, False, deadline), xid, owner)
     made.uid, made.size = caller.who.uid, lock_size(entered, key)
@@ -121,6 +123,8 @@ def _any_lock(service: LockNode, session: int, rid: int, args: Args) -> None:
     request = Request(LOCK, rid, mode, flags, None, fails, arguments.deadline(args, service.replica.now))
     if h in _session(service, session).handles:
         raise BadArgument(f"handle {h} is in use", code="exists")
+    if service.broken.count or service.sessions[session].left_orphans:
+        _take_number(service, session, h)
     uid, size = service.sessions[session].who.uid, lock_size(space, key)
     _check_locking(service, session, 0 if flags & ORPHAN else 1, size)
     if key in service.idle.names:
@@ -129,6 +133,17 @@ def _any_lock(service: LockNode, session: int, rid: int, args: Args) -> None:
     if _adopts(service, session, rid, flags, key):
         stays = bool(flags & (PERSISTENT | ORPHAN))
         service.operations.lock(Handle(session, h, key, request, *owner, stays, cached, uid=uid, size=size))
+
+
+def _take_number(service: LockNode, session: int, h: int) -> None:
+    """A number without a handle gets a new lock. The end of a former lock with that number must not hit it.
+
+    So a break of that one is finished now. Raises ``BadArgument`` if an orphan has the number.
+    """
+    service.broken.released(session, h)
+    sessions = service.sessions
+    if sessions[session].left_orphans and (sessions.orphans.get(session, h) or (session, h) in sessions.dropping):
+        raise BadArgument(f"handle {h} is in use by an orphan", code="exists")
 
 
 def _caches(service: LockNode, session: int, h: int, key: bytes, request: Request, on_purpose: bool) -> bool:
@@ -167,6 +182,9 @@ def _lock_all(service: LockNode, session: int, rid: int, args: Args) -> None:
     in_use = _session(service, session).handles
     if any(h + index in in_use for index in range(len(asked))):
         raise BadArgument(f"a handle from {h} on is in use", code="exists")
+    if service.broken.count or service.sessions[session].left_orphans:
+        for index in range(len(asked)):
+            _take_number(service, session, h + index)
     keys = [space.prefix + name for name, _ in asked]
     uid, sizes = service.sessions[session].who.uid, [lock_size(space, key) for key in keys]
     _check_locking(service, session, len(asked), sum(sizes))
@@ -222,8 +240,15 @@ def _unlock(service: LockNode, session: int, rid: int, args: Args) -> None:
         raise BadArgument("no such lock", "E21", "unknown")
     if flags & CANCEL:
         _cancel(service, session, rid, args)
+    elif found.persistent and _stays(found, args):
+        service.operations.closings.leave_orphan(found, rid)
     else:
         service.operations.unlock(found, rid, flags & (VALBLK | IVVALBLK), value)
+
+
+def _stays(found: Handle, args: Args) -> bool:
+    """True if an unlock only withdraws an adoption. ``keep`` says that the client has not used the grant."""
+    return found.adopting or (args.get("keep") is True and found.request is None)
 
 
 def _unlock_all(service: LockNode, session: int, rid: int, args: Args) -> None:
@@ -234,6 +259,7 @@ def _unlock_all(service: LockNode, session: int, rid: int, args: Args) -> None:
     if len(rows) > multilocks.MAX_BATCH:
         raise BadArgument(f"at most {multilocks.MAX_BATCH} locks end together")
     asked: dict[int, tuple[Handle, int, bytes | None]] = {}
+    staying: set[int] = set()
     for row in rows:
         flags = arguments.flags(row)
         arguments.check_unlock(flags)
@@ -242,6 +268,10 @@ def _unlock_all(service: LockNode, session: int, rid: int, args: Args) -> None:
         found = _handle(service, session, row)
         if found is not None:
             asked[found.h] = found, flags & (VALBLK | IVVALBLK), _value(service, found, row)
+            if found.persistent and _stays(found, row):
+                staying.add(found.h)
+    for h in sorted(staying):
+        service.operations.closings.leave_orphan(asked.pop(h)[0], 0)
     service.operations.multilocks.unlock(session, rid, asked.values())
 
 

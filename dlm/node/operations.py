@@ -112,12 +112,22 @@ class Operations:
             self._host.reply(handle.session, rid, {"canceled": False})
         elif request.kind is LOCK and (not handle.sent or (outcome and outcome.what is What.GRANTED)):
             self._host.reply(handle.session, rid, {"canceled": True})
-            self.unlock(handle, 0, 0, None)
+            self._end_request(handle)
         elif outcome is not None or handle.cancel_rid:
             self._host.reply(handle.session, rid, {"canceled": False})
         else:
             handle.cancel_rid = rid
             self._withdraw(handle, 0)
+
+    def _end_request(self, handle: Handle, code: str = "", text: str = "") -> None:
+        """End a lock request; with a code refuse it at once. What it gets is released, or is an orphan again."""
+        adopting = handle.adopting
+        if code:
+            self._replies.refuse(handle, code, text)
+        if adopting:
+            self.closings.leave_orphan(handle, 0)
+        else:
+            self.unlock(handle, 0, 0, None)
 
     def _withdraw(self, handle: Handle, flags: int) -> None:
         """Cancel the operation in progress, here or in the order; with TIMEOUT because its time is over."""
@@ -137,7 +147,7 @@ class Operations:
         """The time of a request is over: cancel it, and let the order say whether the grant came first.
 
         A lock request can be refused without knowing that if its client cannot have heard of a grant: nothing of it
-        is sent, or no message can be ordered now, or its grant is deferred. Whatever it gets meanwhile is released.
+        is sent, or no message can be ordered now, or its grant is deferred.
         A conversion is answered when the order has decided which mode there is.
         """
         request, outcome = handle.request, handle.outcome
@@ -146,8 +156,7 @@ class Operations:
         request.timed_out = True
         granted = outcome is not None and outcome.what is What.GRANTED
         if request.kind is LOCK and (not handle.sent or self._replica.frozen or granted):
-            self._replies.refuse(handle, "timeout")
-            self.unlock(handle, 0, 0, None)
+            self._end_request(handle, "timeout")
         elif outcome is None and not handle.cancel_rid:
             self._withdraw(handle, TIMEOUT)
 
@@ -165,6 +174,8 @@ class Operations:
         """A persistent lock that a former session has left goes. False if it has gone already."""
         orphan = self._sessions.orphans.pop(session, h)
         if orphan is not None:
+            if session in self._sessions:
+                self._sessions.dropping.add((session, h))
             self._owned.operate(UNLOCK, orphan.key, session, h, 0, FORCEUNLOCK | IVVALBLK, None)
         return orphan is not None
 
@@ -183,16 +194,14 @@ class Operations:
             if request is None or request.kind is not LOCK or handle.ending:
                 continue
             if request.timed_out:
-                self._replies.refuse(handle, "timeout")  # its cancel cannot be ordered now
+                self._end_request(handle, "timeout")  # its cancel cannot be ordered now
             elif request.fails:
-                self._replies.refuse(handle, "no_quorum", "the primary view is gone")
-            else:
-                continue
-            self.unlock(handle, 0, 0, None)
+                self._end_request(handle, "no_quorum", "the primary view is gone")
         self._replies.tell_suspended(True)
 
     def begin_anew(self, reason: str) -> None:
         """This node's membership has ended: what was held is lost, what waits will be asked for again."""
+        self._sessions.dropping.clear()
         self.closings.lose_packed(b"", reason)  # the new lease generation has ended them all
         self._replica.backlog.start(self._end_busy(reason))
 

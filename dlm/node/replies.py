@@ -78,6 +78,8 @@ class Replies:
 
     def _outcome_of_orphan(self, session: int, h: int, what: What) -> None:
         """A persistent request that ends without a grant, after its session, leaves no orphan."""
+        if what is GONE:
+            self._sessions.dropping.discard((session, h))
         orphans = self._sessions.orphans
         orphan = orphans.get(session, h) if what in (GONE, What.REFUSED, What.CANCELED) else None
         if orphan and (what is GONE or h not in self._replica.table.own_locks(orphan.key).get(session, ())):

@@ -65,6 +65,7 @@ class LockHandle(AnyHandle):
     _released = False
     _invalidate = False  #: the release marks the value block as not valid
     _at_node = False  #: the node may have the lock or its request, and no unlock has been sent
+    _adopting = False  #: it is for an orphan, and the caller has not got it yet
     _conversion: _Conversion | None = None  #: the latest one
 
     def __init__(self, session: Session, name: bytes, mode: Mode, serial: int | None = None) -> None:
@@ -324,6 +325,8 @@ class LockHandle(AnyHandle):
         """End the handle and return the arguments of the unlock."""
         self._invalidate = self._invalidate or invalidate
         self._released = True
+        if self._adopting:
+            return {"h": self.serial, "keep": True}
         if self._invalidate:
             return {"h": self.serial, "ivvalblk": True}
         if self._value_dirty and self._mode in WRITERS:

@@ -63,6 +63,7 @@ class LockRequest(Generic[H]):
             if flags & Flag.EXPEDITE:
                 args.pop("noqueue", None)
             args |= flags.args()
+            held._adopting = Flag.ORPHAN in flags
         if held.tells:
             args["blocking"] = True
         if apart:
@@ -85,6 +86,8 @@ class LockRequest(Generic[H]):
             await held._wait_for_lease(self._deadline)
         if held.entry is not None:
             session.cache.granted(held)
+        if held._adopting:
+            held._adopting = False
         return held
 
     async def if_free(self, relied_on: bool = False) -> H | None:

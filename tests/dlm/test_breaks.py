@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -20,9 +21,9 @@ def hold(bus, name=b"R", mode=EX, **args):
     return h, done(bus, rid)["fence"]
 
 
-def ask(bus, h, fence, at=2, by=2, name=b"R"):
+def ask(bus, h, fence, at=2, by=2, name=b"R", **more):
     bus.rid += 1
-    args = {"name": name, "node": 1, "session": 1, "h": h, "fence": fence}
+    args = {"name": name, "node": 1, "session": 1, "h": h, "fence": fence, **more}
     bus.requests[bus.rid] = bus[at], by, "break", args
     bus[at].service.request(by, bus.rid, "break", args, bus.now)
     return bus.rid
@@ -182,3 +183,24 @@ def test_a_broken_holder_writes_no_value_by_a_conversion():
     bus.call(1, "confirm_break", h=h)
     got = done(bus, bus.lock(2, valblk=True)[0])
     assert (got["value"], got["value_valid"], conversion) == (b"", False, "unknown")
+
+
+@pytest.mark.parametrize("request_for", [Bus.lock, partial(Bus.lock, persistent=True), Bus.lock_all])
+@pytest.mark.parametrize("end", ["eviction", "space_release", "space_close", "purge"])
+def test_a_break_does_not_hit_the_next_lock_with_that_number(end, request_for):
+    bus = Bus()
+    done(bus, bus.call(1, "space_create", space="s", lock_delay_ms=4 * LEASE // MS))
+    h, fence = hold(bus, space="s")
+    assert done(bus, ask(bus, h, fence, at=1, by=1, space="s")) == BROKEN
+    bus.call(1, "confirm_break", h=h)
+    if end == "eviction":
+        for members in [1], [2, 3], [1, 2, 3]:
+            bus.view(members)
+    else:
+        bus.call(1, end, space="s", force=2, pid=CLIENT.pid)
+    bus.run()
+    bus.h = h - 1
+    rid, _ = request_for(bus, 1, b"new")
+    bus.advance(6 * LEASE, LEASE // 2)
+    assert bus.granted(rid)
+    assert done(bus, bus.lock(2, b"new", noqueue=True)[0]) == "again"

@@ -395,3 +395,18 @@ async def test_it_is_entered_once_and_by_a_task() -> None:
         loop.call_soon(held.cancel_on_lost().start)
         await turns()
         assert "no task to cancel" in str(failed[0]["exception"])
+
+
+@in_loop
+async def test_a_cancelled_adoption_keeps_the_orphan_and_a_release_does_not() -> None:
+    async with opened() as (channel, locks):
+        page, channel.page = channel.page, (channel.page[0], 0)  # the call has its grant, and waits for a lease
+        task = asyncio.ensure_future(locks.acquire("x", flags=dlm.Flag.ORPHAN))
+        await turns()
+        task.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+        channel.page = page
+        async with await locks.acquire("x", flags=dlm.Flag.ORPHAN):
+            pass
+        assert [args.get("keep") for verb, args in channel.sent if verb == "unlock"] == [True, None]
