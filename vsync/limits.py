@@ -12,7 +12,7 @@ from vsync.errors import RequestFailed
 
 __all__ = [
     "CONNECTIONS", "FREE_REQUESTS", "GREETING_S", "GROUPS", "KEPT_CONNECTIONS", "LOCKS", "LOCK_MEMORY", "MEMORY",
-    "MESSAGES", "MESSAGE_BYTES", "REQUESTS", "SLOW_S", "WATCHES", "Limit", "Shares",
+    "MESSAGES", "MESSAGE_BYTES", "POSTPONED", "REQUESTS", "SLOW_S", "WATCHES", "Limit", "Shares",
 ]  # fmt: skip
 
 
@@ -35,6 +35,7 @@ MEMORY = Limit("bytes in the buffers of slow connections", 256 << 20, 1 << 30)
 
 MESSAGES = 256  #: of one user, operators too, that wait for the token; beyond that its sending sessions wait ..
 MESSAGE_BYTES = 4 << 20  #: .. and beyond so many bytes in them
+POSTPONED = 256  #: requests of one user, operators too, behind a long event; beyond that its sessions wait
 KEPT_CONNECTIONS = 1000  #: beyond ``CONNECTIONS.node``, for operators
 FREE_REQUESTS = 16  #: waiting requests that each session may have beside its user's share
 GREETING_S = 5  #: a connection that has not sent its greeting by then is closed

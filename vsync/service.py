@@ -9,7 +9,7 @@ The first byte of every ordered payload is the *tag* of the service that it belo
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence, Sized
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
@@ -146,6 +146,8 @@ class Service:
     own_leases: Container[int] = ()
     #: Verbs that give something back. They are taken even from a user who has too many waiting requests.
     releasing: frozenset[str] = frozenset()
+    #: Inputs that it has taken and will handle soon. While there are any, each user may add only a few requests.
+    postponed_inputs: Sized = ()
 
     def advice(self) -> list[str]:
         """Return what an operator should know about the configuration, for ``vsyncd --check-config``."""

@@ -41,7 +41,7 @@ from dlm.replication.surviving_state import NOTHING, StateSummary, summary_if_in
 from dlm.table import budget
 from dlm.table.messages import ANSWER_START, ANSWER_TO, TAG, Kind, Message, answers, decode
 from vsync.errors import MessageTooLarge, RequestFailed
-from vsync.service import Credentials, Service
+from vsync.service import Credentials, Host, Service
 from vsync.types import ClusterConfig, Member, View
 
 __all__ = ["DlmService"]
@@ -71,6 +71,11 @@ class DlmService(LockNode, Service):
         self.own_leases = self.lease_ends
         self._held: HeldBack = []  #: came while a view was being installed
         self._goodbye_due = False  #: the handles have ended, the goodbye is still to be sent
+
+    def attach(self, host: Host, now: int) -> None:
+        """Called once, before anything else."""
+        super().attach(host, now)
+        self.postponed_inputs = self.replica.backlog.inputs
 
     def advice(self) -> list[str]:
         """Name the nodes that this one could not fence, if a lockspace wants that."""

@@ -28,7 +28,7 @@ class Backlog:
         self.busy = False  #: something waits here
         self.portion = PORTION
         self.event: deque[Iterator[int] | Call] = deque()  #: until it is empty, the table may be half changed
-        self._inputs: deque[Call] = deque()
+        self.inputs: deque[Call] = deque()
         self._at_once = False
 
     def start(self, job: Iterator[int]) -> None:
@@ -60,13 +60,13 @@ class Backlog:
 
     def add_input(self, call: Call) -> None:
         """Handle an input after all that waits. It pays for two inputs, so the backlog also ends under load."""
-        self._inputs.append(call)
+        self.inputs.append(call)
         if not self.event:
             self.run(2 * INPUT_COST)
 
     def run(self, left: int = UNLIMITED) -> None:
         """Continue until ``left`` is spent; by default to the end."""
-        while left > 0 and (queue := self.event or self._inputs):
+        while left > 0 and (queue := self.event or self.inputs):
             first = queue[0]
             if isinstance(first, Iterator):
                 left, done = self._continue(first, left)
@@ -76,7 +76,7 @@ class Backlog:
                 queue.popleft()
                 first()
                 left -= INPUT_COST
-        self.busy = bool(self.event or self._inputs)
+        self.busy = bool(self.event or self.inputs)
 
     def _continue(self, job: Iterator[int], left: int) -> tuple[int, bool]:
         with self.at_once():

@@ -36,6 +36,7 @@ def test_the_table_has_every_limit():
         "group watches": (0, *shares.pop("WATCHES"), 0),
         "messages that wait for the token": (0, limits.MESSAGES, 0, 0),
         "bytes in these messages": (0, limits.MESSAGE_BYTES, 0, 0),
+        "lock requests of any kind behind a long event, such as a view change": (0, limits.POSTPONED, 0, 0),
         "unread bytes before requests wait": (PAUSE_UNSENT, 0, 0, 0),
         "unread bytes": (MAX_UNSENT, 0, 0, 0),
         "memory for slow connections": (0, *shares.pop("MEMORY"), 0),

@@ -29,3 +29,28 @@ def test_a_session_beyond_its_users_share_is_held_until_the_messages_have_left(s
         assert one.release_sessions() == []
         cores.run(1_000_000)
         assert one.release_sessions() == [7]
+
+
+@pytest.mark.parametrize(("rid", "verb"), [(0, "lock"), (0, "unlock"), (9, "unlock"), (9, "space_close")])
+@pytest.mark.parametrize("uid", [0, 1000])
+def test_requests_behind_a_long_event_have_a_share(uid, rid, verb):
+    cores = Cores(2)
+    one = cores[1]
+    backlog = one.by_name["dlm"].replica.backlog
+    one.open_session(7, Credentials(1, uid, 1), cores.now)
+    one.open_session(8, Credentials(1, 2000, 1), cores.now)
+
+    def ask(session):
+        one.request(session, rid, "dlm", verb, {"h": 1, "name": b"R", "mode": 0}, cores.now)
+
+    for count in (limits.POSTPONED - 1, limits.POSTPONED, limits.POSTPONED):  # each time the share is whole again
+        backlog.start(iter([backlog.portion] * 5))
+        for _ in range(count):
+            assert not one.under_way.held
+            ask(7)
+        ask(8)
+        held = [7] if count == limits.POSTPONED else []
+        one.fire(cores.now)
+        assert (one.release_sessions(), list(one.under_way.held)) == ([], held)
+        cores.run(100_000)
+        assert one.release_sessions() == held

@@ -214,6 +214,8 @@ class Core:
         except RequestFailed as error:
             self.refuse(session, rid, error.code, error.message, **error.more)
         self._asking = None
+        if target.postponed_inputs and session in self.sessions:
+            self.under_way.postpone(session, self.sessions[session].uid, self._submitted)
         self._drain(now)
 
     def release_sessions(self) -> list[int]:
@@ -372,6 +374,8 @@ class Core:
             if visited:
                 for service in self._on_token:
                     service.token(now)
+        if self.under_way.postponed and not any(service.postponed_inputs for service in self.services):
+            self.under_way.caught_up()
         if self._leave_by is not None and (now >= self._leave_by or all(s.may_leave() for s in self.services)):
             self._leave_by = None
             engine.leave(now)

@@ -3,6 +3,8 @@
 A session that submits a message beyond its user's share is *held*: the node takes no more of its requests until the
 messages ahead of that one have left. So an overload waits in the sockets of those who cause it, and the queue stays
 short for all others. A *place* is the number of messages that the node has submitted before.
+
+Requests that a service has postponed have a share, too. A session beyond it is held until no input is postponed.
 """
 
 from __future__ import annotations
@@ -22,6 +24,8 @@ class UnderWay:
         self.held: dict[int, int] = {}  #: sessions, each with the place that it waits for, lowest first
         self._messages: deque[tuple[int, int, int]] = deque()  #: place, user, bytes
         self._used: dict[int, tuple[int, int]] = {}  #: by user: messages, bytes
+        self.postponed: dict[int, int] = {}  #: by user: requests since the services last had none postponed
+        self._behind: set[int] = set()  #: sessions that are held for these
 
     def add(self, session: int, uid: int, size: int, place: int, sent: int) -> None:
         """Count a message of ``size`` bytes. ``sent`` messages have left the queue so far."""
@@ -37,9 +41,22 @@ class UnderWay:
         if count + 1 >= limits.MESSAGES or total + size >= limits.MESSAGE_BYTES:
             self.held.setdefault(session, place)
 
+    def postpone(self, session: int, uid: int, place: int) -> None:
+        """Count a request that its service will handle later."""
+        self.postponed[uid] = self.postponed.get(uid, 0) + 1
+        if self.postponed[uid] >= limits.POSTPONED:
+            self.held.setdefault(session, place)
+            self._behind.add(session)
+
+    def caught_up(self) -> None:
+        """No request is postponed any more."""
+        self.postponed.clear()
+        self._behind.clear()
+
     def release(self, sent: int) -> list[int]:
         """Return the sessions that may go on now that ``sent`` messages have left."""
-        free = list(takewhile(lambda session: self.held[session] <= sent, self.held))
+        due = takewhile(lambda session: self.held[session] <= sent, self.held)
+        free = [session for session in due if session not in self._behind]
         for session in free:
             del self.held[session]
         return free
