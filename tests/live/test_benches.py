@@ -181,6 +181,23 @@ def test_the_load_table_of_locks(capsys: pytest.CaptureFixture[str], monkeypatch
 
 @pytest.mark.long
 @pytest.mark.alone
+def test_the_load_table_of_waiters(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    """The bench itself checks that all requests wait, and how each one ends."""
+    monkeypatch.setattr("dlm.bench.load.waiters.WAITERS", (50,))
+    assert dlm_main(["bench", "--only", "load-waiters"]) == 0
+    head, *lines = capsys.readouterr().out.splitlines()
+    assert head.endswith("PAUSE, MS RING, MS EXTRA VIEWS")
+    assert len(head) <= 80
+    found = [line.split()[-5:] for line in lines if line.startswith("waiters: ")]
+    assert len(found) == 3
+    for size, seconds, *counts in found:
+        assert size == "50"
+        assert float(seconds) >= 0
+        assert all(map(str.isdigit, counts))
+
+
+@pytest.mark.long
+@pytest.mark.alone
 def test_the_load_table_of_commands(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     """The bench itself checks what each command prints."""
     monkeypatch.setattr("dlm.bench.load.operators.CALM_S", 0.1)

@@ -10,6 +10,7 @@ from dlm.bench.load.clients import many_clients, overload
 from dlm.bench.load.groups import many_groups, many_members
 from dlm.bench.load.locks import many_locks, many_permits
 from dlm.bench.load.operators import operators
+from dlm.bench.load.waiters import many_waiters
 from dlm.bench.load.watching import LoadRow
 from dlm.bench.measuring import Bench
 from vsync.bench.report.options import Options, Tell
@@ -20,7 +21,7 @@ from vsync.transport.config import TRANSPORTS, TransportConfig
 __all__ = ["LOAD", "PARTS", "load"]
 
 LOAD = "load"  #: all parts
-#: Each part yields its rows: of all sizes with ``bench.options.full``, else of the smallest.
+#: Each part yields its rows: of all sizes with ``bench.options.full``, else of the small ones.
 PARTS: dict[str, Callable[[Bench], Iterator[LoadRow]]] = {
     "load-permits": many_permits,
     "load-locks": many_locks,
@@ -29,8 +30,10 @@ PARTS: dict[str, Callable[[Bench], Iterator[LoadRow]]] = {
     "load-groups": many_groups,
     "load-members": many_members,
     "load-commands": operators,
+    "load-waiters": many_waiters,
 }
 _LINE = "{:<39} {:>7} {:>7} {:>9} {:>7} {:>5}"
+_RING_LINE = "{:<33} {:>6} {:>7} {:>9} {:>8} {:>11}"
 
 
 def load(options: Options, as_json: bool, tell: Tell) -> int:
@@ -46,16 +49,25 @@ def load(options: Options, as_json: bool, tell: Tell) -> int:
         found = [{"what": what, **asdict(row)} for what, row in rows]
         print(json.dumps({"v": 1, "bench": LOAD, "transport": transport, **where, "rows": found}, indent=2))
         return 0
-    _print("WORK", "SIZE", "TIME, S", "PAUSE, MS", "NET, MS", "VIEWS")
+    last_head = ""
     for _, row in rows:
-        _print(
-            row.case, row.size, f"{row.seconds:.2f}", f"{row.pause_ms:.0f}", f"{row.net_ms:.0f}", row.view_changes
-        )
+        head, line = _lines(row)
+        if head != last_head:
+            print(last_head := head)
+        print(line, flush=True)
         if row.note:
             print(f"  {row.note}", flush=True)
     print(f"{transport}, default timers, {where['cpus']} CPUs, Python {where['python']}")
     return 0
 
 
-def _print(*cells: object) -> None:
-    print(_LINE.format(*cells).rstrip(), flush=True)
+def _lines(row: LoadRow) -> tuple[str, str]:
+    """Return the head of the row's columns, and the row."""
+    cells = {"WORK": row.case, "SIZE": row.size, "TIME, S": f"{row.seconds:.2f}", "PAUSE, MS": round(row.pause_ms)}
+    if row.ring_ms is None:
+        layout = _LINE
+        cells |= {"NET, MS": round(row.net_ms), "VIEWS": row.view_changes}
+    else:
+        layout = _RING_LINE
+        cells |= {"RING, MS": round(row.ring_ms), "EXTRA VIEWS": row.extra_views}
+    return layout.format(*cells), layout.format(*cells.values())

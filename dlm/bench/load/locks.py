@@ -16,7 +16,7 @@ from dlm.bench.measuring import Bench
 from dlm.modes import EX
 from vsync.errors import VsyncError
 
-__all__ = ["many_locks", "many_permits"]
+__all__ = ["SPACE", "many_locks", "many_permits", "wait_status"]
 
 LOCKS = (10_000, 100_000, 1_000_000)
 PERMITS = (100, 1000)
@@ -57,7 +57,7 @@ def _session(scene: Watched, client: dlm.Client, count: int) -> Iterator[LoadRow
         with scene.measure("locks: a node leaves, and joins", count, ring=False) as row:
             cluster.leave("c")
             cluster.restart("c")
-            _wait(scene, "c", lambda status: status["state"] == "running")
+            wait_status(scene, "c", lambda status: status["state"] == "running")
         yield row
         with scene.measure("locks: the session ends", count) as row:
             holders.close()
@@ -80,16 +80,18 @@ def _release(scene: Watched, client: dlm.Client, count: int) -> Iterator[LoadRow
         holder.lock([str(number) for number in range(count)], EX)
         with scene.measure("locks: release the lockspace by force", count) as row:
             client.release_space(SPACE, force=2)
-            _wait(scene, "a", lambda status: not status["cleaning"])
+            wait_status(scene, "a", lambda status: not status["cleaning"])
     yield row
 
 
 def _wait_closed(scene: Watched) -> None:
     """Wait until the holder's session has ended and its locks are released. The bystander keeps a few."""
-    _wait(scene, "a", lambda status: status["handles"] < 100 and not status["cleaning"])
+    wait_status(scene, "a", lambda status: status["handles"] < 100 and not status["cleaning"])
 
 
-def _wait(scene: Watched, node: str, condition: Callable[[dict[str, Any]], bool]) -> None:
+def wait_status(scene: Watched, node: str, condition: Callable[[dict[str, Any]], bool]) -> None:
+    """Wait for a condition on the status of a node's lock service. Raises ``VsyncError``."""
+
     def holds() -> bool:
         status = scene.cluster.status(node)
         return status is not None and condition(status["services"]["dlm"])
