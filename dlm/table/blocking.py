@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from dlm.modes import COMPATIBLE, CW, EX, NOQUEUEBAST, PR, is_middle
 from dlm.table.lock import Effect, Lock, LockEffects, State, What
+from dlm.table.lock_counts import CONFLICTS
 
 if TYPE_CHECKING:
     from dlm.table.resource import Resource
@@ -27,7 +28,8 @@ def queued(resource: Resource, lock: Lock, out: LockEffects, converters: bool = 
     """
     asked = lock.asked
     states = _WITH_CONVERTERS if converters else _HOLDERS
-    holders = [other for other in resource.listeners.values() if other.state in states and other is not lock]
+    listeners = resource.listeners.values()
+    holders = [one for one in listeners if one.notified_mode < EX and one.state in states and one is not lock]
     for other in sorted(holders, key=lambda one: (one.state, one.key)):
         if not COMPATIBLE[other.mode][asked] and other.notified_mode < (
             EX if is_middle(other.mode, asked) else asked
@@ -47,10 +49,11 @@ def remaining(resource: Resource, out: LockEffects) -> None:
         return
     asked = {lock.asked for queue in (resource.converting, resource.waiting) for lock in queue}
     high = max(asked)
-    for key in sorted(resource.listeners):
-        lock = resource.listeners[key]
-        if lock.state is not State.GRANTED:
-            continue
+    if CW not in asked and not resource.held & CONFLICTS[high]:
+        return
+    listeners = resource.listeners
+    for key in sorted([key for key, one in listeners.items() if one.notified_mode < EX and one.state in _HOLDERS]):
+        lock = listeners[key]
         if lock.mode == PR and CW in asked:
             if lock.notified_mode < EX:
                 _tell(lock, CW if high == PR else high, high, out)

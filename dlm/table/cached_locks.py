@@ -42,8 +42,13 @@ def first_to_refuse(resource: Resource) -> Lock | None:
 
     ``dlm.table.multilock`` does the same for multi-locks.
     """
-    for lock in (*resource.converting, *resource.waiting):
-        if lock.flags & NOQUEUE and not lock.multilock and not blocked_only_by_cached(resource, lock):
+    cached = [UNITS[other.mode] for other in resource.locks.values() if other.cached]
+    held, all_fit = resource.held - sum(cached), bool(cached)
+    for lock in (*resource.converting, *resource.waiting):  # ``blocked_only_by_cached`` for all in one pass
+        all_fit = all_fit and not lock.multilock and _fits(held, lock)
+        held += UNITS[lock.asked] - UNITS[lock.mode]
+        tries = lock.flags & NOQUEUE and not lock.multilock
+        if tries and not (blocked_only_by_cached(resource, lock) if lock.cached else all_fit):
             return lock
     return None
 

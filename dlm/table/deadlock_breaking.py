@@ -73,9 +73,10 @@ def _break(table: TableState, cycle: list[Lock], latest: Lock | None, out: LockE
     for lock in cycle:
         steps.append(Step.of(queued[lock.waiter][lock].name, lock))
         yield 4
-    victim, before = cycle[0], len(out)
-    refuse_request(table, queued[victim.waiter][victim], victim, tuple(steps), out)
-    yield ITEM_COST * (len(out) - before)
+    victim = cycle[0]
+    resource = queued[victim.waiter][victim]
+    yield ITEM_COST * resource.queued
+    refuse_request(table, resource, victim, tuple(steps), out)
 
 
 def _starting_with(cycle: list[Lock], lock: Lock) -> list[Lock]:

@@ -16,17 +16,29 @@ each node then does its part.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from dlm.modes import NOQUEUE
 from dlm.table import blocking, cached_locks
+from dlm.table.budget import ITEM_COST
 from dlm.table.directory import Placement
 from dlm.table.lock import Effect, Key, Lock, LockEffects, State, Step, What
 from dlm.table.messages import Kind, Op
 from dlm.table.resource import Resource
 from dlm.table.state import TableState
 
-__all__ = ["Part", "enter", "grant", "grantable", "keys_of", "parts", "refuse", "refuse_request", "settle"]
+__all__ = [
+    "Part",
+    "enter",
+    "grant",
+    "grantable",
+    "keys_of",
+    "parts",
+    "refuse",
+    "refuse_request",
+    "settle",
+    "settling",
+]
 
 Part = tuple[Resource, Lock]  #: one member: the locks of its name, and its own lock
 
@@ -82,6 +94,11 @@ def settle(table: TableState, key: bytes, out: LockEffects) -> None:
     """A name has changed: grant the multi-locks that have become possible, and what follows from that. Refuse
     NOQUEUE ones that wait for more than cached locks.
     """
+    sum(settling(table, key, out))
+
+
+def settling(table: TableState, key: bytes, out: LockEffects) -> Iterator[int]:
+    """The same as a job. One grant may lead to the next through any number of names."""
     todo = [key]
     for each in todo:  # the loop adds to it
         while (ready := grantable(table, each)) is not None:
@@ -89,8 +106,11 @@ def settle(table: TableState, key: bytes, out: LockEffects) -> None:
             for resource, _ in ready:
                 resource.scan(out)
                 todo.append(resource.name)
+                yield 2 * ITEM_COST + (len(resource.locks) // 4 if resource.listeners else 0)
         while (hopeless := _hopeless(table, each)) is not None:
             refuse(table, each, hopeless, "again", out)
+            yield 2 * ITEM_COST
+        yield 2
 
 
 def grantable(table: TableState, key: bytes) -> list[Part] | None:

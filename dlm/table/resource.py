@@ -37,7 +37,7 @@ from dlm.modes import (
     fences_of,
     is_down,
 )  # fmt: skip
-from dlm.table import blocking, cached_locks
+from dlm.table import blocking, cached_locks, noorder
 from dlm.table.history import NO_HISTORY, History
 from dlm.table.lock import GONE, GRANTED, Effect, Key, Lock, LockEffects, State, Step, What, effect_of
 from dlm.table.lock_counts import CONFLICTS, UNITS, highest
@@ -203,6 +203,8 @@ class Resource:
     def remove_nodes(self, nodes: Container[int], out: LockEffects) -> None:
         """Drop the locks of former members. A lost PW or EX lock leaves the value block not valid."""
         lost = sorted(key for key in self.locks if key[0] in nodes)
+        if self.waiting or self.converting:
+            self.converting, self.waiting = _lost_first(self.converting, nodes), _lost_first(self.waiting, nodes)
         for lock in [self.locks[key] for key in lost]:
             self._write_at_end(lock, IVVALBLK, None)
             self.context.history.ended(self, lock, "lost", "node left")
@@ -212,6 +214,8 @@ class Resource:
 
     def scan(self, out: LockEffects) -> None:
         """Grant what has become possible, in queue order, then notify the holders that still block."""
+        if self.queued_noorder:
+            noorder.grant_all(self, out)
         while True:
             if (found := self._next()) is not None:
                 self.dequeue(found[0])
@@ -426,3 +430,8 @@ class Resource:
                 if state is not _HOLDING:
                     resource._insert(lock, resource.queued)
         return resource
+
+
+def _lost_first(queue: Sequence[Lock], nodes: Container[int]) -> Sequence[Lock]:
+    """Return a queue with the locks of these nodes at its head, by key: to remove them then needs no search."""
+    return sorted(queue, key=lambda lock: (0, lock.key) if lock.key[0] in nodes else (1,)) or ()

@@ -205,18 +205,19 @@ class Table(TableState):
 
     # -- changes of names -----------------------------------------------------------------------------------
 
-    def end_handover(self, key: bytes, entry: DirectoryEntry, resource: Resource, out: Effects) -> None:
-        """Make the name shared with these locks, then apply the operations that waited for it, in order. Operations
-        of nodes that are no longer members are dropped.
+    def end_handover(self, key: bytes, entry: DirectoryEntry, resource: Resource, out: Effects) -> Iterator[int]:
+        """A job: make the name shared with these locks, then apply the operations that waited for it, in order.
+        Operations of nodes that are no longer members are dropped.
         """
         waiting, entry.postponed = entry.postponed, ()
         self.make_shared(key, entry, resource)
         resource.scan(out)
-        multilock.settle(self, key, out)
+        yield from multilock.settling(self, key, out)
         for op in waiting:
             member = self.members.get(op.node)
             if member is not None and member.ring == op.ring and not member.said_goodbye:
                 self._run(resource, op, out)
+                yield ITEM_COST + len(resource.locks) // 8
         self.changed_names[key] = None
 
     def finish_event(self, out: Effects) -> None:
@@ -262,7 +263,7 @@ class Table(TableState):
         key, epoch, contents = body
         entry = self.find(key)
         if entry and entry.placement is HANDOVER and entry.owner == sender.node and entry.epoch == epoch:
-            self.end_handover(key, entry, Resource.decode(contents, self.context, self.now, key), out)
+            sum(self.end_handover(key, entry, Resource.decode(contents, self.context, self.now, key), out))
 
     def _on_yield(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
         key, epoch = body
@@ -327,15 +328,15 @@ class Table(TableState):
         while affected:
             _, key = heappop(affected)
             entry = self.names[key]
-            yield ITEM_COST * (1 + len(entry.postponed if entry.resource is None else entry.resource.locks))
+            yield ITEM_COST * (1 if entry.resource is None else 1 + len(entry.resource.locks))
             if change.lost:
                 self.failures.note_affected(key, entry, change.lost)
             if entry.placement is HANDOVER:
-                self.end_handover(key, entry, Resource(self.context, key, valid=False), out)
+                yield from self.end_handover(key, entry, Resource(self.context, key, valid=False), out)
                 continue
             assert entry.resource is not None
             entry.resource.remove_nodes(change.dead, out)
-            multilock.settle(self, key, out)
+            yield from multilock.settling(self, key, out)
             if entry.resource.locks:
                 self.changed_names[key] = None
             else:

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from dlm.modes import EX, PR
+from dlm.modes import CACHE, EX, NL, NOORDER, NOQUEUE, NOTIFY, PR
 from dlm.replication.catch_up import ReplayLog
 from dlm.replication.state_transfer import Joiner
 from dlm.table.budget import ITEM_COST, UNLIMITED, run_for
@@ -20,6 +20,7 @@ from dlm.table.lockspaces import CREATE
 from dlm.table.messages import Kind, Message
 from dlm.table.resource import Resource
 from tests.dlm.ordered import Order
+from tests.dlm.test_graph import Names
 from tests.dlm.test_many_locks import Crowded
 from tests.dlm.test_many_waiters import Queued
 
@@ -207,3 +208,62 @@ def test_a_node_leaves_in_the_middle_of_a_view(members: list[int]) -> None:
     assert set(map(bus.result, bus.waiting)) == {"lost"}
     assert service.lease(1)[1] == 0
     assert service.may_leave()
+
+
+# -- many locks on one name ------------------------------------------------------------------------------------
+
+#: (node, mode, flags, many of them?)
+ONE_NAME = {
+    "readers": [(2, EX, 0, False), (1, PR, NOTIFY, True)],
+    "writers": [(2, PR, 0, True), (1, EX, NOTIFY, True), (2, EX, 0, True)],
+    "overtakers": [(2, EX, 0, False), (1, PR, 0, False), (1, EX, NOORDER, True), (1, PR, NOORDER, True)],
+    "tries": [(2, NL, 0, False), (3, EX, CACHE, False), (1, PR, NOQUEUE, True)],
+}
+
+
+@pytest.mark.parametrize("case", ONE_NAME)
+def test_the_work_on_one_name_is_linear(case: str) -> None:
+    def work(count: int) -> int:
+        twins = Twins()
+        key = twins.shared("a")
+        twins.lock(3, key, NL)
+        for node, mode, flags, many in ONE_NAME[case]:
+            twins.lock(node, key, mode, flags, count=count if many else 1)
+        return sum(twins.long(2, Kind.GOODBYE))
+
+    assert work(200) < 4.5 * work(50)
+
+
+def handover(twins: Twins, count: int) -> None:
+    twins.lock(2, b"s\0a")
+    for mode in PR, EX:
+        twins.lock(1, b"s\0a", mode, NOTIFY if mode == EX else 0, count=count // 2)
+
+
+def multilocks(twins: Twins, count: int) -> None:
+    twins.lock(2, twins.shared("a"))
+    for h in range(2, 2 * count, 2):
+        asked = tuple((twins.shared(name), PR, NOTIFY) for name in ("a", f"b{h}"))
+        twins.send(1, Kind.LOCK_ALL, 1, h, asked, 7, "p", 0, h)
+
+
+@pytest.mark.parametrize("fill", [handover, multilocks])
+def test_costly_work_on_one_name_takes_many_turns(fill: Callable[[Twins, int], None]) -> None:
+    twins = Twins()
+    fill(twins, 300)
+    turns = twins.long(2, Kind.GOODBYE)
+    assert max(turns) < sum(turns) / 10
+
+
+def test_one_pass_grants_in_the_order_of_the_definition(monkeypatch: pytest.MonkeyPatch) -> None:
+    def states() -> Iterator[tuple[Any, ...]]:
+        rng = random.Random(1)
+        for _ in range(100):
+            names = Names(1)
+            for _ in range(50):
+                names.random_step(rng, 6, 0.4)
+                yield names.resources[0].encode()
+
+    fast = list(states())
+    monkeypatch.setattr("dlm.table.noorder.grant_all", lambda *_: None)
+    assert list(states()) == fast
