@@ -78,6 +78,7 @@ class LockspaceAccess:
         self._replies = replies
         self._operations = operations
         self._pending: dict[int, Pending] = {}
+        self._given_up: dict[str, set[int]] = {}  #: by lockspace: sessions that were told ahead of the table
         self._deferred: list[LockspaceReply] = []  #: replies that wait for the view that is being installed
         self._ticket = 0
 
@@ -259,9 +260,25 @@ class LockspaceAccess:
             busy = self._has_handles(prefix, lambda handle: bool(replica.table.own_locks(handle.key)))
             replica.send(Kind.SPACE_ANSWER, (asked.space, asked.position, busy))
 
+    def give_up(self, name: str) -> None:
+        """A forced release waits in the backlog. Holders hear of it now, as other nodes may grant their names."""
+        for number, session in self._sessions.items():
+            if name in session.spaces and session.handles:
+                self._given_up.setdefault(name, set()).add(number)
+                self._replica.host.push(number, "dlm", "space_lost", {"space": name, "reason": "released"})
+
+    def end_given_up(self) -> None:
+        """Release the locks that were given up in vain, because the table has refused the forced release."""
+        while self._given_up:
+            name, numbers = self._given_up.popitem()
+            for number in sorted(numbers & self._sessions.keys()):
+                self._idle.of_session(number)
+                self._operations.closings.close_space(number, Space(name), 0)
+
     def _ended(self, name: str) -> None:
         """The lockspace is no more: its locks are lost, and waiting requests are refused."""
         space = Space(name)
+        self._given_up.pop(name, None)
         self._idle.gone(space.prefix)
         backlog, sessions = self._replica.backlog, self._sessions
         lost = {"space": name, "reason": "released"}

@@ -29,7 +29,9 @@ from dlm.node.questions import Questions
 from dlm.node.recording import Recorders
 from dlm.node.replies import Replies
 from dlm.node.waiters import Waiters
+from dlm.replication.backlog import Delivered, Installed
 from dlm.replication.catch_up import MissedMessages
+from dlm.replication.forecast import Forecast
 from dlm.replication.lease import Lease
 from dlm.replication.replica import Replica, State
 from dlm.replication.state_transfer import Donor
@@ -61,7 +63,7 @@ from dlm.table.table import Table
 from vsync.service import Host
 from vsync.types import NO_RING, ClusterConfig, Member, View
 
-__all__ = ["HeldBack", "LockNode"]
+__all__ = ["LockNode"]
 
 TRANSFERS = 3  #: that may come damaged in a row; then the next view must bring a better one
 _REQUESTS = frozenset({Kind.LOCK, Kind.LOCK_ALL})
@@ -69,8 +71,6 @@ _LONG = frozenset({Kind.GOODBYE, Kind.SPACE_RELEASE, Kind.SPACE_ANSWER})  #: the
 _EFFECTS_AT_ONCE = 64
 _BREAKS = frozenset({Kind.BREAK, Kind.BROKEN})
 _BESIDE_TABLE = _BREAKS | {Kind.CHUNK, Kind.CATCH_UP, Kind.CHECK, Kind.VOTE, Kind.QUESTION, Kind.ANSWER}
-
-HeldBack = list[tuple[bool, Member, Message]]  #: (after the transitional view?, origin, message)
 
 
 class LockNode:
@@ -84,6 +84,8 @@ class LockNode:
         self.lease_ends: dict[int, int] = {}  #: by session: its lease is not extended beyond this time
         self._noticed: dict[str, str] = {}  #: what the log has been told to correct
         self.last_view: View | None = None  #: the last regular view
+        self.overtaken = 0  #: views and forced releases that have come, and that the table has not reached
+        self.after_view: Forecast | None = None  #: while the table is in the middle of a view
         self._damaged = 0  #: transfers in a row
         self._left = budget.TURN_BUDGET  #: of what may be done in this turn
         self._retried = 0  #: when deferred replies were last looked at ..
@@ -199,7 +201,10 @@ class LockNode:
     def _many_outcomes(self, effects: Effects) -> Iterator[int]:
         """A job: ``outcomes``. It empties the list, as even to free that takes long."""
         effects.reverse()
-        while some := [effects.pop() for _ in range(min(len(effects), _EFFECTS_AT_ONCE))]:
+        while effects:
+            some = [effects.pop()]
+            while effects and len(some) < _EFFECTS_AT_ONCE and not isinstance(some[-1], LockspaceEnded):
+                some.append(effects.pop())  # the end of a lockspace starts a job, which later effects must follow
             self.outcomes(some)
             yield len(some) * budget.ITEM_COST
 
@@ -238,30 +243,18 @@ class LockNode:
 
     # -- a primary view --------------------------------------------------------------------------------------
 
-    def enter_primary(self, old: View | None, view: View, held: HeldBack, now: int) -> None:
+    def enter_primary(self, installed: Installed) -> None:
         """The state of some members goes on: this node's, or one that it has to catch up with, or get."""
-        replica, me = self.replica, self.replica.me
-        decision, said = decide_view(view), summaries_of(view)
-        mine = replica.primary.id if replica.primary is not None else NO_RING
-        straight = old is not None and replica.table.ring == old.id
-        applied = replica.table.applied if straight else 0
-        departed = replica.departed()
+        replica, me, view = self.replica, self.replica.me, installed.view
+        decision = decide_view(view)
         if me in decision.full:
-            counts = [each for each in held if straight and each[2].serial]  # the others were for the old view
-            prefix = [(origin, message) for after, origin, message in counts if not after]
-            rest = [(origin, message) for after, origin, message in counts if after]
-            departed = self._carry(view, decision, prefix, rest)
+            self._carry(view, decision, *installed.recovered(replica.table.ring))
         elif me in decision.lagging:
             self._freeze(State.CATCHING_UP)
             replica.fall_behind(view)
         else:
             self._begin_anew(view, decision.full)
-            applied = 0  # this membership owned nothing before this view
-        lease = replica.lease
-        if old is not None and old.primary:
-            lease.left_primary(old, view, departed, applied, now)
-        lease.entered_primary(mine, said, now)
-        lease.installed(self.host, view, replica.catch_up_receiver is None and not self.leaving_now, now)
+        self.resume_lease()
         replica.backlog.then(partial(self._entered, view, decision))
 
     def _entered(self, view: View, decision: ViewDecision) -> None:
@@ -275,20 +268,19 @@ class LockNode:
             replica.donor = Donor(view.id, replica.table, replica.now)
         if replica.complete and replica.state is State.JOINING:
             self._run()
-        self._replies_are_due()
+        self.replies_are_due()
         replica.feed()
         going_on, behind = sorted(decision.continuing), sorted(decision.lagging)
         self.host.event("dlm.view", ring=str(view.id), going_on=going_on, behind=behind, state=replica.state.value)
 
     def _carry(
         self, view: View, decision: ViewDecision, prefix: Sequence[HeldMessage], rest: Sequence[HeldMessage]
-    ) -> frozenset[Member]:
-        """Take the table into the view, and do what it has decided there. Returns who had said goodbye before."""
+    ) -> None:
+        """Take the table into the view, and do what it has decided there."""
         replica = self.replica
         self.recorders.view(view, decision.continuing, prefix, rest)
         done = replica.continue_in(view, decision, prefix, rest)
         replica.backlog.start(self._resume(done))
-        return done.clean
 
     def _resume(self, done: Recovered) -> Iterator[int]:
         self.tidy()
@@ -344,17 +336,24 @@ class LockNode:
         assert catcher is not None
         assert view is not None
         replica.catch_up_receiver, replica.primary, replica.installing = None, view, True
+        since = [Delivered(origin, message, position) for position, origin, message in catcher.log]
+        forecast = Forecast.of(replica)
+        forecast.carry(view, missed[0] + missed[1])
+        self.after_view = forecast.after(since)
         self._carry(view, decide_view(view), *missed)
-        replica.backlog.then(partial(self._caught_up, catcher.log))
+        replica.backlog.start(self._apply_all(since))
+        replica.backlog.then(self._caught_up)
 
-    def _caught_up(self, since: Sequence[tuple[int, Member, Message]]) -> None:
-        replica = self.replica
-        with replica.backlog.at_once():
-            for position, origin, message in since:
-                self.ordered(origin, message, position)
-        replica.lease.admitted(self.host, not self.leaving_now, replica.now)
-        self._replies_are_due()
-        replica.feed()
+    def _apply_all(self, messages: Sequence[Delivered]) -> Iterator[int]:
+        for each in messages:
+            self.ordered(*each)
+            yield budget.ITEM_COST
+
+    def _caught_up(self) -> None:
+        self.after_view = None
+        self.resume_lease()
+        self.replies_are_due()
+        self.replica.feed()
         self.host.event("dlm.caught_up", applied=self.table.applied, names=len(self.table.names))
 
     def replay(self) -> None:
@@ -388,7 +387,7 @@ class LockNode:
 
     # -- no primary view -------------------------------------------------------------------------------------
 
-    def enter_frozen(self, old: View | None, view: View, held: HeldBack, now: int) -> None:
+    def enter_frozen(self, installed: Installed) -> None:
         """Not primary: what was recovered of the old ring's messages counts, nothing else; no client gets a
         reply."""
         replica = self.replica
@@ -396,17 +395,12 @@ class LockNode:
         self.operations.closings.start(self.idle.of_lockspace(mode=NL))  # a request must hear of it
         replica.left()
         self.recovery.left()
-        current = old is not None and replica.table.ring == old.id
-        applied = replica.table.applied if current else 0
-        if replica.complete and current:
-            for after, origin, message in held:
-                if not after and message.serial:
-                    with replica.backlog.at_once():
-                        self.ordered(origin, message, 0)
-        if old is not None and old.primary:
-            replica.lease.left_primary(old, view, replica.departed(), applied, now)
-        replica.lease.installed(self.host, view, False, now)
-        replica.installing = False
+        prefix, _ = installed.recovered(replica.table.ring)
+        replica.backlog.start(self._apply_all([Delivered(origin, message, 0) for origin, message in prefix]))
+        replica.backlog.then(self._frozen)
+
+    def _frozen(self) -> None:
+        self.replica.installing = bool(self.overtaken)
 
     def _freeze(self, state: State) -> None:
         frozen, self.replica.state = self.replica.frozen, state
@@ -416,8 +410,18 @@ class LockNode:
 
     # -- deferred replies ------------------------------------------------------------------------------------
 
-    def _replies_are_due(self) -> None:
+    def resume_lease(self) -> None:
+        """Let the lease run again, unless something that has come since may end this node's locks."""
+        replica = self.replica
+        member = replica.catch_up_receiver is None and (replica.complete or replica.joiner is not None)
+        if member and not (self.overtaken or self.leaving_now or replica.lease.running):
+            replica.lease.admitted(self.host, True, replica.now)
+
+    def replies_are_due(self) -> None:
         """A view is installed, and what it does to locks is known: look at all deferred replies."""
+        if self.overtaken:
+            return
+        self.lockspaces.end_given_up()
         self.replica.installing = self._had_lease = False
         self.replies.retry_all()
         self.lockspaces.tell_deferred()

@@ -6,7 +6,7 @@ What comes from the ring is one ordered sequence. This module decides which part
 * messages that come while a view is being installed wait until that view says whether it is primary;
 * in a view that is not primary only the recovered rest of the old ring's messages counts.
 
-Inputs wait while an event takes several turns (``dlm.replication.backlog``).
+Inputs wait while an event takes several turns (``ordered_inputs``).
 
 ``node`` has the parts that do the work, ``lock_requests`` what a client may ask for.
 """
@@ -30,19 +30,21 @@ from dlm.node.handles import Session
 from dlm.node.idle_locks import IdleLocks
 from dlm.node.inspection_requests import status
 from dlm.node.lockspace_visibility import may_see_group
-from dlm.node.node import HeldBack, LockNode
+from dlm.node.node import LockNode
 from dlm.node.notices import EVENTS, without_agent
+from dlm.node.ordered_inputs import OrderedInputs
 from dlm.node.private_names import OwnedNames
 from dlm.node.questions import Questions
 from dlm.node.request_timeouts import Timeouts
+from dlm.replication.backlog import Delivered
 from dlm.replication.lease import ASIDE
 from dlm.replication.state_transfer import Donor
 from dlm.replication.surviving_state import NOTHING, StateSummary, summary_if_installed
 from dlm.table import budget
-from dlm.table.messages import ANSWER_START, ANSWER_TO, TAG, Kind, Message, answers, decode
+from dlm.table.messages import ANSWER_START, ANSWER_TO, TAG, Kind, answers, decode
 from vsync.errors import MessageTooLarge, RequestFailed
 from vsync.service import Credentials, Host, Service
-from vsync.types import ClusterConfig, Member, View
+from vsync.types import NO_RING, ClusterConfig, Member, View
 
 __all__ = ["DlmService"]
 
@@ -69,7 +71,7 @@ class DlmService(LockNode, Service):
     def __init__(self, config: ClusterConfig) -> None:
         super().__init__(config)
         self.own_leases = self.lease_ends
-        self._held: HeldBack = []  #: came while a view was being installed
+        self.inputs = OrderedInputs(self)
         self._goodbye_due = False  #: the handles have ended, the goodbye is still to be sent
 
     def attach(self, host: Host, now: int) -> None:
@@ -88,16 +90,17 @@ class DlmService(LockNode, Service):
     def announce(self, attempts: Sequence[View] = ()) -> bytes:
         """This node's lock state for its commit-token entry: as of now, or as if these views had been installed."""
         replica = self.replica
-        replica.backlog.run()  # the summary must count all that was delivered
+        replica.backlog.ring_left()
+        forecast = self.inputs.forecast()  # the summary must count all that was delivered
         replica.lease.announced()
         summary = StateSummary(
-            ring=replica.ring,
-            applied=replica.table.applied,
-            complete=replica.complete,
-            admitted=replica.outbox.ring,
+            ring=forecast.ring if forecast.complete else NO_RING,
+            applied=forecast.applied,
+            complete=forecast.complete,
+            admitted=forecast.admitted,
             waiting=replica.now < replica.lease.grace_until,
-            members=replica.members(),
-            replayable_from=replica.replay_log.replayable_from if replica.complete else NOTHING,
+            members=forecast.present(),
+            replayable_from=forecast.replayable_from if forecast.complete else NOTHING,
             options=self.configured.options("default"),
             split=not self.host.config.quorum.excludes,
             nodes=tuple(peer.node for peer in self.host.config.peers),
@@ -124,40 +127,23 @@ class DlmService(LockNode, Service):
         except (ValueError, TypeError, msgpack.exceptions.UnpackException):
             self.host.event("dlm.garbage", origin=origin.node)
             return
-        if self.replica.backlog.busy:
-            if not installing and not _takes_locks(message):
-                if self.last_view is not None and self.last_view.primary:
-                    self.replica.backlog.add_input(partial(self.ordered, origin, message, position))
-                return
-            self.replica.backlog.run()
         if installing:
-            self._held.append((self.replica.installing, origin, message))
+            self.inputs.hold_back(origin, message)
         elif self.last_view is not None and self.last_view.primary:
-            self.ordered(origin, message, position)
+            if self.replica.backlog.busy:
+                self.inputs.message(Delivered(origin, message, position))
+            else:
+                self.ordered(origin, message, position)
 
     def view(self, view: View, now: int) -> None:
         """A transitional or regular view, in its place in the sequence."""
         self._at(now)
-        backlog = self.replica.backlog
-        backlog.run()
-        self.replica.installing = True  # what the view decides is told after the horizon is known
-        if view.transitional:
-            return
-        held, self._held = self._held, []
-        old, self.last_view = self.last_view, view
-        self.replica.end_transfers()
-        enter = self.enter_primary if view.primary else self.enter_frozen
-        enter(old, view, held, now)
-        backlog.then(partial(self.questions.entered, view))
-        backlog.then(partial(self.breaks.entered, view))
-        backlog.then(self.log_notices)
-        if any(_takes_locks(message) for _, _, message in held):
-            backlog.run()
+        self.inputs.view(view)
 
     def token(self, now: int) -> None:
         """The node has accepted a token: the lease may have moved, the send queue may have room."""
         self._at(now)
-        if self.replica.backlog.event:
+        if self.replica.backlog.event or self.overtaken:
             self.replica.lease.on_token(self.host, now)
             return
         if self._goodbye_due:
@@ -345,8 +331,3 @@ class DlmService(LockNode, Service):
         if self.replica.open:
             self._goodbye_due = False
             self.replica.send(Kind.GOODBYE, ())
-
-
-def _takes_locks(message: Message) -> bool:
-    """True for the forced release of a lockspace. Holders must hear of it at once, so it waits in no backlog."""
-    return message.kind == Kind.SPACE_RELEASE and bool(message.body[3])

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import Enum
+from functools import partial
 from typing import Any
 
 from dlm.replication.backlog import Backlog
@@ -61,7 +62,7 @@ class Replica:
         self._state = State.NO_QUORUM
         self.open = False  #: messages may leave and replies may be given
         self.frozen = True  #: this node has no primary view, or is behind the state of the one that it has
-        self.installing = False  #: a view is being installed: no client gets a reply before that is done
+        self.installing = False  #: no client gets a reply before a view, or a late forced release, is applied
         self.complete = False  #: the table is a full copy, in which this node is a member: it may send operations
         self.primary: View | None = None  #: the last view in which the copy was up to date
         self.outbox = Outbox()
@@ -158,20 +159,27 @@ class Replica:
         self, view: View, decision: ViewDecision, prefix: Sequence[HeldMessage], rest: Sequence[HeldMessage]
     ) -> Recovered:
         """This copy continues: carry it into a primary view, and send lagging members what they have missed if this
-        node is their source. ``prefix`` and ``rest``: see ``primary_view``.
+        node is their source. ``prefix`` and ``rest``: see ``primary_view``. The result is complete when the
+        backlog has done its part.
         """
         log, said = self.replay_log, summaries_of(view)
         furthest = max(log.base, min((said[node][1].applied for node in decision.lagging), default=0))
         missed = log.since(furthest) if self.me == decision.source else []
         done = primary_view(self.table, view, decision.continuing, prefix, rest, self.backlog.start)
-        log.begin(self.table.applied)
+        self.backlog.then(partial(self._continued, done))
+        if self.me == decision.source:
+            self.backlog.then(partial(self._send_missed, view.id, furthest, missed, done))
+        return done
+
+    def _continued(self, done: Recovered) -> None:
+        self.replay_log.begin(self.table.applied)
         for origin, message in done.applied:
             if origin == self.host.me:
                 self.outbox.applied(message.serial)
-        if self.me == decision.source:
-            missed += done.applied[: done.before]
-            self.catch_up_sender = CatchUpSender(view.id, furthest, missed, done.applied[done.before :])
-        return done
+
+    def _send_missed(self, ring: RingId, since: int, missed: list[HeldMessage], done: Recovered) -> None:
+        before, after = done.applied[: done.before], done.applied[done.before :]
+        self.catch_up_sender = CatchUpSender(ring, since, missed + before, after)
 
     def resume(self) -> None:
         """Messages may leave again: first those that no member has applied."""
@@ -280,18 +288,6 @@ class Replica:
         self.donor = self.joiner = self.catch_up_sender = self.catch_up_receiver = None
 
     # -- what this node reports ------------------------------------------------------------------------------
-
-    def members(self) -> tuple[Member, ...]:
-        """Return the members of the view that identifies this copy, without those that have said goodbye."""
-        if not self.complete or self.primary is None:
-            return ()
-        gone = {node for node, member in self.table.members.items() if member.said_goodbye}
-        return tuple(member for member in self.primary.members if member.node not in gone)
-
-    def departed(self) -> frozenset[Member]:
-        """Return the members that have said goodbye."""
-        members = self.table.members.values()
-        return frozenset(Member(member.node, member.incarnation) for member in members if member.said_goodbye)
 
     @property
     def ring(self) -> RingId:

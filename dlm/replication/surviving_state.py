@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 
 import msgpack
 
-from dlm.table.budget import Start
+from dlm.table.budget import ITEM_COST, Start
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.table.messages import TAG, Message
 from dlm.table.table import Effects, Membership, Table
@@ -28,6 +28,7 @@ __all__ = [
     "ViewDecision",
     "decide_view",
     "empty_view",
+    "ended_members",
     "primary_view",
     "summaries_of",
     "summary_if_installed",
@@ -170,14 +171,13 @@ def summary_if_installed(summary: StateSummary, view: View, me: int) -> StateSum
 
 @dataclass(slots=True)
 class Recovered:
-    """What ``primary_view`` did: effects for clients, messages that counted (the first ``before`` of them in the
-    epoch of the old view), and members that had said goodbye.
+    """What ``primary_view`` did: effects for clients, and messages that counted (the first ``before`` of them in
+    the epoch of the old view).
     """
 
     effects: Effects = field(default_factory=list)
     applied: list[HeldMessage] = field(default_factory=list)
     before: int = 0
-    clean: frozenset[Member] = frozenset()
 
 
 def primary_view(
@@ -201,44 +201,52 @@ def primary_view(
     6. Grant what has become possible, in queue order, name by name.
     7. Admit all other members, with serial number 0.
 
-    Steps 5 to 7 are a job for ``start``. The effects are complete when it is done.
+    The steps are a job for ``start``. The result is complete when it is done.
 
     Clients are answered later by the service, and grants not before the end of the grace period.
     """
     done = Recovered()
+    start(_enter(table, view, going_on, prefix, rest, done))
+    return done
+
+
+def _enter(
+    table: Table,
+    view: View,
+    going_on: frozenset[int],
+    prefix: Sequence[HeldMessage],
+    rest: Sequence[HeldMessage],
+    done: Recovered,
+) -> Iterator[int]:
     # 1
-    _replay(table, prefix, done)
+    yield from _replay(table, prefix, done)
     done.before = len(done.applied)
     # 2
     table.begin_epoch(view.id)
     # 3
-    _replay(table, rest, done)
-    done.clean = frozenset(
-        Member(member.node, member.incarnation) for member in table.members.values() if member.said_goodbye
-    )
+    yield from _replay(table, rest, done)
     # 4
-    ended = _ended(table.members.values(), view, going_on)
+    ended = ended_members(table.members.values(), view, going_on)
     failed = [member for node in ended if not (member := table.members.pop(node)).said_goodbye]
     split = any(summary.split for _, summary in summaries_of(view).values())
     done.effects += table.failures.begin(table.spaces, failed, table.applied, table.now, split)
-    start(_change_members(table, view, failed, done.effects))
-    return done
-
-
-def _change_members(table: Table, view: View, failed: list[Membership], out: Effects) -> Iterator[int]:
     # 5, 6: both name by name; members that said goodbye lost their locks then
-    yield from table.removing_members(failed, out)
+    yield from table.removing_members(failed, done.effects)
     # 7
-    admit_members(table, view, out)
+    admit_members(table, view, done.effects)
 
 
-def _replay(table: Table, held: Sequence[HeldMessage], done: Recovered) -> None:
-    """Apply held-back messages, and note which of them counted."""
+def _replay(table: Table, held: Sequence[HeldMessage], done: Recovered) -> Iterator[int]:
+    """Steps of a job: apply held-back messages, and note which of them counted."""
     for origin, message in held:
-        effects = table.apply(origin, message)
+        jobs: list[Iterator[int]] = []
+        effects = table.apply(origin, message, jobs.append)
+        for job in jobs:
+            yield from job
         if effects is not None:
             done.effects.extend(effects)
             done.applied.append((origin, message))
+        yield ITEM_COST
 
 
 def empty_view(me: int, view: View) -> Table:
@@ -264,7 +272,7 @@ def admit_members(table: Table, view: View, out: Effects) -> None:
             out.extend([freed] if freed is not None else [])
 
 
-def _ended(members: Iterable[Membership], view: View, going_on: frozenset[int]) -> list[int]:
+def ended_members(members: Iterable[Membership], view: View, going_on: frozenset[int]) -> list[int]:
     """Return the nodes whose membership does not continue: absent, restarted, with an old state, or after a
     goodbye.
     """

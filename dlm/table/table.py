@@ -75,6 +75,7 @@ class Table(TableState):
             if isinstance(out[0], LockspaceEnded):
                 start(lockspace_messages.remove_contended(self, body[0]))
         elif kind in _JOBS:
+            sender.said_goodbye = kind == Kind.GOODBYE  # before the job, as a forecast may be made meanwhile
             start(self._long_event(_JOBS[kind](self, sender, body, out), out))
             return out
         if self.changed_names or self.waits.changed_owners:
@@ -283,7 +284,6 @@ class Table(TableState):
 
     def _on_goodbye(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> Iterator[int]:
         """The sender leaves cleanly: it has released its locks, so nobody has to wait for its leases."""
-        sender.said_goodbye = True
         yield from self.removing_members([sender], out)
 
     def _on_cleared(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:

@@ -144,13 +144,14 @@ _mutant = partial(Mutant, plugins=_clients())
 
 MUTANTS = (
     _mutant("a node that comes from a primary view goes on with its own state", "K1",
-        (LockNode.enter_primary, "if me in decision.full:", """if old and old.primary and replica.complete:
+        (LockNode.enter_primary, "if me in decision.full:", """old = installed.old
+    if old and old.primary and replica.complete:
         decision = ViewDecision(decision.full | {me}, decision.lagging - {me}, decision.source)
     if me in decision.full:"""), stress=AWAY),
     _mutant("a state is named by its view alone", "K2, C1",
         (StateSummary.encode, "self.applied", "1"), stress=PARTS, seed=4),
     _mutant("what follows a hole counts in a minority, too", "K3, C2",
-        (LockNode.enter_frozen, "not after and ", ""), seed=2, stress=CALM_5, plugins=unheard),
+        (LockNode.enter_frozen, "in prefix", "in prefix + _"), seed=2, stress=CALM_5, plugins=unheard),
     _mutant("what was held back counts in the epoch of the old view", "K3, B3",
         (surviving_state.primary_view, FIRST, "prefix, rest = [*prefix, *rest], []"),
         seed=53, stress=CALM, plugins=unheard_at_rest),
@@ -161,7 +162,7 @@ MUTANTS = (
     _mutant("the last of what others miss is not kept", "K4",
         (ReplayLog.since, "[applied - self.base :]", "[applied - self.base : -1]"), stress=PARTS, seed=4),
     _mutant("purged is who has left the view", "K5, C4",
-        (surviving_state._ended, FIRST,
+        (surviving_state.ended_members, FIRST,
             "return sorted(m.node for m in members if m.said_goodbye or m.node in {x.node for x in view.left})"),
         seed=7, stress=RESTARTS),
     _mutant("any serial counts", "K6",
@@ -201,7 +202,7 @@ MUTANTS = (
     _mutant("nobody waits for leases of those who have vanished", "K10, D1",
         (Lease._wait, FIRST, "return"), stress=DEATHS, plugins=holding),
     _mutant("the horizon is forgotten at the next view", "K10, D3",
-        (DlmService.view, "held, self._held", "self.replica.lease.grace_until = 0; held, self._held"),
+        (DlmService.view, FIRST, "self.replica.lease.grace_until = 0"),
         stress=DEATHS, plugins=holding, seed=5),
     _mutant("who begins anew waits for nobody's leases", "K10, D3",
         (Lease.entered_primary, FIRST, "return"), stress=DEATHS, plugins=holding),

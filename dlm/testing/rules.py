@@ -21,6 +21,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from dlm.modes import COMPATIBLE, MODES, NAMES, NOORDER, NOQUEUE, PW
+from dlm.replication.backlog import HeldBack, Installed
 from dlm.replication.surviving_state import decide_view, summaries_of
 from dlm.table import deadlock_breaking as deadlock
 from dlm.table import multilock
@@ -138,27 +139,27 @@ Place = tuple[list[Key], list[Key]]  #: the queues of one name: conversions and 
 
 def watch_queues(node: int, locker: DlmService) -> None:
     """QUEUE: compare the queues of this lock manager before and after each view change."""
-    inner = locker.view
+    inner = locker.inputs.enter
 
-    def view(view: View, now: int) -> None:
-        table = locker.table
-        before = {} if view.transitional else _places(table)
-        free = _loose(table) | _asked(locker) if before else set()
+    def enter(installed: Installed) -> None:
+        table, view = locker.table, installed.view
+        before = _places(table)
+        free = _loose(table) | _asked(installed.held) if before else set()
         lives = {node: member.ring for node, member in table.members.items()}
         backlog = locker.replica.backlog
 
         def check() -> None:
-            del backlog.run
+            del backlog._continue
             if before and view.primary and locker.table is table:
                 going_on = {node for node, member in table.members.items() if lives.get(node) == member.ring}
                 _check_queues(node, before, free, going_on, table)
 
         with _refusals(free):
-            inner(view, now)
-        vars(backlog)["run"] = _refusals(free)(backlog.run)  # the view may take more turns
+            inner(installed)
+        vars(backlog)["_continue"] = _refusals(free)(backlog._continue)  # the view may take more turns
         backlog.then(check)
 
-    locker.view = view  # type: ignore[method-assign]
+    locker.inputs.enter = enter  # type: ignore[method-assign]
 
 
 def _check_queues(node: int, before: dict[bytes, Place], free: set[Key], going_on: set[int], table: Table) -> None:
@@ -223,10 +224,10 @@ def _refusals(refused: set[Key]) -> Iterator[None]:
     deadlock.refuse_request = inner  # type: ignore[attr-defined]
 
 
-def _asked(locker: DlmService) -> set[Key]:
+def _asked(held: HeldBack) -> set[Key]:
     """Return the locks that are named in the messages which were held back until the view."""
     found: set[Key] = set()
-    for _, origin, message in locker._held:
+    for _, origin, message in held:
         if message.kind <= Kind.CANCEL or message.kind == Kind.IN_USE:
             found.add((origin.node, message.body[1], message.body[2]))
         elif message.kind in (Kind.END, Kind.UNLOCK_ALL):

@@ -8,8 +8,12 @@ from typing import Any
 import pytest
 
 from dlm.modes import EX, PR
+from dlm.node.ordered_inputs import OrderedInputs
 from dlm.node.service import DlmService
+from dlm.replication.forecast import Forecast
 from dlm.table.budget import ITEM_COST, UNLIMITED
+from dlm.table.lockspaces import Release
+from dlm.table.members import Membership
 from dlm.testing.workload import lock_plugins
 from tests.dlm.bus import LEASE, MS
 from tests.dlm.test_many_locks import Crowded
@@ -89,7 +93,42 @@ def space_close(bus: Queued) -> None:
     assert set(map(bus.result, bus.waiting)) == {"canceled"}
 
 
-EVENTS = holder_dies, holder_leaves, quorum_returns, eviction, forced_release, space_close
+def more_views_meanwhile(bus: Queued) -> None:
+    bus.kill(2)
+    for members in [1, 3], [1, 3], [1], [3], [1, 3]:
+        bus.view(members)
+    bus.all_granted()
+
+
+def forced_release_meanwhile(bus: Queued) -> None:
+    bus.kill(2)
+    bus.view([1, 3])
+    assert bus.ask(3, "space_release", force=2) == {}
+    assert set(map(bus.result, bus.waiting)) == {"no_space"}
+
+
+def goodbye_with_a_view(bus: Queued) -> None:
+    bus[2].service.leaving(bus.now)
+    while not bus[2].queue:
+        bus[2].service.fire(bus.now)
+    bus.sequence()
+    bus.deliver(3)
+    bus.views([1, 3])
+    assert all(map(bus.granted, bus.waiting))
+
+
+def forced_release_with_a_view(bus: Queued) -> None:
+    bus.call(3, "space_release", space="s", force=2)
+    bus.sequence()
+    bus.deliver(3)
+    bus.views([1, 2, 3])
+    assert set(map(bus.result, bus.waiting)) == {"no_space"}
+
+
+EVENTS = (
+    holder_dies, holder_leaves, quorum_returns, eviction, forced_release, space_close, more_views_meanwhile,
+    forced_release_meanwhile, goodbye_with_a_view, forced_release_with_a_view,
+)  # fmt: skip
 
 
 @pytest.mark.long
@@ -150,14 +189,69 @@ def test_holders_hear_of_a_forced_release_at_its_delivery(busy: Queued) -> None:
     assert (1, "space_lost", {"space": "s", "reason": "released"}) in busy[1].pushes
 
 
-def slow_down(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_forced_release_that_is_refused_leaves_no_lock_without_a_holder(busy: Queued) -> None:
+    busy.call(3, "space_release", space="s", force=2)
+    for node in 1, 3:  # another release is being decided
+        spaces = busy[node].table.spaces
+        close = partial(spaces.close, spaces.get("s"), Release(3, 1, 0, 0, (1,)))
+        busy[node].service.replica.backlog.then(close)
+    busy.sequence()
+    busy.deliver()
+    busy.advance(2 * LEASE)
+    assert (1, "space_lost", {"space": "s", "reason": "released"}) in busy[1].pushes
+    assert not busy[1].service.sessions[1].handles
+    assert set(map(busy.result, busy.waiting)) == {"canceled"}
+
+
+def test_the_lease_ends_with_the_quorum_although_the_table_is_busy(busy: Queued) -> None:
+    busy.view([1])
+    assert busy[1].service.replica.backlog.busy
+    assert busy[1].service.lease(1)[1] == 0
+    assert (1, "suspended", {}) in busy[1].pushes
+    busy.advance(2 * LEASE)
+    assert not any(map(busy.result, busy.waiting))
+
+
+def test_a_second_view_does_not_stop_the_lease_of_a_busy_node(busy: Queued) -> None:
+    busy.view([1, 3])
+    busy.now += 2 * LEASE
+    busy.tokens()
+    assert busy[1].service.overtaken
+    assert busy[1].service.lease(1)[1] > busy.now
+
+
+def check_forecasts(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
+    """Compare the forecast at each view with the table when it gets there. Returns for each view if it waited."""
+    change_lease, enter, entered = OrderedInputs._change_lease, OrderedInputs.enter, OrderedInputs._entered
+    forecasts, waited = {}, []
+    monkeypatch.setattr(Membership, "__eq__", lambda self, other: self.encode() == other.encode())
+
+    def at_arrival(self: Any, installed: Any, before: Forecast, departed: Any) -> None:
+        forecasts[id(installed)] = before
+        waited.append(self._node.replica.backlog.busy)
+        change_lease(self, installed, before, departed)
+
+    def at_start(self: Any, installed: Any) -> None:
+        assert forecasts.pop(id(installed)) == Forecast.of(self._node.replica)
+        enter(self, installed)
+
+    def at_end(self: Any, view: Any) -> None:
+        assert self._node.after_view == Forecast.of(self._node.replica)
+        entered(self, view)
+
+    for name, function in ("_change_lease", at_arrival), ("enter", at_start), ("_entered", at_end):
+        monkeypatch.setattr(OrderedInputs, name, function)
+    return waited
+
+
+def slow_down(monkeypatch: pytest.MonkeyPatch, step: int = MS) -> None:
     """A portion is one step, and takes so much virtual time that messages, requests and views come in between."""
     due = DlmService.next_deadline
     monkeypatch.setattr("dlm.replication.backlog.PORTION", 1)
     monkeypatch.setattr(
         DlmService,
         "next_deadline",
-        lambda self: (self.replica.now // MS + 1) * MS if self.replica.backlog.busy else due(self),
+        lambda self: (self.replica.now // step + 1) * step if self.replica.backlog.busy else due(self),
     )
 
 

@@ -1,0 +1,116 @@
+"""Views and messages on their way to the lock table, which may be busy with an earlier event.
+
+A view and the forced release of a lockspace can end locks, and other nodes do not wait for this one. So each has
+two parts. What keeps holders safe is done when it comes, by the forecast. The rest waits in the backlog. Between
+the two the table is *overtaken*: it goes on with earlier events, but no client hears what it decides.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from dlm.node.node import LockNode
+from dlm.replication.backlog import Delivered, HeldBack, Installed
+from dlm.replication.forecast import Forecast
+from dlm.replication.surviving_state import decide_view, summaries_of
+from dlm.table.messages import Kind, Message
+from vsync.types import NO_RING, Member, View
+
+__all__ = ["OrderedInputs"]
+
+
+class OrderedInputs:
+    """The ordered sequence of one node."""
+
+    def __init__(self, node: LockNode) -> None:
+        self._node = node
+        self._held: HeldBack = []  #: came while a view was being installed
+        self._transitional = False
+
+    def forecast(self) -> Forecast:
+        """Return where the table will stand when all is applied that has come."""
+        node = self._node
+        base = node.after_view or Forecast.of(node.replica)
+        return base.after(what for what, _ in node.replica.backlog.ordered)
+
+    def hold_back(self, origin: Member, message: Message) -> None:
+        """Keep a message until the next regular view says whether it counts."""
+        self._held.append((self._transitional, origin, message))
+
+    def message(self, delivered: Delivered) -> None:
+        """A message has come while the table is busy."""
+        node = self._node
+        if not _takes_locks(delivered.message):
+            node.replica.backlog.add_ordered(delivered, partial(node.ordered, *delivered))
+            return
+        self._overtake()
+        if self.forecast().count(delivered.origin, delivered.message):
+            node.lockspaces.give_up(delivered.message.body[0])
+        node.replica.backlog.add_ordered(delivered, partial(self._release, delivered))
+
+    def _overtake(self) -> None:
+        self._node.overtaken += 1
+        self._node.replica.installing = True
+
+    def _release(self, delivered: Delivered) -> None:
+        self._node.ordered(*delivered)
+        self._node.replica.backlog.then(self._released)
+
+    def _released(self) -> None:
+        self._node.overtaken -= 1
+        self._node.resume_lease()
+        self._node.replies_are_due()
+
+    def view(self, view: View) -> None:
+        """A transitional or regular view has come."""
+        node, backlog = self._node, self._node.replica.backlog
+        if not self._transitional:
+            self._overtake()
+        self._transitional = view.transitional
+        if view.transitional:
+            return
+        backlog.ring_left()
+        installed = Installed(node.last_view, view, self._held)
+        node.last_view, self._held = view, []
+        before = self.forecast()
+        after = before.after(())
+        for message in filter(_takes_locks, after.enter(installed)):
+            node.lockspaces.give_up(message.body[0])
+        self._change_lease(installed, before, after.departed)
+        backlog.add_ordered(installed, partial(self.enter, installed))
+        if backlog.busy and not node.replica.lease.running:
+            node.fencing.frozen()
+            node.replies.tell_suspended(True)
+
+    def _change_lease(self, installed: Installed, before: Forecast, departed: frozenset[Member]) -> None:
+        """Begin the grace period. The lease stops, unless it runs and this node's table goes on."""
+        replica, (old, view, _) = self._node.replica, installed
+        lease, now, decision = replica.lease, replica.now, decide_view(view)
+        if old is not None and old.primary:
+            anew = view.primary and replica.me not in decision.continuing  # such a membership has owned nothing
+            applied = before.applied if installed.follows(before.ring) and not anew else 0
+            lease.left_primary(old, view, departed, applied, now)
+        if view.primary:
+            lease.entered_primary(before.primary.id if before.primary else NO_RING, summaries_of(view), now)
+        lease.installed(replica.host, view, lease.running and replica.me in decision.full, now)
+
+    def enter(self, installed: Installed) -> None:
+        """The table has reached a regular view."""
+        node = self._node
+        node.overtaken -= 1
+        node.after_view = Forecast.of(node.replica).after([installed])
+        node.replica.end_transfers()
+        (node.enter_primary if installed.view.primary else node.enter_frozen)(installed)
+        node.replica.backlog.then(partial(self._entered, installed.view))
+
+    def _entered(self, view: View) -> None:
+        node = self._node
+        node.after_view = None
+        node.questions.entered(view)
+        node.breaks.entered(view)
+        node.log_notices()
+
+
+def _takes_locks(message: Message) -> bool:
+    """True for the forced release of a lockspace."""
+    return message.kind == Kind.SPACE_RELEASE and bool(message.body[3])
