@@ -260,3 +260,14 @@ def slow_down(monkeypatch: pytest.MonkeyPatch, step: int = MS) -> None:
 def test_all_rules_hold_with_the_smallest_portions(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     slow_down(monkeypatch)
     assert run(draw(seed, 3, 1_000_000), lock_plugins(seed)).violation is None
+
+
+@pytest.mark.long
+def test_forecasts_come_true_and_all_rules_hold_when_views_overtake_the_table(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    slow_down(monkeypatch, 10 * MS)
+    waited = check_forecasts(monkeypatch)
+    for seed in 2, 3, 19, 22, 31, 35, 53:
+        assert run(draw(seed, 3, 2_000_000), lock_plugins(seed)).violation is None
+    assert sum(waited) > 20
