@@ -189,6 +189,13 @@ def test_holders_hear_of_a_forced_release_at_its_delivery(busy: Queued) -> None:
     assert (1, "space_lost", {"space": "s", "reason": "released"}) in busy[1].pushes
 
 
+def test_no_grant_is_told_after_the_notice_of_a_forced_release(busy: Queued) -> None:
+    busy.now += 2 * LEASE  # the grace period is over
+    busy.tokens()
+    assert busy.ask(3, "space_release", force=2) == {}
+    assert set(map(busy.result, busy.waiting)) == {"no_space"}
+
+
 def test_a_forced_release_that_is_refused_leaves_no_lock_without_a_holder(busy: Queued) -> None:
     busy.call(3, "space_release", space="s", force=2)
     for node in 1, 3:  # another release is being decided
