@@ -4,6 +4,7 @@ An event can close a cycle in two ways only: a request begins to wait, or a lock
 others wait. The resources report both (``WaitIndex.queue``, ``WaitIndex.holds_on``), and at the end of the event
 the search begins at the owners of these locks (``break_cycles``). Older cycles were broken when they arose. Most
 of these owners cannot be part of a cycle, and for them nothing is searched (``WaitIndex.may_be_in_cycle``).
+For the others ``dlm.table.deadlock_check`` says whether there is a cycle at all.
 ``dlm.table.deadlock_search`` has the edges and the search.
 
 All follows from the replicated table. Every member finds the same cycle at the same position and refuses the same
@@ -16,6 +17,7 @@ from collections.abc import Iterator
 
 from dlm.table import cached_locks
 from dlm.table.budget import ITEM_COST, result_of
+from dlm.table.deadlock_check import closed_a_cycle
 from dlm.table.deadlock_search import cycle_through, find_cycle
 from dlm.table.lock import Key, Lock, LockEffects, State, Step
 from dlm.table.multilock import Part, enter, refuse_request
@@ -44,22 +46,25 @@ def break_cycles(table: TableState, out: LockEffects) -> Iterator[int]:
             yield cost
             cost = 0
     latest = waits.only_new_request()
+    expected = False  # a large event that has closed one cycle has often closed more
     while True:
-        roots = []
+        roots: dict[Key, None] = {}
         for owner in waits.changed_owners:
             if waits.may_be_in_cycle(owner):
-                roots.append(owner)
+                roots[owner] = None
             if (cost := cost + 2 + (len(waits.locks[owner]) if owner in waits.queued else 0)) > MANY:
                 yield MANY
                 cost = 0
         if not roots:
             break
         waits.searches += 1
+        if not expected and not (yield from closed_a_cycle(waits, roots)):
+            break
         cycle = yield from find_cycle(waits.queued, roots)
         if not cycle:
             break
         yield from _break(table, cycle, latest, out)
-        latest = None
+        expected, latest = latest is None, None
     waits.event_done()
 
 

@@ -26,7 +26,7 @@ from dlm.table.budget import Steps, result_of
 from dlm.table.lock import Key, Lock, State
 from dlm.table.resource import Resource
 
-__all__ = ["Blocker", "Queued", "blockers", "cycle_through", "find_cycle", "has_cycle"]
+__all__ = ["Blocker", "Graph", "Holders", "Node", "Queued", "blockers", "cycle_through", "find_cycle", "has_cycle"]
 
 Queued = Mapping[Key, Mapping[Lock, Resource]]  #: the waiting locks by owner, each with its name
 
@@ -108,17 +108,17 @@ def _multilocks(mine: Mapping[Lock, Resource]) -> dict[Lock, list[Lock]]:
 # -- the search ----------------------------------------------------------------------------------------------
 
 
-class _Holders(NamedTuple):
+class Holders(NamedTuple):
     """All locks that hold one of ``modes`` (one bit each) of a name: one graph node instead of many edges."""
 
     resource: Resource
     modes: int
 
 
-Node = Key | Lock | _Holders  #: an owner, a request, or a group of holders
+Node = Key | Lock | Holders  #: an owner, a request, or a group of holders
 
 
-class _Graph:
+class Graph:
     """The graph as it is now, without edges that follow from others. The first member of a multi-lock represents
     it.
 
@@ -145,7 +145,7 @@ class _Graph:
             for part in self.parts(node):
                 found += self.request(part)
             return found
-        if isinstance(node, _Holders):
+        if isinstance(node, Holders):
             return self._holders(node.resource, node.modes)
         return map(self._first, self._queued.get(node, _NO_LOCKS))  # there may be very many
 
@@ -183,7 +183,7 @@ class _Graph:
                     if not bars & ~_blocking_modes(ahead):
                         return found  # that one waits for all further ahead, and for the holders
         if lock.mode == NONE:
-            found.append(_Holders(resource, bars))
+            found.append(Holders(resource, bars))
         else:
             found += self._holders(resource, bars, lock)
         return found
@@ -290,7 +290,7 @@ class _Graph:
         """Return a sort key that is the same at every member."""
         if isinstance(node, Lock):
             return 0, self._name(node), node.key
-        if isinstance(node, _Holders):
+        if isinstance(node, Holders):
             return 1, node.resource.name, (node.modes, 0, 0)
         return 2, b"", node
 
@@ -300,7 +300,7 @@ class _Graph:
 
 def has_cycle(queued: Queued) -> bool:
     """True if there is any cycle."""
-    return bool(result_of(_Graph(queued).on_cycles(queued)))
+    return bool(result_of(Graph(queued).on_cycles(queued)))
 
 
 def find_cycle(queued: Queued, roots: Iterable[Key]) -> Steps[list[Lock]]:
@@ -309,7 +309,7 @@ def find_cycle(queued: Queued, roots: Iterable[Key]) -> Steps[list[Lock]]:
     It begins with the request that was queued last, of all requests on such cycles. Each waits for the next one or
     its owner, and the last for the first.
     """
-    graph = _Graph(queued)
+    graph = Graph(queued)
     nodes = yield from graph.on_cycles(roots)
     lock = yield from graph.youngest(nodes)
     return [] if lock is None else (yield from graph.shortest_cycle(lock))
@@ -317,5 +317,5 @@ def find_cycle(queued: Queued, roots: Iterable[Key]) -> Steps[list[Lock]]:
 
 def cycle_through(queued: Queued, lock: Lock) -> Steps[list[Lock]]:
     """Return a cycle that begins with this queued lock, or with another member of its multi-lock."""
-    graph = _Graph(queued)
+    graph = Graph(queued)
     return graph.shortest_cycle(graph.parts(lock)[0])

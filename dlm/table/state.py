@@ -269,7 +269,7 @@ class TableState:
                 for lock in entry.resource.locks.values():
                     self.waits.locks.get(lock.waiter, {}).pop(lock, None)  # the table may be damaged
             yield ITEM_COST // 4
-        self.waits.queued.clear()
+        self.waits.drop_requests()
         vars(self).clear()  # its parts refer to it
 
     def _apply_to_all(self, number: int) -> Iterator[int]:

@@ -9,6 +9,7 @@ from dlm.table.deadlock_search import has_cycle
 from dlm.table.lock import Key, Lock, State
 from dlm.table.resource import Resource
 from dlm.table.sharded import MAX_PLAIN, sharded
+from dlm.table.wait_summaries import Summaries
 
 __all__ = ["MANY", "WaitIndex"]
 
@@ -21,13 +22,18 @@ class WaitIndex:
     ``changed_owners`` are the owners that may have become part of a deadlock in the current event.
     """
 
-    __slots__ = ("changed_owners", "found", "locks", "new_requests", "queued", "searches")
+    __slots__ = (
+        "awaited", "changed_owners", "found", "locks", "members", "new_requests", "queued", "searches", "summaries",
+    )  # fmt: skip
 
     def __init__(self) -> None:
         self.locks: MutableMapping[Key, MutableMapping[Lock, Resource]] = {}  #: no result depends on their order
         self.queued: dict[Key, dict[Lock, Resource]] = {}
         self.changed_owners: dict[Key, None] = {}
         self.new_requests: list[Lock] = []  #: requests that were queued in the current event
+        self.awaited: dict[Key, None] = {}  #: changed owners for which older requests may have begun to wait
+        self.members: dict[tuple[bytes, Key], Lock] = {}  #: the waiting members of multi-locks, by name and key
+        self.summaries = Summaries()
         self.searches = 0  #: for status: how often deadlocks were searched
         self.found = 0  #: for status: how many there were
 
@@ -55,6 +61,8 @@ class WaitIndex:
     def remove(self, lock: Lock) -> None:
         """A lock was removed."""
         mine = self.locks[lock.waiter]
+        if self.summaries:
+            self.summaries.changed(mine[lock])
         if len(mine) > 1:
             del mine[lock]
         else:
@@ -65,10 +73,21 @@ class WaitIndex:
         self.queued.setdefault(lock.waiter, {})[lock] = resource
         self.changed_owners[lock.waiter] = None
         self.new_requests.append(lock)
+        if lock.multilock:
+            self.members[resource.name, lock.key] = lock
+        if lock.waiter in self.summaries:
+            self.summaries[lock.waiter].forget(lock)
+        if not resource.waiting or resource.waiting[-1] is not lock:  # nobody waits for the last in the queue
+            self.awaited[lock.waiter] = None
+            self.summaries.changed(resource)
 
     def unqueue(self, lock: Lock) -> None:
         """A lock no longer waits."""
         mine = self.queued[lock.waiter]
+        if lock.multilock:
+            del self.members[mine[lock].name, lock.key]
+        if self.summaries:
+            self.summaries.unqueue(lock, mine[lock])
         if len(mine) > 1:
             del mine[lock]
         else:
@@ -79,8 +98,10 @@ class WaitIndex:
 
         They may now wait for its owner, which may wait for them elsewhere.
         """
+        if self.summaries:
+            self.summaries.changed(self.locks[lock.waiter][lock])
         if lock.waiter in self.queued:
-            self.changed_owners[lock.waiter] = None
+            self.changed_owners[lock.waiter] = self.awaited[lock.waiter] = None
 
     def only_new_request(self) -> Lock | None:
         """Return the request queued in this event, if nothing else in it could close a cycle."""
@@ -94,7 +115,14 @@ class WaitIndex:
     def event_done(self) -> None:
         """The event is over, and its deadlocks are broken."""
         self.changed_owners.clear()
+        self.awaited.clear()
         self.new_requests.clear()
+
+    def drop_requests(self) -> None:
+        """The table is given up: keep none of its waiting requests alive."""
+        self.queued.clear()
+        self.members.clear()
+        self.summaries = Summaries()
 
     # -- questions -------------------------------------------------------------------------------------------
 
@@ -134,5 +162,9 @@ class WaitIndex:
                     queued.setdefault(lock.waiter, {})[lock] = resource
         assert entries == self.locks, "locks by owner are wrong"
         assert queued == self.queued, "waiting locks by owner are wrong"
+        members = {lock for mine in queued.values() for lock in mine if lock.multilock}
+        assert members == set(self.members.values()), "waiting members of multi-locks are wrong"
+        for owner, summary in self.summaries.items():
+            assert summary.known.keys() ^ summary.unknown.keys() == set(queued.get(owner, ())), "a summary is wrong"
         assert not self.changed_owners, "it was not looked for cycles at the end of the event"
         assert not has_cycle(self.queued), "a cycle is left"

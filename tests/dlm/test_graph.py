@@ -93,7 +93,7 @@ def edges(queued: graph.Queued) -> set[tuple[Any, Any]]:
 
 def _request(lock: Lock, queued: graph.Queued) -> Step:
     mine = queued[lock.waiter]
-    first = graph._Graph(queued).parts(lock)[0]
+    first = graph.Graph(queued).parts(lock)[0]
     return Step.of(mine[first].name, first)
 
 
@@ -163,7 +163,7 @@ def check(circle: list[Lock], queued: graph.Queued, within: set[Any], whole: set
 def test_a_queue_of_thousands_is_searched_in_one_pass(monkeypatch: pytest.MonkeyPatch) -> None:
     """Readers and writers in one queue, whose owners hold what others want: each request is looked at once."""
     looked = edges_seen = 0
-    request = graph._Graph.request
+    request = graph.Graph.request
 
     def counting(self: Any, lock: Lock) -> list[Any]:
         nonlocal looked, edges_seen
@@ -171,7 +171,7 @@ def test_a_queue_of_thousands_is_searched_in_one_pass(monkeypatch: pytest.Monkey
         looked, edges_seen = looked + 1, edges_seen + len(found)
         return found
 
-    monkeypatch.setattr(graph._Graph, "request", counting)
+    monkeypatch.setattr(graph.Graph, "request", counting)
     size = 3000
     names = Names(2)
     names.lock(0, 1)
@@ -188,14 +188,14 @@ def test_a_queue_of_thousands_is_searched_in_one_pass(monkeypatch: pytest.Monkey
 
 def test_a_publication_with_a_thousand_waiters_is_one_pass(monkeypatch: pytest.MonkeyPatch) -> None:
     looked = 0
-    request = graph._Graph.request
+    request = graph.Graph.request
 
     def counting(self: Any, lock: Lock) -> list[Any]:
         nonlocal looked
         looked += 1
         return request(self, lock)
 
-    monkeypatch.setattr(graph._Graph, "request", counting)
+    monkeypatch.setattr(graph.Graph, "request", counting)
     names = Names(1)
     names.lock(0, 1)
     for owner in range(2, 1000):
