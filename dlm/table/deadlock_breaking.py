@@ -13,12 +13,12 @@ request, without a message or a timer.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from dlm.table import cached_locks
-from dlm.table.budget import ITEM_COST, result_of
+from dlm.table.budget import ITEM_COST, Steps, result_of
 from dlm.table.deadlock_check import closed_a_cycle
-from dlm.table.deadlock_search import cycle_through, find_cycle
+from dlm.table.deadlock_search import Queued, cycle_through, find_cycle
 from dlm.table.lock import Key, Lock, LockEffects, State, Step
 from dlm.table.multilock import Part, enter, refuse_request
 from dlm.table.resource import Resource
@@ -60,20 +60,26 @@ def break_cycles(table: TableState, out: LockEffects) -> Iterator[int]:
         waits.searches += 1
         if not expected and not (yield from closed_a_cycle(waits, roots)):
             break
-        cycle = yield from find_cycle(waits.queued, roots)
+        cycle = yield from _choose(waits.queued, roots, latest)
         if not cycle:
             break
-        yield from _break(table, cycle, latest, out)
+        yield from _break(table, cycle, out)
         expected, latest = latest is None, None
     waits.event_done()
 
 
-def _break(table: TableState, cycle: list[Lock], latest: Lock | None, out: LockEffects) -> Iterator[int]:
-    """Refuse ``latest``, or else the first request of the cycle. Others may be granted something then."""
+def _choose(queued: Queued, roots: Iterable[Key], latest: Lock | None) -> Steps[list[Lock]]:
+    """Return a cycle, empty if there is none. It begins with the victim, which is ``latest`` if that is given."""
+    if latest is not None and (own := (yield from cycle_through(queued, latest))):
+        return own
+    cycle = yield from find_cycle(queued, roots)
+    return [latest, *_starting_with(cycle, latest)] if cycle and latest is not None else cycle
+
+
+def _break(table: TableState, cycle: list[Lock], out: LockEffects) -> Iterator[int]:
+    """Refuse the first request of the cycle. Others may be granted something then."""
     queued = table.waits.queued
     table.waits.found += 1
-    if latest is not None:
-        cycle = (yield from cycle_through(queued, latest)) or [latest, *_starting_with(cycle, latest)]
     steps = []
     for lock in cycle:
         steps.append(Step.of(queued[lock.waiter][lock].name, lock))

@@ -18,7 +18,7 @@ from dlm.table.lock import Key, Lock
 from dlm.table.multilock import keys_of
 from dlm.table.resource import Resource
 from dlm.table.wait_summaries import Summary, Targets
-from dlm.table.waits import WaitIndex
+from dlm.table.waits import MANY, WaitIndex
 
 __all__ = ["closed_a_cycle"]
 
@@ -30,7 +30,12 @@ _PAUSE: Key = (-1, 0, 0)  #: an owner without requests: an edge to it only ends 
 
 def closed_a_cycle(waits: WaitIndex, owners: Container[Key]) -> Steps[bool]:
     """True if there is a cycle. ``owners`` are the changed owners that may be in one."""
-    return bool((yield from _ShortGraph(waits).on_cycles(_roots(waits, owners))))
+    graph = _ShortGraph(waits)
+    for owner in waits.changed_owners:
+        if len(waits.queued.get(owner, ())) > FEW:
+            yield from graph.on_cycles(graph.summarize(owner))  # now, or one later event has it all to do
+        yield 1
+    return bool((yield from graph.on_cycles(_roots(waits, owners))))
 
 
 def _roots(waits: WaitIndex, owners: Container[Key]) -> Iterator[Node]:
@@ -83,8 +88,8 @@ class _ShortGraph(Graph):
             self._looks += len(lock.multilock)
         return self._parts[lock]
 
-    def _summarized(self, owner: Key) -> Iterator[Node]:
-        """Bring an owner's summary up to date, and yield those of its targets that wait."""
+    def summarize(self, owner: Key) -> Iterator[Node]:
+        """Bring an owner's summary up to date, with a pause after each request."""
         summaries, mine = self._waits.summaries, self._queued[owner]
         if owner not in summaries:
             summaries[owner] = Summary(mine)
@@ -93,6 +98,11 @@ class _ShortGraph(Graph):
             lock, _ = summary.unknown.popitem()
             summaries.learn(lock, mine[lock], self._targets(lock))
             yield _PAUSE
+
+    def _summarized(self, owner: Key) -> Iterator[Node]:
+        """Yield the targets of an owner's requests, at least those that wait."""
+        yield from self.summarize(owner)
+        summary = self._waits.summaries[owner]
         yield from summary.requests
         if len(summary.owners) <= len(self._queued):
             yield from summary.owners
@@ -103,6 +113,8 @@ class _ShortGraph(Graph):
         """Return the owners and multi-locks by which paths from a request leave its name. If that takes long, the
         request is its own target.
         """
+        if len(self._queued[lock.waiter][lock].locks) > MANY:
+            return (lock,)
         targets: list[Key | Lock] = []
         todo: list[Node] = [lock]
         seen = set(todo)

@@ -246,7 +246,8 @@ class Graph:
         while todo:
             node = todo.popleft()
             new: list[tuple[tuple[int, bytes, Key], Node]] = []  # a heap, as a sort would be one long step
-            for following in self.successors(node):
+            last = isinstance(start, Lock) and node == start.waiter and start is self._first(start)
+            for following in [start] if last else self.successors(node):  # its owner may have very many requests
                 if following == start:
                     came[start] = node
                     return (yield from self._locks_back_from(start, came))

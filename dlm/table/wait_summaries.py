@@ -1,7 +1,7 @@
-"""What all requests of an owner wait for, kept from one event to the next. ``dlm.table.deadlock_check`` fills it in.
+"""What all requests of an owner wait for, kept between events. ``dlm.table.deadlock_check`` fills it in.
 
-Thousands of requests of one owner mostly wait for the same few owners. Summaries are local, and no result depends on
-which owners have one.
+Thousands of requests of one owner mostly wait for the same few owners. Summaries are local, and no result depends
+on which owners have one.
 """
 
 from __future__ import annotations

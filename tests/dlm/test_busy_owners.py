@@ -65,6 +65,10 @@ def requests_at_the_head(s: Shared, n: int) -> None:
     s.lock(n, 1, 3, 2, flags=HEADQUE)
 
 
+def victims(s: Shared, n: int) -> None:
+    s.lock(n, 1, 2, 2)
+
+
 def owners_in_line(s: Shared, n: int) -> None:
     s.lock(n, 1, 2, 3, 4)
 
@@ -121,12 +125,13 @@ def releases_grants_and_ends(s: Shared, n: int) -> None:
         s.finish()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "events",
     [
         requests, requests_at_the_head, owners_in_line, holders_that_wait, a_holder_for_each_name,
         a_waiting_holder_for_each_name, readers_in_any_order, readers_of_one_name, multilocks,
-        conversions_and_cancels, releases_grants_and_ends,
+        conversions_and_cancels, releases_grants_and_ends, victims,
     ],
 )  # fmt: skip
 def test_an_event_does_not_search_all_requests_of_an_owner(events: Callable[[Shared, int], None]) -> None:
@@ -137,7 +142,18 @@ def test_an_event_does_not_search_all_requests_of_an_owner(events: Callable[[Sha
         else:
             events(s, n)
     assert work[1] < 1.1 * work[0]
-    assert not s.table.waits.found
+    assert bool(s.table.waits.found) == (events is victims)
+
+
+def test_the_first_search_through_an_owner_has_nothing_to_catch_up() -> None:
+    def work(count: int) -> int:
+        s = Shared()
+        for n in range(count):
+            requests(s, n)
+        s.lock("other", 3, 4)
+        return turns_of(lambda: (s.lock(1, 3), True))[0]
+
+    assert work(4 * MANY) < 1.1 * work(2 * MANY)
 
 
 FLAGS = [
@@ -165,7 +181,7 @@ def change(s: Shared, rng: random.Random, names: int, owners: int, special: floa
         resource.lock(s.new(owner, mode, flags), s.out)
     elif (lock := rng.choice(locks)).multilock:
         multilock.refuse(s.table, resource.name, lock, "again", s.out)
-    elif choice < 0.75:
+    elif choice < 0.75 and not lock.orphan:
         convert(resource, lock.key, mode, flags & ~modes.ORPHAN, None, 0, s.out)
     elif choice < 0.82:
         resource.cancel(lock.key, s.out)
@@ -202,11 +218,11 @@ def test_victims_and_cycles_are_those_of_the_full_search(few: int, near: int, mo
     """Older releases make the full search after every event, and they may be members of the same cluster."""
     monkeypatch.setattr("dlm.table.deadlock_check.FEW", few)
     monkeypatch.setattr("dlm.table.deadlock_check.NEAR", near)
-    victims = 0
+    refused = 0
     for seed in range(1000 * few, 1000 * few + 60):
         found = history(seed)
         with monkeypatch.context() as patch:
             patch.setattr(deadlock_breaking, "closed_a_cycle", always)
             assert found == history(seed), f"seed {seed}"
-        victims += sum(bool(effect.cycle) for event in found for effect in event)
-    assert victims > 500
+        refused += sum(bool(effect.cycle) for event in found for effect in event)
+    assert refused > 500
