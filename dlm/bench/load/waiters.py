@@ -15,7 +15,7 @@ from typing import NamedTuple
 import dlm
 from dlm.bench.load.locks import SPACE, wait_status
 from dlm.bench.load.watching import WAIT_S, LoadRow, Watched, watched
-from dlm.bench.lockers import Holder
+from dlm.bench.lockers import Holder, until
 from dlm.bench.measuring import Bench
 from dlm.modes import EX
 from vsync.errors import RequestFailed, VsyncError
@@ -24,6 +24,7 @@ from vsync.ipc import socket_channel as ipc
 __all__ = ["many_waiters"]
 
 WAITERS = (2000, 20_000, 100_000)
+POLL_S = 0.5  #: a status costs much while many requests wait
 GRANTED = "granted"
 
 
@@ -102,8 +103,12 @@ def many_waiters(bench: Bench) -> Iterator[LoadRow]:
 
 def _measure(scene: Watched, requests: _Requests, event: _Event, count: int) -> LoadRow:
     cluster = scene.cluster
-    for node in cluster.names:
-        wait_status(scene, node, lambda status: status["waiters"] + requests.replies >= count)
+
+    def queued(node: str) -> bool:
+        status = cluster.status(node)
+        return status is not None and status["services"]["dlm"]["waiters"] >= count
+
+    until(lambda: requests.replies or all(map(queued, cluster.names)), "requests are not queued", POLL_S)
     if requests.replies:
         raise VsyncError(f"requests do not wait: {dict(requests.outcomes)}")
     with scene.measure(event.case, count, may_lose=True) as row:
