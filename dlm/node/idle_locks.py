@@ -44,6 +44,7 @@ class _Offer(NamedTuple):
     page: SharedMemory
     beside: tuple[bool, ...]  #: by mode: it stays cached beside such a request
     flags: int  #: of its request
+    idle: bool = False  #: ``forbid_uses`` has found it idle
 
 
 _ALONE = (False,) * len(COMPATIBLE)
@@ -129,6 +130,12 @@ class IdleLocks:
         for key in filter(self._replica.table.failures.affects, self.names):
             self.in_the_way.update(dict.fromkeys(self.names[key]))
 
+    def forbid_uses(self, prefix: bytes) -> None:
+        """Let no further use begin in a lockspace. This does not touch the table, which may be busy."""
+        for which, offer in list(self._offers.items()):
+            if offer.key.startswith(prefix) and idle_page.take_back(offer.page, which[1]):
+                self._offers[which] = self.names[offer.key][which] = offer._replace(idle=True)
+
     def gone(self, prefix: bytes = b"") -> None:
         """The locks of a lockspace, or all, are gone from the table. For an idle one that is no loss."""
         for which in [which for which, offer in self._offers.items() if offer.key.startswith(prefix)]:
@@ -156,7 +163,7 @@ class IdleLocks:
         del self.names[offer.key][which]
         if not self.names[offer.key]:
             del self.names[offer.key]
-        return idle_page.take_back(offer.page, which[1])
+        return idle_page.take_back(offer.page, which[1]) or offer.idle
 
     def _cached(self, which: Which) -> Handle | None:
         """Return the handle if its client has been granted it, and the table counts it as cached."""

@@ -14,6 +14,7 @@ from typing import Any
 
 from dlm import arguments
 from dlm.modes import FORCEUNLOCK, IVVALBLK, NONE
+from dlm.node.broken_locks import BrokenLocks
 from dlm.node.handles import Handle, Sessions
 from dlm.node.idle_locks import IdleLocks
 from dlm.node.lockspace_owners import creation
@@ -262,18 +263,32 @@ class LockspaceAccess:
 
     def give_up(self, name: str) -> None:
         """A forced release waits in the backlog. Holders hear of it now, as other nodes may grant their names."""
+        self._idle.forbid_uses(Space(name).prefix)
         for number, session in self._sessions.items():
             if name in session.spaces and session.handles:
                 self._given_up.setdefault(name, set()).add(number)
                 self._replica.host.push(number, "dlm", "space_lost", {"space": name, "reason": "released"})
 
-    def end_given_up(self) -> None:
-        """Release the locks that were given up in vain, because the table has refused the forced release."""
+    def end_given_up(self, broken: BrokenLocks) -> None:
+        """End the locks that were given up in vain, because the table has refused the forced release."""
         while self._given_up:
             name, numbers = self._given_up.popitem()
-            for number in sorted(numbers & self._sessions.keys()):
-                self._idle.of_session(number)
-                self._operations.closings.close_space(number, Space(name), 0)
+            self._replica.backlog.start(self._break_all(Space(name).prefix, numbers, broken))
+
+    def _break_all(self, prefix: bytes, sessions: set[int], broken: BrokenLocks) -> Iterator[int]:
+        """A job: cancel requests and break locks. A release would not do: a holder may not have read the push."""
+        yield from self._idle.of_lockspace(prefix)
+        for number in sorted(sessions & self._sessions.keys()):
+            handles = self._sessions[number].handles
+            for h in handles.numbers():
+                yield ITEM_COST
+                handle = handles.peek(h) or handles.get(h)
+                if handle is None or handle.ending or not handle.key.startswith(prefix):
+                    continue
+                if handle.mode == NONE:
+                    self._operations.end_request(handle, "canceled")
+                elif (number, h) not in broken.unreleased:
+                    broken.begin(handle)
 
     def _ended(self, name: str) -> None:
         """The lockspace is no more: its locks are lost, and waiting requests are refused."""

@@ -285,7 +285,6 @@ class LockNode:
     def _resume(self, done: Recovered) -> Iterator[int]:
         self.tidy()
         self.replica.resume()
-        self.replies.tell_suspended(False)
         yield from self._many_outcomes(done.effects)
         for origin, message in done.applied:
             for key in keys_of(message) if origin == self.host.me else ():
@@ -421,7 +420,9 @@ class LockNode:
         """A view is installed, and what it does to locks is known: look at all deferred replies."""
         if self.overtaken:
             return
-        self.lockspaces.end_given_up()
+        if self.replica.open:
+            self.replies.tell_suspended(False)
+        self.lockspaces.end_given_up(self.broken)
         self.replica.installing = self._had_lease = False
         self.replies.retry_all()
         self.lockspaces.tell_deferred()

@@ -112,14 +112,14 @@ class Operations:
             self._host.reply(handle.session, rid, {"canceled": False})
         elif request.kind is LOCK and (not handle.sent or (outcome and outcome.what is What.GRANTED)):
             self._host.reply(handle.session, rid, {"canceled": True})
-            self._end_request(handle)
+            self.end_request(handle)
         elif outcome is not None or handle.cancel_rid:
             self._host.reply(handle.session, rid, {"canceled": False})
         else:
             handle.cancel_rid = rid
             self._withdraw(handle, 0)
 
-    def _end_request(self, handle: Handle, code: str = "", text: str = "") -> None:
+    def end_request(self, handle: Handle, code: str = "", text: str = "") -> None:
         """End a lock request; with a code refuse it at once. What it gets is released, or is an orphan again."""
         adopting = handle.adopting
         if code:
@@ -156,7 +156,7 @@ class Operations:
         request.timed_out = True
         granted = outcome is not None and outcome.what is What.GRANTED
         if request.kind is LOCK and (not handle.sent or self._replica.frozen or granted):
-            self._end_request(handle, "timeout")
+            self.end_request(handle, "timeout")
         elif outcome is None and not handle.cancel_rid:
             self._withdraw(handle, TIMEOUT)
 
@@ -194,9 +194,9 @@ class Operations:
             if request is None or request.kind is not LOCK or handle.ending:
                 continue
             if request.timed_out:
-                self._end_request(handle, "timeout")  # its cancel cannot be ordered now
+                self.end_request(handle, "timeout")  # its cancel cannot be ordered now
             elif request.fails:
-                self._end_request(handle, "no_quorum", "the primary view is gone")
+                self.end_request(handle, "no_quorum", "the primary view is gone")
         self._replies.tell_suspended(True)
 
     def begin_anew(self, reason: str) -> None:
@@ -225,7 +225,8 @@ class Operations:
             if not handle.sent:
                 self.ask(handle)
             yield ITEM_COST
-        self._replies.tell_suspended(False)
+        if not self._replica.installing:
+            self._replies.tell_suspended(False)
 
     def leave(self) -> Iterator[int]:
         """A job: end every handle and every request, on purpose: the node is leaving."""

@@ -74,10 +74,12 @@ class OrderedInputs:
         node.last_view, self._held = view, []
         before = self.forecast()
         after = before.after(())
-        for message in filter(_takes_locks, after.enter(installed)):
-            node.lockspaces.give_up(message.body[0])
+        counted = after.enter(installed)
         self._change_lease(installed, before, after.departed)
         backlog.add_ordered(installed, partial(self.enter, installed))
+        if node.replica.installing:  # else the table has decided already
+            for message in filter(_takes_locks, counted):
+                node.lockspaces.give_up(message.body[0])
         if backlog.busy and not node.replica.lease.running:
             node.fencing.frozen()
             node.replies.tell_suspended(True)
