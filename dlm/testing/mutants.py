@@ -181,8 +181,10 @@ MUTANTS = (
         (surviving_state.decide_view, "best_ring < newest_primary(view.entries.values())", "False"),
         seed=1, stress=RESTARTS, plugins=holding),
     _mutant("answers are given before the verdict", "K9",
-        (LockNode._carry, FIRST, "grace, self.replica.lease.grace_until = self.replica.lease.grace_until, 0"),
-        (LockNode._carry, "self._resume(done))", "self._resume(done)); replica.lease.grace_until = grace"),
+        (LockNode._carry, "replica.backlog.start(self._resume(done))", """lease = replica.lease
+    grace, lease.grace_until = lease.grace_until, 0
+    replica.backlog.start(self._resume(done))
+    lease.grace_until = grace"""),
         (deferred_replies.why_deferred, "replica.installing or ", ""), stress=CALM_5, plugins=unheard, seed=18),
     _mutant("a lease counts from the reception of the token", "K10, D2",
         (Lease.renew, "else host.lease_basis", "else host.lease_basis and now"),
