@@ -19,7 +19,7 @@ from vsync.types import Member, RingId, View
 
 __all__ = ["Backlog", "Delivered", "HeldBack", "Installed"]
 
-PORTION = 1024 * ITEM_COST  #: more than a background job gets, because clients wait for it
+PORTION = 256 * ITEM_COST  #: more than a background job gets, because clients wait for it
 INPUT_COST = 8 * ITEM_COST
 
 Call = Callable[[], object]
