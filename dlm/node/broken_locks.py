@@ -9,6 +9,8 @@ does not extend the lease of that session until the client confirms. That suspen
 
 from __future__ import annotations
 
+from heapq import heappop, heappush
+
 from dlm import idle_page
 from dlm.modes import IVVALBLK
 from dlm.node.handles import Handle, Sessions
@@ -39,7 +41,7 @@ class BrokenLocks:
         self.count = 0
         self._unmarked: dict[int, set[int]] = {}  #: by session: the unconfirmed handles that keep its lease back
         self._marks = idle.marks
-        self._due = 0
+        self._due: list[tuple[int, Which]] = []  #: a heap; it also has times that no longer count
 
     def begin(self, handle: Handle) -> None:
         """Break a lock that a client holds. It must not be cached any more."""
@@ -103,7 +105,9 @@ class BrokenLocks:
     # -- the release
 
     def _release_at(self, which: Which, key: bytes, due: int) -> None:
-        self._due = min(self._due, due) if self.unreleased else due
+        if not self.unreleased:
+            self._due.clear()
+        heappush(self._due, (due, which))
         self.unreleased[which] = key, due
 
     def _release(self, which: Which) -> None:
@@ -117,11 +121,13 @@ class BrokenLocks:
 
     def run(self, now: int) -> None:
         """Release some of those whose time has come."""
-        if now >= self._due:
-            for which in [which for which, (_, due) in self.unreleased.items() if due <= now][:AT_ONCE]:
+        for _ in range(AT_ONCE):
+            if not self._due or now < self._due[0][0]:
+                return
+            due, which = heappop(self._due)
+            if which in self.unreleased and self.unreleased[which][1] == due:
                 self._release(which)
-            self._due = min((due for _, due in self.unreleased.values()), default=0)
 
     def next_deadline(self) -> int | None:
         """When ``run`` has something to do."""
-        return self._due if self.unreleased else None
+        return self._due[0][0] if self.unreleased else None
