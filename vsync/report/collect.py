@@ -57,15 +57,18 @@ class Report:
     def __init__(self, sources: Sources) -> None:
         self.missing: list[str] = []
         self._files: dict[str, str] = {}
+        self._running: dict[str, Future[str]] = {}
         self._redaction = Redaction({})
         daemon = self._configuration(sources)
         url = sources.url or os.environ.get("VSYNC_URL") or str(daemon.socket if daemon else DEFAULT_SOCKET)
         status = self._daemon(url)
         self._add("host.txt", host.machine)
-        self._add("network.txt", partial(host.output, "ip", "-details", "address"))
+        self._run("network.txt", "ip", "-details", "address")
         self._logs(sources.log or (daemon.log_file if daemon else None))
         configured = daemon.state_dir if daemon else DaemonConfig().state_dir.parent
         self._state(Path(sources.state_dir or status.get("state_dir") or configured))
+        for name, result in self._running.items():
+            self._keep(name, self._wait(name, result))
 
     def pack(self, file: IO[bytes], folder: str) -> None:
         """Write a compressed tar archive."""
@@ -84,7 +87,7 @@ class Report:
         self._redaction = Redaction(tables)
         self._files["config.json"] = to_json(self._redaction.config)
         options = [f"--config={sources.config}", *([f"--node={sources.node}"] if sources.node else [])]
-        self._add("config-check.txt", partial(host.output, *_PYTHON, "vsync.daemon", "--check-config", *options))
+        self._run("config-check.txt", *_PYTHON, "vsync.daemon", "--check-config", *options)
         return self._try("the paths of [daemon]", partial(load_daemon, sources.config, sources.node))
 
     def _daemon(self, url: str) -> dict[str, Any]:
@@ -104,7 +107,7 @@ class Report:
         self._try("a new recording", partial(ask, Client.record))  # before this report's requests fill it
         self._files["status.json"] = to_json(status)
         for command in ("check", "status"):
-            self._add(f"{command}.txt", partial(host.output, *_PYTHON, "vsync", command, f"--url={url}"))
+            self._run(f"{command}.txt", *_PYTHON, "vsync", command, f"--url={url}")
         self._add("nodes.json", partial(ask, Client.nodes))
         self._add("settings.json", partial(ask, Client.settings))
         for module in program_modules():
@@ -119,10 +122,10 @@ class Report:
                 self._add("log.1.txt", partial(host.tail, rotated))
         if os.path.isdir("/run/systemd/system"):
             journal = ("journalctl", "--unit=vsyncd", "--lines=20000", "--output=short-iso-precise", "--utc")
-            self._add("journal.txt", partial(host.output, *journal))
+            self._run("journal.txt", *journal)
             # Not the whole unit: its environment may have the credentials of a fence agent.
             wanted = "ActiveState,SubState,Result,StatusText,NRestarts,ExecMainStatus,User,FragmentPath,DropInPaths"
-            self._add("unit.txt", partial(host.output, "systemctl", "show", "vsyncd", f"--property={wanted}"))
+            self._run("unit.txt", "systemctl", "show", "vsyncd", f"--property={wanted}")
         elif log is None:
             self._leave_out("the log", "systemd does not run; name the file with --log")
 
@@ -132,21 +135,21 @@ class Report:
             for path in self._try("recordings", partial(_recordings, folder)) or ():
                 self._add(f"flight/{'-'.join(path.stem.split('-')[:2])}.txt", partial(timeline, path))
 
+    def _run(self, name: str, *command: str) -> None:
+        """Start a command. It runs while the other parts are collected."""
+        self._running[name] = _start(partial(host.output, *command))
+
     def _add(self, name: str, make: Callable[[], object]) -> None:
-        if (made := self._try(name, make)) is not None:
+        self._keep(name, self._try(name, make))
+
+    def _keep(self, name: str, made: object) -> None:
+        if made is not None:
             self._files[name] = made if isinstance(made, str) else to_json(made)
 
     def _try(self, name: str, make: Callable[[], T]) -> T | None:
-        """Call ``make`` on a thread, as it may wait for a disk that hangs."""
-        result: Future[T] = Future()
+        return self._wait(name, _start(make))
 
-        def work() -> None:
-            try:
-                result.set_result(make())
-            except Exception as e:  # noqa: BLE001 - raised again below
-                result.set_exception(e)
-
-        threading.Thread(target=work, name="vsync-report", daemon=True).start()
+    def _wait(self, name: str, result: Future[T]) -> T | None:
         try:
             return result.result(PART_S)
         except Exception as e:  # noqa: BLE001 - a report is wanted most when things are broken
@@ -155,6 +158,20 @@ class Report:
 
     def _leave_out(self, name: str, why: str) -> None:
         self.missing.append(one_line(self._redaction.clean(f"{name}: {why}")))
+
+
+def _start(make: Callable[[], T]) -> Future[T]:
+    """Call ``make`` on a thread, as it may wait for a disk that hangs."""
+    result: Future[T] = Future()
+
+    def work() -> None:
+        try:
+            result.set_result(make())
+        except Exception as e:  # noqa: BLE001 - the future raises it again
+            result.set_exception(e)
+
+    threading.Thread(target=work, name="vsync-report", daemon=True).start()
+    return result
 
 
 def _recordings(folder: Path) -> list[Path]:
