@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import time
-from argparse import ArgumentTypeError
 from typing import Any
 
 import click
 
-from vsync.cli.options import EXIT_ERROR, daemon_options, print_json
+from vsync.cli.options import EXIT_ERROR, daemon_options, print_json, seconds
 from vsync.client.client import Client, connect
 from vsync.errors import RequestFailed, VsyncError
-from vsync.option_types import duration
 from vsync.text import word
 from vsync.text_table import say
 
@@ -24,16 +22,9 @@ WAY_BACK = "The node is still draining; vsync drain --undo ends that."
 Report = dict[str, Any]
 
 
-def _seconds(text: str) -> float:
-    try:
-        return duration()(text)
-    except ArgumentTypeError as error:
-        raise click.BadParameter(str(error)) from None
-
-
 @click.command()
 @daemon_options
-@click.option("--timeout", type=_seconds, default="60", metavar="S", help="Give up after S seconds; default 60.")
+@click.option("--timeout", type=seconds, default="60", metavar="S", help="Give up after S seconds; default 60.")
 @click.option("--undo", is_flag=True, help="Give locks again.")
 def drain(url: str | None, as_json: bool, timeout: float, undo: bool) -> int:
     """Prepare this node for a restart: give no new locks, and wait for the holders.

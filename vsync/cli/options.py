@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import json
 import re
+from argparse import ArgumentTypeError
 from collections.abc import Callable, Mapping
 from typing import Any
 
 import click
+
+from vsync.option_types import duration
 
 __all__ = [
     "EXIT_ERROR",
@@ -17,6 +20,7 @@ __all__ = [
     "daemon_options",
     "listen_address",
     "print_json",
+    "seconds",
     "url_option",
 ]
 
@@ -39,6 +43,14 @@ def url_option(command: Callable[..., Any]) -> Callable[..., Any]:
         metavar="URL",
         help="The daemon: unix:///path or a path. Default: $VSYNC_URL, else unix:///run/vsync/vsyncd.sock.",
     )(command)
+
+
+def seconds(text: str) -> float:
+    """The type of an option for a time."""
+    try:
+        return duration()(text)
+    except ArgumentTypeError as error:
+        raise click.BadParameter(str(error)) from None
 
 
 def listen_address(text: str) -> tuple[str, int]:

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import time
-from argparse import ArgumentTypeError
 
 import click
 
 from vsync.cli import render
-from vsync.cli.options import EXIT_NOT_PRIMARY, daemon_options, print_json
+from vsync.cli.options import EXIT_NOT_PRIMARY, daemon_options, print_json, seconds
 from vsync.client.probe import Probe, Trouble, probe
 from vsync.errors import NotConnected
-from vsync.option_types import duration
 from vsync.text_table import say
 
 __all__ = ["status"]
@@ -21,16 +19,9 @@ LAST_S = 2  #: the same at the end of --wait
 AGAIN_S = 0.1
 
 
-def _seconds(text: str) -> float:
-    try:
-        return duration()(text)
-    except ArgumentTypeError as error:
-        raise click.BadParameter(str(error)) from None
-
-
 @click.command()
 @daemon_options
-@click.option("--wait", type=_seconds, metavar="N", help="Wait up to N seconds for the daemon and a primary view.")
+@click.option("--wait", type=seconds, metavar="N", help="Wait up to N seconds for the daemon and a primary view.")
 @click.option("-v", "--verbose", is_flag=True, help="Also addresses, links, all past views and raw counters.")
 def status(url: str | None, as_json: bool, wait: float | None, verbose: bool) -> int:
     """Show the cluster: its view, its nodes, who hears whom, and who is absent and why."""
@@ -56,7 +47,8 @@ def _wait(url: str | None, brief: bool, deadline: float) -> Probe:
 
 
 def _say_busy(trouble: Trouble) -> None:
-    say(f"vsync: {trouble.text}; waiting up to {BUSY_S} s for it", err=True)
+    say(f"vsync: {trouble}", err=True)
+    say(f"vsync: waiting up to {BUSY_S} s for it", err=True)
 
 
 def _primary(found: Probe) -> bool:
