@@ -103,3 +103,11 @@ def test_a_large_cluster_fits_and_says_what_is_left_out(cluster, width, height):
     assert max(line.cell_len for line in lines) <= width
     assert any("more lines of waits: press w" in line for line in lines)
     assert any(line.plain.startswith("last") for line in lines)
+
+
+def test_a_cut_name_is_announced_also_on_a_low_screen(cluster):
+    with contextlib.closing(Monitor(cluster["a"].url, "test")) as monitor:
+        state = until(lambda: ((state := monitor.snapshot())["locks"] or {}).get("waits") and state)
+    state["locks"] |= {"waits": [{**state["locks"]["waits"][0], "name": "n" * 100}] * 50, "total": 50}
+    assert any(re.search("Cut: .*NAME", line.plain) for line in frame(state, 80, 23, "w"))
+    assert not any("Cut:" in line for line in frame(state))

@@ -35,10 +35,18 @@ def frame(state: Row, width: int | None = None, height: int = sys.maxsize, only:
     for key, part in parts.items():
         if len(part) > shares[key]:
             remedy = "vsync top --once prints them" if only else f"press {key}"
-            missing = Text(f"({len(part) - shares[key] + 1} more lines of {PARTS[key]}: {remedy})", "dim")
-            part = [*part[: shares[key] - 1], missing]
+            part = _shortened(part, shares[key], f"{PARTS[key]}: {remedy}")
         result += [Text(), *(Text(line.plain, "dim") if state["gone"] and key != "f" else line for line in part)]
     return result[:height]
+
+
+def _shortened(part: list[Text], room: int, what: str) -> list[Text]:
+    """The notes below a table stay, if its titles and one row have room too."""
+    notes = [line for line in part if line.style == "dim"]
+    if room < len(notes) + 3:
+        notes = []
+    missing = Text(f"({len(part) - room + 1} more lines of {what})", "dim")
+    return [*part[: room - len(notes) - 1], missing, *notes]
 
 
 def _shares(needs: dict[str, int], room: int) -> dict[str, int]:
@@ -128,8 +136,12 @@ def _table(titles: Sequence[str], rows: Sequence[tuple[str, Sequence[object]]], 
     whole = [Column(cells, False, right=False, wraps=False) for cells in zip(titles, *texts, strict=True)]
     kept = whole if width is None else fit(whole, width, ())
     result = list(map(Text, lines(kept), ["bold", *(style for style, _ in rows)]))
-    if missing := [column.cells[0] for column in whole if column not in kept]:
-        result += _prose(f"(Left out: {', '.join(missing)})", width, "dim")
+    missing = {
+        "Left out": [column.cells[0] for column in whole if column not in kept],
+        "Cut": [column.cells[0] for column in kept if column.width < column.needed],
+    }
+    if said := "".join(f"{how}: {', '.join(which)}. " for how, which in missing.items() if which):
+        result += _prose(f"({said}See vsync top | cat)", width, "dim")
     return result
 
 
