@@ -7,6 +7,7 @@ import json
 import os
 from collections.abc import Iterator
 from dataclasses import replace
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -158,6 +159,16 @@ def test_a_daemon_that_is_silent_for_no_known_cause_is_named_and_waited_for(tmp_
         found = probe(tmp_path / "s", timeout=0.01, patience=0.01, on_busy=said.append)
     assert said == [found.trouble]
     assert f"process {os.getpid()} is busy or stuck" in said[0].text
+
+
+def test_cause_and_remedy_come_before_the_wait(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(import_module("vsync.cli.status"), "BUSY_S", 0.01)
+    with listen(tmp_path / "s"):
+        assert run(["status", "--url", str(tmp_path / "s")]) == 4
+    first, _ = capsys.readouterr().err.split("waiting up to")
+    assert "is busy or stuck; look at its log" in first
 
 
 def test_names_of_groups_are_text_and_no_part_of_the_status(url: str, capsys: pytest.CaptureFixture[str]) -> None:
