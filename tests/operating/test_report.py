@@ -65,6 +65,9 @@ def test_a_daemon_that_runs_stands_still_and_is_dead(report, monkeypatch):
         assert "invoices/42" in texts["dlm.json"]
         assert "(12 bytes)" in texts["dlm.json"]
         assert "good" in texts["config-check.txt"]
+        assert "is in a view of" in texts["check.txt"]
+        assert "PRIMARY" in texts["status.txt"]
+        assert "(exit code " in texts["status.txt"]
         assert "Usage" not in texts["check.txt"] + texts["status.txt"]
         assert {"nodes.json", "settings.json", "host.txt", "process.txt"} <= set(texts)
 

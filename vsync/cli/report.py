@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import io
 import os
+from contextlib import redirect_stderr, redirect_stdout
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 import click
@@ -37,6 +40,8 @@ def report(
     It has no cluster keys, options of fence agents, value blocks or messages. It does have addresses, and names of
     hosts, users, programs, groups and locks.
     """
+    from vsync.cli.check import check
+    from vsync.cli.status import status
     from vsync.config.file import DEFAULT_CONFIG
     from vsync.report.collect import Report, Sources
 
@@ -44,10 +49,11 @@ def report(
     path = output or f"{name}.tar.gz"
     config = config or os.environ.get("VSYNC_CONFIG") or str(DEFAULT_CONFIG)
     paths = (Path(os.path.realpath(each)) if each else None for each in (state_dir, log))
+    commands = {"check": partial(_printed, check), "status": partial(_printed, status)}
     try:
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
             try:
-                collected = Report(Sources(config, node, url, *paths))
+                collected = Report(Sources(config, node, url, *paths), commands)
                 collected.pack(file, name)
                 file.flush()
             except BaseException:
@@ -59,3 +65,10 @@ def report(
         say(f"vsync: left out {line}", err=True)
     say(path)
     return 0
+
+
+def _printed(command: click.Command, url: str) -> str:
+    """Run a command in this process, as the start of another costs more than the command."""
+    with redirect_stdout(io.StringIO()) as text, redirect_stderr(text):
+        code = command.main([f"--url={url}"], standalone_mode=False)
+    return f"{text.getvalue()}(exit code {code})\n"

@@ -8,7 +8,7 @@ import sys
 import tarfile
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from dataclasses import dataclass
 from functools import partial
@@ -52,12 +52,16 @@ class Sources:
 
 
 class Report:
-    """The constructor collects it. ``missing`` says for each part that is left out why."""
+    """The constructor collects it. ``missing`` says for each part that is left out why.
 
-    def __init__(self, sources: Sources) -> None:
+    ``commands`` are by name. Each returns what it prints for the daemon at a URL.
+    """
+
+    def __init__(self, sources: Sources, commands: Mapping[str, Callable[[str], str]]) -> None:
+        self._commands = commands
         self.missing: list[str] = []
         self._files: dict[str, str] = {}
-        self._running: dict[str, Future[str]] = {}
+        self._running: dict[str, Future[object]] = {}
         self._redaction = Redaction({})
         daemon = self._configuration(sources)
         url = sources.url or os.environ.get("VSYNC_URL") or str(daemon.socket if daemon else DEFAULT_SOCKET)
@@ -106,13 +110,14 @@ class Report:
             return {}
         self._try("a new recording", partial(ask, Client.record))  # before this report's requests fill it
         self._files["status.json"] = to_json(status)
-        for command in ("check", "status"):
-            self._run(f"{command}.txt", *_PYTHON, "vsync", command, f"--url={url}")
+        for name, command in self._commands.items():
+            self._add(f"{name}.txt", partial(command, url))
         self._add("nodes.json", partial(ask, Client.nodes))
         self._add("settings.json", partial(ask, Client.settings))
         for module in program_modules():
             if hasattr(module, "report_part"):
-                self._add(f"{module.__name__.partition('.')[0]}.json", partial(module.report_part, url))
+                name = f"{module.__name__.partition('.')[0]}.json"
+                self._running[name] = _start(partial(module.report_part, url))
         return status
 
     def _logs(self, log: Path | None) -> None:
