@@ -27,7 +27,7 @@ class Column:
     width: int = 0
 
     def __post_init__(self) -> None:
-        self.needed = self.width = max(map(width_of, self.cells))
+        self.needed = self.width = max(map(len if all(map(str.isascii, self.cells)) else width_of, self.cells))
 
     def at_most(self, width: int) -> int:
         """Return its width if text may have that width."""
@@ -85,7 +85,7 @@ def _needed(columns: Sequence[Column]) -> int:
 def lines(columns: Sequence[Column]) -> Iterator[str]:
     """Yield the lines of the table, the titles first."""
     if all(column.width == column.needed or not column.wraps for column in columns):
-        padded = [[_padded(cell, column) for cell in column.cells] for column in columns]
+        padded = map(_all_padded, columns)
         yield from (GAP.join(row).rstrip() for row in zip(*padded, strict=True))
         return
     for row in zip(*(column.cells for column in columns), strict=True):
@@ -97,6 +97,13 @@ def _wrapped(cell: str, column: Column) -> list[str]:
     if not column.wraps or width_of(cell) <= column.width:
         return [cell]
     return textwrap.wrap(cell, column.width // max(map(_places, cell)), break_on_hyphens=False)
+
+
+def _all_padded(column: Column) -> list[str]:
+    if column.width < column.needed or not all(map(str.isascii, column.cells)):
+        return [_padded(cell, column) for cell in column.cells]
+    pad = str.rjust if column.right else str.ljust
+    return [pad(cell, column.width) for cell in column.cells]
 
 
 def _padded(cell: str, column: Column) -> str:

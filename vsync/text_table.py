@@ -118,6 +118,8 @@ def _missing(whole: Sequence[Column], kept: Sequence[Column]) -> str:
 
 
 def _text(value: object) -> str:
+    if type(value) is str:
+        return one_line(value)
     if value is None:
         return "-"
     if isinstance(value, bool):

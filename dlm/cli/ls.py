@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Mapping
 from typing import Any
 
@@ -41,6 +42,9 @@ def ls(
 
     Every node lists the whole cluster. Without --space, --waiting looks into all lockspaces that you may open.
     """
+    if gc.isenabled():
+        gc.disable()  # it would look at all rows again and again
+        context.call_on_close(gc.enable)
     everywhere = waiting and context.get_parameter_source("space_name") is ParameterSource.DEFAULT
     with dlm.connect(context.obj, space=space_name, create=False) as locks:
         whose = {"node": _node_id(locks, node), "pid": pid or 0} if node is not None or pid else {}

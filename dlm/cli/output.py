@@ -84,6 +84,8 @@ def print_table(
 
 def _text(cell: object) -> str:
     """Return a cell as text: a mode by its name, and a dash for ``None`` and 0."""
-    if isinstance(cell, dlm.Mode):
+    if type(cell) is str:
+        return cell
+    if type(cell) is dlm.Mode:
         return cell.name
     return "-" if cell is None or cell == 0 else str(cell)

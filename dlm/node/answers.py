@@ -84,7 +84,9 @@ class Answers:
         """Take back the cached locks of a name, then return what the table has of it."""
         self._idle.make_way(key)
         entry, resource = listing.look(self._replica.table, key)
-        locks = resource.locks.values() if resource is not None else ()
+        if resource is None:
+            return entry, None
+        locks = resource.locks.values()
         late = [lock.key[1:] for lock in locks if lock.cached and lock.key[0] == self._replica.me]
         for which in late:  # they were still waiting when they were taken back
             self._idle.take_back(which)

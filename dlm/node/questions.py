@@ -27,7 +27,7 @@ from dlm.node.selection import EVERYTHING, Selection
 from dlm.replication.lease import ASIDE
 from dlm.replication.replica import Replica, State
 from dlm.table.directory import Placement
-from dlm.table.messages import Kind, Message, encode
+from dlm.table.messages import Kind, Message, deflated, encode
 from vsync.errors import Backpressure
 from vsync.types import NO_RING, Member, View
 
@@ -36,7 +36,8 @@ __all__ = ["PATIENCE_US", "Question", "Questions"]
 PAGE_BYTES = 1 << 20  #: of one reply: half of what a frame to a client may have
 PAGE_NAMES = 2048  #: looked at for one reply
 BATCH = 128  #: names whose rows one node makes in one turn
-WIDE_BATCH = 512  #: names in one QUESTION to several nodes
+OWN_BATCHES = 3  #: so many at the asking node, whose rows need no message
+WIDE_BATCH = 2048  #: names in one QUESTION to several nodes
 SMALL_ROW = 1024  #: bytes; larger rows are not fetched in wide batches, as most would not fit into the reply
 AT_ONCE = 8  #: questions of one session that are worked on; the others wait for their turn
 PATIENCE_US = 5_000_000  #: for other nodes; then the reply has what this node knows
@@ -75,6 +76,7 @@ class Questions:
         self.waiting: dict[int, Question] = {}  #: those that have begun, by ticket
         self.unsent: deque[tuple[bytes, bool]] = deque()  #: what a full send queue has refused; in safe order?
         self._queued: dict[int, deque[Question]] = {}  #: those that have not begun, by session
+        self._small_rows: set[int] = set()  #: sessions whose last page had room for all names
         self._ticket = 0
         self.others: set[int] = set()  #: members that answer questions
         self._offsets: dict[int, int] = {}  #: this node's clock minus that of another node
@@ -97,6 +99,7 @@ class Questions:
     def close(self, session: int) -> None:
         """A client has gone."""
         self._queued.pop(session, None)
+        self._small_rows.discard(session)
         self.waiting = {ticket: each for ticket, each in self.waiting.items() if each.session != session}
 
     # -- the steps of a question
@@ -120,10 +123,13 @@ class Questions:
     def _page(self, question: Question, keys: list[bytes], limit: int) -> Generator[int, None, list[Row]]:
         page: list[Row] = []
         size = start = 0
+        expect_small = question.selection.pid or question.session in self._small_rows
+        self._small_rows.discard(question.session)
         while start < len(keys) and len(page) < limit:
             if start:
                 yield self._replica.now  # the token and other clients have their turn
-            wide = start and size <= len(page) * SMALL_ROW and limit - len(page) > BATCH
+            small = size <= len(page) * SMALL_ROW if start else expect_small
+            wide = small and limit - len(page) > BATCH
             batch = self._batch(keys[start : start + (WIDE_BATCH if wide else BATCH)])
             start += len(batch)
             rows = yield from self.rows(question, batch)
@@ -132,16 +138,18 @@ class Questions:
                 if len(page) == limit or (page and size > PAGE_BYTES):
                     return page
                 page.append(row)
+        if len(page) == PAGE_NAMES:
+            self._small_rows.add(question.session)
         return page
 
     def _batch(self, keys: list[bytes]) -> list[bytes]:
-        """Return the first keys, so many that no node has to make more than ``BATCH`` rows."""
+        """Return the first keys, so many that no other node has to make more than ``BATCH`` rows."""
         names, counts = self._replica.table.names, Counter[int]()
         for at, key in enumerate(keys):
             entry = names.get(key)
             node = entry.owner if entry is not None and entry.owner in self.others else self._replica.me
             counts[node] += 1
-            if counts[node] > BATCH:
+            if counts[node] > (BATCH if node in self.others else OWN_BATCHES * BATCH):
                 return keys[:at]
         return keys
 
@@ -195,7 +203,9 @@ class Questions:
         if entry.placement is Placement.HANDOVER:
             return []
         if resource is None:
-            nodes = {entry.owner}
+            if entry.owner in self.others:
+                return [entry.owner]
+            nodes = set()
         elif self._answers.unsettled(resource, question.began):
             return []
         else:
@@ -203,7 +213,8 @@ class Questions:
             nodes = {lock.key[0] for lock in unsure if (key, lock.key[0]) not in question.heard}
         nodes &= self.others
         if not nodes:
-            question.rows[key] = self._answers.row(key, entry, resource, question.uses)
+            wanted = resource is None or question.selection.has_any(resource)
+            question.rows[key] = self._answers.row(key, entry, resource, question.uses) if wanted else None
         return sorted(nodes)
 
     def _pause(self, question: Question) -> int:
@@ -266,7 +277,7 @@ class Questions:
         now = question.sent = self._replica.now
         question.awaited = set(wanted) or {self._replica.me}
         body = question.ticket, question.fresh, now - question.began, tuple(wanted.items()), question.selection.pid
-        self.send(Kind.QUESTION, body, safe=not wanted)
+        self.send(Kind.QUESTION, (*body, True), safe=not wanted)
         return now + PATIENCE_US
 
     def send(self, kind: Kind, body: tuple[Any, ...], safe: bool = False) -> None:
@@ -293,11 +304,12 @@ class Questions:
             if Member(node, incarnation) == me:
                 self._answered(ticket, origin.node, time, answers)
             return
-        ticket, _, age, wanted, pid, *_ = *message.body, 0
+        ticket, _, age, wanted, pid, deflate, *_ = *message.body, 0, 0
         if origin == me:
             self._answered(ticket, me.node, now, ())
         elif keys := dict(wanted).get(me.node):
-            self.send(Kind.ANSWER, (*origin, ticket, now, self._answers.about(keys, now - age, pid)))
+            found = self._answers.about(keys, now - age, pid)
+            self.send(Kind.ANSWER, (*origin, ticket, now, deflated(found) if deflate else found))
 
     def _answered(self, ticket: int, node: int, time: int, answers: Sequence[Answer]) -> None:
         question = self.waiting.get(ticket)

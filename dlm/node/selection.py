@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from dlm import arguments
 from dlm.node.listing import Row
 from dlm.table.directory import PRIVATE
+from dlm.table.resource import Resource
 from dlm.table.table import Table
 
 __all__ = ["EVERYTHING", "Selection"]
@@ -34,6 +35,10 @@ class Selection(NamedTuple):
     def has_lock(self, node: int, pid: int) -> bool:
         """True if the locks of this process are selected."""
         return self.node in (0, node) and self.pid in (0, pid)
+
+    def has_any(self, resource: Resource) -> bool:
+        """True if no process is selected, or if it has a lock on this name."""
+        return not self.pid or any(lock.pid == self.pid for lock in resource.locks.values())
 
     def has_row(self, row: Row) -> bool:
         """True if a name has a selected lock, or may have one: its master could not be asked."""

@@ -18,6 +18,7 @@ from dlm.types.history import HeldAt, NameHistory
 from dlm.types.locks import Flag, Holder, LockInfo, Mode
 from dlm.types.names import name_bytes
 from dlm.types.why import Why, Withheld
+from vsync.ipc.reply import Reply
 
 __all__ = [
     "LS_LIMIT", "contenders", "find", "held_at", "history", "holders", "locked", "ls", "show", "snapshot",
@@ -70,18 +71,47 @@ async def find(
     after = b""
     verb = "find" if whose else "ls_fresh" if fresh else "ls"
     args: dict[str, Any] = {"prefix": name_bytes(prefix), **({**whose, "fresh": fresh} if whose else {})}
+    pages = _Pages(self, verb)
     while limit is None or len(found) < limit:  # a long list comes in several replies
         try:
-            rows = await self.call(verb, {**args, "limit": LS_LIMIT if limit is None else limit - len(found)})
+            rows = await pages.get({**args, "limit": LS_LIMIT if limit is None else limit - len(found)})
         except NotSupported:
             raise _too_old("lists by node or process" if whose else "fresh lists") from None
-        page = {info.name: info for info in map(LockInfo.from_row, rows) if info.name > after}
+        page = {name: row for row in rows if (name := name_bytes(row["name"])) > after}
         if not page:
             break
-        infos = [await _completed(self, page[name], fresh) for name in sorted(page)]
-        found += [info for info in infos if info and (not whose or _is_of(info, whose))]
         after = args["after"] = max(page)
+        if limit is None:
+            await pages.ask_ahead({**args, "limit": LS_LIMIT})
+        infos = [await _completed(self, LockInfo.from_row(page[name]), fresh) for name in sorted(page)]
+        found += [info for info in infos if info and (not whose or _is_of(info, whose))]
     return found
+
+
+class _Pages:
+    """The requests of one list. The nodes make the next page while the client reads the last one."""
+
+    def __init__(self, client: LockClient[Any], verb: str) -> None:
+        self._client, self._verb = client, verb
+        self._ahead: dict[Session, Reply] = {}
+
+    async def ask_ahead(self, args: Mapping[str, Any]) -> None:
+        """Send the request of the next ``get``."""
+
+        async def ask(session: Session) -> None:
+            self._ahead = {session: session.request(self._verb, {"space": session.space, **args})}
+
+        await self._client.attempt(ask)
+
+    async def get(self, args: Mapping[str, Any]) -> Any:
+        """Return the rows of a page. A new session asks again."""
+
+        async def rows(session: Session) -> Any:
+            if (reply := self._ahead.pop(session, None)) is not None:
+                return await session.answer(reply)
+            return await session.call(self._verb, {"space": session.space, **args})
+
+        return await (self._client.attempt(rows) if self._ahead else self._client.call(self._verb, args))
 
 
 def _is_of(info: LockInfo, whose: Mapping[str, int]) -> bool:

@@ -31,8 +31,8 @@ CATCH_UP, CHECK, VOTE and the kinds from QUESTION on have neither, because they 
 | LOOK | names – whose state goes into the rolling checksum (``dlm.table.checksum``) |
 | CHECK | view seq, view rep, position, mark – of the lowest full member (``dlm.table.checksum``) |
 | VOTE | view seq, view rep, position, mark or nil – of the sender |
-| QUESTION | ticket, fresh, its age, ((node, names), ..) [, pid] – who holds these names? (``dlm.node.questions``) |
-| ANSWER | node that asked, its incarnation, ticket, the sender's time, ((name, row or nil, times), ..) |
+| QUESTION | ticket, fresh, its age, ((node, names), ..) [, pid, may deflate] – see ``dlm.node.questions`` |
+| ANSWER | node that asked, its incarnation, ticket, sender's time, ((name, row or nil, times), ..) or deflated |
 | BREAK | ticket, name, (node, session, h), fence, uid or 0 for an operator, who asks (``dlm.node.breaks``) |
 | BROKEN | node that asked, its incarnation, ticket, outcome, nil or (name, lock, what it held, who asked) |
 
@@ -41,6 +41,7 @@ Names in messages are *keys*: the lockspace and the name in one byte string (``k
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Callable
 from enum import IntEnum
 from functools import lru_cache, partial
@@ -54,12 +55,14 @@ from vsync.types import NO_RING, RingId
 
 __all__ = [
     "ANSWER_START", "ANSWER_TO", "LOCK", "OPERATIONS", "TAG", "UNLOCK", "Kind", "Message", "Op", "answers",
-    "decode", "encode", "key_of", "keys_of", "message_of", "prefix_of", "split_key",
+    "decode", "deflated", "encode", "key_of", "keys_of", "message_of", "prefix_of", "split_key",
 ]  # fmt: skip
 
 TAG = 1  #: of the ``dlm`` service
 _TAG_BYTE = bytes([TAG])
 _SEPARATOR = b"\x00"
+_DEFLATED = range(1 << 9, 1 << 17)  #: sizes of the lists in an ANSWER that are deflated
+_ANSWERS = 8  #: where that list is among all fields
 _PACK = msgpack.Packer().pack  #: for flat rows only: nodes in several threads share it
 
 
@@ -174,6 +177,14 @@ def _are_times(times: Any) -> bool:
     return times is None or fits(times, [((int, int, int), int)])
 
 
+def _are_answers(found: Any) -> bool:
+    """The shape ``[(_is_key, _is_listed, _are_times)]``, with fewer calls."""
+    if type(found) is not tuple or not {type(each) is tuple and len(each) for each in found} <= {3}:
+        return False
+    keys, rows, times = zip(*found, strict=True) if found else ((), (), ())
+    return _are_keys(keys) and all(map(_is_listed, rows)) and all(map(_are_times, times))
+
+
 _REQUESTER = (int, str, int, int)
 #: The types of all fields of an operation's message. ``Op`` has defaults for the requester.
 _OPERATION_TYPES = frozenset(
@@ -212,7 +223,7 @@ _BODIES: dict[int, Any] = {
     Kind.FENCE_TRIED: (int, int, int, _NUMBER, str, bool),
     Kind.LOOK: ([bytes],),
     Kind.QUESTION: (int, bool, int, [(int, _are_keys)], ...),
-    Kind.ANSWER: (int, int, int, int, [(_is_key, _is_listed, _are_times)], ...),
+    Kind.ANSWER: (int, int, int, int, _are_answers, ...),
     Kind.BREAK: (int, _is_key, (int, int, int), int, int, str, ...),
     Kind.BROKEN: (int, int, int, str, either(None, _BROKEN), ...),
 }
@@ -235,6 +246,26 @@ def answers(payload: bytes, node: int) -> bool:
     return payload.startswith(msgpack.packb(node), ANSWER_TO)
 
 
+def deflated(found: object) -> object:
+    """Return the list of an ANSWER in fewer bytes, as the ring carries it to all nodes. ``decode`` restores it."""
+    packed = msgpack.packb(found)
+    return zlib.compress(packed, 1) if len(packed) in _DEFLATED else found
+
+
+def _inflated(row: Any) -> Any:
+    """Return the fields of a message with ``deflated`` reversed. Raises ``ValueError``."""
+    if type(row) is not tuple or len(row) <= _ANSWERS or row[0] != Kind.ANSWER or type(row[_ANSWERS]) is not bytes:
+        return row
+    stream = zlib.decompressobj()
+    try:
+        packed = stream.decompress(row[_ANSWERS], _DEFLATED.stop)
+    except zlib.error as error:
+        raise ValueError(f"a damaged answer: {error}") from None
+    if not stream.eof:
+        raise ValueError("an answer that is cut off or too long")
+    return *row[:_ANSWERS], msgpack.unpackb(packed, use_list=False), *row[_ANSWERS + 1 :]
+
+
 def decode(payload: bytes) -> Message:
     """Reverse ``encode``. Raise ``ValueError`` for anything else."""
     row = msgpack.unpackb(payload[1:], use_list=False)
@@ -242,6 +273,7 @@ def decode(payload: bytes) -> Message:
         key, mode, flags = row[4], row[7], row[8]
         sound = (key[:1] == _SEPARATOR or _is_key(key)) and NL <= mode <= EX and flags in _FLAGS
     else:
+        row = _inflated(row)
         sound = _is_other_message(row)
     if not sound:
         raise ValueError("not a message of the lock manager")

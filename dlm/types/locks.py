@@ -147,6 +147,8 @@ class LockInfo(Row):
     @classmethod
     def from_row(cls, row: Mapping[str, Any]) -> LockInfo:
         """Make one from the node's reply to ``show``, or from a row of ``ls``."""
+        if not (row.get("converting") or row.get("waiters")):
+            return cls.read(row)
         queues = {key: row[key] for key in ("converting", "waiters") if row.get(key)}
         waiting = {key: [Holder.from_row(one, waits=True) for one in queue] for key, queue in queues.items()}
         return cls.read({**row, **waiting})

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import MISSING, Field, fields
 from enum import Enum
 from functools import cache
@@ -48,15 +48,14 @@ class Row:
 
     def to_json(self) -> dict[str, Any]:
         """Return the same as plain data, for JSON."""
-        return dict(self._items())
-
-    def _items(self) -> Iterator[tuple[str, Any]]:
+        found = {}
         for field, key, _, _ in self._columns():
             value = getattr(self, field)
             if key:
-                yield field, value if type(value) in _AS_IN_JSON else _plain(value)
+                found[field] = value if type(value) in _AS_IN_JSON else _plain(value)
             else:
-                yield from value.to_json().items()
+                found.update(value.to_json())
+        return found
 
     @classmethod
     @cache

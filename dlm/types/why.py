@@ -138,7 +138,7 @@ class Withheld(Row):
 
     def to_json(self) -> dict[str, Any]:
         """Return the same as plain data, for JSON."""
-        return {"for": self.reason, **{key: value for key, value in self._items() if key != "reason"}}
+        return {"for": self.reason, **{key: value for key, value in Row.to_json(self).items() if key != "reason"}}
 
     def lines(self) -> Iterator[str]:
         """For people."""

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import json
+import zlib
 
 import pytest
 
 from dlm.modes import EX, PR
 from dlm.node import longest_waits, questions, service
 from dlm.node.private_names import YIELD_AFTER_US
-from dlm.table.messages import Kind, decode
+from dlm.table.messages import Kind, decode, encode
 from tests.dlm.bus import MS, Bus
 from tests.dlm.test_questions import answer, ask
 from vsync.service import Credentials
+from vsync.types import NO_RING
 
 OTHER = 3  #: at each node the session of process 7, which is another user's
 
@@ -173,3 +175,35 @@ def test_a_list_asks_all_masters_at_once_and_only_the_asking_node_reads_their_an
     read.clear()
     assert ask(bus, 3, "find", pid=7) == []
     assert {row for each in read if each.kind == Kind.ANSWER for _, row, _ in each.body[4]} == {None}
+
+
+def test_a_long_list_takes_few_questions_and_few_bytes_unless_an_older_node_asks(bus, monkeypatch):
+    for number in range(700):
+        bus.lock(min(number % 5 + 1, 3), b"%03d" % number)
+        bus.run()
+    read = []
+    monkeypatch.setattr(service, "decode", lambda payload: read.append(payload) or decode(payload))
+
+    def listed():
+        read.clear()
+        return ask(bus, 3, "ls"), [len(each) for each in read if decode(each).kind == Kind.ANSWER]
+
+    def older(kind, ring, serial, body):
+        return encode(kind, ring, serial, body[:5])
+
+    rows, sizes = listed()
+    assert (len(rows), len(sizes)) == (700, 4)
+    monkeypatch.setattr(questions, "encode", older)
+    same, plain = listed()
+    assert same == rows
+    assert sum(sizes) * 5 < sum(plain)
+
+
+@pytest.mark.parametrize(
+    "data",
+    [b"junk", zlib.compress(b"\x90")[:-1], zlib.compress(bytes(1 << 20)), zlib.compress(b"\x91\x01")],
+    ids=["damaged", "cut", "long", "shape"],
+)
+def test_a_wrong_deflated_answer_is_refused(data):
+    with pytest.raises(ValueError, match=r"answer|not a message"):
+        decode(encode(Kind.ANSWER, NO_RING, 0, (1, 1, 1, 1, data)))
