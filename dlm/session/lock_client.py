@@ -168,9 +168,11 @@ class LockClient(Generic[H]):
             return False
         if isinstance(error, LockLost):
             return error.reason in ("daemon_gone", "leaving")
-        url = getattr(error, "url", None) or ""
-        wrong_url = "://" in url and not url.startswith("unix:///")
-        return not wrong_url and not isinstance(error, NoQuorum | SessionLost)
+        try:
+            parse(getattr(error, "url", None) or "")
+        except VsyncError:
+            return False
+        return not isinstance(error, NoQuorum | SessionLost)
 
     async def _require_told(self, session: Session, deadline: Deadline) -> None:
         """Raise ``SessionLost`` if the caller may believe that it holds a lock of a former session."""

@@ -21,6 +21,7 @@ from vsync.ipc.lease_page import LeasePageError, LeasePageReader
 from vsync.ipc.shared_memory import POSSIBLE, MappedMemory
 from vsync.ipc.socket_writer import SocketWriter, hang_up
 from vsync.shapes import COUNT, either, fits
+from vsync.url import parse
 
 __all__ = ["CONNECT_S", "DEFAULT_URL", "RECEIVE", "SocketBase", "SocketChannel", "connect", "hello", "url_of"]
 
@@ -52,13 +53,11 @@ def url_of(url: str | os.PathLike[str] | None) -> str:
 
 
 def socket_path(url: str) -> str:
-    """Return the path in ``unix:///path``, or ``url`` itself if it is a path. Raises ``NotConnected`` otherwise."""
-    scheme, separator, rest = url.partition("://")
-    if not separator:
-        return url
-    if scheme != "unix" or not rest.startswith("/"):
-        raise NotConnected(f"{url} is not an address of vsyncd; use unix:///run/vsync/vsyncd.sock or a path")
-    return rest
+    """Return the path of a daemon on this host. Raises ``NotConnected`` for any other URL."""
+    address = parse(url)
+    if address.hosts:
+        raise NotConnected(f"{url} is on another host; this needs unix:///run/vsync/vsyncd.sock or a path")
+    return address.path
 
 
 class SocketBase(Channel):

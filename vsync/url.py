@@ -1,0 +1,77 @@
+"""The addresses of daemons. All clients, commands and the tooz driver read them here.
+
+/run/vsync/vsyncd.sock                      a daemon on this host
+unix:///run/vsync/vsyncd.sock               the same; all after ``unix://`` is the path
+vsync:///run/vsync/vsyncd.sock?NAME=VALUE   the same, with options and percent-encoding
+vsync://a:7412,b,[::1]:7412?key=FILE        daemons on other hosts (docs/remote-clients.md)
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from vsync.errors import NotConnected
+
+__all__ = ["DEFAULT_PORT", "Url", "host_and_port", "host_text", "parse"]
+
+DEFAULT_PORT = 7412
+_FORMS = "use unix:///run/vsync/vsyncd.sock or a path, or vsync://HOST:PORT,HOST:PORT"
+
+
+class Url(NamedTuple):
+    """Either ``path`` or ``hosts`` is set."""
+
+    path: str
+    hosts: tuple[tuple[str, int], ...]
+    options: dict[str, str]  #: what follows ``?``. A client reads ``key``, and passes over the others
+
+
+def parse(url: str) -> Url:
+    """Read an address. Raises ``NotConnected``, which says what is wrong with it."""
+    scheme, separator, rest = url.partition("://")
+    if not separator:
+        return Url(url, (), {})
+    if scheme == "unix" and rest.startswith("/"):
+        return Url(rest, (), {})
+    if scheme != "vsync":
+        raise NotConnected(f"{url} is not an address of vsyncd; {_FORMS}")
+    try:
+        return _vsync(rest)
+    except ValueError as e:
+        raise NotConnected(f"{url} is not an address of vsyncd: {e}; {_FORMS}") from None
+
+
+def _vsync(rest: str) -> Url:
+    from urllib.parse import unquote  # takes milliseconds
+
+    if "\0" in unquote(rest):
+        raise ValueError("it has the character U+0000")
+    place, _, query = rest.partition("?")
+    pairs = (pair.partition("=") for pair in query.split("&") if pair)
+    options = {unquote(name): unquote(value) for name, _, value in pairs}
+    if place.startswith("/"):
+        return Url(unquote(place), (), options)
+    return Url("", tuple(map(host_and_port, place.removesuffix("/").split(","))), options)
+
+
+def host_and_port(text: str) -> tuple[str, int]:
+    """Read ``host``, ``host:port`` or ``[IPv6]:port``. Raises ``ValueError``."""
+    host, colon, port = text.rpartition(":")
+    if not colon or text.endswith("]"):
+        host, port = text, str(DEFAULT_PORT)
+    allowed = ".-_"
+    if host.startswith("[") and host.endswith("]"):
+        host, allowed = host[1:-1], ".-_:%"
+    labels = host.removesuffix(".").split(".")
+    if not (
+        host.isascii() and all(c.isalnum() or c in allowed for c in host) and all(0 < len(x) < 64 for x in labels)
+    ):
+        raise ValueError(f"{host!r} is not a host")
+    if not (port.isascii() and port.isdigit() and len(port) < 6 and 0 < int(port) < 65536):
+        raise ValueError(f"{port!r} is not a port")
+    return host, int(port)
+
+
+def host_text(host: str, port: int) -> str:
+    """Reverse ``host_and_port``."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
