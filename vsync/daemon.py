@@ -23,17 +23,14 @@ from pathlib import Path
 
 import vsync
 from vsync.config.file import DEFAULT_CONFIG, Settings, load, with_paths
-from vsync.config.service_user import check_as_service
+from vsync.config_check import print_check
 from vsync.errors import ConfigError, VsyncError
 from vsync.logs import configure, get_logger, print_error
-from vsync.plugins import load_services
 from vsync.runtime.node import Node, post_to_ring
 from vsync.runtime.process_setup import set_up_process
 from vsync.runtime.reload import reload
 from vsync.runtime.systemd import Systemd
-from vsync.service import complete
 from vsync.text import one_line
-from vsync.transport.config import name_warnings
 
 __all__ = ["main"]
 
@@ -57,7 +54,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         settings = load(args.config, args.node, any_owner=args.check_config and os.geteuid() == 0)
         settings = with_paths(settings, args.socket, args.state_dir)
         if args.check_config:
-            return _check(args.config, settings, args.user)
+            return print_check(args.config, settings, args.user)
         _open_log(settings.daemon.log_file)
         configure(args.log_level or settings.daemon.log_level, settings.daemon.log_format)
         return _serve(settings, args, systemd)
@@ -104,26 +101,6 @@ def _parser() -> argparse.ArgumentParser:
     )  # fmt: skip
     parser.add_argument("--version", action="version", version=f"vsyncd {vsync.__version__}")
     return parser
-
-
-def _check(file: str, settings: Settings, user: str | None) -> int:
-    """Check everything that can be known without opening anything. Host names are looked up."""
-    cluster, daemon = settings.cluster, settings.daemon
-    user = check_as_service(file, daemon.state_dir, user)
-    services = [complete(service) for service in load_services(cluster)]
-    names = ", ".join(service.name for service in services) or "none"
-    key = settings.transport.key
-    print(
-        f"{file}: good. Cluster {cluster.cluster!r}, node {cluster.name(cluster.node)!r} of {len(cluster.peers)}, "
-        f"transport {settings.transport.kind}, key {key.fingerprint if key else 'none'}, "
-        f"socket {daemon.socket}, state {daemon.state_dir}, services: {names}"
-    )
-    if user is not None:
-        print(one_line(f"{file}: it and its key files were read as user {user}"))
-    of_services = [text for service in services for text in service.advice()]
-    for advice in name_warnings(cluster, settings.transport) + of_services:
-        print(one_line(f"{file}: {advice}"))
-    return 0
 
 
 def _serve(settings: Settings, args: argparse.Namespace, systemd: Systemd) -> int:

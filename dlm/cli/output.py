@@ -31,7 +31,7 @@ in_space = click.option(
 
 def print_json(**content: Any) -> None:
     """Print one JSON object, with the version of its schema first."""
-    click.echo(json.dumps({"v": SCHEMA, **content}))
+    click.echo(json.dumps({"v": SCHEMA, **content}, check_circular=False))
 
 
 def print_locks(rows: Iterable[dlm.LockInfo]) -> None:

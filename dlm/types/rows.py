@@ -35,11 +35,11 @@ class Row:
     @classmethod
     def read(cls, row: Mapping[str, Any]) -> Self:
         """Make one from a row. Where it has no value the field gets its default, or an empty value."""
-        values = []
-        for _, key, convert, empty in cls._columns():
-            value = row.get(key) if key else row
-            values.append(empty if value is None else convert(value))
-        return cls(*values)
+        get = row.get
+        return cls(*[
+            empty if (value := get(key) if key else row) is None else convert(value)
+            for _, key, convert, empty in cls._columns()
+        ])  # fmt: skip
 
     @classmethod
     def from_row(cls, row: Mapping[str, Any]) -> Self:
@@ -80,7 +80,7 @@ def _converter(kind: Any) -> tuple[Callable[[Any], Any], Any]:
     if issubclass(kind, Row):
         return (lambda value: value if isinstance(value, kind) else kind.from_row(value)), None
     if issubclass(kind, Enum):
-        return kind.__getitem__, None
+        return kind.__members__.__getitem__, None
     return _PLAIN[kind], kind()
 
 

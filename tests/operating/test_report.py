@@ -14,6 +14,7 @@ import dlm
 import vsync
 from tests.vsync.support import until
 from vsync import cli
+from vsync.core.flight_recorder import CHECKPOINT, NOTE, Recording
 from vsync.report import collect, host, timelines
 from vsync.report.redaction import Redaction
 from vsync.testing.local_cluster import LocalCluster
@@ -136,3 +137,14 @@ def test_ordinary_settings_are_shown():
     for file in (Path(__file__).parents[2] / "configs").glob("*.toml"):
         tables = tomllib.loads(file.read_text())
         assert Redaction(tables).config == tables
+
+
+@pytest.mark.parametrize(("cause", "replayed"), [("asked", [[0], [2]]), ("crash", [[0, 1, 2]])])
+def test_calm_older_segments_are_run_again_only_for_a_failure(cause, replayed, tmp_path, monkeypatch):
+    records = [(CHECKPOINT, 0), (NOTE, 0, "view_installed", {}), (CHECKPOINT, 1), (CHECKPOINT, 2)]
+    monkeypatch.setattr(Recording, "read", lambda *_: Recording({}, records))
+    monkeypatch.setattr(timelines, "_replayed", run := Mock(return_value=""))
+    (path := tmp_path / f"1Z-{cause}.rec").touch()
+    assert ("left out" in timelines.timeline(path)) == (cause == "asked")
+    parts = [call.args[0].records for call in run.call_args_list]
+    assert [[record[1] for record in part if record[0] == CHECKPOINT] for part in parts] == replayed

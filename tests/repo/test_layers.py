@@ -15,7 +15,8 @@ ROOT = Path(__file__).parents[2]
 BASE = "base"
 VSYNC = (
     BASE, "health",
-    "wire", "quorum", "ring", "services", "core", "transport", "config", "ipc", "client", "runtime", "daemon",
+    "wire", "quorum", "ring", "services", "core", "transport", "config", "ipc", "client", "runtime",
+    "config_check", "daemon",
     "metrics", "web", "testing", "bench", "demo", "install", "report", "cli",
 )  # fmt: skip
 MAY_IMPORT = {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import io
 import os
 from contextlib import redirect_stderr, redirect_stdout
@@ -40,6 +41,9 @@ def report(
     It has no cluster keys, options of fence agents, value blocks or messages. It does have addresses, and names of
     hosts, users, programs, groups and locks.
     """
+    if gc.isenabled():
+        gc.disable()  # it would look at all records again and again
+        click.get_current_context().call_on_close(gc.enable)
     from vsync.cli.check import check
     from vsync.cli.status import status
     from vsync.config.file import DEFAULT_CONFIG
@@ -70,5 +74,5 @@ def report(
 def _printed(command: click.Command, url: str) -> str:
     """Run a command in this process, as the start of another costs more than the command."""
     with redirect_stdout(io.StringIO()) as text, redirect_stderr(text):
-        code = command.main([f"--url={url}"], standalone_mode=False)
+        code = command.main([f"--url={url}"], standalone_mode=False, help_option_names=[])
     return f"{text.getvalue()}(exit code {code})\n"

@@ -22,7 +22,7 @@ from vsync.config.toml import read_toml
 from vsync.plugins import program_modules
 from vsync.report import host
 from vsync.report.redaction import Redaction, to_json
-from vsync.report.timelines import timeline
+from vsync.report.timelines import of_failure, timeline
 from vsync.text import one_line
 
 __all__ = ["Report", "Sources"]
@@ -90,8 +90,8 @@ class Report:
             return None
         self._redaction = Redaction(tables)
         self._files["config.json"] = to_json(self._redaction.config)
-        options = [f"--config={sources.config}", *([f"--node={sources.node}"] if sources.node else [])]
-        self._run("config-check.txt", *_PYTHON, "vsync.daemon", "--check-config", *options)
+        node = [sources.node] if sources.node else []
+        self._run("config-check.txt", *_PYTHON, "vsync.config_check", sources.config, *node)
         return self._try("the paths of [daemon]", partial(load_daemon, sources.config, sources.node))
 
     def _daemon(self, url: str) -> dict[str, Any]:
@@ -182,5 +182,5 @@ def _start(make: Callable[[], T]) -> Future[T]:
 def _recordings(folder: Path) -> list[Path]:
     """Return the newest one, and the newest ones of failures."""
     found = sorted([*folder.glob("flight/*.rec"), *folder.glob("*/flight/*.rec")], key=lambda path: path.name)
-    failures = [path for path in found if not path.stem.endswith(("-asked", "-sigusr2"))]
+    failures = [path for path in found if of_failure(path)]
     return sorted({*found[-1:], *failures[-RECORDINGS:]})

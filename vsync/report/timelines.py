@@ -7,33 +7,64 @@ give away a short one.
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 from datetime import UTC, datetime
-from itertools import groupby
+from itertools import groupby, pairwise
 from pathlib import Path
+from typing import Any
 
-from vsync.core.flight_recorder import NOTE, Recording
+from vsync.core.flight_recorder import CHECKPOINT, NOTE, Recording
 from vsync.errors import RecordingError
 from vsync.files import read_file
 from vsync.report.redaction import to_json
 from vsync.testing.tools.replay import Divergence, check_rules, rerun
 from vsync.testing.trace import Delivered, Event, Noted
 
-__all__ = ["timeline"]
+__all__ = ["of_failure", "timeline"]
 
 MAX_MIB = 256  #: a larger one would take too much of the host
 
 
 def timeline(path: Path) -> str:
-    """Return the text. Raises ``OSError``, ``RecordingError``."""
+    """Return the text. Raises ``OSError``, ``RecordingError``.
+
+    Unless a failure has caused the recording, older segments without a view or a service's event are not run again.
+    """
     recording = Recording.read(read_file(path, MAX_MIB), str(path))
-    lines = [f"{path}: written by {recording.writer}"]
+    text = f"{path}: written by {recording.writer}\n"
+    every = _segments(recording)
+    for wanted, segments in groupby(every, lambda each: of_failure(path) or each is every[-1] or _has_notes(each)):
+        records = [record for segment in segments for record in segment]
+        if wanted:
+            text += _replayed(replace(recording, records=records), path)
+        else:
+            text += f"{len(records)} records without a view change are left out\n"
+    return text
+
+
+def of_failure(path: Path) -> bool:
+    """True if the daemon has written this recording by itself."""
+    return not path.stem.endswith(("-asked", "-sigusr2"))
+
+
+def _segments(recording: Recording) -> list[list[tuple[Any, ...]]]:
+    records = recording.records
+    starts = [at for at, record in enumerate(records) if record[0] == CHECKPOINT]
+    return [list(records[start:end]) for start, end in pairwise([*starts, len(records)])]
+
+
+def _has_notes(segment: list[tuple[Any, ...]]) -> bool:
+    return any(record[0] == NOTE for record in segment)
+
+
+def _replayed(recording: Recording, path: Path) -> str:
     try:
         run = rerun(recording, str(path))
     except Divergence:  # its text quotes frames
-        return f"{lines[0]}\nDIVERGED: the replay differs from what the node did\n{_notes(recording)}"
+        return f"DIVERGED: the replay differs from what the node did\n{_notes(recording)}"
     except RecordingError:
-        return f"{lines[0]}\nthis release cannot replay it\n{_notes(recording)}"
-    lines.append(f"node {run.name} ({run.me.node}), {run.inputs} inputs")
+        return f"this release cannot replay it\n{_notes(recording)}"
+    lines = [f"node {run.name} ({run.me.node}), {run.inputs} inputs"]
     lines += [f"BROKEN {violation}" for violation in check_rules([run])]
     for delivered, group in groupby(run.events, lambda event: isinstance(event, Delivered)):
         events = list(group)

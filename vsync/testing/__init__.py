@@ -6,10 +6,22 @@ drawn from a seed, ``faults.nemesis`` and ``simulator.run`` the course of a run.
 hold; ``docs/design/rules.md`` defines each rule. With ``simulator.plugin`` a service brings its own workload.
 """
 
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.options import Options, draw, quiet
-from vsync.testing.simulator.plugin import Plugin
-from vsync.testing.simulator.run import Result, run
-from vsync.testing.violation import Violation
+from importlib import import_module
+from typing import TYPE_CHECKING
 
 __all__ = ["Options", "Plugin", "Result", "SimCluster", "Violation", "draw", "quiet", "run"]
+
+if TYPE_CHECKING:
+    from vsync.testing.simulator.cluster import SimCluster
+    from vsync.testing.simulator.options import Options, draw, quiet
+    from vsync.testing.simulator.plugin import Plugin
+    from vsync.testing.simulator.run import Result, run
+    from vsync.testing.violation import Violation
+else:
+
+    def __getattr__(name: str) -> object:
+        """Import the simulator at its first use. ``vsync report`` needs only the tools of this package."""
+        if name not in __all__:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        homes = (import_module(f"{__name__}.simulator.{home}") for home in ("options", "cluster", "run"))
+        return next(getattr(home, name) for home in homes if hasattr(home, name))
