@@ -1,8 +1,9 @@
 """EVS-E27: the number of view changes is bounded, as nodes that never agree change views without end.
 
 A *disturbance* is what happens to a node or a link: a process starts, ends, stops or continues, a link is cut or
-repaired, a transport reports a failure that is none. Each may cost a node one view, at once or a token timeout
-later. When all links work again, the other nodes may come back one by one (``views_to_merge``).
+repaired, a silence begins or ends, a transport reports a failure that is none. Each may cost a node one view, at
+once or a token timeout later. When all links work again, the other nodes may come back one by one
+(``views_to_merge``).
 """
 
 from __future__ import annotations

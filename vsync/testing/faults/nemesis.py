@@ -7,6 +7,7 @@ from collections.abc import Callable
 from random import Random
 
 from vsync.ring.state_record import StateRecord
+from vsync.testing.faults.silences import Silences
 from vsync.testing.frame_faults import Cell, Rule, draw_rule
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SimNode
@@ -40,9 +41,14 @@ class Nemesis:
         cluster.trace.subscribe(Crashed, self._witness)
         self.active = True  #: the first phase goes on
         self._strange: SimNode | None = None  #: has the disk of another cluster
+        self.silences = Silences(cluster)
 
     def begin(self) -> None:
-        """Schedule the next action."""
+        """Schedule the first faults."""
+        self.silences.begin()
+        self._act_later()
+
+    def _act_later(self) -> None:
         self.cluster.scheduler.sometime(self._rng, self.cluster.options.fault_interval, self._act)
 
     def mend(self) -> None:
@@ -56,6 +62,7 @@ class Nemesis:
             node.slow_down(0)
             node.resume()
             self._start(node)
+        self.silences.end()
 
     def _start(self, node: SimNode) -> None:
         """Start the node; if it is just leaving, as soon as it has left."""
@@ -70,7 +77,7 @@ class Nemesis:
         action = self._rng.choices(list(self._weights), list(self._weights.values()))[0]
         action()
         self.actions += 1
-        self.begin()
+        self._act_later()
 
     # -- actions ----------------------------------------------------------------------------
 

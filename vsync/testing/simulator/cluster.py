@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
+from itertools import permutations
 from random import Random
 
 from vsync.core.core import Core
@@ -169,6 +170,15 @@ class SimCluster:
     def heal(self) -> None:
         """Join all links again."""
         self.network.heal()
+
+    def stand_still(self, *nodes: int) -> None:
+        """Begin a silence: the network holds all frames, or those from and to these nodes."""
+        links = permutations(self.nodes, 2)
+        self.network.stand_still((a, b) for a, b in links if not nodes or a in nodes or b in nodes)
+
+    def go_on(self) -> None:
+        """End the silence: all frames that were held arrive now."""
+        self.network.go_on()
 
     def disturbed(self) -> None:
         """Something happens to a node or a link. It may cost views (EVS-E27)."""

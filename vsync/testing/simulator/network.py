@@ -1,4 +1,4 @@
-"""The network: delay, loss, duplicates, reordering, one-way cuts and size limits for each link.
+"""The network: delay, loss, duplicates, reordering, one-way cuts, size limits and silences for each link.
 
 A link goes in one direction. Without reordering it is first in, first out, like a TCP connection; but what it loses
 is lost. The ring must live with both.
@@ -12,7 +12,9 @@ from random import Random
 from vsync.testing.simulator.options import LinkOptions
 from vsync.testing.simulator.scheduler import Scheduler
 
-__all__ = ["Network"]
+__all__ = ["Link", "Network"]
+
+Link = tuple[int, int]  #: from which node to which
 
 
 class Network:
@@ -30,11 +32,13 @@ class Network:
         self._scheduler = scheduler
         self._seed = seed
         self._deliver = deliver
-        self._cut: set[tuple[int, int]] = set()
-        self._limits: dict[tuple[int, int], int] = {}
-        self._rngs: dict[tuple[int, int], Random] = {}
-        self._last_arrival: dict[tuple[int, int], int] = {}
-        self.changed: Callable[[], None] = lambda: None  #: called when links are cut, limited or healed
+        self._cut: set[Link] = set()
+        self._limits: dict[Link, int] = {}
+        self._rngs: dict[Link, Random] = {}
+        self._last_arrival: dict[Link, int] = {}
+        self._still: set[Link] = set()
+        self._held: list[tuple[Link, bytes]] = []  # by links that stand still, in the order of arrival
+        self.changed: Callable[[], None] = lambda: None  #: called when something happens to links
         self.drop: Callable[[int, int, bytes], bool] | None = None  #: a test's own rule: True loses the frame
 
     # -- cutting and healing ----------------------------------------------------------------
@@ -62,7 +66,7 @@ class Network:
         self._limits[src, dst] = size
 
     def heal(self) -> None:
-        """Every link works again."""
+        """No link is cut or limited any more. A silence lasts until ``go_on``."""
         self.changed()
         self._cut.clear()
         self._limits.clear()
@@ -70,6 +74,24 @@ class Network:
     def connected(self, src: int, dst: int) -> bool:
         """True if frames from ``src`` reach ``dst``."""
         return (src, dst) not in self._cut
+
+    # -- silences ---------------------------------------------------------------------------
+
+    def stand_still(self, links: Iterable[Link]) -> None:
+        """From now on these links hold their frames, also those that are under way. They lose none."""
+        self.changed()
+        self._still.update(links)
+
+    def go_on(self, links: Iterable[Link] | None = None) -> None:
+        """These links, or all, deliver at once what they have held, in the order in which it would have arrived."""
+        moving = self._still.intersection(self._still if links is None else links)
+        if not moving:
+            return
+        self.changed()
+        self._still -= moving
+        held, self._held = self._held, []
+        for link, frame in held:
+            self._arrive(link, frame)
 
     # -- frames -----------------------------------------------------------------------------
 
@@ -88,14 +110,14 @@ class Network:
         if options.duplicate and rng.random() < options.duplicate:
             self._schedule(link, frame, rng)
 
-    def _rng(self, link: tuple[int, int]) -> Random:
+    def _rng(self, link: Link) -> Random:
         """Each link has its own random numbers, so one more frame on a link changes nothing on the others."""
         rng = self._rngs.get(link)
         if rng is None:
             rng = self._rngs[link] = Random(f"link/{self._seed}/{link[0]}/{link[1]}")
         return rng
 
-    def _schedule(self, link: tuple[int, int], frame: bytes, rng: Random) -> None:
+    def _schedule(self, link: Link, frame: bytes, rng: Random) -> None:
         options, now = self.options, self._scheduler.now
         arrival = now + options.delay_low + int(rng.random() * (options.delay_high - options.delay_low))
         if options.reorder and rng.random() < options.reorder:
@@ -105,6 +127,8 @@ class Network:
             self._last_arrival[link] = arrival
         self._scheduler.at(arrival, self._arrive, link, frame)
 
-    def _arrive(self, link: tuple[int, int], frame: bytes) -> None:
-        if not self.options.cut_in_flight or link not in self._cut:
+    def _arrive(self, link: Link, frame: bytes) -> None:
+        if link in self._still:
+            self._held.append((link, frame))
+        elif not self.options.cut_in_flight or link not in self._cut:
             self._deliver(link[0], link[1], frame)

@@ -72,6 +72,7 @@ class Options:
     nodes_interval: int = 0  #: mean time between two changes of the node list; 0: it stays as it is
     upgrade: int = 0  #: mean time between two upgrades from a former release; 0: all nodes run the present one
     settings_interval: int = 0  #: mean time between two changes of the settings; 0: they stay as they are
+    silence: int = 0  #: the network stands still for up to so many µs, again and again; 0: never
 
     @property
     def longest_lease(self) -> int:
@@ -105,8 +106,29 @@ def quiet(seed: int = 0, nodes: int = 5, timing: Timing | None = None) -> Option
     return Options(seed=seed, nodes=nodes, timing=timing or Timing())
 
 
-def draw(seed: int, nodes: int, chaos: int | None = None) -> Options:
-    """The options of seed ``seed``; ``chaos`` in µs overrides the drawn length."""
+def draw(seed: int, nodes: int, chaos: int | None = None, silence: int = 0) -> Options:
+    """The options of seed ``seed``; ``chaos`` in µs overrides the drawn length.
+
+    ``silence`` adds silences of up to so many µs with the default timers. Shorter timers shorten them alike.
+    """
+    options = _draw(seed, nodes)
+    if silence:
+        options = _with_silences(options, silence * options.timing.token // Timing().token)
+    return options if chaos is None else replace(options, chaos=chaos)
+
+
+def _with_silences(options: Options, longest: int) -> Options:
+    """The run has room for the longest silence. Other faults are often rarer, so that it hits a working ring."""
+    rng = Random(f"options/silence/{options.seed}/{options.nodes}")
+    return replace(
+        options,
+        silence=longest,
+        chaos=max(options.chaos, longest + 4 * options.timing.token),
+        fault_interval=options.fault_interval * rng.choice([1, 4, 20]),
+    )
+
+
+def _draw(seed: int, nodes: int) -> Options:
     rng = Random(f"options/{seed}/{nodes}")
     factor = rng.choice([0.1, 0.2, 0.2, 0.5, 1.0])
     hop = int(rng.choice([500, 2_000, 5_000, 8_000]) * max(factor, 0.2))
@@ -136,7 +158,7 @@ def draw(seed: int, nodes: int, chaos: int | None = None) -> Options:
     return Options(
         seed=seed,
         nodes=nodes,
-        chaos=chaos if chaos is not None else drawn,
+        chaos=drawn,
         timing=replace(scaled(factor), linger=lingers),
         leases=() if upgrade else _leases(seed, nodes, scaled(factor)),
         links=links,

@@ -112,7 +112,7 @@ def _run(options: Options, plugins: Sequence[Plugin], keep_events: int | None) -
         frames=cluster.network.sent,
         messages=sum(node.recorder.number for node in cluster.nodes.values()),
         views=len(cluster.checkers.views.configurations),
-        faults=nemesis.actions,
+        faults=nemesis.actions + nemesis.silences.count,
         cpu=time.process_time() - began,
         fired=nemesis.fired,
         measured=measured,

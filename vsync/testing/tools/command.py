@@ -26,9 +26,10 @@ def main(argv: Sequence[str] | None, prog: str, plugins: Plugins) -> int:
     if args.replay:
         return replay.main(args.replay, 10**9 if args.trace else 60)
     chaos = None if args.seconds is None else round(args.seconds * SECOND)
+    silence = round(args.silence * SECOND)
     if args.seeds is not None:
-        return _hunt(args, prog, plugins, chaos)
-    options = args.options or draw(args.seed, args.nodes, chaos)
+        return _hunt(args, prog, plugins, chaos, silence)
+    options = args.options or draw(args.seed, args.nodes, chaos, silence)
     print(f"seed {options.seed}, options: {' '.join(options.lines())}", flush=True)
     result = run(options, plugins(options.seed), None if args.trace else 4_000)
     if args.trace:
@@ -46,7 +47,7 @@ def main(argv: Sequence[str] | None, prog: str, plugins: Plugins) -> int:
     return 1
 
 
-def _hunt(args: argparse.Namespace, prog: str, plugins: Plugins, chaos: int | None) -> int:
+def _hunt(args: argparse.Namespace, prog: str, plugins: Plugins, chaos: int | None, silence: int) -> int:
     """Run many seeds, and print the timeline of the first that fails."""
     until = None if args.budget_seconds is None else time.monotonic() + args.budget_seconds
     total = hunt(
@@ -54,6 +55,7 @@ def _hunt(args: argparse.Namespace, prog: str, plugins: Plugins, chaos: int | No
         args.nodes,
         plugins,
         chaos=chaos,
+        silence=silence,
         jobs=args.jobs,
         until=until,
         keep_going=args.keep_going,
@@ -65,7 +67,7 @@ def _hunt(args: argparse.Namespace, prog: str, plugins: Plugins, chaos: int | No
         print("\n".join(bounds(total.measured)))
     if total.failed:
         seed = total.failed[0]
-        options = draw(seed, args.nodes, chaos)
+        options = draw(seed, args.nodes, chaos, silence)
         print(f"seed {seed}, options: {' '.join(options.lines())}")
         _tell(run(options, plugins(seed)), prog, _again(seed, args))
     print(total.line())
@@ -75,7 +77,8 @@ def _hunt(args: argparse.Namespace, prog: str, plugins: Plugins, chaos: int | No
 def _again(seed: int, args: argparse.Namespace) -> str:
     """Return the arguments that repeat the run of this seed."""
     seconds = "" if args.seconds is None else f" --seconds {args.seconds}"
-    return f"--seed {seed} --nodes {args.nodes}{seconds}"
+    silence = f" --silence {args.silence}" if args.silence else ""
+    return f"--seed {seed} --nodes {args.nodes}{seconds}{silence}"
 
 
 def _parse(argv: Sequence[str] | None, prog: str) -> argparse.Namespace:
@@ -91,6 +94,14 @@ def _parse(argv: Sequence[str] | None, prog: str) -> argparse.Namespace:
     parser.add_argument("--nodes", type=whole(1, 16), default=5, help="number of nodes, 1 to 16 (default 5)")
     parser.add_argument(
         "--seconds", type=duration(), help="virtual seconds of chaos (default: drawn from the seed)"
+    )
+    parser.add_argument(
+        "--silence",
+        type=duration(),
+        default=0.0,
+        metavar="SECONDS",
+        help="with --seed or --seeds: the network also stands still for up to so long, then delivers everything "
+        "(shorter in a run with shorter timers)",
     )
     parser.add_argument(
         "--budget-seconds", type=duration(endless=True), help="start no further seed after so much real time"

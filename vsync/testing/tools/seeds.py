@@ -56,6 +56,7 @@ def hunt(
     plugins: Plugins,
     *,
     chaos: int | None = None,
+    silence: int = 0,
     jobs: int = 1,
     until: float | None = None,
     least: int = 0,
@@ -69,7 +70,7 @@ def hunt(
     than 1, ``plugins`` must be a function that another process can import, and a run that does not end is noticed.
     """
     total = Sum()
-    one = partial(_one, nodes=nodes, plugins=plugins, chaos=chaos)
+    one = partial(_one, nodes=nodes, plugins=plugins, chaos=chaos, silence=silence)
     for found in _spread(one, seeds, jobs):
         total.seeds += 1
         total.cpu += found.cpu
@@ -89,9 +90,9 @@ def hunt(
     return total
 
 
-def _one(seed: int, nodes: int | Sequence[int], plugins: Plugins, chaos: int | None) -> _Found:
+def _one(seed: int, nodes: int | Sequence[int], plugins: Plugins, chaos: int | None, silence: int) -> _Found:
     count = nodes if isinstance(nodes, int) else nodes[seed % len(nodes)]
-    result = run(draw(seed, count, chaos), plugins(seed), 1)
+    result = run(draw(seed, count, chaos, silence), plugins(seed), 1)
     rule = result.violation.rule if result.violation else ""
     return _Found(seed, result.line(), rule, result.cpu, result.fired, result.measured)
 

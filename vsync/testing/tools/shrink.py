@@ -22,7 +22,7 @@ TRIES = 6  #: seeds for each step
 _OFF = (
     *("herd", "slow", "nested", "rumour", "mtu", "one_way", "pause", "leave", "partition", "crash", "lost_disk"),
     *("frozen", "evidence", "group_interval", "big", "safe", "chat", "accelerated", "drift_ppm", "start_spread"),
-    *("fast_restart", "bootstrap", "foreign", "nodes_interval", "upgrade", "settings_interval"),
+    *("fast_restart", "bootstrap", "foreign", "nodes_interval", "upgrade", "settings_interval", "silence"),
 )
 _LINGER = "timing.linger"  #: the one timer that is drawn by itself
 _NESTED = ("links", "quorum")  #: options that have fields of their own
@@ -49,9 +49,7 @@ def shrink(
     return best
 
 
-def _find(
-    options: Options, plugins: Callable[[int], Sequence[Plugin]], rule: str, until: float
-) -> Result | None:
+def _find(options: Options, plugins: Callable[[int], Sequence[Plugin]], rule: str, until: float) -> Result | None:
     for offset in range(TRIES):
         if time.monotonic() > until:
             return None
