@@ -47,9 +47,13 @@ class Paths:
         known = self.reports.get(member.node)
         return known is None or (known.member, known.row[0]) < (member, row[0])
 
-    def note(self, member: Member, row: Row, now: int, after: int) -> None:
-        """Take a row as the newest of its node."""
-        known = self.reports.get(member.node)
+    def note(self, member: Member, row: Row, now: int, window: int) -> None:
+        """Take a row as the newest of its node.
+
+        Half a ``window`` without rows is a gap. The node or the network may have stood still, and a row from that
+        time lacks nodes whose paths work.
+        """
+        known, after = self.reports.get(member.node), now - window // 2
         since = known.since if known is not None and known.member == member and known.at > after else now
         self.reports[member.node] = Report(member, row, now, since)
 
@@ -64,7 +68,7 @@ class Paths:
         for source, target in permutations(reports, 2):
             path = source.member.node, target.member.node
             tried = min(source.at, target.at) - max(source.since, target.since) >= window
-            just_silent = source.at <= after + window // 2 and path not in self.broken  # it may have died
-            if source.member not in target.row[1] and tried and not just_silent:
+            just_silent = source.at <= after + window // 2  # it may have died
+            if source.member not in target.row[1] and (path in self.broken or (tried and not just_silent)):
                 found.append(path)
         return found

@@ -52,7 +52,7 @@ def on_merge_interval(e: EngineState) -> None:
     if receivers := tuple(node for node in e.others() if node in paths.understood_by):
         e.counters["memb_paths_tx"] += 1
         paths.heard = {member: at for member, at in paths.heard.items() if at > after}
-        paths.note(e.me, (e.counters["memb_paths_tx"], frozenset({e.me, *paths.heard})), e.now, after)
+        paths.note(e.me, (e.counters["memb_paths_tx"], frozenset({e.me, *paths.heard})), e.now, _window(e))
         e.output(Send(receivers, encode_paths(e.headers[FrameType.PATHS], PathsFrame(e.info, paths.rows(after)))))
     _judge(e)
 
@@ -63,7 +63,7 @@ def on_paths(e: EngineState, sender: Member, frame: PathsFrame) -> None:
     paths.heard[sender] = e.now
     for member, row in frame.rows.items():
         if member.node in others and (member == sender or paths.is_news(member, row)) and _is_youngest(e, member):
-            paths.note(member, row, e.now, e.now - _window(e))
+            paths.note(member, row, e.now, _window(e))
             paths.understood_by.add(member.node)
             if member.node not in e.ring.by_node:
                 paths.outside[member] = e.now
