@@ -10,6 +10,7 @@ from dlm.testing.mutants import CALM, MUTANTS
 from dlm.testing.workload import lock_plugins
 from vsync.testing import draw, run
 from vsync.testing.simulator.options import SECOND
+from vsync.testing.tools.shrink import parse
 
 pytestmark = pytest.mark.long
 
@@ -35,3 +36,14 @@ def test_silences_alone_catch_a_wrong_lease(name):
         seed = next(filter(fails, range(1, 41)))
         assert not fails(seed, silence=0)
     assert not fails(seed)
+
+
+def test_the_operator_writes_the_files_after_replacing_the_last_disk():
+    """A false alarm: all three machines were replaced, and their files differed. So no view was primary."""
+    options = parse(
+        "seed=398,nodes=3,chaos=2800000,timing=0.2,timing.linger=9000,links.delay_high=1600,links.delay_low=800,"
+        "links.duplicate=0.1,links.loss=0.1,fault_interval=30000,leave=1,herd=2,slow=1,evidence=1.0,"
+        "fast_restart=0.0,start_spread=40000,send_interval=186666,safe=0.5,accelerated=4,quorum.auto_tie_breaker=1,"
+        "quorum.policy=last_man_standing,votes=1+1+1,nodes_interval=100000,settings_interval=60000,silence=2000000"
+    )
+    assert run(options, lock_plugins(398)).violation is None

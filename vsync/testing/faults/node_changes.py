@@ -54,6 +54,7 @@ class NodeChanges(Plugin):
 
     def begin(self, cluster: SimCluster) -> None:
         self.cluster = cluster
+        self._disks_lost = bool(cluster.options.lost_disk)  # perhaps so many that the files have to be written
         self._most = len(cluster.nodes) + SPARE
         self.cluster.scheduler.sometime(self._rng, self._interval, self._act)
         cluster.scheduler.after(cluster.options.timing.join, self._tidy)
@@ -109,7 +110,7 @@ class NodeChanges(Plugin):
             for peer in node_list.peers:
                 if peer.node not in cluster.nodes:
                     self._host(peer, node_list).start()
-        elif not self._active and now > self._settled + cluster.patience and cluster.options.lost_disk:
+        elif not self._active and now > self._settled + cluster.patience and self._disks_lost:
             self._write_files(anew=now > self._settled + 2 * cluster.patience)
         cluster.scheduler.after(cluster.options.timing.token, self._tidy)
 
@@ -186,6 +187,7 @@ class NodeChanges(Plugin):
             return
         host.crash()
         host.lose_disk()
+        self._disks_lost |= not any(each.may_be_primary for each in self.cluster.nodes.values())
         timing = self.cluster.options.timing
         self.cluster.scheduler.after(self._rng.randrange(timing.join, 3 * timing.token), self._start, host)
         self.cluster.scheduler.after(timing.token + timing.consensus, self._command, "replace", node)
