@@ -97,7 +97,7 @@ class Drain:
             for h in session.handles.numbers():
                 yield ITEM_COST
                 handle = session.handles.peek(h) or session.handles.get(h)
-                if handle is None or not _counts(handle):
+                if handle is None or not handle.excludes:
                     continue
                 if len(rows) == limit:
                     more = True
@@ -105,6 +105,8 @@ class Drain:
                 rows.append(self._row(caller, handle.key, session.who.pid, session.who.name, handle.mode))
         yield from self._operations.closings.finish()  # they may leave orphans
         for orphan in self._sessions.orphans.values():
+            if not orphan.excludes:
+                continue
             if len(rows) == MAX_ROWS:
                 return True
             rows.append({**self._row(caller, orphan.key, orphan.pid, "", NONE), "orphan": True})
@@ -123,9 +125,3 @@ def _wants_new_lock(handle: Handle) -> bool:
     if request is None or handle.ending:
         return False
     return request.kind is LOCK and request.mode != NL and not request.flags & ORPHAN
-
-
-def _counts(handle: Handle) -> bool:
-    """True if the lock excludes others, or will after its conversion."""
-    asked = handle.request.mode if handle.request is not None else NONE
-    return not handle.ending and max(handle.mode, asked) > NL

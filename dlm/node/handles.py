@@ -16,7 +16,7 @@ from zlib import crc32
 
 import msgpack
 
-from dlm.modes import NONE, ORPHAN
+from dlm.modes import NL, NONE, ORPHAN
 from dlm.node.orphans import Orphans
 from dlm.table.lock import GRANTED, Effect
 from dlm.table.lockspaces import DEFAULT, Space
@@ -91,6 +91,12 @@ class Handle:
     def refused(self) -> bool:
         """True if the table has ended its lock request without a grant, and the client has no reply yet."""
         return self.mode == NONE and self.outcome is not None and self.outcome.what is not GRANTED
+
+    @property
+    def excludes(self) -> bool:
+        """True if the lock excludes others, or will after its conversion."""
+        asked = self.request.mode if self.request is not None else NONE
+        return not self.ending and max(self.mode, asked) > NL
 
     @property
     def adopting(self) -> bool:

@@ -18,6 +18,7 @@ class Orphan(NamedTuple):
     pid: int
     uid: int
     size: int  #: as ``Handle.size``
+    excludes: bool  #: its mode may be above NL
 
 
 class Orphans:

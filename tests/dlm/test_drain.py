@@ -83,3 +83,11 @@ def test_a_persistent_lock_stays_while_it_is_being_adopted():
     assert not bus.granted(waiter)
     assert bus.granted(adoption)
     assert [(row["name"], row["orphan"]) for row in drain(bus)["held"]] == [("R", False)]
+
+
+def test_an_orphan_in_mode_nl_is_not_waited_for():
+    bus = Bus()
+    hold(bus, b"null", NL, persistent=True)
+    hold(bus, persistent=True)
+    bus.close(1)
+    assert [row["name"] for row in drain(bus)["held"]] == ["R"]
