@@ -15,6 +15,7 @@ from dlm.errors import InvalidRequest
 from dlm.modes import EX
 from dlm.recipes import barrier, counter, election, semaphore
 from dlm.recipes.notifier import Membership
+from dlm.tooz_driver.layout import Record
 from tests.fuzz.freezing import frozen
 from tests.fuzz.network_targets import ordered_messages
 from tests.fuzz.target import Target
@@ -173,12 +174,13 @@ class ValueBlocks(Target):
             semaphore._COUNT.pack(semaphore._MAGIC, 2): semaphore.Semaphore(None, "x", 2)._agree,
             election._HEAD.pack(1, 2, 3) + "wéb".encode(): election.leader_in,
             b"-12": counter.Counter(None, "x")._number_in,
+            Record(1, 2, 3, b"x").pack(): lambda held: Record.read(held.value),
         }
         self.readers = list(readers.values())
         self.seeds = [bytes([number]) + each for number, each in enumerate(readers)]
 
     def take(self, data):
-        return bool(self.readers[sum(data[:1]) % 4](SimpleNamespace(value=data[1:], value_valid=True)))
+        return bool(self.readers[sum(data[:1]) % 5](SimpleNamespace(value=data[1:], value_valid=True)))
 
     def _generation(self, gate):
         known, generation = self.barrier._state(gate)

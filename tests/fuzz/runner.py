@@ -32,7 +32,7 @@ GUIDES = (
     "vsync.config", "vsync.timing", "vsync.transport.config", "vsync.transport.bundles",
     "vsync.transport.key_change.decode_notice", "vsync.transport.udp.UdpTransport._drain",
     "vsync.ipc.socket_channel.welcomed", "vsync.ipc.lease_page", "vsync.client.events", "dlm.idle_page",
-    "dlm.recipes", "vsync.transport.facts.decode_facts",
+    "dlm.recipes", "dlm.tooz_driver.layout", "vsync.transport.facts.decode_facts",
 )  # fmt: skip
 OPTIONS = (
     "-max_len=8192", "-len_control=0", "-rss_limit_mb=0", "-verbosity=0",

@@ -36,6 +36,7 @@ MAY_IMPORT = {
         "recipes": {"modes", "types", "errors", "arguments", "session"},
         "client": {"modes", "types", "errors", "arguments", "session", "recipes"},
         "aio": {"modes", "types", "errors", "arguments", "session", "recipes", "client"},
+        "tooz_driver": {"types", "errors", "arguments", "session", "client"},
         "libdlm": {"modes", "types", "errors", "arguments", "session", "client"},
     },
 }

@@ -1,0 +1,125 @@
+"""The client of a coordinator, used in the way that tooz expects."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from tooz import ToozError
+from tooz.coordination import OperationTimedOut, ToozConnectionError
+
+from dlm.client.client import Client
+from dlm.errors import DLMError, LockLost, LockTimeout, NotConnected, SessionLost
+from dlm.session.deadline import Deadline
+from dlm.session.flows import run
+from dlm.session.held import Held
+from dlm.tooz_driver.options import Options
+from dlm.types.locks import NO_FLAGS, Flag, Mode
+from dlm.types.names import name_text
+from vsync import errors
+
+__all__ = ["Backend", "gone", "log", "translated"]
+
+log = logging.getLogger("dlm.tooz")
+
+POLL_S = 0.1  #: a release looks so often whether the lease has run out
+
+
+@contextmanager
+def translated() -> Iterator[None]:
+    """Raise the exceptions of tooz for ours."""
+    try:
+        yield
+    except LockTimeout as error:
+        raise OperationTimedOut(str(error), error) from error
+    except (NotConnected, LockLost, errors.NotConnected) as error:
+        raise ToozConnectionError(str(error), error) from error
+    except (DLMError, errors.VsyncError) as error:
+        raise ToozError(str(error), error) from error
+
+
+def gone(held: Held) -> bool:
+    """True if a lock cannot become valid again."""
+    return held.released or held.lost.reason not in (None, "lease")
+
+
+def _log_loss(held: Held, reason: str) -> None:
+    """An ``on_lost``. tooz has no callback for a loss."""
+    if reason != "session_closed":
+        log.error("lock %r is not valid any more (%s): others may get it", name_text(held.name), reason)
+
+
+class Backend:
+    """One client, which opens a new session after a restart of the daemon and in a forked child."""
+
+    def __init__(self, options: Options) -> None:
+        async def nothing(_: object) -> None:
+            pass
+
+        self.options = options
+        self.closed = False
+        self.held: set[Held] = set()  #: the locks of the program, and its terms as a leader
+        self.client = Client(options.url, space=options.space)
+        try:
+            run(self.client.attempt(nothing, deadline=Deadline(options.timeout)))
+        except BaseException:
+            self.client.close()
+            raise
+
+    def acquire(self, name: bytes, mode: Mode, timeout: float | None, flags: Flag = NO_FLAGS, **more: Any) -> Held:
+        """Acquire a lock. In tooz it belongs to an object, so a thread that waits for its own is no deadlock."""
+        while True:
+            try:
+                return self.client.acquire(name, mode, timeout, flags=flags | Flag.NODLCKWT, cache=False, **more)
+            except SessionLost as error:  # one lost lock must not stop all threads of a service
+                for held in error.handles:
+                    held.lost.is_set()
+
+    def hold(self, name: bytes, mode: Mode, timeout: float | None) -> Held | None:
+        """Acquire a lock on which the program relies. Return ``None`` if it is not granted in time."""
+        try:
+            held = self.acquire(name, mode, timeout, on_lost=_log_loss)
+        except LockTimeout as late:
+            if late.reason == "no_daemon":
+                raise NotConnected(str(late)) from late
+            return None
+        if self.closed:  # it may have waited for a lock that ``close`` has released
+            raise NotConnected("the coordinator was stopped during this call")
+        self.held.add(held)
+        return held
+
+    def take(self, name: bytes, mode: Mode, flags: Flag = NO_FLAGS) -> Held:
+        """Acquire a lock that others block for a moment at most."""
+        return self.acquire(name, mode, self.options.timeout, flags, no_quorum="fail")
+
+    @contextmanager
+    def guard(self, name: bytes, mode: Mode) -> Iterator[Held]:
+        """Hold such a lock for a block."""
+        held = self.take(name, mode)
+        try:
+            yield held
+        finally:
+            held.abandon()
+
+    def write(self, held: Held, value: bytes) -> None:
+        """Write the value block of an EX lock."""
+        held.convert(Mode.EX, self.options.timeout, value=value)
+
+    def release(self, handles: Collection[Held]) -> None:
+        """Release locks, and wait until a try at another node would get them. The wait ends with the lease."""
+        self.held.difference_update(handles)
+        deadline = Deadline(self.options.timeout)
+        replies = [reply for held in handles for reply, _ in held._unlock(wait=held.valid)]
+        for reply in replies:
+            while not reply.done() and not deadline.over and self.client.state == "open":
+                run(self.client.session.driver.wait(reply.done, POLL_S, reply))
+
+    def close(self) -> None:
+        """End the session. Held locks are released first, so that they are free when the call returns."""
+        self.closed = True
+        try:
+            self.release(self.held.copy())
+        finally:
+            self.client.close()

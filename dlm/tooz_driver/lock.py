@@ -1,0 +1,131 @@
+"""A lock of tooz: one object, which several threads may acquire and any thread may release."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from typing import NamedTuple, Self
+
+from tooz import ToozError, locking, utils
+
+from dlm.errors import LockLost, NotConnected
+from dlm.session.deadline import Deadline
+from dlm.session.held import Held
+from dlm.session.lock_client import RETRY_S
+from dlm.tooz_driver.backend import Backend, log, translated
+from dlm.tooz_driver.layout import lock_name
+from dlm.types.locks import Mode
+from dlm.types.names import name_bytes, name_text
+from vsync.forked import close_in_child
+
+__all__ = ["VsyncLock"]
+
+
+class _Hold(NamedTuple):
+    """One ``acquire`` that has had no ``release`` yet. It stays if its lock is lost."""
+
+    thread: threading.Thread
+    held: Held
+    backend: Backend
+
+
+class VsyncLock(locking.Lock):
+    """EX, or PR if it is shared. A thread means its own latest hold, and without one the oldest of the others."""
+
+    def __init__(self, name: bytes, backend: Callable[[], Backend]) -> None:
+        super().__init__(name)
+        self._key = lock_name(name_bytes(name))
+        self._backend = backend
+        self._blocks: list[threading.Thread] = []  #: those that are in a ``with`` block
+        self._reset()
+        close_in_child(self._reset)
+
+    def _reset(self) -> None:
+        self._mutex = threading.RLock()
+        self._holds: list[_Hold] = []
+
+    def acquire(self, blocking: bool | float = True, shared: bool = False, timeout: float | None = None) -> bool:
+        """Return whether the lock was granted in time. A number for ``blocking`` is the time-out."""
+        waits, timeout = utils.convert_blocking(blocking, timeout)
+        deadline = Deadline((timeout and max(timeout, 0)) if waits else 0)
+        backend = self._backend()
+        with self._mutex:
+            own = self._own()
+            if shared and own and own.held.mode is Mode.PR and own.held.valid:
+                self._holds.append(own)  # a new request would stand behind a writer that waits for this thread
+                return True
+        with translated():
+            held = self._request(backend, Mode.PR if shared else Mode.EX, deadline)
+        if held is not None:
+            self._holds.append(_Hold(threading.current_thread(), held, backend))
+        return held is not None
+
+    def _request(self, backend: Backend, mode: Mode, deadline: Deadline) -> Held | None:
+        """Wait for a daemon that is away or drains. The client's own ``patience`` would make a try wait, too."""
+        patience, session = None, None
+        while True:
+            try:
+                return backend.hold(self._key, mode, deadline.rest())
+            except (NotConnected, LockLost):
+                if patience is None or session is not backend.client.connection.session:
+                    patience, session = Deadline(backend.options.timeout), backend.client.connection.session
+                if backend.closed or deadline.over or patience.over:
+                    raise
+            time.sleep(deadline.within(RETRY_S))
+
+    def release(self) -> bool:
+        """Return False if it was not acquired, or if others may have had it meanwhile."""
+        return self._end(self._meant)[1]
+
+    def is_still_owner(self) -> bool:
+        """True if the lock is certainly held at this moment. That takes no message."""
+        hold = self._meant()
+        return hold is not None and hold.held.valid
+
+    @property
+    def fence(self) -> int | None:
+        """The fencing token; ``None`` if the lock is not acquired."""
+        hold = self._meant()
+        return None if hold is None else hold.held.fence
+
+    def break_(self) -> bool:
+        """Take the lock away from all its holders. Return False if it had none."""
+        with translated():
+            return bool(self._backend().client.break_lock(self._key))
+
+    def __enter__(self, blocking: bool = True, shared: bool = False, timeout: int | None = None) -> Self:
+        super().__enter__(blocking, shared, timeout)
+        self._blocks.append(threading.current_thread())
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        """If the body has released the lock, another thread may have it by now: that one keeps it."""
+        thread = threading.current_thread()
+        if entered := thread in self._blocks:
+            self._blocks.remove(thread)
+        hold, valid = self._end(self._own if entered else self._meant)
+        if hold and not entered and hold.thread in self._blocks:  # a generator has moved to this thread
+            self._blocks.remove(hold.thread)
+        if hold and not valid and error is None and hold.backend.options.raises_if_lost:
+            raise ToozError(f"lock {name_text(self._key)!r} was lost before the end of its block")
+
+    def _own(self) -> _Hold | None:
+        thread = threading.current_thread()
+        return next((hold for hold in self._holds[::-1] if hold.thread is thread), None)
+
+    def _meant(self) -> _Hold | None:
+        return self._own() or next(iter(self._holds), None)
+
+    def _end(self, which: Callable[[], _Hold | None]) -> tuple[_Hold | None, bool]:
+        """End a hold. Return it, and whether it was valid."""
+        with self._mutex:
+            if (hold := which()) is None:
+                return None, False
+            self._holds.remove(hold)
+            valid, last = hold.held.valid, hold not in self._holds
+        if last:
+            hold.backend.release([hold.held])
+        if not valid and not hold.backend.closed:
+            log.error("lock %r was not valid at its release: others may have had it", name_text(self._key))
+        return hold, valid

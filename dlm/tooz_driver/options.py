@@ -1,0 +1,47 @@
+"""What a URL and the arguments of ``get_coordinator`` say."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import SplitResult, parse_qs, quote
+
+from tooz import ToozError
+
+from vsync import url as urls
+from vsync.timeouts import MAX_SECONDS
+
+__all__ = ["Options"]
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """docs/tooz.md explains them. Unknown ones are passed over, as services give those of other drivers."""
+
+    url: str | None  #: for ``dlm.Client``
+    space: str
+    timeout: float
+    raises_if_lost: bool
+
+    @classmethod
+    def read(cls, url: SplitResult, given: Mapping[str, Any]) -> Options:
+        """``given`` has the arguments, and the query as tooz reads it. Raises ``ToozError``, ``NotConnected``."""
+        place, query = url.netloc + url.path, parse_qs(url.query)
+        options: dict[str, Any] = urls.parse(f"vsync://{place or '/'}?{url.query}").options
+        options |= {name: each[-1] for name, each in given.items() if each not in (query.get(name), [None])}
+        if (on_lost := options.get("on_lost", "log")) not in ("log", "raise"):
+            raise ToozError(f"on_lost is 'log' or 'raise', not {on_lost!r}")
+        key = f"?key={quote(str(options['key']))}" if "key" in options else ""
+        address = f"vsync://{place}{key}" if place else None
+        space = str(options.get("space", "default"))
+        return cls(address, space, _seconds(options.get("timeout", 30)), on_lost == "raise")
+
+
+def _seconds(given: Any) -> float:
+    try:
+        if 0 < float(given) <= MAX_SECONDS:
+            return float(given)
+    except (TypeError, ValueError):
+        pass
+    raise ToozError(f"timeout is a number of seconds above 0 and up to {MAX_SECONDS}, not {given!r}")
