@@ -19,6 +19,8 @@ VIEWS = 5  #: past ones that are shown without --verbose
 def status(answer: Mapping[str, Any], verbose: bool = False) -> None:
     """``vsync status``."""
     _view(answer)
+    if corosync := answer.get("transport", {}).get("corosync"):
+        _corosync(corosync)
     for line in render_facts.troubles(answer):
         say(line)
     _complaints(answer)
@@ -52,6 +54,13 @@ def _view(answer: Mapping[str, Any]) -> None:
             say(f"Quorum  {why}")
     if ring["state"] != "operational":
         say(f"Ring    a new view is being formed ({ring['state']})")
+
+
+def _corosync(said: Mapping[str, Any]) -> None:
+    well = f"corosync, quorate with nodes {', '.join(map(str, said['nodes']))}" if said["nodes"] else "corosync"
+    say(f"Engine  {said['problem'] or well}")
+    if said["timers"]:
+        say(f"Timers  {said['timers']}")
 
 
 def _complaints(answer: Mapping[str, Any]) -> None:

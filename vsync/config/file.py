@@ -21,7 +21,7 @@ from vsync.node_list import MAX_BYTES, MAX_NODE, MAX_VOTES, NodeList, parse_addr
 from vsync.plugins import service_names
 from vsync.timing import Timing, limits_ms
 from vsync.transport.cluster_key import load_key
-from vsync.transport.config import TRANSPORTS, TransportConfig, check_addresses
+from vsync.transport.config import NEEDS_KEY, TRANSPORTS, TransportConfig, check_addresses
 from vsync.transport.key_change import Keys
 from vsync.types import POLICIES, ClusterConfig, Peer, QuorumConfig
 
@@ -123,7 +123,7 @@ def _settings(root: Section, node: str | int | None, any_owner: bool) -> Setting
 
 
 def _transport(table: Section, any_owner: bool) -> TransportConfig:
-    kind = table.choice("transport", TRANSPORTS, "zmq")
+    kind = _kind(table)
     mtu = table.integer("mtu", 576, 65535, default=0)
     keys = {}
     for name, path in _key_files(table).items():
@@ -135,6 +135,23 @@ def _transport(table: Section, any_owner: bool) -> TransportConfig:
             table.fail(name, "is the same secret as key; name the other key file, or remove this line")
     file = str(Path(table.file).absolute())
     return TransportConfig(kind, keys.get("key"), (), mtu, keys.get("next_key"), keys.get("previous_key"), file)
+
+
+def _on_corosync(cluster: Section) -> bool:
+    return cluster.choice("engine", ("ring", "corosync"), "ring") == "corosync"
+
+
+def _kind(cluster: Section) -> str:
+    if not _on_corosync(cluster):
+        if cluster.values.get("transport") == "corosync":
+            cluster.fail("transport", 'corosync is an engine; write engine = "corosync" instead')
+        return cluster.choice("transport", TRANSPORTS, "zmq")
+    for key in ("transport", "mtu"):
+        if key in cluster.values:
+            cluster.fail(key, "has no meaning with engine corosync, which carries the frames; remove it")
+    if not _key_files(cluster):
+        cluster.fail("key", NEEDS_KEY)
+    return "corosync"
 
 
 def _key_files(table: Section) -> dict[str, Path]:
@@ -157,13 +174,14 @@ def _peers(root: Section) -> tuple[Peer, ...]:
     tables = root.tables("nodes")
     if not tables:
         root.fail("nodes", "no node is listed; add a [[nodes]] table with id, name and address for each")
+    on_corosync = _on_corosync(root.table("cluster"))
     peers: list[Peer] = []
     taken: dict[tuple[str, object], str] = {}
     for table in tables:
         peer = Peer(
             node=table.integer("id", 1, MAX_NODE),
             name=table.name("name"),
-            addresses=_addresses(table),
+            addresses=_addresses(table, on_corosync),
             votes=table.integer("votes", 0, MAX_VOTES, default=1),
         )
         table.end()
@@ -182,8 +200,10 @@ def _peers(root: Section) -> tuple[Peer, ...]:
     return node_list.peers
 
 
-def _addresses(table: Section) -> tuple[str, ...]:
+def _addresses(table: Section, optional: bool) -> tuple[str, ...]:
     """``address = "…"`` for one link, or ``addresses = ["…", …]``, one for each."""
+    if optional and not table.values.keys() & {"address", "addresses"}:
+        return (f"{table.name('name')}:7410",)  # a node list has one for each node; nothing is sent there
     if "addresses" not in table.values:
         return table.addresses("address")
     if "address" in table.values:

@@ -135,6 +135,7 @@ class Core:
         self._incarnations_left = NEW_INCARNATIONS
         self.bootstrap: frozenset[Member] = frozenset()
         self.override = False
+        self.vetoed = False  #: corosync forbids a primary view; after the start only ``veto`` changes it
         self.bad_messages = 0
         self.io_status: Callable[[], dict[str, Any]] = dict
         self.reload_keys: Callable[[bool], None] = lambda force: None
@@ -232,6 +233,12 @@ class Core:
         """The transport has evidence that the process of this node is dead (reset, then refused)."""
         self.now = now
         self.engine.peer_gone(node, evidence, now)
+        self._drain(now)
+
+    def veto(self, vetoed: bool, now: int) -> None:
+        """Corosync forbids a primary view from now on, or does so no longer."""
+        self.now, self.vetoed = now, vetoed
+        self._follow_veto()
         self._drain(now)
 
     def leave(self, now: int) -> None:
@@ -344,6 +351,8 @@ class Core:
     def _member_flags(self) -> MemberFlags:
         """What this node adds to its votes: that it waits for all nodes, and what an operator has decided."""
         said = MemberFlags.WAITING if self._waiting else MemberFlags(0)
+        if self.vetoed:
+            said |= MemberFlags.VETOED
         forming = self.engine.forming
         # A bootstrap is about the processes that the operator saw. Another one may have lost with its disk that it
         # was in a primary view; and a node that stood still may act on the operator's word long after it was given.
@@ -399,6 +408,13 @@ class Core:
             self._log_alone()
         for service in self.by_name.values():
             service.view(view, now)
+        self._follow_veto()
+
+    def _follow_veto(self) -> None:
+        """Form a new ring if the veto has changed since this node wrote its entry."""
+        entry = self.view.entries[self.me.node] if self.view is not None and self.in_view() else None
+        if entry is not None and bool(entry.flags & MemberFlags.VETOED) != self.vetoed:
+            self.reform("corosync's quorum has changed")
 
     def _on_outdated(self, outdated: Outdated, now: int) -> None:
         """Take a higher incarnation, or leave that to the next start.

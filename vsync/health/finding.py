@@ -14,8 +14,8 @@ Status = Mapping[str, Any]
 
 #: What findings are about. Causes stand before their effects.
 CHECKS = (
-    "daemon", "quorum", "refused", "disk", "paths", "members", "links", "descriptors", "pauses", "ring", "clock",
-    "configuration", "versions", "keys", "fencing", "recovery", "locks",
+    "daemon", "corosync", "quorum", "refused", "disk", "paths", "members", "links", "descriptors", "pauses",
+    "ring", "clock", "configuration", "versions", "keys", "fencing", "recovery", "locks",
 )  # fmt: skip
 LOG = "journalctl -u vsyncd"
 #: Where the remedy begins in a message of the daemon.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from vsync.health.finding import Finding, Status, advice, fresh_facts, names, warning
+from vsync.health.finding import Finding, Level, Status, advice, fresh_facts, names, warning
 
 __all__ = ["broken_paths", "check", "refused_nodes"]
 
@@ -15,6 +15,7 @@ STARTED_US = 5_000_000  #: a younger daemon may not have its connections yet
 def check(status: Status) -> Iterator[Finding]:
     """Return the findings."""
     transport = status.get("transport", {})
+    yield from _corosync(transport.get("corosync", {}))
     yield from _refused(status)
     yield from _paths(status)
     yield from _links(status)
@@ -37,6 +38,14 @@ def broken_paths(status: Status) -> set[tuple[int, int]]:
     found = {(a["id"], b["id"]) for a in running for b in running if a is not b and a["id"] not in b["hears"]}
     refused = refused_nodes(status)
     return {path for path in found if refused.isdisjoint(path)}
+
+
+def _corosync(said: Status) -> Iterator[Finding]:
+    for key, level in (("problem", Level.CRITICAL), ("timers", Level.WARNING)):
+        if said.get(key):
+            yield Finding(
+                level, "corosync", *advice(said[key], "read its log (journalctl -u corosync), or restart it")
+            )
 
 
 def _refusals(status: Status) -> list[Status]:

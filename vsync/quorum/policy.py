@@ -41,6 +41,7 @@ class MemberFlags(IntFlag):
     WAITING = 2  #: the member has not been in a primary view since it started (wait_for_all)
     OVERRIDE = 4  #: an operator: the view is primary, whatever the votes
     UNSURE = 8  #: the stored view is the cluster's first one, and may never have been installed
+    VETOED = 64  #: the member's corosync has no quorum, or cannot be asked: the view is not primary
 
 
 #: What a node is told that is no longer in the node list.
@@ -74,6 +75,9 @@ def evaluate(entries: Mapping[int, Entry]) -> QuorumResult:
         if result.primary and node_list.settings is not None:
             policy = int(policy_flags(node_list.settings.quorum))
             result = _evaluate({node: replace(entry, policy=policy) for node, entry in entries.items()})
+    if result.primary and (vetoed := [str(n) for n in sorted(entries) if entries[n].flags & MemberFlags.VETOED]):
+        why = f"corosync gives no quorum at node {', '.join(vetoed)}: run corosync-quorumtool there"
+        return QuorumResult(False, result.votes, result.expected, why)
     return result
 
 

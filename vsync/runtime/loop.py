@@ -41,7 +41,7 @@ from vsync.runtime.state_directory import Storage
 from vsync.runtime.subprocesses import Subprocesses
 from vsync.runtime.vitals import Vitals
 from vsync.service import Credentials, Kill, Spawn
-from vsync.transport import Transport
+from vsync.transport import Hosted, Transport
 from vsync.transport.facts import LEFT
 from vsync.transport.link_monitor import NEVER
 from vsync.transport.redundant import RedundantLinks
@@ -72,6 +72,9 @@ class Loop:
         self._core = core
         self._transport = transport
         self._links = transport if isinstance(transport, RedundantLinks) else None  # others make no bundles
+        self._hosted = transport if isinstance(transport, Hosted) else None
+        if self._hosted is not None:
+            self._hosted.timing, core.vetoed = lambda: core.config.timing, self._hosted.vetoed
         self._storage = storage
         self._recordings = recordings
         self._vitals = vitals
@@ -238,6 +241,9 @@ class Loop:
     def _fire(self, transport_due: int | None, now: int) -> None:
         if transport_due is not None and transport_due <= now:
             self._transport.fire(now)
+        if self._hosted is not None and self._hosted.vetoed != self._core.vetoed:
+            self._core.veto(self._hosted.vetoed, now)
+            self._carry_out()
         for node, evidence in self._transport.take_gone():
             self._core.peer_gone(node, evidence, now)
             self._carry_out()

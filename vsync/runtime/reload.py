@@ -22,6 +22,7 @@ _SHARED = "vsync config show says what is in force; vsync config set changes it 
 #: By the beginning of a key. All other keys need a restart.
 _REMEDIES = {
     "cluster.name": _ALL_AT_ONCE,
+    "cluster.engine": _ALL_AT_ONCE,
     "cluster.transport": _ALL_AT_ONCE,
     "nodes": "vsync nodes says which nodes are in force, and changes them",
     "timing.": _SHARED,
@@ -70,6 +71,7 @@ def _by_key(settings: Settings) -> dict[str, Any]:
     cluster, transport = settings.cluster, settings.transport
     return {
         "cluster.name": cluster.cluster,
+        "cluster.engine": transport.kind == "corosync",
         "cluster.transport": transport.kind,
         "cluster.mtu": transport.mtu,
         "daemon.log_file": settings.daemon.log_file,

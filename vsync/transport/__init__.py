@@ -6,22 +6,21 @@ it keeps, and it must have something to poll that shows when frames have come.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     import zmq
 
-    from vsync.types import Peer
+    from vsync.types import Peer, Timing
 
-__all__ = ["MAX_FRAME", "Transport", "new_counters"]
+__all__ = ["MAX_FRAME", "Hosted", "Transport", "new_counters"]
 
 MAX_FRAME = 4 << 20  #: bytes; no node sends a larger frame, so a connection that brings one is closed
 
 
 class Transport(Protocol):
-    """The network of one node. Used by one thread at a time; no method blocks. Times are µs of the boot-time clock.
-    """
+    """The network of one node. Used by one thread at a time; no method blocks. Times are µs of the boot-time clock."""
 
     @property
     def counters(self) -> Mapping[str, int]:
@@ -78,6 +77,13 @@ class Transport(Protocol):
     def close(self) -> None:
         """Close everything that is open. Idempotent."""
         ...
+
+
+class Hosted:
+    """Base of a transport through another cluster system, which has a quorum and timers of its own."""
+
+    vetoed = True  #: that system has no quorum, or cannot be asked; the node reads this in every turn
+    timing: Callable[[], Timing]  #: returns the ring's timers in force; the node sets it
 
 
 def new_counters(*more: str) -> dict[str, int]:

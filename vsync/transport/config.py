@@ -13,16 +13,17 @@ from vsync.transport.host_names import HostNames
 from vsync.transport.key_change import Keys
 from vsync.types import ClusterConfig
 
-__all__ = ["TRANSPORTS", "TransportConfig", "check_addresses", "name_warnings", "open_transport"]
+__all__ = ["NEEDS_KEY", "TRANSPORTS", "TransportConfig", "check_addresses", "name_warnings", "open_transport"]
 
 TRANSPORTS = ("zmq", "udp")
+NEEDS_KEY = "engine corosync needs a key, as corosync may not protect messages: make one with vsync keygen"
 
 
 @dataclass(frozen=True, slots=True)
 class TransportConfig:
     """``kind`` and ``key`` are the same on all nodes, the rest is this node's own."""
 
-    kind: str = "zmq"  #: zmq or udp
+    kind: str = "zmq"  #: zmq, udp or corosync
     key: ClusterKey | None = None  #: without one only loopback addresses are accepted
     listen: tuple[str, ...] = ()  #: listen here instead of at the node's own addresses, one for each of them
     mtu: int = 0  #: udp: the largest packet to send, even if the path allows more; 0: no such limit
@@ -47,19 +48,24 @@ def open_transport(config: ClusterConfig, options: TransportConfig, incarnation:
         from vsync.transport.udp import UdpTransport
 
         return UdpTransport(config, options, incarnation)
+    if options.kind == "corosync":
+        from vsync.transport.corosync.transport import CorosyncTransport
+
+        return CorosyncTransport(config, options)
     raise ConfigError(f"transport {options.kind!r} is not one of {', '.join(TRANSPORTS)}")
 
 
 def check_addresses(config: ClusterConfig, options: TransportConfig) -> None:
     """Raise ``ConfigError`` if the addresses of the nodes do not fit together or do not fit the options."""
+    if options.key is None and options.kind == "corosync":
+        raise ConfigError(NEEDS_KEY)
     if options.key is None:
         check_loopback(config.peers)
     counts = {len(peer.addresses) for peer in config.peers}
     if len(counts) > 1 or not 1 <= max(counts) <= MAX_LINKS:
         raise ConfigError(
             f"every node needs the same number of addresses, 1 to {MAX_LINKS}, in the same order of links; there "
-            "are "
-            + ", ".join(f"{len(peer.addresses)} ({peer.name})" for peer in config.peers)
+            "are " + ", ".join(f"{len(peer.addresses)} ({peer.name})" for peer in config.peers)
         )
     if options.listen and len(options.listen) not in counts:
         raise ConfigError(f"listen: {len(options.listen)} addresses for {max(counts)} links; give one for each")
@@ -92,6 +98,8 @@ def _check_ip_versions(config: ClusterConfig) -> None:
 
 def name_warnings(config: ClusterConfig, options: TransportConfig) -> list[str]:
     """Look up the host names of the nodes, and return what is wrong with them. Blocks for a moment."""
+    if options.kind == "corosync":
+        return []  # it uses no address
     rows = [peer.addresses for peer in config.peers if not (options.listen and peer.node == config.node)]
     names = HostNames()
     names.wait(address for row in rows for address in row)

@@ -1,4 +1,4 @@
-"""Redundant links between nodes: the part that both network transports share.
+"""Redundant links between nodes: the part that all network transports share.
 
 A subclass sends bytes over one link to one peer (``_put``) and hands in the pings that it received
 (``_link_frame``). This module decides which link to use, measures the links by pings, and repeats what a broken
@@ -25,11 +25,11 @@ from vsync.transport.key_change import Fingerprints, Keys, decode_notice, encode
 from vsync.transport.link_monitor import NEVER, LinkState, LinkTiming
 from vsync.transport.refusals import Refusals
 from vsync.transport.remote_peer import RemotePeer
-from vsync.transport.routes import Routes, Sockets
+from vsync.transport.routes import NoRoutes, Routes, Sockets
 from vsync.types import ClusterConfig, Peer
 from vsync.wire.frames import FrameType, cluster_tag
 
-__all__ = ["BATCH", "LINK_MAGIC", "RedundantLinks"]
+__all__ = ["BATCH", "LINK_MAGIC", "RedundantLinks", "SocketLinks"]
 
 BATCH = 32  #: ``receive`` reads no more when it has so many frames
 LINK_MAGIC = b"VL"
@@ -44,12 +44,13 @@ _VERSION = 1
 _log = get_logger("vsync.transport")
 
 
-class RedundantLinks(Sockets, ABC):
-    """Base of ``ZmqTransport`` and ``UdpTransport``. One thread uses it at a time."""
+class RedundantLinks(ABC):
+    """Base of all network transports. One thread uses it at a time."""
 
     SINGLE: ClassVar[LinkTiming]  #: for a peer with one link
     REDUNDANT: ClassVar[LinkTiming]
     packet_bytes: int
+    _routes: Routes | NoRoutes = NoRoutes()
 
     def __init__(self, config: ClusterConfig, listen: Sequence[str], keys: Keys, counters: Iterable[str]) -> None:
         me = config.peer(config.node)
@@ -61,7 +62,6 @@ class RedundantLinks(Sockets, ABC):
         self._listen_at = listen
         self._keys, self._fingerprints = keys, keys.fingerprints
         self._refusals = Refusals()
-        self._routes = Routes(self)
         self._tag = cluster_tag(config.cluster)
         self.facts = FactExchange(self._tag, me.node)
         now = boot_us()
@@ -196,18 +196,6 @@ class RedundantLinks(Sockets, ABC):
     def _wrap(self, node: int, frame: bytes) -> bytes:
         """Return ``frame`` as it travels to ``node``, over whichever link."""
         return frame
-
-    def _start(self) -> None:
-        """Open what can be opened now. Raises ``TransportError``."""
-        self._routes.start(self._own_addresses(), self._peer_addresses(), boot_us())
-
-    def _numeric(self, address: str) -> list[str]:
-        """Return where a stranger's address leads. A name is looked up for the next time."""
-        try:
-            self._routes.names.ask(address)
-        except ConfigError:
-            return []
-        return self._routes.names.numeric(address)
 
     @abstractmethod
     def _put(self, node: int, link: int, wire: bytes) -> bool:
@@ -432,3 +420,25 @@ class RedundantLinks(Sockets, ABC):
                 address=remote.peer.addresses[link.index],
                 use=list(remote.links.use),
             )
+
+
+class SocketLinks(RedundantLinks, Sockets):
+    """Base of ``ZmqTransport`` and ``UdpTransport``, which have sockets of their own."""
+
+    _routes: Routes
+
+    def __init__(self, config: ClusterConfig, listen: Sequence[str], keys: Keys, counters: Iterable[str]) -> None:
+        super().__init__(config, listen, keys, counters)
+        self._routes = Routes(self)
+
+    def _start(self) -> None:
+        """Open what can be opened now. Raises ``TransportError``."""
+        self._routes.start(self._own_addresses(), self._peer_addresses(), boot_us())
+
+    def _numeric(self, address: str) -> list[str]:
+        """Return where a stranger's address leads. A name is looked up for the next time."""
+        try:
+            self._routes.names.ask(address)
+        except ConfigError:
+            return []
+        return self._routes.names.numeric(address)

@@ -17,7 +17,7 @@ from vsync.logs import get_logger
 from vsync.transport.host_names import HostNames
 from vsync.transport.link_monitor import NEVER
 
-__all__ = ["Routes", "Sockets"]
+__all__ = ["NoRoutes", "Routes", "Sockets"]
 
 CHECK_US = 1_000_000  #: between two looks at what does not work
 ANSWER_US = 20_000  #: the same while the answer for a new name is expected
@@ -216,3 +216,15 @@ class Routes:
                 if (event, address, why) not in before:
                     _log.warning(event, **nodes.get(address, {}), link=link, address=address, why=why)
             self._warnings += found
+
+
+class NoRoutes:
+    """In place of ``Routes``, for a transport whose addresses another program looks after."""
+
+    deadline = NEVER
+    warnings: Sequence[str] = ()
+
+    def _nothing(self, *_: object) -> None:
+        """There is no socket to open or close."""
+
+    update = check = answered = broke = _nothing

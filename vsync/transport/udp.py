@@ -33,7 +33,7 @@ from vsync.transport.config import TransportConfig
 from vsync.transport.facts import FACTS_MAGIC
 from vsync.transport.key_change import Keys, decode_notice
 from vsync.transport.link_monitor import LinkTiming
-from vsync.transport.redundant import BATCH, LINK_MAGIC, RedundantLinks
+from vsync.transport.redundant import BATCH, LINK_MAGIC, SocketLinks
 from vsync.transport.refusals import USES_UDP, USES_ZMQ, other_transport, transport_notice
 from vsync.transport.udp_encryption import (
     CHANNEL_AT,
@@ -97,7 +97,7 @@ class _Endpoint:
 _BY_CHANNEL = attrgetter("channel")
 
 
-class UdpTransport(RedundantLinks):
+class UdpTransport(SocketLinks):
     """The links of node ``config.node`` in this ``incarnation``. One thread uses it at a time.
 
     Raises ``TransportError`` if an own port is taken or forbidden.

@@ -39,7 +39,7 @@ from vsync.transport.bundles import BUNDLE_MAGIC
 from vsync.transport.config import TransportConfig
 from vsync.transport.key_change import Keys
 from vsync.transport.link_monitor import NEVER, LinkTiming
-from vsync.transport.redundant import BATCH, LINK_MAGIC, RedundantLinks
+from vsync.transport.redundant import BATCH, LINK_MAGIC, SocketLinks
 from vsync.transport.refusals import USES_UDP, USES_ZMQ, other_transport, transport_notice
 from vsync.transport.zmq_auth import FAILURES, Curve, open_handler, other_key, reason
 from vsync.transport.zmq_connection import EVENTS, Connection, read_events
@@ -57,7 +57,7 @@ _DONTWAIT, _POLLIN = int(zmq.DONTWAIT), int(zmq.POLLIN)
 _send = zmq.backend.Socket.send  # without the wrapper that pyzmq has written in Python
 
 
-class ZmqTransport(RedundantLinks):
+class ZmqTransport(SocketLinks):
     """The links of node ``config.node``. One thread uses it at a time.
 
     Raises ``TransportError`` if an own port is taken or forbidden.

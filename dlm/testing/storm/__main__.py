@@ -23,6 +23,7 @@ from dlm.testing.storm.faults import FAULTS
 from dlm.testing.storm.run import Plan, Storm
 from vsync.errors import VsyncError
 from vsync.option_types import MAX_COUNT, SEED, duration, number, whole
+from vsync.testing import corosync_cluster
 from vsync.testing.network_namespaces import missing
 
 
@@ -112,7 +113,7 @@ def parse(
     parser.add_argument("--fast", action="store_true", help="short timers: more trouble in less time")
     parser.add_argument("--rough", action="store_true", help="faults on top of each other, often to all nodes")
     parser.add_argument("--stable", action="store_true", help='with answer = "stable"')
-    parser.add_argument("--transport", default="zmq", choices=("zmq", "udp"), help="default zmq")
+    parser.add_argument("--transport", default="zmq", choices=("zmq", "udp", "corosync"), help="default zmq")
     parser.add_argument("--loopback", action="store_true", help="without a network that can be cut; needs no root")
     parser.add_argument(
         "--fault", action="append", default=[], choices=list(FAULTS), help="just these, in this order"
@@ -120,6 +121,8 @@ def parse(
     parser.add_argument("--folder", help="work here and keep everything (default: a temporary one)")
     parser.set_defaults(**defaults)
     args = parser.parse_args(argv)
+    if args.transport == "corosync" and (why := "--loopback" if args.loopback else corosync_cluster.missing()):
+        parser.error(f"corosync cannot run in network namespaces: {why}")
     for fault in args.fault:
         if FAULTS[fault].nodes > args.nodes:
             parser.error(f"{fault!r} needs {FAULTS[fault].nodes} nodes")

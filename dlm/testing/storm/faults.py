@@ -15,17 +15,19 @@ from dlm.testing.calls import What
 from vsync.client import client
 from vsync.clock import boot_us
 from vsync.errors import NotConnected, RequestFailed
+from vsync.testing.corosync_cluster import CorosyncCluster
 from vsync.testing.local_cluster import ClusterError
 from vsync.testing.network_namespaces import NetnsCluster, Network
 
 if TYPE_CHECKING:
     from dlm.testing.storm.run import Storm
 
-__all__ = ["FAULTS", "Fault", "Faults", "possible_faults"]
+__all__ = ["COROSYNC_FAULTS", "FAULTS", "Fault", "Faults", "possible_faults"]
 
 END_S = 20.0
 HEIR_S = 2.0
 VIEW_S = 30.0
+STILL_S = 7.0  #: after such a stop, corosync has hidden from a program that it missed messages
 LEASE = "timing.lease_ms"
 LEASES = (0.8, 1.0, 2.0, 3.0)  #: times that of the plan
 ROUGH_RESTARTS = 8  #: weight of "restart all" in a rough storm
@@ -181,6 +183,46 @@ class Faults:
         for name in self.chance.sample(names, len(names)):
             self._start(name)
 
+    # -- corosync
+
+    def stop_corosync(self) -> None:
+        """Stop a corosync daemon until others have the locks of its node. That node must go on answering."""
+        assert isinstance(self.cluster, CorosyncCluster)
+        name, end = self._one(), time.monotonic() + STILL_S
+        self.cluster.corosync[name].send_signal(signal.SIGSTOP)
+        self._go_on_without(name)
+        self.storm.pause(end - time.monotonic())
+        self.cluster.corosync[name].send_signal(signal.SIGCONT)
+
+    def kill_corosync(self) -> None:
+        """Kill a corosync daemon, and start it when others have the locks of its node."""
+        assert isinstance(self.cluster, CorosyncCluster)
+        name = self._one()
+        self.cluster.kill_corosync(name)
+        self._go_on_without(name)
+        self.cluster.start_corosync(name)
+
+    def wipe_corosync(self) -> None:
+        """Kill all corosync daemons, and start them with empty state directories."""
+        assert isinstance(self.cluster, CorosyncCluster)
+        for name in self.cluster.names:
+            self.cluster.kill_corosync(name)
+        self.storm.until(self._nobody_is_primary, "nodes without corosync are primary", VIEW_S)
+        for name in self.cluster.names:
+            self.cluster.start_corosync(name, wiped=True)
+
+    def _go_on_without(self, name: str) -> None:
+        rest = [other for other in self.cluster.names if other != name]
+        self.cluster.wait_view(rest, VIEW_S)
+        self.pause(1.3)
+        self.storm.wait_progress(rest, "in the majority")
+
+        def knows() -> bool:
+            view = (self.cluster.status(name) or {}).get("view")
+            return view is not None and not view["primary"]
+
+        self.storm.until(knows, f"node {name} does not say that it has no quorum", VIEW_S)
+
     # -- configurations
 
     def configure(self) -> None:
@@ -326,6 +368,15 @@ FAULTS: dict[str, Fault] = {
         Fault("other file", 2, 1, False, Faults.other_file),
         Fault("wipe", 2, 2, False, Faults.wipe),
         Fault("disk full", 1, 3, True, Faults.disk_full),
+    )
+}
+#: For a cluster on corosync, besides the others.
+COROSYNC_FAULTS: dict[str, Fault] = {
+    fault.name: fault
+    for fault in (
+        Fault("stop corosync", 6, 3, True, Faults.stop_corosync),
+        Fault("kill corosync", 6, 3, True, Faults.kill_corosync),
+        Fault("wipe corosync", 2, 1, True, Faults.wipe_corosync),
     )
 }
 

@@ -17,6 +17,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
@@ -24,11 +25,12 @@ import dlm
 from dlm.testing.calls import Note, Notebook, Problem, Result, Verb, What, read
 from dlm.testing.linear import Verdict, judge
 from dlm.testing.register import judge_registers
-from dlm.testing.storm.faults import FAULTS, Faults, possible_faults
+from dlm.testing.storm.faults import COROSYNC_FAULTS, FAULTS, Faults, possible_faults
 from dlm.testing.storm.notes import Notes
 from dlm.testing.storm.registers import Registers, all_names, from_data
 from vsync.clock import boot_us
 from vsync.errors import VsyncError
+from vsync.testing.corosync_cluster import CorosyncCluster
 from vsync.testing.local_cluster import LocalCluster, start_child
 from vsync.testing.network_namespaces import NetnsCluster
 from vsync.timing import Timing
@@ -85,6 +87,11 @@ class Plan:
     pace: float = 0.01
     stable: bool = False
     transport: str = "zmq"
+
+    @property
+    def on_corosync(self) -> bool:
+        """True if each node has a corosync daemon. That needs ``namespaces``."""
+        return self.transport == "corosync"
 
     @property
     def lease_s(self) -> float:
@@ -161,7 +168,7 @@ class Storm:
         """
         self.counts[fault] += 1
         self.note(What.TROUBLE, reason=fault)
-        FAULTS[fault].act(self._faults)
+        (FAULTS | COROSYNC_FAULTS)[fault].act(self._faults)
         if not self.plan.rough or self._chance.random() < RECOVERY_SHARE:
             self.heal()
 
@@ -175,6 +182,8 @@ class Storm:
     def blow(self, seconds: float = math.inf, rounds: float = math.inf) -> None:
         """Cause random faults until ``seconds`` have passed, or ``rounds`` locks were granted: at least one."""
         weights = possible_faults(self.plan.nodes, self.plan.namespaces, self.plan.rough)
+        if self.plan.on_corosync:
+            weights |= {f.name: f.weight for f in COROSYNC_FAULTS.values() if f.nodes <= self.plan.nodes}
         limit = time.monotonic() + seconds
         while time.monotonic() < limit and not (self.counts and len(self.notes.grants) >= rounds):
             self.strike(self._chance.choices(list(weights), list(weights.values()))[0])
@@ -366,9 +375,8 @@ class Storm:
         timing = FAST_MS if plan.fast else None
         if plan.namespaces:
             prefix = f"v{os.getpid()}{chr(97 + next(_networks) % 26)}"  # several storms may run at once
-            cluster: LocalCluster = NetnsCluster(
-                timing, nodes=plan.nodes, folder=self.folder, prefix=prefix, net="10.97", transport=plan.transport
-            )
+            make = CorosyncCluster if plan.on_corosync else partial(NetnsCluster, transport=plan.transport)
+            cluster: LocalCluster = make(timing, nodes=plan.nodes, folder=self.folder, prefix=prefix, net="10.97")
         else:
             settings = {"transport": plan.transport}
             cluster = LocalCluster(plan.nodes, folder=self.folder, name="storm", timing=timing, settings=settings)
