@@ -32,6 +32,7 @@ from vsync.transport import redundant, udp
 from vsync.transport.bundles import BUNDLE_MAGIC, encode_bundle
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig
+from vsync.transport.corosync.envelopes import Envelopes
 from vsync.transport.facts import FactExchange, encode_facts
 from vsync.transport.key_change import Fingerprints, Keys, encode_notice
 from vsync.transport.link_monitor import LinkTiming
@@ -108,6 +109,24 @@ class Datagrams(Target):
         assert opened is None or key is None or data == self.seeds[0]
         assert decryptor.open(memoryview(data)) is None
         return opened is not None
+
+
+class CorosyncMessages(Target):
+    """What is in a sealed message through corosync. No frame passes before its sender has answered a challenge."""
+
+    inputs, errors = 100_000, (FrameError,)
+
+    def prepare(self):
+        self.key = ClusterKey(bytes(32))
+        self.seeds = [packb([[[1, 3], frame], [[3], b"token"]]) for frame in (b"packet", b"V?1234", b"V!1234")]
+
+    def take(self, data):
+        sent, sender = [], Encryptor(self.key, 2, 0, 7, 0)
+        envelopes = Envelopes(Keys(self.key), 1, sent.extend, lambda node: None)
+        assert not envelopes.open(2, sender.seal(data, b"\0"), 0)
+        envelopes.open(2, sender.seal(packb([[[1], b"V!" + sent[-1][1][2:]]]), b"\0"), 0)
+        assert all(type(frame) is bytes for frame in envelopes.open(2, sender.seal(data, b"\0"), 0))
+        return True
 
 
 class _Links(redundant.RedundantLinks):

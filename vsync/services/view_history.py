@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
+from vsync.quorum.policy import MemberFlags
 from vsync.ring.states import Reason
 from vsync.types import ClusterConfig, View
 
@@ -38,6 +39,7 @@ class ViewHistory:
         self.left: dict[int, tuple[int, str]] = {}  #: former members: when they left, and the cause
         self._views: deque[tuple[int, dict[str, Any]]] = deque(maxlen=VIEWS)
         self._members: dict[int, int] = {}  # incarnations
+        self._vetoed = False
         self._names: dict[int, str] = {}  # of removed nodes, too
 
     def add(self, view: View, config: ClusterConfig, now: int) -> None:
@@ -56,6 +58,9 @@ class ViewHistory:
             self.left.pop(node, None)
         causes = {m.node: "apart" for m in view.joined if m.node in before} | causes
         text = _in_words(causes, self._names.__getitem__, view.reason) if self._views else Reason.START.value
+        was_vetoed, self._vetoed = self._vetoed, any(e.flags & MemberFlags.VETOED for e in view.entries.values())
+        if self._views and not causes and (was_vetoed or self._vetoed):
+            text = "corosync gives no quorum" if self._vetoed else "corosync has quorum again"
         row = {"id": str(view.id), "primary": view.primary, "members": list(view.nodes), "joined": joined}
         self._views.append((now, {**row, "left": left, "reason": view.reason, "text": text}))
 

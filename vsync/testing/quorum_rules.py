@@ -93,6 +93,9 @@ class QuorumRules:
         elif _files_differ(view, node_list) or not set(node_list.nodes) & set(view.nodes):
             if view.primary:
                 raise Violation("CHAIN-C8", f"primary view {view.id} of strangers, or of nodes whose files differ")
+        elif any(entry.flags & MemberFlags.VETOED for entry in view.entries.values()):
+            if view.primary:
+                raise Violation("QUO-Q1", f"view {view.id} is primary, though corosync forbids it")
         elif (counted or all_present) != view.primary:
             text = f"has {said} and primary={view.primary}"
             raise Violation("QUO-Q1", f"view {view.id} of nodes {view.nodes} {text}")

@@ -272,6 +272,11 @@ class SimNode:
         self.cluster.disturbed()
         self._input(lambda now: self.core.peer_gone(node, "connection reset, then refused", now))
 
+    def veto(self, vetoed: bool) -> None:
+        """Corosync forbids a primary view at this node, or does so no longer."""
+        self.cluster.disturbed()
+        self._input(lambda now: self.core.veto(vetoed, now))
+
     def slow_down(self, lag: int) -> None:
         """From now on frames wait for ``lag`` µs before they are taken; 0: no longer."""
         self.cluster.disturbed()

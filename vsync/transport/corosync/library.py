@@ -133,15 +133,12 @@ class Connection:
     def _open_group(self, opened: contextlib.ExitStack, node: int) -> None:
         cpg = self._libraries.cpg
         _check(cpg.cpg_initialize(byref(self._cpg), byref(self._group_callbacks)))
-        opened.callback(self._finalize_group)
+        opened.callback(cpg.cpg_finalize, self._cpg)
         self.descriptors.append(_number(cpg.cpg_fd_get, self._cpg))
         # No address tells hosts apart here. Without this, two hosts could both vote as one node.
         if (local := _number(cpg.cpg_local_get, self._cpg)) != node:
             remedy = "give each of [[nodes]] the nodeid of corosync.conf as its id"
             raise TransportError(f"this host is node {local} for corosync, and node {node} here: {remedy}")
-
-    def _finalize_group(self) -> None:
-        self._libraries.cpg.cpg_finalize(self._cpg)
 
     def _open_quorum(self, opened: contextlib.ExitStack) -> None:
         quorum, provider = self._libraries.quorum, c_int()

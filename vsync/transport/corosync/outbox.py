@@ -1,7 +1,7 @@
 """Messages on their way to corosync. Pure: time is an argument, in µs.
 
 libcpg spins without end if its daemon has too many unread messages. Each message comes back to its sender, so the
-outbox counts those that have not, and stops early. Corosync may lose one; a later one that comes back stands for it.
+outbox counts those that have not, and stops early. Corosync may lose one; the next that comes back stands for it.
 """
 
 from __future__ import annotations

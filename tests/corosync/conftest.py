@@ -1,0 +1,43 @@
+"""Transports and nodes on fake libraries."""
+
+import contextlib
+import os
+
+import pytest
+
+import vsync
+from tests.corosync.fake_libraries import Corosync
+from vsync.transport.corosync import attendant
+from vsync.transport.corosync.transport import CorosyncTransport
+from vsync.types import ClusterConfig, Peer
+
+NODES = (1, 257, 2**32 - 1)  #: the first two are equal in one byte
+KEY = vsync.ClusterKey(bytes(32))
+
+
+class Hosts:
+    def __init__(self, stack):
+        self.corosync, self.stack = Corosync(NODES), stack
+
+    def config(self, node):
+        return ClusterConfig(f"fake{os.getpid()}", node, tuple(Peer(n, f"n{n}", (f"n{n}:7410",)) for n in NODES))
+
+    def transport(self, node, key=KEY, host=None):
+        options = vsync.TransportConfig("corosync", key)
+        made = CorosyncTransport(self.config(node), options, self.corosync[host or node].libraries)
+        return self.stack.enter_context(contextlib.closing(made))
+
+    def node(self, node):
+        return self.stack.enter_context(vsync.Node(config=self.config(node), transport=self.transport(node)))
+
+
+@pytest.fixture
+def hosts(monkeypatch):
+    monkeypatch.setattr(attendant, "RETRY_S", 0.01)
+    monkeypatch.setattr(attendant, "TIMERS_S", 0.05)
+    monkeypatch.setattr("vsync.transport.corosync.transport.LOOK_US", 10_000)
+    with contextlib.ExitStack() as stack:
+        made = Hosts(stack)
+        yield made
+        for node in NODES:
+            made.corosync[node].go_on()
