@@ -11,6 +11,7 @@ from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.options import draw
 from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.simulator.run import run
+from vsync.testing.violation import Violation
 
 
 @pytest.mark.parametrize("state", [State.GATHER, State.COMMIT, State.RECOVERY, State.OPERATIONAL])
@@ -25,6 +26,14 @@ def test_the_last_word_counts_in_whichever_state_it_comes(state, vetoed):
         node.veto(vetoed)
         cluster.advance(2)
         assert {(each.view.nodes, each.view.primary) for each in cluster} == {((1, 2, 3), not vetoed)}
+
+
+def test_the_checkers_notice_a_veto_that_is_ignored(monkeypatch):
+    monkeypatch.setattr("vsync.quorum.policy.vetoed_at", lambda entries: [])
+    with SimCluster(n=3, seed=1) as cluster:
+        cluster[2].veto(True)
+        with pytest.raises(Violation, match="corosync forbids"):
+            cluster.settle()
 
 
 def test_a_node_that_crashes_in_a_forbidden_view_does_not_take_it_for_primary():
@@ -51,7 +60,9 @@ class Vetoes(Plugin):
 
     def _later(self):
         token = self.cluster.options.timing.token
-        self.cluster.scheduler.after(int(token * self.chance.choice((0.01, 0.3, 3)) * self.chance.random()), self._turn)
+        self.cluster.scheduler.after(
+            int(token * self.chance.choice((0.01, 0.3, 3)) * self.chance.random()), self._turn
+        )
 
     def _turn(self):
         if not self.calm:

@@ -20,7 +20,7 @@ from vsync.types import NO_RING, Entry, QuorumConfig, QuorumResult, RingId, View
 
 __all__ = [
     "REMOVED", "MemberFlags", "PolicyFlags", "bootstrapped", "cluster_id_of", "eligible", "evaluate",
-    "evaluate_without", "known_cluster_id", "newest_primary", "policy_flags", "voter_set_of",
+    "evaluate_without", "known_cluster_id", "newest_primary", "policy_flags", "vetoed_at", "voter_set_of",
 ]  # fmt: skip
 
 
@@ -75,10 +75,15 @@ def evaluate(entries: Mapping[int, Entry]) -> QuorumResult:
         if result.primary and node_list.settings is not None:
             policy = int(policy_flags(node_list.settings.quorum))
             result = _evaluate({node: replace(entry, policy=policy) for node, entry in entries.items()})
-    if result.primary and (vetoed := [str(n) for n in sorted(entries) if entries[n].flags & MemberFlags.VETOED]):
-        why = f"corosync gives no quorum at node {', '.join(vetoed)}: run corosync-quorumtool there"
+    if result.primary and (vetoed := vetoed_at(entries)):
+        why = f"corosync gives no quorum at node {', '.join(map(str, vetoed))}: run corosync-quorumtool there"
         return QuorumResult(False, result.votes, result.expected, why)
     return result
+
+
+def vetoed_at(entries: Mapping[int, Entry]) -> list[int]:
+    """Return the members whose corosync forbids a primary view."""
+    return sorted(node for node, entry in entries.items() if entry.flags & MemberFlags.VETOED)
 
 
 def evaluate_without(view: View, node: int) -> QuorumResult:

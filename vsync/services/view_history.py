@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from vsync.quorum.policy import MemberFlags
+from vsync.quorum.policy import vetoed_at
 from vsync.ring.states import Reason
 from vsync.types import ClusterConfig, View
 
@@ -58,7 +58,7 @@ class ViewHistory:
             self.left.pop(node, None)
         causes = {m.node: "apart" for m in view.joined if m.node in before} | causes
         text = _in_words(causes, self._names.__getitem__, view.reason) if self._views else Reason.START.value
-        was_vetoed, self._vetoed = self._vetoed, any(e.flags & MemberFlags.VETOED for e in view.entries.values())
+        was_vetoed, self._vetoed = self._vetoed, bool(vetoed_at(view.entries))
         if self._views and not causes and (was_vetoed or self._vetoed):
             text = "corosync gives no quorum" if self._vetoed else "corosync has quorum again"
         row = {"id": str(view.id), "primary": view.primary, "members": list(view.nodes), "joined": joined}

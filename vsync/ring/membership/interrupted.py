@@ -25,7 +25,7 @@ from dataclasses import replace
 
 from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import assign_votes, node_list_of
-from vsync.quorum.policy import cluster_id_of, evaluate, known_cluster_id, voter_set_of
+from vsync.quorum.policy import cluster_id_of, evaluate, known_cluster_id, vetoed_at, voter_set_of
 from vsync.ring.engine_state import EngineState, Forming
 from vsync.ring.membership import node_lists
 from vsync.ring.ordering.window import RingWindow
@@ -66,6 +66,8 @@ def store_result(e: EngineState, forming: Forming) -> None:
     node_lists.learn_from_entries(e, node_list, entries)
     if not evaluate(entries).primary or e.config.quorum.policy in ("two_node", "none"):
         e.record = replace(e.record, pending_views=others)  # on disk with the next write
+        if vetoed_at(entries):  # it has the votes, so after a crash the guess would pass for a primary view
+            e.persist(e.record.encode())
         return
     known = known_cluster_id(entries.values())
     view = PendingView(ring, cluster_id_of(ring, entries), voter_set_of(entries), known > 0, node_list)
