@@ -80,7 +80,7 @@ def ring(bell: threading.Lock) -> None:
     try:
         bell.release()
     except RuntimeError as error:  # it was woken before and has not looked yet
-        if not from_c(error):
+        if not from_c(error) and type(bell).__module__ == "_thread":  # those of gevent and eventlet have frames
             raise
 
 

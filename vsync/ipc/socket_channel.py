@@ -162,8 +162,12 @@ class SocketChannel(SocketBase, ThreadChannel):
         greeted = boot_us()
         with contextlib.suppress(BrokenPipeError):  # the daemon has said why, or nothing is there to be read
             self._socket.sendall(hello(name))
-        while not self._welcomed(greeted):
-            pass
+        whole = False
+        while not whole:
+            try:
+                whole = self._welcomed(greeted)
+            except BlockingIOError:  # under eventlet ``recv`` waits, and ``recvmsg`` does not
+                self._socket.recv(1, socket.MSG_PEEK)
 
     def _transmit(self, rid: int, service: str, verb: str, args: Mapping[str, Any]) -> None:
         self._writer.write(encode([rid, service, verb, args]))
