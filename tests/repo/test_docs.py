@@ -32,6 +32,8 @@ FILE = r"(?<![\w/.])((?:vsync|dlm|tests|docs|configs)/[\w./-]*\.(?:py|md|toml))"
 
 def snippets(page: Path) -> list[str]:
     """Its Python, but for whole programs with a ``#!``, which have tests of their own."""
+    if page.name == "pytest.md":  # tests/pytest_plugin runs its examples as a project
+        return []
     return re.findall(r"^```python\n((?!#!).*?)^```", page.read_text(), re.DOTALL | re.MULTILINE)
 
 

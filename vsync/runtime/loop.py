@@ -46,12 +46,23 @@ from vsync.transport.facts import LEFT
 from vsync.transport.link_monitor import NEVER
 from vsync.transport.redundant import RedundantLinks
 
-__all__ = ["Loop"]
+__all__ = ["Loop", "welcome_of"]
 
 CALLS_PER_TURN = 256
 _EVENTS = 16  # descriptors looked at in one turn
 
 _log = get_logger("vsync.node")
+
+
+def welcome_of(core: Core) -> dict[str, Any]:
+    """Return what a new session is told about its node."""
+    me = core.me
+    return {
+        "node": {"id": me.node, "name": core.config.name(me.node), "incarnation": me.incarnation},
+        "cluster": core.config.cluster,
+        "lease_us": core.config.timing.lease,
+        "services": sorted(core.by_name),
+    }
 
 
 class Loop:
@@ -364,18 +375,11 @@ class Loop:
 
     def session_opened(self, session: Session, who: Credentials) -> None:
         """A client has sent its first frame. The welcome goes before everything else."""
-        core, me = self._core, self._core.me
+        core = self._core
         self._sessions[session.number] = session
         self._unsent[session.number] = session
         self.counters["sessions_opened"] += 1
-        session.welcome(
-            {
-                "node": {"id": me.node, "name": core.config.name(me.node), "incarnation": me.incarnation},
-                "cluster": core.config.cluster,
-                "lease_us": core.config.timing.lease,
-                "services": sorted(core.by_name),
-            }
-        )
+        session.welcome(welcome_of(core))
         core.open_session(session.number, who, boot_us())
         self._carry_out()
 

@@ -93,7 +93,7 @@ class LocalCluster:
     ``folder`` (default: a temporary one, removed at the end) must have a short path, as Unix sockets lie in
     it. ``timing`` are keys of the configuration's ``[timing]`` table, in milliseconds; ``settings`` more keys
     of its ``[cluster]`` table, with texts for values. The nodes share a cluster key made for them, unless ``key``
-    is false, and have ``links`` addresses each: 127.0.0.1, 127.0.0.2, ….
+    is false, and have ``links`` addresses each: 127.0.0.1, 127.0.0.2, …. ``ports`` are free ones by default.
     """
 
     def __init__(
@@ -106,10 +106,11 @@ class LocalCluster:
         settings: Mapping[str, str] | None = None,
         key: bool = True,
         links: int = 1,
+        ports: Sequence[int] = (),
     ) -> None:
         self.name = name
         self.settings = dict(settings or {})
-        ports = free_ports(nodes)
+        ports = ports or free_ports(nodes)
         self._own_folder = folder is None
         self.folder = Path(tempfile.mkdtemp(prefix="vsync-")) if folder is None else Path(folder)
         self.nodes = [self._node(index, port, links) for index, port in enumerate(ports)]

@@ -261,7 +261,11 @@ class SimNode:
 
     def open_session(self, session: int, name: str, shared: SharedMemory | None = None) -> None:
         """A local client connects."""
-        self._input(lambda now: self.core.open_session(session, Credentials(session, 0, 0, name, shared), now))
+        self.admit(session, Credentials(session, 0, 0, name, shared))
+
+    def admit(self, session: int, who: Credentials) -> None:
+        """A local client with these credentials connects."""
+        self._input(lambda now: self.core.open_session(session, who, now))
 
     def close_session(self, session: int) -> None:
         """A local client has gone."""

@@ -35,6 +35,10 @@ class Scheduler:
         """Call ``event(*args)`` at a random time, in ``mean`` µs on average."""
         self.after(int(rng.expovariate(1 / mean)) + 1, event, *args)
 
+    def due_in(self) -> float:
+        """Return the µs until the earliest event; infinity if there is none."""
+        return self._heap[0][0] - self.now if self._heap else float("inf")
+
     def step(self, until: int) -> bool:
         """Handle the earliest event if it is not later than ``until``; otherwise move the clock there."""
         if not self._heap or self._heap[0][0] > until:

@@ -1,0 +1,338 @@
+"""What a test can do to a cluster, in memory or of daemons."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+import tempfile
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
+from pathlib import Path
+from typing import Any, Self, TypeVar
+
+import dlm
+from vsync.config.file import load
+from vsync.plugins import load_services
+from vsync.testing.local_cluster import ClusterError, LocalCluster
+
+__all__ = ["LOG_LINES", "Cluster"]
+
+MAX_NODES = 16
+LOG_LINES = 10  #: of each node in a report
+WAIT_S = 30.0
+SETTLE_S = 90.0  #: by the cluster's clock, and some leases more
+STEP_S = 0.05
+POLL_S = 0.002
+CONFIRM_S = 0.2  #: of real time for a holder to confirm a break; then its lease is made to pass
+_LONGEST_FOLDER = 70  #: bytes; the path of a socket may have 107
+_PASSING = ("catch-up", "transfer", "lease", "horizon")  #: why grants may wait after a view change
+_T = TypeVar("_T")
+
+
+class Cluster(ABC):
+    """``nodes`` nodes named a, b, c, …. ``config`` is TOML that is added to the configuration file of each.
+
+    ``with`` starts them, and points ``$VSYNC_URL`` at node a. A fault returns at once; ``settle`` waits for its
+    consequences. One thread at a time may cause faults; any may use the clients.
+    """
+
+    def __init__(self, nodes: int = 3, *, config: str = "") -> None:
+        if type(nodes) is not int or not 1 <= nodes <= MAX_NODES:
+            raise ValueError(f"nodes is a number from 1 to {MAX_NODES}, not {nodes!r}")
+        if not isinstance(config, str):
+            raise TypeError(f"config is the text of TOML tables, not {type(config).__name__}")
+        self.nodes = tuple(chr(ord("a") + index) for index in range(nodes))  #: their names
+        self._config = config
+        self._sides = [set(self.nodes)]
+        self._paused: set[str] = set()
+        self._clients: list[tuple[str, dlm.Client]] = []
+        self._faults: list[str] = []
+        self._used = self._open = False
+
+    def __enter__(self) -> Self:
+        if self._used:
+            raise ClusterError("a cluster can be started once; make another one")
+        self._used = self._open = True
+        with contextlib.ExitStack() as stack:
+            stack.callback(setattr, self, "_open", False)
+            short = None if len(tempfile.gettempdirb()) <= _LONGEST_FOLDER else "/tmp"
+            self._configure(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="dlm-", dir=short))))
+            stack.enter_context(self.on("a"))
+            self._start(stack)
+            stack.callback(self._close_clients)
+            self.settle()
+            self._stack = stack.pop_all()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stack.close()
+
+    # -- clients
+
+    def url(self, node: str = "a") -> str:
+        """Return the address of a node, for any client or command on this host."""
+        self._check(node)
+        return self._local[node].url
+
+    def connect(self, node: str = "a", **options: Any) -> dlm.Client:
+        """As ``dlm.connect``, at this node. The client is closed with the cluster."""
+        client = dlm.connect(self.url(node), **options)
+        self._clients.append((node, client))
+        return client
+
+    def async_client(self, node: str = "a", **options: Any) -> dlm.AsyncClient:
+        """As ``dlm.AsyncClient``, at this node. Use it with ``async with``."""
+        return dlm.AsyncClient(self.url(node), **options)
+
+    @contextlib.contextmanager
+    def on(self, node: str) -> Iterator[None]:
+        """In the block ``$VSYNC_URL`` names this node, for all threads and for new processes."""
+        before = os.environ.get("VSYNC_URL")
+        os.environ["VSYNC_URL"] = self.url(node)
+        try:
+            yield
+        finally:
+            os.environ.pop("VSYNC_URL", None)
+            if before is not None:
+                os.environ["VSYNC_URL"] = before
+
+    # -- faults
+
+    def partition(self, *sides: str | Iterable[str]) -> None:
+        """Cut the network between these sides, each a name or several. The nodes that are left are one more side.
+
+        It replaces the former partition. Clients still reach their own nodes.
+        """
+        groups = [{side} if isinstance(side, str) else set(side) for side in sides]
+        named = [node for group in groups for node in group]
+        self._check(*named)
+        if len(named) != len(set(named)):
+            raise ValueError("a node can be on one side only")
+        groups = [group for group in (*groups, set(self.nodes).difference(named)) if group]
+        if len(groups) < 2:
+            raise ValueError("all nodes are on one side; heal() ends a partition")
+        self._note("partition " + " | ".join(" ".join(sorted(group)) for group in groups))
+        self._sides = groups
+        self._cut()
+
+    def heal(self) -> None:
+        """End the partition."""
+        self._note("heal")
+        self._sides = [set(self.nodes)]
+        self._cut()
+
+    def kill(self, node: str) -> None:
+        """End a node as ``kill -9`` does. Its disk stays."""
+        self._begin("kill", node, "running", "paused")
+        self._end(node, self._kill)
+
+    def stop(self, node: str) -> None:
+        """Let a node leave the cluster in order, as ``systemctl stop`` does."""
+        self._begin("stop", node, "running")
+        self._end(node, self._stop)
+
+    def restart(self, node: str) -> None:
+        """Start a node again, after a ``kill`` if it is not down. Return when clients can connect."""
+        self._check(node)
+        if self._up(node):
+            self.kill(node)
+        self._note(f"restart {node}")
+        self._restart(node)
+
+    def pause(self, node: str) -> None:
+        """Let a node stand still, as SIGSTOP does: it answers neither nodes nor clients."""
+        self._begin("pause", node, "running")
+        self._paused.add(node)
+        self._pause(node)
+
+    def resume(self, node: str) -> None:
+        """Let a paused node go on."""
+        self._begin("resume", node, "paused")
+        self._paused.discard(node)
+        self._resume(node)
+
+    def break_lock(self, name: str | bytes, *, space: str = "default") -> tuple[dlm.Holder, ...]:
+        """Take a lock from its holders and return them, after a ``settle``. Raises ``ClusterError`` without one."""
+        self.settle()
+        self._note(f"break_lock {name!r}")
+        with ThreadPoolExecutor(1) as thread, self._observer(space) as locks:
+            breaking = thread.submit(locks.break_lock, name)
+            wait([breaking], CONFIRM_S)
+            while wait([breaking], POLL_S).not_done:  # the caller may be the event loop of the holder
+                self._advance(STEP_S)
+        if not (holders := breaking.result()):
+            raise ClusterError(f"nobody holds lock {name!r} in lockspace {space!r}")
+        return holders
+
+    # -- time
+
+    @property
+    @abstractmethod
+    def now(self) -> float:
+        """The seconds since the start, by the cluster's clock."""
+
+    def advance(self, seconds: float) -> None:
+        """Let so much time pass for the nodes."""
+        if not 0 <= seconds < math.inf:
+            raise ValueError(f"seconds is a finite number of at least 0, not {seconds!r}")
+        self._note(f"advance {seconds:g} s")
+        self._advance(seconds)
+
+    def settle(self) -> None:
+        """Let time pass until each side has one view, a quorum grants locks, and all other leases have run out."""
+        self._check()
+        self._advance(0)
+        limit = self.now + SETTLE_S + 4 * self._configs["a"].timing.lease / 1e6
+        while missing := next(filter(None, map(self._unsettled, self._sides)), ""):
+            if self.now > limit:
+                raise ClusterError(f"the cluster does not settle: {missing}\n{self.report()}")
+            self._advance(STEP_S)
+
+    def wait_until(self, condition: Callable[[], _T], timeout: float = WAIT_S) -> _T:
+        """Return ``condition()`` as soon as it is true. Raises ``ClusterError`` after ``timeout`` real seconds."""
+        return self._wait(condition, timeout, "the condition has not become true")
+
+    def wait_for_waiters(
+        self, name: str | bytes, count: int = 1, *, space: str = "default", timeout: float = WAIT_S
+    ) -> None:
+        """Wait until at least ``count`` requests or conversions wait for a lock, as the quorum sees it."""
+        with self._observer(space) as locks:
+
+            def enough() -> bool:
+                info = locks.show(name)
+                return (len(info.waiters or ()) + len(info.converting or ()) if info else 0) >= count
+
+            self._wait(enough, timeout, f"the waiters of lock {name!r} have not reached {count}")
+
+    def report(self) -> str:
+        """Return the last faults, and the end of each node's log."""
+        lines = self._faults[-5 * LOG_LINES :]
+        for node in self.nodes:
+            lines += [f"node {node} is {self._state(node)}:", *(f"  {line}" for line in self._log(node))]
+        return "\n".join(lines)
+
+    # -- details
+
+    def _configure(self, folder: Path) -> None:
+        """Write the files of the nodes. Raises ``ConfigError`` before any node starts."""
+        self._local = self._files(folder)
+        for node in self._local.nodes:
+            node.config.write_text(f"{node.config.read_text()}\n{self._config}\n", encoding="utf-8")
+        self._configs = {node.name: load(node.config).cluster for node in self._local.nodes}
+        load_services(self._configs["a"])
+
+    def _check(self, *nodes: str) -> None:
+        if not self._open:
+            raise ClusterError("the cluster does not run: use it inside its `with` block or its test")
+        for node in nodes:
+            if node not in self.nodes:
+                raise ValueError(f"there is no node {node!r}; the nodes are {', '.join(self.nodes)}")
+
+    def _state(self, node: str) -> str:
+        return "down" if not self._up(node) else "paused" if node in self._paused else "running"
+
+    def _begin(self, verb: str, node: str, *states: str) -> None:
+        self._check(node)
+        if (state := self._state(node)) not in states:
+            raise ClusterError(f"cannot {verb} node {node}: it is {state}")
+        self._note(f"{verb} {node}")
+
+    def _note(self, text: str) -> None:
+        self._check()
+        self._faults.append(f"{self.now:.3f} s  {text}")
+
+    def _end(self, node: str, end: Callable[[str], None]) -> None:
+        sessions = [client.connection.session for at, client in self._clients if at == node]
+        end(node)
+        self._paused.discard(node)
+        self._wait(lambda: all(s.closed for s in sessions if s), WAIT_S, f"the sessions of {node} have not ended")
+
+    def _close_clients(self) -> None:
+        for _, client in self._clients:
+            client.close()
+
+    def _wait(self, condition: Callable[[], _T], timeout: float, failure: str) -> _T:
+        limit = time.monotonic() + timeout
+        while not (result := condition()):
+            if not time.monotonic() < limit:
+                raise ClusterError(f"{failure} within {timeout:g} s")
+            time.sleep(POLL_S)
+        return result
+
+    def _running(self, side: set[str]) -> list[str]:
+        return sorted(node for node in side if self._state(node) == "running")
+
+    def _observer(self, space: str) -> dlm.Client:
+        """Return a client in the quorum. Larger sides go first, as a node may not know yet that it is cut off."""
+        self._check()
+        for side in sorted(map(self._running, self._sides), key=len, reverse=True):
+            if side and (status := self._status(side[0])) and status["view"] and status["view"]["primary"]:
+                return dlm.connect(self.url(side[0]), space=space, create=False, name="test")
+        raise ClusterError("no node has a quorum")
+
+    def _unsettled(self, side: set[str]) -> str:
+        """Return what is still to happen on this side; else empty."""
+        running, views = self._running(side), set()
+        for node in sorted(side & self._paused):
+            if self._may_have_lease(node):
+                return f"node {node} is paused, and still has a lease"
+        for node in running:
+            if (status := self._status(node)) is None:
+                return f"node {node} does not answer"
+            if [row["name"] for row in status["nodes"] if row["state"] == "member"] != running:
+                return f"node {node} has no view of {', '.join(running)}"
+            locks = status["services"]["dlm"]
+            if not status["view"]["primary"]:
+                if self._may_have_lease(node):
+                    return f"node {node} has no quorum, and still has a lease"
+            elif passing := [row["text"] for row in locks["waiting"] if row["for"] in _PASSING]:
+                return f"node {node}: {passing[0]}"
+            views.add(status["view"]["id"])
+        return f"{', '.join(running)} have different views" if len(views) > 1 else ""
+
+    # -- what each kind does in its own way
+
+    @abstractmethod
+    def _files(self, folder: Path) -> LocalCluster:
+        """Write the usual configuration files, and start nothing."""
+
+    @abstractmethod
+    def _start(self, stack: contextlib.ExitStack) -> None:
+        """Start all nodes, and put their end on the stack."""
+
+    @abstractmethod
+    def _cut(self) -> None:
+        """Let frames pass only within each of ``_sides``."""
+
+    @abstractmethod
+    def _kill(self, node: str) -> None: ...
+
+    @abstractmethod
+    def _stop(self, node: str) -> None: ...
+
+    @abstractmethod
+    def _restart(self, node: str) -> None: ...
+
+    @abstractmethod
+    def _pause(self, node: str) -> None: ...
+
+    @abstractmethod
+    def _resume(self, node: str) -> None: ...
+
+    @abstractmethod
+    def _advance(self, seconds: float) -> None: ...
+
+    @abstractmethod
+    def _up(self, node: str) -> bool: ...
+
+    @abstractmethod
+    def _may_have_lease(self, node: str) -> bool: ...
+
+    @abstractmethod
+    def _status(self, node: str) -> dict[str, Any] | None: ...
+
+    @abstractmethod
+    def _log(self, node: str) -> list[str]: ...

@@ -1,0 +1,278 @@
+"""``MemoryCluster``: the verbs of a test, carried out in the simulator.
+
+One thread serves the sockets of all nodes, and lets simulated time follow the real one. A verb takes the simulator
+from it for a moment. No event is ever skipped or late, so a busy machine or a debugger costs no lease.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import select
+import threading
+import time
+from collections import defaultdict, deque
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from dlm.testing.clusters.cluster import LOG_LINES, STEP_S, Cluster
+from dlm.testing.clusters.served_node import ServedNode
+from vsync.core.core import Core
+from vsync.plugins import load_services
+from vsync.ring.outputs import LogEvent
+from vsync.runtime.event_levels import DEBUG, EventLevels
+from vsync.service import Service
+from vsync.testing import Options, Plugin, SimCluster
+from vsync.testing.local_cluster import ClusterError, LocalCluster
+from vsync.testing.simulator.host import SimNode
+from vsync.testing.simulator.options import LinkOptions
+from vsync.testing.trace import Event, Noted, Trace
+from vsync.text import one_line
+from vsync.types import ClusterConfig
+
+__all__ = ["MemoryCluster"]
+
+HOP_US = 50  #: from node to node. What is due so soon happens at once, also while the clock is frozen
+BURST = 200  #: such events between two looks at the sockets
+TURNS = 100  #: in which a verb reads what clients have sent before it; they may never cease
+SECOND = 1_000_000
+
+
+class MemoryCluster(Cluster):
+    """A ``Cluster`` of production cores in this process, with a simulated network, disk and clock."""
+
+    _failure: Exception | None = None
+
+    @property
+    def now(self) -> float:
+        """The seconds since the start, by the simulated clock."""
+        return self._sim.now
+
+    @contextlib.contextmanager
+    def frozen(self) -> Iterator[None]:
+        """In the block only the verbs let time pass. Requests are still answered, unless they wait for a timer."""
+        with self._control():
+            self._frozen += 1
+        try:
+            yield
+        finally:
+            with self._mutex:
+                self._frozen -= 1
+
+    def _files(self, folder: Path) -> LocalCluster:
+        ports = range(1, len(self.nodes) + 1)  # never opened
+        return LocalCluster(len(self.nodes), folder=folder, name="test", ports=ports)
+
+    def _start(self, stack: contextlib.ExitStack) -> None:
+        self._sockets = _Sockets(self._local)
+        options = Options(nodes=len(self.nodes), links=LinkOptions(HOP_US, HOP_US))
+        self._sim = SimCluster(options=options, plugins=[self._sockets], core_factory=_core)
+        self._sim.trace = self._logs = _Logs(self._sim)
+        self._hosts = dict(zip(self.nodes, self._sim.nodes.values(), strict=True))
+        self._mutex = threading.Lock()  # guards the simulator and the sockets
+        self._frozen, self._ending = 0, False
+        self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        stack.callback(os.close, self._wake)
+        stack.callback(self._sockets.close)
+        for name, host in self._hosts.items():
+            timing = replace(self._configs[name].timing, linger=0)  # a token would linger until the clock thaws
+            host.config = replace(self._configs[name], uid=os.geteuid(), timing=timing)
+            host.start()
+        self._thread = threading.Thread(target=self._serve, name="dlm-cluster", daemon=True)
+        self._thread.start()
+        stack.callback(self._close)
+
+    def _close(self) -> None:
+        self._ending = True
+        os.eventfd_write(self._wake, 1)
+        self._thread.join()
+        self._check()
+
+    def _check(self, *nodes: str) -> None:
+        super()._check(*nodes)
+        if self._failure is not None:
+            raise ClusterError(f"the cluster in memory has failed: {self._failure}") from self._failure
+
+    # -- running the simulator
+
+    def _serve(self) -> None:
+        waited = 0.0
+        try:
+            while not self._ending:
+                with self._mutex:
+                    self._run(0 if self._frozen else min(waited, STEP_S))
+                    began = time.monotonic()
+                    self._turn()
+                    poll, patience = self._sockets.poll(), self._patience()
+                poll.register(self._wake, select.POLLIN)
+                if self._wake in dict(poll.poll(patience * 1000)):
+                    os.eventfd_read(self._wake)
+                waited = time.monotonic() - began
+        except Exception as error:  # noqa: BLE001 - the next verb raises it, and no client is left waiting
+            with self._mutex:
+                self._failure = error
+                self._sockets.close()
+
+    def _patience(self) -> float:
+        """Return the real seconds for which nothing is to do, unless a client sends something."""
+        due = self._sim.scheduler.due_in()
+        if due <= self._sockets.leeway() or self._sockets.backlog():
+            return 0
+        return STEP_S if self._frozen else min(due / SECOND, STEP_S)
+
+    def _turn(self) -> None:
+        """Take requests, and let the frames arrive that they cause."""
+        for served in self._sockets.awake():
+            served.server.turn()
+        scheduler = self._sim.scheduler
+        for _ in range(BURST):
+            if scheduler.due_in() > (leeway := self._sockets.leeway()):
+                break
+            scheduler.step(scheduler.now + leeway)
+        self._sockets.flush()
+
+    def _run(self, seconds: float) -> None:
+        self._sim.advance(seconds)
+        self._sockets.flush()
+
+    @contextlib.contextmanager
+    def _control(self) -> Iterator[None]:
+        """Take the simulator. What clients have sent before, such as a release, happens first."""
+        self._check()
+        with self._mutex:
+            for _ in range(TURNS):
+                if not (self._sockets.backlog() or self._sockets.poll().poll(0)):
+                    break
+                self._turn()
+            yield
+            self._sockets.flush()
+        os.eventfd_write(self._wake, 1)
+
+    # -- the verbs
+
+    def _advance(self, seconds: float) -> None:
+        with self._control():
+            until = self.now + seconds
+            while self.now + STEP_S < until:
+                self._sim.advance(STEP_S)
+                self._turn()
+            self._sim.advance(max(0, until - self.now))
+
+    def _cut(self) -> None:
+        with self._control():
+            self._sim.partition(*({self._hosts[node].id for node in side} for side in self._sides))
+
+    def _kill(self, node: str) -> None:
+        with self._control():
+            dead = self._hosts[node]
+            dead.crash()
+            for host in self._hosts.values():
+                if host.up and self._sim.network.connected(dead.id, host.id):
+                    host.peer_gone(dead.id)
+
+    def _stop(self, node: str) -> None:
+        with self._control():
+            self._hosts[node].leave()
+        while self._up(node):
+            self._advance(STEP_S)
+
+    def _restart(self, node: str) -> None:
+        with self._control():
+            self._hosts[node].start()
+
+    def _pause(self, node: str) -> None:
+        with self._control():
+            self._hosts[node].pause()
+
+    def _resume(self, node: str) -> None:
+        with self._control():
+            self._hosts[node].resume()
+
+    def _up(self, node: str) -> bool:
+        with self._mutex:
+            return self._hosts[node].up
+
+    def _may_have_lease(self, node: str) -> bool:
+        with self._mutex:
+            return self._sockets.served[self._hosts[node].id].has_lease
+
+    def _status(self, node: str) -> dict[str, Any]:
+        with self._mutex:
+            return self._hosts[node].core.status()
+
+    def _log(self, node: str) -> list[str]:
+        with self._mutex:
+            return list(self._logs.lines[self._hosts[node].id])
+
+
+def _core(config: ClusterConfig, incarnation: int, _: Sequence[Service], record: bytes | None, seq: int) -> Core:
+    """Return a core with the services of a daemon, and without that of the simulator."""
+    return Core(config, incarnation, load_services(config), record, seq, owner=os.getuid())
+
+
+class _Sockets(Plugin):
+    """Gives each incarnation a socket."""
+
+    def __init__(self, files: LocalCluster) -> None:
+        self.served: dict[int, ServedNode] = {}
+        self._paths = {node.id: node.socket for node in files.nodes}
+
+    def started(self, node: SimNode) -> None:
+        self.served[node.id] = ServedNode(node, self._paths[node.id])
+
+    def stopped(self, node: SimNode) -> None:
+        self._publish()
+        self.served.pop(node.id).close()
+
+    def reply(self, node: SimNode, session: int, rid: int, ok: bool, data: Any) -> None:
+        self.served[node.id].session_reply(session, rid, ok, data)
+
+    def push(self, node: SimNode, session: int, service: str, kind: str, data: Any) -> None:
+        self.served[node.id].push(session, service, kind, data)
+
+    def close(self) -> None:
+        while self.served:
+            self.served.popitem()[1].close()
+
+    def awake(self) -> list[ServedNode]:
+        return [served for served in self.served.values() if not served.node.paused]
+
+    def backlog(self) -> bool:
+        return any(served.server.backlog for served in self.awake())
+
+    def leeway(self) -> int:
+        """Return the µs that may pass at once."""
+        return max([HOP_US, *(served.leeway() for served in self.served.values())])
+
+    def poll(self) -> select.poll:
+        poll = select.poll()
+        for served in self.awake():
+            poll.register(served.server, select.POLLIN)
+        return poll
+
+    def flush(self) -> None:
+        """Send replies. The leases of all nodes go first: no grant may arrive while the former lock seems valid."""
+        self._publish()
+        for served in list(self.served.values()):
+            served.flush()
+
+    def _publish(self) -> None:
+        for served in self.served.values():
+            served.publish()
+
+
+class _Logs(Trace):
+    """Keeps the end of what each daemon would log. It feeds no checkers, as the program is under test here."""
+
+    def __init__(self, sim: SimCluster) -> None:
+        super().__init__()
+        self.lines: dict[int, deque[str]] = defaultdict(lambda: deque(maxlen=LOG_LINES))
+        self._sim = sim
+
+    def add(self, event: Event, time: int) -> None:
+        if isinstance(event, Noted):
+            levels = EventLevels(self._sim[event.who.node].core.services)
+            if levels.of(LogEvent(event.name, event.fields)) != DEBUG:
+                self.lines[event.who.node].append(f"{time / SECOND:.3f} s  {one_line(event.text())}")

@@ -1,0 +1,29 @@
+"""``vsyncd`` with a network that a test can cut without root: ``python -m … CUTS ARGUMENT…``.
+
+The file CUTS has one byte for each node id. While it is not 0, all frames to that node vanish.
+"""
+
+from __future__ import annotations
+
+import mmap
+import sys
+
+from vsync import daemon
+from vsync.transport.zmq import ZmqTransport
+
+
+def main() -> int:
+    """Run the daemon. Return its exit code."""
+    with open(sys.argv[1], "rb") as file:
+        cuts = mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)
+    put = ZmqTransport._put
+
+    def put_unless_cut(self: ZmqTransport, node: int, link: int, wire: bytes) -> bool:
+        return any(cuts[node : node + 1]) or put(self, node, link, wire)
+
+    ZmqTransport._put = put_unless_cut  # type: ignore[method-assign]
+    return daemon.main(sys.argv[2:])
+
+
+if __name__ == "__main__":
+    sys.exit(main())
