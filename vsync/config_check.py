@@ -20,6 +20,10 @@ def print_check(file: str, settings: Settings, user: str | None) -> int:
     """Check everything that can be known without opening anything. Host names are looked up."""
     cluster, daemon = settings.cluster, settings.daemon
     user = check_as_service(file, daemon.state_dir, user)
+    if "remote" in cluster.sections:
+        from vsync.ipc.remote.key_list import read_key_list
+
+        read_key_list(cluster.sections["remote"]["keys"])
     services = [complete(service) for service in load_services(cluster)]
     names = ", ".join(service.name for service in services) or "none"
     key = settings.transport.key

@@ -220,6 +220,10 @@ class Service:
         """True if nothing that was submitted in ``leaving`` is still to be delivered."""
         return True
 
+    def wants_clients(self) -> bool:
+        """False if a remote client that has a choice should take another node."""
+        return True
+
     def shows_group(self, session: int, group: str) -> bool:
         """True if this session may see a process group in lists. Asked for groups called ``SERVICE:…``."""
         return True

@@ -18,6 +18,7 @@ from dlm.bench.measuring import Bench
 from dlm.bench.memory import memory
 from dlm.bench.peers import absent_peers
 from dlm.bench.pingpong import pingpong
+from dlm.bench.remote import remote
 from dlm.bench.scale import recovery
 from vsync.bench.command import report
 from vsync.bench.report.options import Options, Tell
@@ -35,6 +36,7 @@ OTHERS = (
     (matrix, ("matrix",)),
     (growth, ("growth",)),
     (memory, ("memory",)),
+    (remote, ("remote",)),
     (recovery, ("recovery",)),
     (outages, ("kill-to-grant", "join-pause")),
 )

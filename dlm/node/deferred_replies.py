@@ -54,6 +54,8 @@ def why_deferred(replica: Replica, handle: Handle, effect: Effect) -> str:
         return LEASE
     if replica.now < replica.lease.grace_until and not known_here(replica, handle.key):
         return HORIZON
+    if replica.remote.waits and replica.remote.may_hold(handle.key):
+        return HORIZON
     return FAILURE if replica.table.failures.affects(handle.key) else ""
 
 

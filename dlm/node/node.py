@@ -432,6 +432,8 @@ class LockNode:
         replica, lease = self.replica, self.replica.lease
         had_lease, self._had_lease = self._had_lease, now < lease.deadline
         self._retried = now
+        if replica.remote.waits:
+            replica.remote.run(self.host.stable, now)
         failures = replica.table.failures
         if failures.recently_lost and now >= lease.grace_until:
             failures.forget_lost()

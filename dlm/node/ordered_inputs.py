@@ -16,7 +16,7 @@ from dlm.replication.surviving_state import decide_view, summaries_of
 from dlm.table.messages import Kind, Message
 from vsync.types import NO_RING, Member, View
 
-__all__ = ["OrderedInputs"]
+__all__ = ["OrderedInputs", "takes_locks"]
 
 
 class OrderedInputs:
@@ -40,7 +40,7 @@ class OrderedInputs:
     def message(self, delivered: Delivered) -> None:
         """A message has come while the table is busy."""
         node = self._node
-        if not _takes_locks(delivered.message):
+        if not takes_locks(delivered.message):
             node.replica.backlog.add_ordered(delivered, partial(node.ordered, *delivered))
             return
         self._overtake()
@@ -78,7 +78,7 @@ class OrderedInputs:
         self._change_lease(installed, before, after.departed)
         backlog.add_ordered(installed, partial(self.enter, installed))
         if node.replica.installing:  # else the table has decided already
-            for message in filter(_takes_locks, counted):
+            for message in filter(takes_locks, counted):
                 node.lockspaces.give_up(message.body[0])
         if backlog.busy and not node.replica.lease.running:
             node.fencing.frozen()
@@ -94,6 +94,7 @@ class OrderedInputs:
             lease.left_primary(old, view, departed, applied, now)
         if view.primary:
             lease.entered_primary(before.primary.id if before.primary else NO_RING, summaries_of(view), now)
+        replica.remote.installed(view, replica.me, decision.continuing, now)
         lease.installed(replica.host, view, lease.running and replica.me in decision.full, now)
 
     def enter(self, installed: Installed) -> None:
@@ -113,6 +114,6 @@ class OrderedInputs:
         node.log_notices()
 
 
-def _takes_locks(message: Message) -> bool:
+def takes_locks(message: Message) -> bool:
     """True for the forced release of a lockspace."""
     return message.kind == Kind.SPACE_RELEASE and bool(message.body[3])

@@ -32,7 +32,7 @@ from dlm.node.inspection_requests import status
 from dlm.node.lockspace_visibility import may_see_group
 from dlm.node.node import LockNode
 from dlm.node.notices import EVENTS, without_agent
-from dlm.node.ordered_inputs import OrderedInputs
+from dlm.node.ordered_inputs import OrderedInputs, takes_locks
 from dlm.node.private_names import OwnedNames
 from dlm.node.questions import Questions
 from dlm.node.request_timeouts import Timeouts
@@ -112,7 +112,8 @@ class DlmService(LockNode, Service):
 
     def asides(self, attempts: Sequence[View] = ()) -> dict[int, bytes]:
         """This node's lease, and that it breaks locks, for the same entry. Older releases pass over them."""
-        return {ASIDE: self.replica.lease.report(attempts, self.replica.now).encode(), BREAKS_ASIDE: b""}
+        remote = self.replica.remote.report(self.replica.now) if "remote" in self.config.sections else {}
+        return {ASIDE: self.replica.lease.report(attempts, self.replica.now).encode(), BREAKS_ASIDE: b"", **remote}
 
     # -- the ordered sequence --------------------------------------------------------------------------------
 
@@ -127,6 +128,8 @@ class DlmService(LockNode, Service):
         except (ValueError, TypeError, msgpack.exceptions.UnpackException):
             self.host.event("dlm.garbage", origin=origin.node)
             return
+        if self.replica.remote.possible and takes_locks(message):
+            self.replica.remote.released(message.body[0], position, now)
         if installing:
             self.inputs.hold_back(origin, message)
         elif self.last_view is not None and self.last_view.primary:
@@ -199,6 +202,10 @@ class DlmService(LockNode, Service):
         if session in self.own_leases:
             return lease.generation, min(lease.deadline, self.lease_ends[session])
         return lease.generation, lease.deadline
+
+    def wants_clients(self) -> bool:
+        """False while the node drains."""
+        return not self.drain.by
 
     def shows_group(self, session: int, group: str) -> bool:
         """False for the group of a recipe in a lockspace that the session may not open."""

@@ -151,11 +151,25 @@ class Lease:
         self._last_token = 0  #: when the ring of the current view was last known to be complete
         self._forming = False
         self._before_view = 0  #: the latest deadline that a view has cut short
+        self._before_generation = 0  #: the same for a new generation
 
     @property
     def given_until(self) -> int:
         """No client has been given a later deadline."""
         return max(self.deadline, self._before_view)
+
+    @property
+    def ever_given_until(self) -> int:
+        """The same, former generations included: a remote client may not know of their end."""
+        return max(self.given_until, self._before_generation)
+
+    def all_over(self, now: int) -> int:
+        """Return when all leases are over that any member has given so far."""
+        return now + stretched(self._longest(now))
+
+    def wait_for_all(self, until: int, now: int, why: str) -> None:
+        """Let a grace period for all names last until then."""
+        self._wait(until, 0, now, (), why)
 
     def announced(self) -> None:
         """The node has left its ring: it reports its state for the next one."""
@@ -264,6 +278,7 @@ class Lease:
         again.
         """
         self.generation += 1
+        self._before_generation = self.ever_given_until
         self.deadline = 0
         self.unknown_holders_until = self.grace_until  # the next table no longer has the locks of absent nodes
         self.agreed_position = 0  # its positions may belong to another history

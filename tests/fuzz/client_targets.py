@@ -20,12 +20,14 @@ from tests.fuzz.freezing import frozen
 from tests.fuzz.network_targets import ordered_messages
 from tests.fuzz.target import Target
 from tests.fuzz.traffic import ROOT, SECOND, USER, Cluster
+from vsync import url
 from vsync.client.events import Message, View, messages_of
 from vsync.core.core import Push, Reply
-from vsync.errors import ProtocolError
+from vsync.errors import NotConnected, ProtocolError
 from vsync.ipc import lease_page, socket_channel
 from vsync.ipc.framing import Decoder
 from vsync.ipc.lease_page import LeasePage, LeasePageError, LeasePageReader
+from vsync.ipc.remote.lease import Answer
 from vsync.service import Credentials, SharedMemory
 from vsync.services.groups import messages
 
@@ -72,6 +74,37 @@ class Welcomes(Target):
                 page.read()
         election._HEAD.pack(1, welcome["node"]["id"], welcome["session"])
         assert type(welcome["node"]["name"]) is type(welcome["cluster"]) is str
+        return True
+
+
+class RemoteLeases(Target):
+    """The frame with the lease of a remote session."""
+
+    inputs, errors = 20_000, (ProtocolError,)
+
+    def prepare(self):
+        self.seeds = [packb(["lease", SECOND, GENERATION, SECOND, DEADLINE, DEADLINE])]
+
+    def take(self, data):
+        decoder = Decoder()
+        decoder.feed(len(data).to_bytes(4) + data)
+        answer = Answer.of(decoder.next())
+        assert 0 <= answer.deadline <= answer.asked + answer.span
+        return True
+
+
+class Urls(Target):
+    """The address of a daemon. Nothing is looked up, and nothing connects."""
+
+    inputs, errors, msgpack_at = 20_000, (NotConnected,), None
+
+    def prepare(self):
+        self.seeds = [b"vsync://a.invalid:1,[::1],b?key=/k%20y&x", b"vsync:///run/s?a=b", b"unix:///s"]
+
+    def take(self, data):
+        for host, port in url.parse(data.decode(errors="surrogateescape")).hosts:
+            assert host.encode("idna")
+            assert 0 < port < 65536
         return True
 
 

@@ -205,3 +205,10 @@ def test_the_load_table_of_commands(capsys: pytest.CaptureFixture[str], monkeypa
     lines = capsys.readouterr().out.splitlines()
     assert max(map(len, lines)) <= 80
     assert {"no command", "vsync status", "dlm ls --waiting"} <= {line.split("  ")[0] for line in lines}
+
+
+@pytest.mark.long
+def test_remote(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dlm.bench.remote.PAIRS", 50)
+    monkeypatch.setattr("dlm.bench.remote.SESSIONS", 5)
+    assert [row["peer"] for row in rows(capsys, dlm_main, "--only", "remote")] == ["local"] * 3

@@ -14,6 +14,7 @@ import click
 import vsync
 from vsync.cli import render
 from vsync.cli.check import check
+from vsync.cli.clients import clients
 from vsync.cli.config import config
 from vsync.cli.drain import drain
 from vsync.cli.install import install
@@ -122,6 +123,7 @@ cli.add_command(nodes)
 cli.add_command(metrics)
 cli.add_command(config)
 cli.add_command(keys)
+cli.add_command(clients)
 cli.add_command(drain)
 
 

@@ -10,8 +10,9 @@ import click
 
 from vsync.cli.options import listen_address
 from vsync.errors import VsyncError
-from vsync.ipc.socket_channel import socket_path, url_of
+from vsync.ipc.socket_channel import url_of
 from vsync.text_table import say
+from vsync.url import parse
 
 __all__ = ["metrics"]
 
@@ -32,7 +33,7 @@ def metrics(url: str | None, listen: str) -> int:
     fails if the node grants no locks, as without quorum or after vsync drain.
     """
     host, port = listen_address(listen)
-    path = socket_path(url_of(url))
+    path = parse(url_of(url)).path or url_of(url)
     if find_spec("prometheus_client") is None:
         raise VsyncError("metrics need the package prometheus_client: install vsync with its extra, vsync[metrics]")
     from vsync.metrics.server import Exporter

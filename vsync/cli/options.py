@@ -41,7 +41,7 @@ def url_option(command: Callable[..., Any]) -> Callable[..., Any]:
         "-u",
         "--url",
         metavar="URL",
-        help="The daemon: unix:///path or a path. Default: $VSYNC_URL, else unix:///run/vsync/vsyncd.sock.",
+        help="The daemon: a path or vsync://HOST:PORT. Default: $VSYNC_URL, else unix:///run/vsync/vsyncd.sock.",
     )(command)
 
 

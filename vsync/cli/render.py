@@ -63,7 +63,18 @@ def _corosync(said: Mapping[str, Any]) -> None:
         say(f"Timers  {said['timers']}")
 
 
+def _remote(remote: Mapping[str, Any]) -> None:
+    sessions = ", ".join(f"{name} {count}" for name, count in sorted(remote["sessions"].items())) or "none"
+    say(f"Remote  {remote['listen']}, key list {remote['fingerprint']}, sessions: {sessions}")
+    for trouble in filter(None, (remote["keys_error"], remote["off"])):
+        say(f"Remote  {trouble}")
+    if (last := remote["last_refusal"]) and last["ago_us"] < render_facts.LATELY_US:
+        say(f"Refused a client at {last['source']}, {duration(last['ago_us'])} ago: {last['why']}")
+
+
 def _complaints(answer: Mapping[str, Any]) -> None:
+    if "remote" in answer:
+        _remote(answer["remote"])
     if remedy := answer["services"].get("nodes", {}).get("remedy"):
         say(f"Nodes   {remedy}")
     for row in answer["services"].get("nodes", {}).get("settings", ()):

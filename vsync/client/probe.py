@@ -13,11 +13,12 @@ from dataclasses import dataclass
 from typing import Any
 
 from vsync.client import process_state
-from vsync.errors import ProtocolError
+from vsync.errors import ProtocolError, VsyncError
 from vsync.ipc.framing import PROTOCOL_VERSION, Decoder, encode
 from vsync.ipc.listener import second_socket
-from vsync.ipc.socket_channel import RECEIVE, socket_path, url_of
+from vsync.ipc.socket_channel import CONNECT_S, RECEIVE, connect, socket_path, url_of
 from vsync.text import duration
+from vsync.url import parse
 
 __all__ = ["Probe", "Trouble", "probe"]
 
@@ -63,6 +64,8 @@ def probe(
     A daemon that seems only busy gets ``patience`` seconds more; ``on_busy`` is called before them.
     Raises ``NotConnected`` if ``url`` is no address.
     """
+    if parse(url_of(url)).hosts:
+        return _probe_remote(url_of(url), name, brief, max(timeout + patience, CONNECT_S))
     with contextlib.closing(_Question(url_of(url), name, brief)) as question:
         found = question.wait(timeout)
         if patience and found.trouble is not None and found.trouble.kind == "no_answer":
@@ -70,6 +73,14 @@ def probe(
                 on_busy(found.trouble)
             found = question.wait(patience)
         return found
+
+
+def _probe_remote(url: str, name: str, brief: bool, timeout: float) -> Probe:
+    try:
+        with contextlib.closing(connect(url, name)) as channel:
+            return Probe(channel.call("node", "status", {"brief": brief}, timeout))
+    except (VsyncError, TimeoutError) as error:
+        return Probe(trouble=Trouble("refused", str(error), "vsync status on the node's host says more"))
 
 
 class _Question:

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from vsync.config.groups import read_groups
+from vsync.config.remote import read_remote
 from vsync.config.table import Section, meant
 from vsync.config.toml import read_toml
 from vsync.errors import ConfigError
@@ -111,7 +112,8 @@ def _settings(root: Section, node: str | int | None, any_owner: bool) -> Setting
     timing, quorum = _timing(root.table("timing")), _quorum(root.table("quorum"))
     daemon = _daemon(root.table("daemon"), me.name)
     groups = read_groups(root.table("group"))
-    sections = _sections(root) | ({"group": groups} if groups else {})
+    remote = read_remote(root.table("remote"))
+    sections = _sections(root) | ({"group": groups} if groups else {}) | ({"remote": remote} if remote else {})
     root.end()
     config = ClusterConfig(name, me.node, peers, timing, history=daemon.history, quorum=quorum, sections=sections)
     transport = replace(transport, listen=listen)

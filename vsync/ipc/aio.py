@@ -22,6 +22,7 @@ from vsync.ipc.framing import encode
 from vsync.ipc.local import LocalBase
 from vsync.ipc.sessions import LocalHost
 from vsync.ipc.socket_writer import hang_up
+from vsync.url import parse
 
 __all__ = ["LocalLoopChannel", "LoopChannel", "SocketLoopChannel", "connect", "connect_local"]
 
@@ -32,7 +33,12 @@ async def connect(url: str | os.PathLike[str] | None = None, name: str | None = 
     """Open a session with the daemon at ``url``, for the running event loop. Arguments and exceptions are those of
     ``vsync.ipc.socket_channel.connect``.
     """
-    channel = SocketLoopChannel(ipc.url_of(url))
+    kind = SocketLoopChannel
+    if parse(ipc.url_of(url)).hosts:
+        from vsync.ipc.remote.aio import RemoteLoopChannel
+
+        kind = RemoteLoopChannel
+    channel = kind(ipc.url_of(url))
     await channel.open(name)
     return channel
 
@@ -87,6 +93,9 @@ class SocketLoopChannel(ipc.SocketBase, LoopChannel):
                 with contextlib.suppress(BrokenPipeError):  # the daemon has said why, or there is nothing to read
                     await self.loop.sock_sendall(self._socket, ipc.hello(name))
                 await self._await_welcome(greeted)
+        self._begin_reading()
+
+    def _begin_reading(self) -> None:
         self.loop.add_reader(self._socket, self._readable)
         self.loop.call_soon(self._handle_all, self._decoder.next)  # what came with the welcome
 

@@ -14,7 +14,7 @@ import select
 import shutil
 import time
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
@@ -24,16 +24,14 @@ from vsync.clock import boot_us
 from vsync.errors import ProtocolError, TransportError
 from vsync.forked import close_in_child
 from vsync.ipc.framing import PROTOCOL_VERSION, encode
-from vsync.ipc.lease_page import LeasePage
 from vsync.ipc.listener import listen, lock
 from vsync.ipc.room import NO_DESCRIPTORS, Room
 from vsync.ipc.sessions import SessionHost
 from vsync.ipc.socket_session import SocketSession
 from vsync.ipc.turns import FRAMES_IF_LIGHT, UserQueue
 from vsync.logs import get_logger
-from vsync.service import Credentials
 
-__all__ = ["Server"]
+__all__ = ["SWEEP_US", "Server", "for_a_turn"]
 
 MAX_UNSENT = 16 << 20  #: bytes; a client that leaves more than this unread is disconnected
 PAUSE_UNSENT = 1 << 20  #: bytes; while more than this waits for a client to read, its requests wait too
@@ -114,7 +112,7 @@ class Server:
                 self._gone[session] = None
                 self._mute(session)
         if self._gone:
-            for session in _for_a_turn(list(self._gone)):
+            for session in for_a_turn(list(self._gone)):
                 self._close(session)
         self._serve()
 
@@ -135,12 +133,12 @@ class Server:
     def sweep(self, now: int) -> None:
         """Close connections that have sent no greeting in time, and slow ones that take too much memory."""
         overdue, slow = self._room.overdue(now), self._room.too_slow(now)
-        for session in _for_a_turn(overdue):
+        for session in for_a_turn(overdue):
             self._receive(session)  # it may be the daemon that has stood still
             if not session.queued:
                 self._warn("client_does_not_greet", session, silent=len(self._room.silent))
                 self.refuse(session, "silent", f"no greeting has come within {limits.GREETING_S} s")
-        for session, why in _for_a_turn(slow):
+        for session, why in for_a_turn(slow):
             self._cut_off(session, why)
         if overdue or slow:
             self.sweep_at = now
@@ -202,6 +200,14 @@ class Server:
             session.farewell(code, text)
             self._close(session)
 
+    def before_leaving(self, leave: Callable[[], None]) -> None:
+        """Call ``leave`` when the node may say goodbye. Local clients learn that from their lease pages."""
+        leave()
+
+    def status(self) -> dict[str, Any]:
+        """Return what the server adds to the node's status."""
+        return {}
+
     def close(self, code: str, text: str) -> None:
         """End every session and stop listening. Idempotent."""
         if self._epoll.closed:
@@ -240,14 +246,16 @@ class Server:
                 self._turn_away(e)
                 return
             connection.setblocking(False)
-            session = SocketSession(self, connection)
-            self._connected[connection.fileno()] = session
-            self._epoll.register(connection, session.events)
-            session.queue = self._queues.setdefault((session.uid, False), UserQueue())
-            self._sweep_soon()
-            if why := self._room.enter(session, boot_us()):
-                self._warn("too_many_connections", session, limit=len(self._connected) - 1, why=why)
-                self.refuse(session, "busy", why)
+            self._enter(SocketSession(self, connection))
+
+    def _enter(self, session: SocketSession) -> None:
+        self._connected[session.connection.fileno()] = session
+        self._epoll.register(session.connection, session.events)
+        session.queue = self._queues.setdefault((session.uid, False), UserQueue())
+        self._sweep_soon()
+        if why := self._room.enter(session, boot_us()):
+            self._warn("too_many_connections", session, limit=len(self._connected) - 1, why=why)
+            self.refuse(session, "busy", why)
 
     def _turn_away(self, error: OSError) -> None:
         """Out of descriptors: accept the client with the spare one and close the connection. The listener would
@@ -366,19 +374,17 @@ class Server:
                     raise ProtocolError(f"version {version} is not spoken here, only {PROTOCOL_VERSION}")
             case _:
                 raise ProtocolError('the first frame must be ["vsync", 1, {"name": ..., "pid": ...}]')
-        pid, uid, gid = session.credentials
         number = self._host.new_session()
         try:
-            session.page = LeasePage(self._pages / str(number))
+            who = session.greeted(self._pages / str(number), name[:64], frame[2].get("shared") is True)
         except OSError as e:
             # Without the page the session could never hold a valid lock.
             raise ProtocolError(f"no file for its lease can be made in {self._pages}: {e.strerror}") from e
         session.number = number
         del self._room.silent[session]
-        session.queue = self._queues.setdefault((uid, True), UserQueue())
+        session.queue = self._queues.setdefault((session.uid, True), UserQueue())
         self.sessions[number] = session
-        shared = session.share_memory() if frame[2].get("shared") is True else None
-        self._host.session_opened(session, Credentials(pid, uid, gid, name[:64], shared))
+        self._host.session_opened(session, who)
 
     def _close(self, session: SocketSession) -> None:
         if not session.open:
@@ -422,7 +428,7 @@ class Server:
         return {"session": session.number, "pid": session.credentials[0], "uid": session.credentials[1]}
 
 
-def _for_a_turn(ending: Iterable[_T]) -> Iterator[_T]:
+def for_a_turn(ending: Iterable[_T]) -> Iterator[_T]:
     """Yield as many as the caller can end in one turn."""
     limit = time.monotonic() + TURN_S
     for count, each in enumerate(ending):

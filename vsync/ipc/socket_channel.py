@@ -38,12 +38,15 @@ _WELCOME = {
 
 
 def connect(url: str | os.PathLike[str] | None = None, name: str | None = None) -> SocketChannel:
-    """Open a session with the daemon at ``url``: ``unix:///path`` or a path. Default: $VSYNC_URL, else the
-    system's.
+    """Open a session with the daemon at ``url`` (``vsync.url``). Default: $VSYNC_URL, else the system's.
 
     ``name`` is what operators see; default: the program's. Raises ``NotConnected``, which names the URL and the
     remedy.
     """
+    if parse(url_of(url)).hosts:
+        from vsync.ipc.remote.channel import RemoteChannel
+
+        return RemoteChannel(url_of(url), name)
     return SocketChannel(url_of(url), name)
 
 
@@ -65,7 +68,7 @@ class SocketBase(Channel):
 
     def __init__(self, url: str) -> None:
         self.url = url
-        self._path = socket_path(url)
+        self._path = parse(url).path
         self._page: LeasePageReader | None = None
         self._decoder = Decoder()
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -145,6 +148,11 @@ class SocketChannel(SocketBase, ThreadChannel):
 
     def __init__(self, url: str, name: str | None = None) -> None:
         super().__init__(url)
+        self._open(name)
+        self._writer = SocketWriter(self._socket)
+        self._start_reader()
+
+    def _open(self, name: str | None) -> None:
         with self._connecting():
             # Not settimeout: with it, connect fails at once when many others are connecting too (EAGAIN).
             limit = _TIMEVAL.pack(int(CONNECT_S), int(CONNECT_S % 1 * 1_000_000))
@@ -155,8 +163,6 @@ class SocketChannel(SocketBase, ThreadChannel):
             self._socket.settimeout(CONNECT_S)
             self._greet(name)
             self._socket.settimeout(None)
-        self._writer = SocketWriter(self._socket)
-        self._start_reader()
 
     def _greet(self, name: str | None) -> None:
         greeted = boot_us()
@@ -201,10 +207,10 @@ def hello(name: str | None) -> bytes:
     return encode(["vsync", PROTOCOL_VERSION, {"name": name, "pid": os.getpid(), "shared": POSSIBLE}])
 
 
-def welcomed(frame: Any, greeted: int) -> tuple[dict[str, Any], LeasePageReader | None]:
+def welcomed(frame: Any, greeted: int | None) -> tuple[dict[str, Any], LeasePageReader | None]:
     """Read the daemon's first frame, and open the lease page that it names. Raises ``ProtocolError``.
 
-    ``greeted``: when the client sent its own first frame, in µs.
+    ``greeted``: when the client sent its own first frame, in µs; ``None`` on another host, where no page is.
     """
     match frame:
         case ["welcome", int(), dict(welcome)] if fits(welcome, _WELCOME):
@@ -213,7 +219,7 @@ def welcomed(frame: Any, greeted: int) -> tuple[dict[str, Any], LeasePageReader 
             raise ProtocolError(f"{text} ({code})")
         case _:
             raise ProtocolError("the answer is no welcome: is this a vsyncd socket?")
-    if not welcome["page"]:
+    if greeted is None or not welcome["page"]:
         return welcome, None
     try:
         return welcome, LeasePageReader(welcome["page"], greeted, welcome["lease_us"])

@@ -9,13 +9,16 @@ import socket
 import struct
 from collections import deque
 from collections.abc import Mapping
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from vsync.errors import ProtocolError
 from vsync.ipc.framing import MAX_IPC_FRAME, Decoder, encode
+from vsync.ipc.lease_page import LeasePage
 from vsync.ipc.sessions import Encoded, Session
 from vsync.ipc.shared_memory import POSSIBLE, MappedMemory, sealed_file
 from vsync.logs import get_logger
+from vsync.service import Credentials
 
 if TYPE_CHECKING:
     from vsync.ipc.server import Server
@@ -34,10 +37,10 @@ class SocketSession(Session):
 
     queue: UserQueue  #: that of its user; the server sets it
 
-    def __init__(self, server: Server, connection: socket.socket) -> None:
+    def __init__(self, server: Server, connection: socket.socket, who: tuple[int, int, int] | None = None) -> None:
         self.connection = connection
         self.decoder = Decoder()
-        self.credentials = _credentials(connection)
+        self.credentials = who or _credentials(connection)
         self.uid = self.credentials[1]
         self.events = select.EPOLLIN
         self.open = True
@@ -58,6 +61,11 @@ class SocketSession(Session):
     def buffered(self) -> int:
         """Bytes that the daemon keeps until the client reads, or writes on."""
         return self.unsent_size + self.partial
+
+    def greeted(self, page: Path, name: str, shared: bool) -> Credentials:
+        """Make what the session shares with its client, and return who that is. Raises ``OSError``."""
+        self.page = LeasePage(page)
+        return Credentials(*self.credentials, name, self.share_memory() if shared else None)
 
     def share_memory(self) -> MappedMemory | None:
         """Make memory to share with the client, if that is possible. ``welcome`` must follow."""

@@ -45,6 +45,7 @@ from vsync.transport import Hosted, Transport
 from vsync.transport.facts import LEFT
 from vsync.transport.link_monitor import NEVER
 from vsync.transport.redundant import RedundantLinks
+from vsync.types import ClusterConfig
 
 __all__ = ["Loop", "welcome_of"]
 
@@ -124,7 +125,12 @@ class Loop:
 
     def listen(self, path: Path, runtime_dir: Path) -> None:
         """Serve clients at ``path``; before ``run``. Raises ``TransportError``."""
-        self._server = Server(path, runtime_dir, self)
+        if "remote" in self.config.sections:
+            from vsync.ipc.remote.server import RemoteServer
+
+            self._server = RemoteServer(path, runtime_dir, self)
+        else:
+            self._server = Server(path, runtime_dir, self)
         self._server_door = self._server.fileno()
         self._poller.register(self._server_door, select.EPOLLIN if self._plain else zmq.POLLIN)
 
@@ -156,8 +162,12 @@ class Loop:
 
     def leave(self) -> None:
         """Leave the ring gracefully."""
+
+        def leave() -> None:
+            self._core.leave(boot_us())
+
         with contextlib.suppress(NotConnected):
-            self.post(lambda: self._core.leave(boot_us()))
+            self.post(partial(self._server.before_leaving, partial(self.post, leave)) if self._server else leave)
 
     def record(self, reason: str) -> None:
         """Write what the flight recorder has into a file."""
@@ -373,6 +383,20 @@ class Loop:
 
     # ------------------------------------------------------------ sessions (SessionHost)
 
+    @property
+    def config(self) -> ClusterConfig:
+        """With the settings that are in force."""
+        return self._core.config
+
+    def wants_clients(self) -> bool:
+        """False if a new remote client should prefer another node."""
+        return all(service.wants_clients() for service in self._core.by_name.values())
+
+    def flush_later(self, session: int) -> None:
+        """Flush a session at the end of this turn."""
+        if session in self._sessions:
+            self._unsent[session] = self._sessions[session]
+
     def session_opened(self, session: Session, who: Credentials) -> None:
         """A client has sent its first frame. The welcome goes before everything else."""
         core = self._core
@@ -426,4 +450,10 @@ class Loop:
         """What only this loop knows of the node's status."""
         io = {**self.counters, "sessions": len(self._sessions), **self._transport.counters}
         transport = self._transport.status()
-        return {"transport": transport, "io": io, **(self._vitals.status(transport) if self._vitals else {})}
+        served = self._server.status() if self._server else {}
+        return {
+            "transport": transport,
+            "io": io,
+            **served,
+            **(self._vitals.status(transport) if self._vitals else {}),
+        }

@@ -49,6 +49,10 @@ class Network:
         self._nodes = {name: number for number, name in enumerate(nodes, 1)}
         self._links = range(links)
 
+    def add_host(self, name: str) -> None:
+        """One namespace more; before ``make``."""
+        self._nodes[name] = len(self._nodes) + 1
+
     def address(self, node: str, link: int = 0) -> str:
         """Of a node on a link."""
         return f"{self._net}.{link}.{self._nodes[node]}"

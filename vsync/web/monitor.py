@@ -10,8 +10,9 @@ from vsync.clock import boot_us
 from vsync.errors import RequestFailed, VsyncError
 from vsync.health import findings, level, unreachable
 from vsync.ipc.channel import Channel
-from vsync.ipc.socket_channel import connect, socket_path, url_of
+from vsync.ipc.socket_channel import connect, url_of
 from vsync.text import one_line
+from vsync.url import parse
 from vsync.web.cluster import Row, describe
 from vsync.web.locks import LockReader, Query
 from vsync.web.wait_graph import wait_graph
@@ -31,7 +32,7 @@ class Monitor:
     def __init__(self, url: str | None, name: str, public: bool = False) -> None:
         """Raises ``NotConnected`` if ``url`` cannot be that of a daemon. ``LockReader`` explains ``public``."""
         self._url, self._name, self._public = url_of(url), name, public
-        socket_path(self._url)
+        parse(self._url)
         self._channel: Channel | None = None
         self._reader: LockReader | None = None
         self._last: Row = {"cluster": None, "locks": None, "taken_us": None}

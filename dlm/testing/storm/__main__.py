@@ -20,6 +20,7 @@ from typing import Any
 
 from dlm.testing.linear import Verdict
 from dlm.testing.storm.faults import FAULTS
+from dlm.testing.storm.remote import RemoteStorm
 from dlm.testing.storm.run import Plan, Storm
 from vsync.errors import VsyncError
 from vsync.option_types import MAX_COUNT, SEED, duration, number, whole
@@ -29,7 +30,9 @@ from vsync.testing.network_namespaces import missing
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command and return its exit code."""
-    return run(parse(argv, "python -m dlm.testing.storm"))
+    more = argparse.ArgumentParser(add_help=False)
+    more.add_argument("--remote", action="store_true", help="clients on hosts of their own, whose cables are cut")
+    return run(parse(argv, "python -m dlm.testing.storm", [more]))
 
 
 def run(args: argparse.Namespace) -> int:
@@ -40,7 +43,8 @@ def run(args: argparse.Namespace) -> int:
         seed=args.seed, nodes=args.nodes, clients=args.clients, hot=args.names, fast=args.fast, rough=args.rough,
         namespaces=not why, pace=args.pace, stable=args.stable, transport=args.transport,
     )  # fmt: skip
-    if why and any(FAULTS[name].network for name in args.fault):
+    remote = getattr(args, "remote", False)
+    if why and (remote or any(FAULTS[name].network for name in args.fault)):
         print(f"storm: these faults need network namespaces ({why})", file=sys.stderr)
         return 2
     folder = Path(args.folder or tempfile.mkdtemp(prefix="storm-"))
@@ -49,7 +53,7 @@ def run(args: argparse.Namespace) -> int:
     print(f"seed {plan.seed}: {plan.nodes} nodes {place}, {plan.clients} clients, in {folder}", flush=True)
     began = time.monotonic()
     try:
-        with Storm(plan, folder) as storm:
+        with (RemoteStorm if remote else Storm)(plan, folder) as storm:
             for name in args.fault:
                 storm.strike(name)
             if not args.fault:

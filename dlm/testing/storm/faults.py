@@ -150,7 +150,7 @@ class Faults:
 
     @contextmanager
     def _client_stopped(self) -> Iterator[str]:
-        name = self._some_client()
+        name = self.some_client()
         self.storm.signal_client(name, signal.SIGSTOP)
         try:
             yield name
@@ -166,7 +166,7 @@ class Faults:
 
     def kill_client(self) -> None:
         """Kill a client (SIGKILL); another one replaces it."""
-        self.storm.kill_client(self._some_client())
+        self.storm.kill_client(self.some_client())
 
     def leave(self) -> None:
         """Stop a daemon cleanly (SIGTERM) and start it again."""
@@ -296,10 +296,10 @@ class Faults:
     def _one(self) -> str:
         """Return a node; most of the time one whose client keeps a lock, for which a rough storm does not wait."""
         if not self.storm.plan.rough and self.chance.random() < 0.7:
-            return self.storm.notes.node[self._some_client()]
+            return self.storm.notes.node[self.some_client()]
         return self.chance.choice([name for name in self.cluster.names if name not in self.down])
 
-    def _some_client(self) -> str:
+    def some_client(self) -> str:
         """Return a client that keeps a lock, if possible one for which others wait."""
         keepers: list[str] = []
         limit = time.monotonic() + HEIR_S

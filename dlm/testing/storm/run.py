@@ -31,7 +31,7 @@ from dlm.testing.storm.registers import Registers, all_names, from_data
 from vsync.clock import boot_us
 from vsync.errors import VsyncError
 from vsync.testing.corosync_cluster import CorosyncCluster
-from vsync.testing.local_cluster import LocalCluster, start_child
+from vsync.testing.local_cluster import LocalCluster, LocalNode, start_child
 from vsync.testing.network_namespaces import NetnsCluster
 from vsync.timing import Timing
 
@@ -168,9 +168,12 @@ class Storm:
         """
         self.counts[fault] += 1
         self.note(What.TROUBLE, reason=fault)
-        (FAULTS | COROSYNC_FAULTS)[fault].act(self._faults)
+        self._cause(fault)
         if not self.plan.rough or self._chance.random() < RECOVERY_SHARE:
             self.heal()
+
+    def _cause(self, fault: str) -> None:
+        (FAULTS | COROSYNC_FAULTS)[fault].act(self._faults)
 
     def heal(self) -> None:
         """Repair everything and wait until all nodes are in one view and every client gets locks again."""
@@ -335,9 +338,16 @@ class Storm:
             sys.executable, "-m", "dlm.testing.storm.client", "--name", name, "--index", str(index),
             "--number", str(index * 1000 + life), "--folder", str(self.folder), "--hot", str(plan.hot),
             "--kept", str(plan.kept), "--seed", f"{plan.seed}/{name}", "--pace", str(plan.pace),
-            *(f"{node.name}={node.url}" for node in (*nodes[first:], *nodes[:first])),
+            *(f"{node.name}={self._url(index, node)}" for node in (*nodes[first:], *nodes[:first])),
         ]  # fmt: skip
-        return start_child(command, self.folder / f"{name}.log")
+        return start_child([*self._host(index), *command], self.folder / f"{name}.log")
+
+    def _host(self, index: int) -> list[str]:
+        """Return what stands before the command of a client."""
+        return []
+
+    def _url(self, index: int, node: LocalNode) -> str:
+        return node.url
 
     def _end_clients(self) -> None:
         self.pause(0)

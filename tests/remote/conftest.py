@@ -1,0 +1,57 @@
+"""Three daemons that serve remote clients on the loopback."""
+
+import contextlib
+
+import pytest
+
+import dlm
+from dlm.testing.storm.run import FAST_MS
+from tests.vsync.support import until
+from vsync.ipc.remote import dial
+from vsync.ipc.remote.key_list import read_key_list
+from vsync.testing.local_cluster import LocalCluster
+from vsync.testing.relay import TcpRelay
+from vsync.testing.remote_access import RemoteAccess
+
+
+class Site(RemoteAccess):
+    def __init__(self, cluster):
+        super().__init__(cluster, timeout_ms=2500)
+        self.cluster = cluster
+        self.stack = contextlib.ExitStack()
+
+    def connect(self, url, **options):
+        return self.stack.enter_context(dlm.connect(url, **options))
+
+    def local(self, node, **options):
+        return self.connect(self.cluster[node].url, **options)
+
+    def cable(self, key=None):
+        """Return a cable to node a, and its URL."""
+        relay = self.stack.enter_context(contextlib.closing(TcpRelay(self.ports["a"])))
+        return relay, f"vsync://127.0.0.1:{relay.port}?key={key or self.key}"
+
+    def status(self):
+        return self.cluster.status("a")["remote"]
+
+    def wait_for_keys(self):
+        until(lambda: self.status()["fingerprint"] == read_key_list(str(self.key_list))[0].fingerprint)
+
+
+@pytest.fixture(scope="module")
+def running():
+    site = Site(LocalCluster(timing={**FAST_MS, "token_ms": 1000, "lease_ms": 2000}))
+    with site.cluster:
+        yield site
+
+
+@pytest.fixture
+def site(running):
+    cluster = running.cluster
+    for name in set(cluster.names) - set(cluster.running):
+        cluster.restart(name)
+    cluster.wait_view(cluster.names)
+    until(lambda: not any(cluster.status(name)["services"]["dlm"]["waiting"] for name in cluster.names))
+    dial._failed.clear()
+    with running.stack:
+        yield running

@@ -1,0 +1,65 @@
+"""Addresses, the arithmetic of the lease, and files of keys."""
+
+import itertools
+
+import pytest
+
+import dlm
+from vsync.errors import ConfigError, NotConnected
+from vsync.ipc.remote.key_changes import add_key, revoke_key
+from vsync.ipc.remote.key_list import read_key_list
+from vsync.ipc.remote.lease import Promise
+from vsync.url import parse
+
+S = 1_000_000
+
+
+def test_addresses():
+    assert parse("/a?b") == parse("unix:///a?b") == parse("vsync:///a%3Fb") == ("/a?b", (), {})
+    assert parse("vsync://a,[::1]:9/?key=/k+1") == ("", (("a", 7412), ("::1", 9)), {"key": "/k+1"})
+
+
+@pytest.mark.parametrize("rest", ["", "a,", "a:0", "a:65536", "a:x", "::1", "u@a", "a/b", "a..b", "a?key=%00"])
+def test_wrong_addresses(rest):
+    with pytest.raises(NotConnected, match="is not an address"):
+        parse(f"vsync://{rest}")
+
+
+def test_the_clients_deadline_is_never_after_the_nodes():
+    for client, node, delay, left in itertools.product((99, 101), (99, 101), (0, 5 * S), (100, S, 9 * S)):
+        promise, came = Promise(), 70 * S + delay * node // 100  # the request leaves at the real time 0
+        promise.ask(3 * S, came)
+        answer = promise.answer(1, came + left, 2 * S, 4 * S)
+        assert (answer.deadline - 3 * S) * node <= (promise.until - 70 * S) * client
+        assert promise.until == came + min(left, 2 * S)
+
+
+def test_a_promise_is_not_taken_back():
+    promise = Promise()
+    promise.ask(5, S)
+    promise.answer(1, 3 * S, 2 * S, 4 * S)
+    assert promise.answer(2, 0, S, 4 * S).deadline == 0
+    assert promise.until == 3 * S
+
+
+def test_files_of_keys(tmp_path):
+    keys, key = tmp_path / "list", tmp_path / "key"
+    add_key(keys, "one", 5, 6, key)
+    assert keys.stat().st_mode & 0o777 == key.stat().st_mode & 0o777 == 0o600
+    assert key.read_text().splitlines()[2] not in keys.read_text()  # the client's secret
+    with pytest.raises(ConfigError, match="File exists"):
+        add_key(keys, "two", 5, 6, key)
+    assert revoke_key(keys, "one").clients == read_key_list(str(keys))[0].clients == ()
+    keys.chmod(0o644)
+    with pytest.raises(ConfigError, match="open to other users"):
+        read_key_list(str(keys))
+
+
+@pytest.mark.parametrize(
+    ("key", "text"), [("", "needs a client key"), ("/no/key", "be read"), (__file__, "is not a")]
+)
+def test_without_a_key_nothing_connects(monkeypatch, key, text):
+    monkeypatch.setenv("VSYNC_CLIENT_KEY", key)
+    monkeypatch.delattr("socket.create_connection")
+    with pytest.raises(dlm.NotConnected, match=text):
+        dlm.connect("vsync://a.invalid")

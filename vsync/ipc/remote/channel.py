@@ -1,0 +1,75 @@
+"""A session with a daemon on another host: the program's end of it.
+
+The channel reads the lease in its place among the pushes. So it has handled a loss before a later lease counts.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from vsync.errors import ProtocolError
+from vsync.ipc.remote.dial import Line, dial, try_last
+from vsync.ipc.remote.lease import Answer
+from vsync.ipc.remote.tunnel import Tunnel
+from vsync.ipc.socket_channel import SocketBase, SocketChannel
+from vsync.url import host_text, parse
+
+__all__ = ["RemoteBase", "RemoteChannel"]
+
+
+class RemoteBase(SocketBase):
+    """What the channels for threads and for event loops have in common."""
+
+    _said_why = False  #: the node has sent the reason for the end
+
+    def lease_deadline(self) -> tuple[int, int]:
+        if self._closed is not None or self._forked or self._tunnel.over:
+            return 0, 0
+        return self._lease
+
+    def _use(self, line: Line) -> None:
+        self._has_choice = len(parse(self.url).hosts) > 1
+        self.url = f"vsync://{host_text(*line.address)}"
+        self.welcome, self._decoder, self._address = line.welcome, line.decoder, line.address
+        self._socket.close()
+        self._tunnel = Tunnel(line)
+        self._socket = self._tunnel.channel_end
+        self._had_lease = line.answer.asked
+        self._renew(line.answer)
+
+    def _handle(self, frame: list[Any]) -> None:
+        if frame and frame[0] == "lease":
+            self._renew(Answer.of(frame))
+        else:
+            super()._handle(frame)
+
+    def _renew(self, answer: Answer) -> None:
+        self._lease = answer.generation, answer.deadline
+        self._tunnel.answer = answer
+        if answer.span or not answer.generation:
+            self._had_lease = answer.asked
+        elif self._has_choice and answer.asked - self._had_lease > answer.timeout:
+            try_last(self._address)
+            self._end(f"the daemon at {self.url} has given no lease for {answer.timeout / 1e6:g} s")
+
+    def _broken(self, error: Exception) -> str:
+        self._said_why = isinstance(error, ProtocolError)
+        return super()._broken(error)
+
+    def _end(self, reason: str) -> None:
+        super()._end(reason if self._said_why else self._tunnel.failure or reason)
+
+
+class RemoteChannel(RemoteBase, SocketChannel):
+    """For threads."""
+
+    def _open(self, name: str | None) -> None:
+        try:
+            self._use(dial(self.url, name))
+        except BaseException:
+            self._socket.close()
+            raise
+
+    def _release(self) -> None:
+        super()._release()
+        self._tunnel.join()

@@ -1,0 +1,147 @@
+"""The TCP port of a node, and its *strangers*: connections that have not proved a client key yet.
+
+Only OpenSSL reads a stranger's bytes. Strangers are limited in number, in age, and in the time that they take from
+the ring.
+"""
+
+from __future__ import annotations
+
+import resource
+import select
+import socket
+import ssl
+from collections import Counter
+from collections.abc import Callable
+from typing import NamedTuple
+
+from vsync import limits
+from vsync.clock import boot_us
+from vsync.errors import TransportError
+from vsync.ipc.remote.key_list import ClientKey
+from vsync.ipc.remote.key_watch import KeyWatch
+from vsync.ipc.remote.tls import reason
+from vsync.ipc.room import KEPT_DESCRIPTORS, NO_DESCRIPTORS, OWN_DESCRIPTORS
+from vsync.logs import get_logger
+from vsync.url import host_and_port
+
+__all__ = ["STRANGERS", "TICK_US", "Door"]
+
+STRANGERS = 128  #: one more ends the oldest of the address that has most
+TICK_US = 100_000
+BUDGET_US = 20_000  #: of each tick, for all strangers
+STEPS_PER_TURN = 4
+LOG_US = 10_000_000  #: between two lines about refusals
+
+_log = get_logger("vsync.ipc")
+
+
+class _Stranger(NamedTuple):
+    connection: ssl.SSLSocket
+    source: str
+    since: int
+
+
+class Door:
+    """Listens at ``address``, and calls ``admit`` with connection, key and source. Raises ``TransportError``."""
+
+    def __init__(
+        self, address: str, keys: KeyWatch, admit: Callable[[ssl.SSLSocket, ClientKey, str], None]
+    ) -> None:
+        host, port = host_and_port(address)
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        try:
+            self._listener = socket.create_server(
+                (host, port), family=family, backlog=1024, dualstack_ipv6=host == "::"
+            )
+        except (OSError, ValueError) as e:
+            raise TransportError(f"cannot listen on {address}: {reason(e)}; correct [remote] listen") from e
+        self._listener.setblocking(False)
+        self._keys = keys
+        self._admit = admit
+        self.epoll = select.epoll()  #: readable when ``turn`` has something to do
+        self.epoll.register(self._listener, select.EPOLLIN)
+        self.strangers: dict[int, _Stranger] = {}  #: by descriptor, the oldest first
+        self.budget = BUDGET_US  #: what is left until the next ``tick``
+        self.refused = 0
+        self.last_refusal: tuple[str, str, int] | None = None  #: source, reason, time
+        self._quiet_until = 0
+
+    def turn(self) -> None:
+        """Accept connections and go on with handshakes. Never blocks."""
+        for descriptor, _ in self.epoll.poll(0, STEPS_PER_TURN):
+            began = boot_us()
+            if descriptor in self.strangers:
+                self._shake(descriptor)
+            elif descriptor == self._listener.fileno():
+                self._accept(began)
+            self.budget -= boot_us() - began
+
+    def tick(self, now: int) -> None:
+        """Renew the budget, and close the strangers that are too old."""
+        self.budget = BUDGET_US
+        for descriptor, stranger in list(self.strangers.items()):
+            if now - stranger.since >= limits.GREETING_S * 1_000_000:
+                self._refuse(descriptor, f"it has proved no key within {limits.GREETING_S} s")
+
+    def close(self) -> None:
+        """Close all descriptors. Nothing is sent or unregistered, so a forked child may call it."""
+        while self.strangers:
+            self.strangers.popitem()[1].connection.close()
+        self._listener.close()
+        self.epoll.close()
+
+    def _accept(self, now: int) -> None:
+        try:
+            plain, (source, *_) = self._listener.accept()
+        except OSError:  # without descriptors the listener stays ready
+            self.budget = 0
+            return
+        with plain:
+            try:
+                plain.setblocking(False)
+                plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                plain.getpeername()  # fails if it is reset already
+                context = self._keys.admitted.context
+                connection = context.wrap_socket(plain, server_side=True, do_handshake_on_connect=False)
+            except OSError:
+                return
+        descriptor = connection.fileno()
+        self.strangers[descriptor] = _Stranger(connection, source, now)
+        self.epoll.register(descriptor, select.EPOLLIN)
+        if descriptor >= resource.getrlimit(resource.RLIMIT_NOFILE)[0] - OWN_DESCRIPTORS - 2 * KEPT_DESCRIPTORS:
+            self._refuse(descriptor, f"the daemon is full: {NO_DESCRIPTORS}")
+        elif len(self.strangers) > STRANGERS:
+            counts = Counter(each.source for each in self.strangers.values())
+            oldest = max(self.strangers, key=lambda each: counts[self.strangers[each].source])
+            self._refuse(oldest, f"more than {STRANGERS} connections have proved no key")
+
+    def _shake(self, descriptor: int) -> None:
+        connection, source, _ = self.strangers[descriptor]
+        try:
+            connection.do_handshake()
+            key = self._keys.admitted.keys[connection.getpeercert(binary_form=True) or b""]
+        except ssl.SSLWantReadError:
+            self.epoll.modify(descriptor, select.EPOLLIN)
+        except ssl.SSLWantWriteError:
+            self.epoll.modify(descriptor, select.EPOLLOUT)
+        except (ssl.SSLCertVerificationError, KeyError):
+            self._refuse(descriptor, "its key is revoked, or not in this node's list")
+        except (ssl.SSLEOFError, ssl.SSLZeroReturnError, ConnectionError):  # a monitor has tried the port
+            self._forget(descriptor).connection.close()
+        except OSError as e:
+            self._refuse(descriptor, f"TLS has failed: {reason(e)}")
+        else:
+            self._admit(self._forget(descriptor).connection, key, source)
+
+    def _forget(self, descriptor: int) -> _Stranger:
+        self.epoll.unregister(descriptor)
+        return self.strangers.pop(descriptor)
+
+    def _refuse(self, descriptor: int, why: str) -> None:
+        (connection, source, _), now = self._forget(descriptor), boot_us()
+        connection.close()
+        self.refused += 1
+        self.last_refusal = source, why, now
+        if now >= self._quiet_until:
+            self._quiet_until = now + LOG_US
+            _log.warning("remote_client_refused", source=source, why=why, refused=self.refused)

@@ -1,0 +1,77 @@
+"""The key list: the file with the client keys that a node admits, and the secret by which clients know a node.
+
+It has only the public half of each client key. The node's part stands last, so half a copy is not a valid list.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import ssl
+import stat
+from typing import NamedTuple
+
+from vsync.config.table import Section
+from vsync.config.toml import read_toml
+from vsync.errors import ConfigError
+from vsync.ipc.remote.tls import node_context, reason
+
+__all__ = ["MAX_ID", "ClientKey", "KeyList", "read_key_list"]
+
+MAX_ID = (1 << 31) - 1  #: of a user or a group
+_HEAD = "# Written by vsync clients. Keep it secret, and the same at all nodes.\nversion = 1\n"
+
+
+class ClientKey(NamedTuple):
+    """One admitted key, and the user whose rights and shares it has."""
+
+    name: str
+    uid: int
+    gid: int
+    made: str  #: the date
+    certificate: bytes  #: DER
+
+
+class KeyList(NamedTuple):
+    """The contents of the file."""
+
+    node: str  #: secret and certificate, as PEM
+    clients: tuple[ClientKey, ...]
+
+    @property
+    def fingerprint(self) -> str:
+        """Equal for equal lists."""
+        return hashlib.sha256(self.text().encode()).hexdigest()[:12]
+
+    def text(self) -> str:
+        """Return the file. It is TOML, in which OpenSSL finds the node's PEM."""
+        clients = (
+            f'\n[[clients]]\nname = "{key.name}"\nuid = {key.uid}\ngid = {key.gid}\nmade = "{key.made}"\n'
+            f'certificate = "{key.certificate.hex()}"\n'
+            for key in self.clients
+        )
+        return f'{_HEAD}{"".join(clients)}\n[node]\npem = """\n{self.node}"""\n'
+
+
+def read_key_list(path: str) -> tuple[KeyList, ssl.SSLContext]:
+    """Return the list, and the context that admits its keys. Raises ``ConfigError``."""
+    try:
+        mode = os.stat(path).st_mode
+        if not stat.S_ISREG(mode):
+            raise ConfigError(f"the key list {path} is not a file; correct [remote] keys")
+        if mode & 0o027:
+            raise ConfigError(f"the key list {path} is open to other users; run chmod 600 on it")
+        root = Section(path, "", read_toml(path))
+        root.integer("version", 1, 1)
+        keys = KeyList(root.table("node", required=True).text("pem"), tuple(map(_client, root.tables("clients"))))
+        return keys, node_context(path, (key.certificate for key in keys.clients))
+    except ConfigError:
+        raise
+    except (OSError, ValueError) as e:
+        remedy = "make it with vsync clients add, or copy it from another node"
+        raise ConfigError(f"the key list {path} cannot be used: {reason(e)}; {remedy}") from None
+
+
+def _client(row: Section) -> ClientKey:
+    uid, gid = row.integer("uid", 0, MAX_ID), row.integer("gid", 0, MAX_ID)
+    return ClientKey(row.name("name"), uid, gid, row.name("made"), bytes.fromhex(row.text("certificate")))

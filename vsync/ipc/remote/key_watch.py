@@ -1,0 +1,68 @@
+"""Reads the key list again when its file changes. It has a thread, as the ring must not wait for a disk."""
+
+from __future__ import annotations
+
+import os
+import ssl
+import threading
+from typing import NamedTuple
+
+from vsync.errors import ConfigError
+from vsync.ipc.remote.key_list import ClientKey, read_key_list
+from vsync.logs import get_logger
+
+__all__ = ["KeyWatch"]
+
+LOOK_S = 0.25
+
+_log = get_logger("vsync.ipc")
+
+
+class Admitted(NamedTuple):
+    """One state of the list."""
+
+    keys: dict[bytes, ClientKey]  #: by certificate
+    context: ssl.SSLContext
+    fingerprint: str
+
+
+class KeyWatch:
+    """Raises ``ConfigError`` if the list cannot be used at first. Later the last good one stays in force."""
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self._seen = self._stamp()
+        self.admitted = self._read()
+        self.error = ""  #: why the file is not in force
+        self._ended = threading.Event()
+
+    def start(self) -> None:
+        """Begin to watch."""
+        threading.Thread(target=self._run, name="vsync-client-keys", daemon=True).start()
+
+    def close(self) -> None:
+        """End the thread."""
+        self._ended.set()
+
+    def _stamp(self) -> tuple[int, ...]:
+        try:
+            state = os.stat(self._path)
+        except OSError:
+            return ()
+        return state.st_ino, state.st_size, state.st_ctime_ns
+
+    def _read(self) -> Admitted:
+        keys, context = read_key_list(self._path)
+        return Admitted({key.certificate: key for key in keys.clients}, context, keys.fingerprint)
+
+    def _run(self) -> None:
+        while not self._ended.wait(LOOK_S):
+            if (stamp := self._stamp()) == self._seen and not self.error:
+                continue
+            try:
+                self.admitted, self.error, self._seen = self._read(), "", stamp
+                _log.info("client_keys_read", keys=len(self.admitted.keys), fingerprint=self.admitted.fingerprint)
+            except ConfigError as e:
+                if str(e) != self.error:
+                    _log.error("client_keys_not_read", error=str(e))
+                self.error = str(e)

@@ -1,0 +1,60 @@
+"""The lease of a remote session. The two hosts share no clock, and a frame may be late by any time. Pure.
+
+The client sends ``["lease", asked]`` with the time of its own clock. The node answers with a span that it counts
+from the arrival of that request. The client counts it from ``asked``, which was earlier, and shortens it for the
+drift of both clocks. So the client's deadline is never later than the node's. All times are in µs.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from vsync.errors import ProtocolError
+
+__all__ = ["Answer", "Promise"]
+
+DRIFT = (99, 101)  #: each clock may be off by 1 %
+
+
+class Answer(NamedTuple):
+    """What follows the word ``lease`` in a frame of the node."""
+
+    asked: int
+    generation: int
+    span: int  #: 0: no lease
+    lease: int  #: the longest span
+    timeout: int  #: a session ends after so long a silence
+
+    @classmethod
+    def of(cls, frame: list[Any]) -> Answer:
+        """Read a frame. Later releases may append fields. Raises ``ProtocolError``."""
+        fields = frame[1:6]
+        if len(fields) < 5 or not all(type(each) is int and each >= 0 for each in fields):
+            raise ProtocolError("a lease must have five numbers")
+        return cls(*fields)
+
+    @property
+    def deadline(self) -> int:
+        """By the client's clock."""
+        return self.asked + self.span * DRIFT[0] // DRIFT[1] if self.span else 0
+
+
+class Promise:
+    """What a node has told one client."""
+
+    def __init__(self) -> None:
+        self.until = 0  #: the client may rely on its locks until then. It never falls: a later frame may be lost
+        self._request: tuple[int, int] | None = None  # by the client's clock, and by the node's
+
+    def ask(self, asked: int, now: int) -> None:
+        """A request has come."""
+        self._request = asked, now
+
+    def answer(self, generation: int, deadline: int, lease: int, timeout: int) -> Answer | None:
+        """Return what the client may be told of the node's lease. A request may be answered more than once."""
+        if self._request is None:
+            return None
+        asked, came = self._request
+        span = max(min(deadline - came, lease), 0)
+        self.until = max(self.until, came + span)
+        return Answer(asked, generation, span, lease, timeout)

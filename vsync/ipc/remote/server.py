@@ -1,0 +1,245 @@
+"""The daemon's side of remote sessions. They share queues, limits and turns with local ones.
+
+One rule keeps their locks safe: **services hear of a session's end only when its client has said ``bye``, or when
+the last lease that it was sent is over.** The end of a connection proves nothing, as anybody on the way can cause
+it. The node's goodbye waits in the same way. ``dlm.replication.remote_holders`` has the part of the other nodes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import select
+import ssl
+from collections import Counter
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any, Protocol
+
+from vsync.clock import boot_us
+from vsync.errors import ProtocolError
+from vsync.ipc.remote.door import TICK_US, Door
+from vsync.ipc.remote.key_list import ClientKey
+from vsync.ipc.remote.key_watch import KeyWatch
+from vsync.ipc.remote.lease import Answer, Promise
+from vsync.ipc.server import SWEEP_US, Server, for_a_turn
+from vsync.ipc.sessions import SessionHost
+from vsync.ipc.socket_session import SocketSession
+from vsync.service import Credentials
+from vsync.types import ClusterConfig
+
+__all__ = ["RemoteServer"]
+
+LEAVING = "the node is leaving"
+#: Both parts renew leases until one is switched off, and that does not switch off its remote clients.
+SPLIT = "the quorum policy lets two parts of the cluster act, so remote clients are not served"
+
+
+class RemoteHost(SessionHost, Protocol):
+    """What remote sessions need of the node beyond that."""
+
+    @property
+    def config(self) -> ClusterConfig:
+        """With the settings that are in force."""
+
+    def wants_clients(self) -> bool:
+        """False if a new client should prefer another node."""
+
+    def flush_later(self, session: int) -> None:
+        """Flush the session at the end of this turn, after its lease is published."""
+
+
+class RemoteSession(SocketSession):
+    """A connection that has proved a key. Its process id is 0, as it has no process on this host."""
+
+    def __init__(self, server: RemoteServer, connection: ssl.SSLSocket, key: ClientKey, source: str) -> None:
+        super().__init__(server, connection, (0, key.uid, key.gid))
+        self.key = key
+        self.source = source
+        self.promise = Promise()
+        self.heard = boot_us()
+        self.ending = False  #: it gets no more lease, and its requests are dropped
+        self.told: Answer | None = None
+        self._lease = 0, 0
+        self._remote = server
+
+    def greeted(self, page: Path, name: str, shared: bool) -> Credentials:
+        return Credentials(*self.credentials, f"{self.key.name}@{self.source}/{name}"[:64])
+
+    def welcome(self, body: Mapping[str, Any]) -> None:
+        super().welcome({**body, "wanted": self._remote.host.wants_clients()})
+
+    def lease(self, generation: int, deadline: int) -> None:
+        self._lease = generation, deadline
+        self._remote.host.flush_later(self.number)
+
+    def flush(self) -> None:
+        """The lease goes behind the pushes: a client reads of a loss before it reads a later deadline."""
+        config = self._remote.host.config
+        if not self.ending and config.quorum.excludes:
+            answer = self.promise.answer(*self._lease, config.timing.lease, self._remote.timeout)
+            if answer is not None and answer != self.told:
+                self.told = answer
+                self._put(["lease", *answer])
+        super().flush()
+
+    def farewell(self, code: str, text: str) -> None:
+        """TLS cannot take back what it has begun to send, so the last frame takes the place of none."""
+        self._put(["error", code, text])
+        with contextlib.suppress(OSError):
+            self.send_some()
+
+
+class RemoteServer(Server):
+    """Also serves the port that ``[remote]`` names. Raises ``ConfigError`` and ``TransportError``."""
+
+    def __init__(self, path: Path, runtime_dir: Path, host: RemoteHost) -> None:
+        self.host = host
+        self._options = host.config.sections["remote"]
+        self._keys = KeyWatch(self._options["keys"])
+        self._door = Door(self._options["listen"], self._keys, self._admit)
+        try:
+            super().__init__(path, runtime_dir, host)
+        except BaseException:
+            self._door.close()
+            raise
+        self._epoll.register(self._door.epoll, select.EPOLLIN)
+        self._remote: dict[RemoteSession, None] = {}  # until services have heard of their end
+        self._leave: Callable[[], None] | None = None
+        self.sweep_at = self._tick_at = self._local_sweep_at = boot_us()
+        self._keys.start()
+
+    @property
+    def timeout(self) -> int:
+        """After how many µs of silence a session ends."""
+        return max(int(self._options["timeout_ms"]) * 1000, self.host.config.timing.lease)
+
+    def turn(self) -> None:
+        if self._door.budget > 0:
+            self._door.turn()
+            if self._door.budget <= 0:
+                self._epoll.modify(self._door.epoll, 0)
+        super().turn()
+
+    def sweep(self, now: int) -> None:
+        if now >= self._local_sweep_at:
+            super().sweep(now)
+            self._local_sweep_at = self.sweep_at or now + SWEEP_US
+        if now >= self._tick_at:
+            self._tick_at = now + TICK_US
+            self._door.tick(now)
+            self._epoll.modify(self._door.epoll, select.EPOLLIN)
+            self._review(now)
+        over = [session for session in self._remote if session.ending and now >= session.promise.until]
+        for session in for_a_turn(over):
+            self._finish(session)
+        self.sweep_at = now if over else min(self._tick_at, self._local_sweep_at)
+
+    def before_leaving(self, leave: Callable[[], None]) -> None:
+        self._leave = leave
+        self._review(boot_us())
+        if not self._remote:
+            leave()
+
+    def status(self) -> dict[str, Any]:
+        door, admitted, last = self._door, self._keys.admitted, self._door.last_refusal
+        remote = {
+            "listen": self._options["listen"],
+            "keys": len(admitted.keys),
+            "fingerprint": admitted.fingerprint,
+            "keys_error": self._keys.error,
+            "off": "" if self.host.config.quorum.excludes else SPLIT,
+            "sessions": dict(Counter(session.key.name for session in self._remote if not session.ending)),
+            "ending": sum(session.ending for session in self._remote),
+            "strangers": len(door.strangers),
+            "refused": door.refused,
+            "last_refusal": last and {"source": last[0], "why": last[1], "ago_us": boot_us() - last[2]},
+        }
+        return {"remote": remote}
+
+    def close(self, code: str, text: str) -> None:
+        super().close(code, text)
+        self._door.close()
+        self._keys.close()
+
+    def _drop_in_child(self) -> None:
+        super()._drop_in_child()
+        self._door.close()
+
+    def _admit(self, connection: ssl.SSLSocket, key: ClientKey, source: str) -> None:
+        session = RemoteSession(self, connection, key, source)
+        self._remote[session] = None
+        self._enter(session)
+        if objection := self._objection(session):
+            self.refuse(session, *objection)
+
+    def _objection(self, session: RemoteSession) -> tuple[str, str] | None:
+        """Return the code and the reason if the session may not go on."""
+        if self._leave is not None:
+            return "stopped", LEAVING
+        if self._keys.admitted.keys.get(session.key.certificate) != session.key:
+            return "revoked", f"the client key {session.key.name} is revoked"
+        return None if self.host.config.quorum.excludes else ("policy", SPLIT)
+
+    def _review(self, now: int) -> None:
+        timeout = self.timeout
+        for session in self._remote:
+            if session.ending:
+                continue
+            if objection := self._objection(session):
+                self._dismiss(session, *objection)
+            elif session.held or session.queued:  # the node does not read it now, and shows that it still runs
+                session.heard, session.told = now, None
+                self.host.flush_later(session.number)
+            elif now - session.heard >= timeout:
+                if not session.paused:
+                    self._receive(session)  # it may be the daemon that has stood still
+                if not session.queued:
+                    self._dismiss(session, "silent", f"nothing has come from this client for {timeout / 1e6:g} s")
+
+    def _dismiss(self, session: RemoteSession, code: str, text: str) -> None:
+        """Send the last frame. The connection stays open for the client's ``bye``."""
+        session.ending = True
+        session.farewell(code, text)
+        self.host.flush_later(session.number)
+        if code != "stopped":
+            self._warn("remote_session_ended", session, key=session.key.name, source=session.source, why=text)
+
+    def _receive(self, session: SocketSession) -> bool:
+        before = session.partial
+        goes_on = super()._receive(session)
+        if isinstance(session, RemoteSession) and session.partial > before:  # a long request on a slow network
+            session.heard, session.told = boot_us(), None
+            self.host.flush_later(session.number)
+        return goes_on
+
+    def _frame(self, session: SocketSession, frame: list[Any]) -> None:
+        if not isinstance(session, RemoteSession):
+            super()._frame(session, frame)
+            return
+        session.heard = boot_us()
+        match frame:
+            case ["bye"]:
+                self._finish(session)
+            case _ if session.ending:
+                pass
+            case ["lease", asked] if session.number:
+                if type(asked) is not int or asked < 0:
+                    raise ProtocolError('a request for the lease must be ["lease", time >= 0]')
+                session.promise.ask(asked, session.heard)
+                self.host.flush_later(session.number)
+            case _:
+                super()._frame(session, frame)
+
+    def _close(self, session: SocketSession) -> None:
+        if isinstance(session, RemoteSession):
+            session.ending = True
+            self.sessions.pop(session.number, None)  # so that services hear nothing yet
+        super()._close(session)
+
+    def _finish(self, session: RemoteSession) -> None:
+        """No handle of this session can be valid any more."""
+        self._close(session)
+        del self._remote[session]
+        self.host.session_closed(session.number)
+        if self._leave is not None and not self._remote:
+            self._leave()

@@ -1,0 +1,163 @@
+"""A thread that carries the frames of a channel through TLS, and asks for the lease.
+
+The channel has a Unix socket, as with a local daemon. So the program's threads and signal handlers never touch the
+state of TLS, and the session lives while an event loop is blocked.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import select
+import socket
+import threading
+import time
+
+from vsync.clock import boot_us
+from vsync.forked import close_in_child
+from vsync.ipc.framing import encode
+from vsync.ipc.remote.dial import BYE, Line, try_last
+from vsync.ipc.remote.tls import reason
+from vsync.ipc.socket_channel import RECEIVE
+from vsync.ipc.socket_writer import hang_up
+from vsync.url import host_text
+
+__all__ = ["Tunnel"]
+
+ASKS_PER_LEASE = 8
+LAST_S = 1.0  #: for the last frames
+_BUFFER = 1 << 18  # bytes; with more in one direction its sender has to wait
+
+_running: set[Tunnel] = set()
+
+
+class Tunnel:
+    """Ends when ``channel_end`` is hung up, and hangs that up when the node is gone."""
+
+    def __init__(self, line: Line) -> None:
+        self.answer = line.answer  #: the latest one that the channel has read
+        self.over = False  #: no lock is valid. It is set before ``bye`` is sent
+        self.failure = ""  #: why the connection has ended, unless the channel ended it
+        self._address, self._far = line.address, line.connection
+        self.channel_end, self._near = socket.socketpair()
+        self.channel_end.setblocking(True)
+        self._near.setblocking(False)
+        self._far.setblocking(False)
+        self._partial, self._up, self._down = bytearray(), bytearray(), bytearray()
+        self._heard = self._asked = boot_us()
+        self._idle = False
+        self._thread = threading.Thread(target=self._run, name="vsync-tunnel", daemon=True)
+        close_in_child(self._close)
+        _running.add(self)
+        self._thread.start()
+
+    def join(self) -> None:
+        """Wait a moment for the end."""
+        self._thread.join(LAST_S)
+
+    def busy(self) -> bool:
+        """True if something that the channel has sent is still in this process."""
+        poll = select.poll()
+        with contextlib.suppress(ValueError):  # closed meanwhile
+            poll.register(self._near, select.POLLIN)
+        return self in _running and (bool(poll.poll(0)) or not self._idle)
+
+    def _run(self) -> None:
+        try:
+            while self._step():
+                pass
+            self.over = True
+            self._say_bye()
+        except OSError as e:
+            self.failure = f"the connection to {host_text(*self._address)} has ended: {reason(e)}"
+            try_last(self._address)
+        finally:
+            self.over = True
+            hang_up(self._near)
+            self._close()
+
+    def _step(self) -> bool:
+        """Wait, and move what can be moved. Return false when the channel has ended."""
+        ask_at = self._asked + self.answer.lease // ASKS_PER_LEASE
+        ready = self._wait(ask_at - boot_us())
+        now = boot_us()
+        if ready.get(self._near.fileno(), 0) & ~select.POLLOUT and not self._from_channel():
+            return False
+        silent = now - self._heard > self.answer.timeout
+        if ready.get(self._far.fileno(), 0) & ~select.POLLOUT or silent:
+            self._from_node(now, silent)
+        elif len(self._down) >= _BUFFER:  # the node is not read
+            self._heard = now
+        if now >= ask_at:
+            self._asked = now
+            self._up += encode(["lease", now])
+        _send(self._far, self._up)
+        _send(self._near, self._down)
+        return True
+
+    def _wait(self, us: int) -> dict[int, int]:
+        poll = select.poll()
+        for end, read, unsent in ((self._near, self._up, self._down), (self._far, self._down, self._up)):
+            poll.register(end, (select.POLLIN if len(read) < _BUFFER else 0) | (select.POLLOUT if unsent else 0))
+        self._idle = not self._up
+        ready = dict(poll.poll(min(max(us // 1000, 0) + 1, 1000)))
+        self._idle = False
+        return ready
+
+    def _from_channel(self) -> bool:
+        """Only whole frames go on, as requests for the lease go between them."""
+        try:
+            data = self._near.recv(RECEIVE)
+        except ConnectionError:
+            return False
+        partial = self._partial
+        partial += data
+        while len(partial) >= (size := 4 + int.from_bytes(partial[:4], "big")):
+            self._up += partial[:size]
+            del partial[:size]
+        return bool(data)
+
+    def _from_node(self, now: int, silent: bool) -> None:
+        try:
+            data = self._far.recv(RECEIVE)
+        except BlockingIOError:
+            if silent:
+                raise TimeoutError(f"nothing has come for {self.answer.timeout / 1e6:g} s") from None
+            return
+        if not data:
+            raise ConnectionError("it was closed")
+        self._heard = now
+        self._down += data
+
+    def _say_bye(self) -> None:
+        """Then read until the node closes: to close first could reset the connection, and drop the last frames."""
+        with contextlib.suppress(OSError):
+            self._far.settimeout(LAST_S)
+            self._far.sendall(self._up + BYE)
+            limit = time.monotonic() + LAST_S
+            while self._far.recv(RECEIVE) and time.monotonic() < limit:
+                pass
+
+    def _close(self) -> None:
+        """Sends nothing, so a forked child may call it."""
+        _running.discard(self)
+        self._near.close()
+        self._far.close()
+
+
+def _send(end: socket.socket, unsent: bytearray) -> None:
+    try:
+        if unsent:
+            del unsent[: end.send(bytes(unsent[:RECEIVE]), socket.MSG_NOSIGNAL)]
+    except BlockingIOError:
+        pass
+    except ConnectionError:  # reading finds the end, after the last frames
+        unsent.clear()
+
+
+@atexit.register
+def _flush() -> None:
+    """The last releases of a program must leave before its threads end."""
+    limit = time.monotonic() + LAST_S
+    while any(tunnel.busy() for tunnel in _running.copy()) and time.monotonic() < limit:
+        time.sleep(0.001)
