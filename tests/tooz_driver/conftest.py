@@ -6,13 +6,16 @@ import pytest
 
 import dlm
 from vsync.testing.local_cluster import LocalCluster
+from vsync.testing.remote_access import RemoteAccess
 
 SPACES = itertools.count()
 
 
 @pytest.fixture(scope="module")
 def daemons():
-    with LocalCluster(3) as cluster:
+    cluster = LocalCluster(3)
+    cluster.remote = RemoteAccess(cluster)
+    with cluster:
         yield cluster
 
 
@@ -40,8 +43,8 @@ def at(cluster, space):
 
     made = []
 
-    def start(node, member=None, **options):
-        url = f"vsync://{cluster[node].socket}?space={space}"
+    def start(node, member=None, url=None, **options):
+        url = url or f"vsync://{cluster[node].socket}?space={space}"
         made.append(get_coordinator(url, member or node.encode(), **options))
         made[-1].start(start_heart=True)
         return made[-1]

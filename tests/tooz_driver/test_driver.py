@@ -6,7 +6,7 @@ import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -14,6 +14,7 @@ import pytest
 import dlm
 from dlm.session.flows import run
 from tests.vsync.support import until
+from vsync.testing.relay import TcpRelay
 
 tooz = pytest.importorskip("tooz.coordination", reason="tooz is not installed: pip install -e '.[tooz-tests]'")
 pytestmark = [pytest.mark.long, pytest.mark.live]
@@ -307,6 +308,24 @@ def test_a_daemon_that_stands_still_makes_no_second_holder_or_leader(cluster, at
     until(lambda: members(a) == {b"a": None, b"c": None})
     c.run_watchers()
     assert (len(terms), c.get_leader(b"g").get()) == (1, b"a")
+
+
+@pytest.mark.parametrize("fault", ["cut", "reset"])
+def test_a_remote_member_loses_its_lock_and_joins_at_another_node(cluster, at, fault):
+    remote, group = cluster.remote, fault.encode()
+    with closing(TcpRelay(remote.ports["c"])) as cable:
+        a = at("a", space="default")
+        far = at("far", url=f"vsync://127.0.0.1:{cable.port},127.0.0.1:{remote.ports['b']}", key=remote.key)
+        far.join_group_create(group, {"n": 1})
+        lock = far.get_lock(group)
+        assert lock.acquire()
+        getattr(cable, fault)()
+        assert a.get_lock(group).acquire()
+        assert not lock.is_still_owner()
+        with dlm.connect(cluster["a"].url) as locks:
+            until(lambda: [one.node for one in locks.holders(f"tooz/member/{fault}/far", fresh=True)] == [2])
+        assert until(lambda: a.get_members_with_capabilities(group).get()) == {b"far": {"n": 1}}
+        assert not lock.release()
 
 
 def test_a_minority_gives_no_answer_and_members_outlive_all_nodes(cluster, at):

@@ -41,13 +41,14 @@ me.stop()
 """
 
 
+@pytest.mark.parametrize("where", ["local", "remote"])
 @pytest.mark.parametrize("library", PATCHES)
-def test_green_threads_share_a_lock(cluster, space, library):
+def test_green_threads_share_a_lock(cluster, space, library, where):
     for name in "tooz", library:
         if PathFinder.find_spec(name, [*sys.path, APART]) is None:
             pytest.skip(f"{name} is not installed: see .ci/run")
     env = {**os.environ, "PYTHONPATH": APART} if library == "eventlet" else None
-    url = f"vsync://{cluster['a'].socket}?space={space}"
-    command = [sys.executable, "-Wignore", "-c", PATCHES[library] + PROGRAM, url]
+    url = f"vsync://{cluster['a'].socket}?" if where == "local" else cluster.remote.url("a")
+    command = [sys.executable, "-Wignore", "-c", PATCHES[library] + PROGRAM, f"{url}&space={space}"]
     done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=90)
     assert (done.returncode, "Traceback" in done.stderr) == (0, False), done.stderr

@@ -40,3 +40,7 @@ def run_suite(folder, urls):
 
 def test_the_suite_of_tooz_passes_on_three_nodes(cluster, tmp_path):
     run_suite(tmp_path, [f"vsync://{node.socket}" for node in cluster.nodes])
+
+
+def test_the_suite_of_tooz_passes_with_remote_clients(cluster, tmp_path):
+    run_suite(tmp_path, [cluster.remote.url(name) for name in cluster.names])
