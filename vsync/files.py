@@ -7,6 +7,8 @@ import os
 import select
 import stat
 
+from vsync.polling import new_poll
+
 __all__ = ["MAX_RECORDING_MIB", "read_file"]
 
 MAX_RECORDING_MIB = 8192  #: twice the largest flight recorder
@@ -38,7 +40,7 @@ def read_file(path: str | os.PathLike[str], limit_mib: int) -> bytes:
 
 
 def _read(fd: int, size: int) -> bytes:
-    poller = select.poll()
+    poller = new_poll()
     poller.register(fd, select.POLLIN)
     if not poller.poll(SILENT_S * 1000):
         raise OSError(errno.ETIMEDOUT, f"it is a pipe, and nothing was written to it for {SILENT_S} s")

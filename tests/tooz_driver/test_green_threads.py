@@ -37,7 +37,6 @@ for wait in [spawn(work) for _ in range(8)]:
     wait()
 assert count == 40
 assert me.join_partitioned_group(b"g").belongs_to_self("x")
-me.stop()
 """
 
 

@@ -20,6 +20,7 @@ from vsync.ipc.framing import PROTOCOL_VERSION, Decoder, encode
 from vsync.ipc.lease_page import LeasePageError, LeasePageReader
 from vsync.ipc.shared_memory import POSSIBLE, MappedMemory
 from vsync.ipc.socket_writer import SocketWriter, hang_up
+from vsync.polling import new_poll
 from vsync.shapes import COUNT, either, fits
 from vsync.url import parse
 
@@ -185,7 +186,7 @@ class SocketChannel(SocketBase, ThreadChannel):
             self._handle(frame)
 
     def _readable(self, timeout: float) -> bool:
-        poll = select.poll()
+        poll = new_poll()
         poll.register(self._socket, select.POLLIN)
         return bool(poll.poll(min(math.ceil(timeout * 1000), _POLL_MOST)))
 

@@ -25,9 +25,9 @@ class TlsSocket(ssl.SSLSocket):
         except _NOT_NOW:
             raise BlockingIOError from None
 
-    def send(self, data: Any, flags: int = 0) -> int:
+    def send(self, data: Any, flags: int = 0, **of_gevent: Any) -> int:
         try:
-            return super().send(data)
+            return super().send(data, **of_gevent)
         except _NOT_NOW:
             raise BlockingIOError from None
         except ssl.SSLError as e:

@@ -10,6 +10,7 @@ import atexit
 import contextlib
 import select
 import socket
+import ssl
 import threading
 import time
 
@@ -20,6 +21,7 @@ from vsync.ipc.remote.dial import BYE, Line, try_last
 from vsync.ipc.remote.tls import reason
 from vsync.ipc.socket_channel import RECEIVE
 from vsync.ipc.socket_writer import hang_up
+from vsync.polling import new_poll
 from vsync.url import host_text
 
 __all__ = ["Tunnel"]
@@ -27,6 +29,7 @@ __all__ = ["Tunnel"]
 ASKS_PER_LEASE = 8
 LAST_S = 1.0  #: for the last frames
 _BUFFER = 1 << 18  # bytes; with more in one direction its sender has to wait
+_NOT_NOW = BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError  # eventlet makes no ``TlsSocket``
 
 _running: set[Tunnel] = set()
 
@@ -57,7 +60,7 @@ class Tunnel:
 
     def busy(self) -> bool:
         """True if something that the channel has sent is still in this process."""
-        poll = select.poll()
+        poll = new_poll()
         with contextlib.suppress(ValueError):  # closed meanwhile
             poll.register(self._near, select.POLLIN)
         return self in _running and (bool(poll.poll(0)) or not self._idle)
@@ -96,7 +99,7 @@ class Tunnel:
         return True
 
     def _wait(self, us: int) -> dict[int, int]:
-        poll = select.poll()
+        poll = new_poll()
         for end, read, unsent in ((self._near, self._up, self._down), (self._far, self._down, self._up)):
             poll.register(end, (select.POLLIN if len(read) < _BUFFER else 0) | (select.POLLOUT if unsent else 0))
         self._idle = not self._up
@@ -120,7 +123,7 @@ class Tunnel:
     def _from_node(self, now: int, silent: bool) -> None:
         try:
             data = self._far.recv(RECEIVE)
-        except BlockingIOError:
+        except _NOT_NOW:
             if silent:
                 raise TimeoutError(f"nothing has come for {self.answer.timeout / 1e6:g} s") from None
             return
@@ -148,8 +151,10 @@ class Tunnel:
 def _send(end: socket.socket, unsent: bytearray) -> None:
     try:
         if unsent:
-            del unsent[: end.send(bytes(unsent[:RECEIVE]), socket.MSG_NOSIGNAL)]
-    except BlockingIOError:
+            del unsent[
+                : end.send(bytes(unsent[:RECEIVE]), 0 if isinstance(end, ssl.SSLSocket) else socket.MSG_NOSIGNAL)
+            ]
+    except _NOT_NOW:
         pass
     except ConnectionError:  # reading finds the end, after the last frames
         unsent.clear()
