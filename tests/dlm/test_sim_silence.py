@@ -47,3 +47,16 @@ def test_the_operator_writes_the_files_after_replacing_the_last_disk():
         "quorum.policy=last_man_standing,votes=1+1+1,nodes_interval=100000,settings_interval=60000,silence=2000000"
     )
     assert run(options, lock_plugins(398)).violation is None
+
+
+def test_the_operator_makes_the_files_alike_if_the_first_settings_did_not_last():
+    """After an upgrade only node 2 installed the view with the first settings, and its ``[quorum]`` was edited. The
+    others went on without settings. So the files counted again, and no view was primary while they differed.
+    """
+    options = parse(
+        "seed=768,nodes=5,chaos=7000000,timing=0.5,timing.linger=22500,links.cut_in_flight=1,links.delay_high=1000,"
+        "links.loss=0.005,fault_interval=1000000,crash=1,partition=2,one_way=4,pause=4,nested=8,mtu=4,evidence=0.5,"
+        "fast_restart=0.0,start_spread=100000,send_interval=466666,accelerated=4,votes=1+1+1+1+1,upgrade=400000,"
+        "settings_interval=150000,silence=5000000"
+    )
+    assert run(options, lock_plugins(768)).violation is None

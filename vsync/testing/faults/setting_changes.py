@@ -34,10 +34,11 @@ class SettingChanges(Plugin):
         cluster.scheduler.sometime(self._rng, self._interval, self._act)
 
     def settle(self, cluster: SimCluster) -> None:
-        """A cluster that has lost its disks begins again only if the files have the same ``[quorum]``."""
+        """Nodes that have lost their disks, or know no agreed settings, need the same ``[quorum]`` in all files."""
         self._active = False
-        options = cluster.options
-        if options.lost_disk or options.foreign or options.nodes_interval:
+        options, started = cluster.options, [node for node in cluster.nodes.values() if node.incarnation]
+        agreed = all(node.core.node_list.settings is not None for node in started)
+        if not agreed or options.lost_disk or options.foreign or options.nodes_interval:
             for node in list(cluster.nodes.values()):
                 node.config = replace(node.config, quorum=options.quorum)
                 if node.up and node.core.file_settings.quorum != options.quorum:
