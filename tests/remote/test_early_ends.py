@@ -21,9 +21,10 @@ def silence(site, relay, name):
 
 def reset_at_the_node_only(site, relay, name):
     """As a firewall does it."""
-    (far,) = (end for end in relay._pairs if end.getpeername()[1] == site.ports["a"])
-    site.stack.enter_context(relay._pairs[far].dup())  # keeps the client's connection open
-    far.shutdown(socket.SHUT_RDWR)
+    with relay._lock:
+        for end in relay._pairs:
+            if end.getsockname()[1] != relay.port:
+                end.shutdown(socket.SHUT_RDWR)
 
 
 def revocation(site, relay, name):
@@ -59,8 +60,7 @@ def shorter_lease_then_reset(site, relay, name):
     command = ["config", "set", "--url", site.cluster["b"].url]
     assert cli.run([*command, "timing.lease_ms=1200"]) == 0
     site.stack.callback(cli.run, [*command, "timing.lease_ms=2000"])
-    if relay._pairs:
-        reset_at_the_node_only(site, relay, name)
+    reset_at_the_node_only(site, relay, name)
 
 
 ENDS = (
@@ -76,8 +76,8 @@ def test_the_next_holder_waits_for_the_lease(site, end):
     site.wait_for_keys()
     held = site.connect(url, space=name).acquire("x", timeout=30, cache=True)
     relay.cut()
-    if end is quick_restart:  # the client must not see the end of the connection
-        site.stack.enter_context(next(e for e in relay._pairs if e.getsockname()[1] == relay.port).dup())
+    # The client must not see the end of the connection either.
+    site.stack.enter_context(next(e for e in relay._pairs if e.getsockname()[1] == relay.port).dup())
     end(site, relay, name)
     heir = site.local("c", space=name)
     with heir.lock("x", timeout=30) as taken:

@@ -14,6 +14,8 @@ from tests.vsync.support import until
 from vsync import cli, health
 from vsync.ipc.remote.door import STRANGERS
 from vsync.ipc.remote.key_changes import add_key
+from vsync.testing.local_cluster import LocalCluster
+from vsync.testing.remote_access import RemoteAccess
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -103,8 +105,9 @@ def test_an_operator_makes_lists_and_revokes_a_key(site, tmp_path, monkeypatch, 
     until(lambda: locks.closed)
     assert not held.valid
     assert not other.closed
-    with pytest.raises(dlm.NotConnected, match="revoked"):
-        dlm.connect(url)
+    for _ in range(10):  # the node's refusal and the client's greeting cross in any order
+        with pytest.raises(dlm.NotConnected, match="revoked"):
+            dlm.connect(url)
     assert "revoked" in site.status()["last_refusal"]["why"]
 
 
@@ -131,6 +134,16 @@ def test_strangers_are_limited_and_keep_nobody_out(site):
     assert site.status()["strangers"] <= STRANGERS
     site.connect(site.url("a")).acquire("s", timeout=30).release()
     assert strangers[-2].recv(1) == b""
+
+
+def test_a_policy_that_relies_on_node_fencing_serves_nobody():
+    cluster = LocalCluster(1)
+    url, file = RemoteAccess(cluster).url("a"), cluster["a"].config
+    file.write_text(f'{file.read_text()}[quorum]\npolicy = "none"\n')
+    with cluster:
+        with pytest.raises(dlm.NotConnected, match="quorum policy"):
+            dlm.connect(url)
+        assert any("remote clients" in each.cause for each in health.findings(cluster.status("a")))
 
 
 def test_a_node_that_drains_is_taken_last(site):
