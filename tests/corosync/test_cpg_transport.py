@@ -60,6 +60,12 @@ def test_frames_reach_only_their_receivers_and_travel_once_and_sealed(hosts, thr
     assert turn(*three) == [[], [b"secret of one", b"secret of two"], [b"secret of two"]]
 
 
+def test_pings_and_notices_for_all_peers_share_a_message(hosts, three):
+    hosts.corosync.carried.clear()
+    three[0].fire(boot_us() + 3_000_000)
+    assert len(hosts.corosync.carried) == 1
+
+
 def test_another_key_is_refused_and_named(hosts):
     a, b = hosts.transport(A), hosts.transport(B, ClusterKey.generate())
     until(lambda: b.send([A], b"frame") or (turn(a, b) == [[], []] and a.status()["refused"]))
@@ -89,6 +95,7 @@ def test_a_message_counts_only_from_the_host_of_its_node(hosts, three):
 
 def test_the_key_changes_while_frames_flow(three):
     new = ClusterKey.generate()
+    until(lambda: turn(*three) and all(row["key"] for each in three for row in each.status()["keys"]))
     for keys in (Keys(KEY, new), Keys(new, None, KEY), Keys(new)):
         for transport in three:
             transport.change_keys(keys)

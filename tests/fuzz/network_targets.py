@@ -122,7 +122,7 @@ class CorosyncMessages(Target):
 
     def take(self, data):
         sent, sender = [], Encryptor(self.key, 2, 0, 7, 0)
-        envelopes = Envelopes(Keys(self.key), 1, sent.extend, lambda node: None)
+        envelopes = Envelopes(Keys(self.key), 1, lambda *each: sent.append(each), lambda node: None)
         assert not envelopes.open(2, sender.seal(data, b"\0"), 0)
         envelopes.open(2, sender.seal(packb([[[1], b"V!" + sent[-1][1][2:]]]), b"\0"), 0)
         assert all(type(frame) is bytes for frame in envelopes.open(2, sender.seal(data, b"\0"), 0))

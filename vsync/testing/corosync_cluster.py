@@ -54,6 +54,8 @@ class CorosyncCluster(network_namespaces.NetnsCluster):
             shutil.rmtree(folder / "state")
         for part in ("state", "run", "shm"):
             (folder / part).mkdir(parents=True, exist_ok=True)
+        if name not in self.corosync:  # on a busy disk, shared memory would stop the daemon
+            subprocess.run(["mount", "-t", "tmpfs", "tmpfs", folder / "shm"], check=True)
         nodes = [
             _section("node", [f"nodeid: {n.id}", f"name: {n.name}", f"ring0_addr: {self.network.address(n.name)}"])
             for n in self.nodes
@@ -80,6 +82,8 @@ class CorosyncCluster(network_namespaces.NetnsCluster):
         """End all processes. Idempotent."""
         for name in self.corosync:
             self.kill_corosync(name)
+            subprocess.run(["umount", "-l", self.folder / f"corosync-{name}" / "shm"], check=False)
+        self.corosync.clear()
         super().close()
 
     def _command(self, node: LocalNode) -> list[str]:

@@ -23,17 +23,17 @@ from vsync.wire.frames import pack
 
 __all__ = ["Envelopes"]
 
-CHALLENGE_US = 20_000  #: between two challenges to one node
+CHALLENGE_US = 250_000  #: between two challenges to one node
 _ALL = 0
 _CHALLENGE, _ANSWER = b"V?", b"V!"
 _SHAPE = [([int], bytes)]
 
 
 class Envelopes:
-    """Seals and opens for node ``me``. ``send`` sends frames; ``proven`` is told of each new process of a node."""
+    """Seals and opens for node ``me``. ``send`` sends a frame; ``proven`` is told of each new process of a node."""
 
     def __init__(
-        self, keys: Keys, me: int, send: Callable[[Outgoing], object], proven: Callable[[int], None]
+        self, keys: Keys, me: int, send: Callable[[int, bytes], None], proven: Callable[[int], None]
     ) -> None:
         self._me, self._send, self._proven = me, send, proven
         self._encryptor = Encryptor(keys.key, me, 0, new_salt(), _ALL)
@@ -65,20 +65,22 @@ class Envelopes:
             frames = [frame for to, frame in unpacked(opened[1], _SHAPE) if self._me in to]
         except ValueError as e:
             raise FrameError("its message has an unknown form") from e
-        first = frames[0] if frames else b""
-        if first.startswith(_CHALLENGE):
-            self._send([((node,), _ANSWER + first[2:])])
-        if self._decryptor.unproven is not None:
-            self._challenge(node, first, now)
+        for frame in frames:
+            if frame[:2] == _CHALLENGE:
+                self._send(node, _ANSWER + frame[2:])
+        if self._decryptor.unproven is not None and not self._answers(node, frames, now):
             return []
-        return [] if first.startswith((_CHALLENGE, _ANSWER)) else frames
+        return [frame for frame in frames if frame[:2] not in (_CHALLENGE, _ANSWER)]
 
-    def _challenge(self, node: int, frame: bytes, now: int) -> None:
+    def _answers(self, node: int, frames: list[bytes], now: int) -> bool:
+        """True if the answer to the challenge is among these. Otherwise ask for it."""
         number, due = self._challenges.get(node) or (secrets.token_bytes(16), now)
-        if frame == _ANSWER + number:
+        if _ANSWER + number in frames:
             del self._challenges[node]
             self._decryptor.prove()
             self._proven(node)
-        elif now >= due:
+            return True
+        if now >= due:
             self._challenges[node] = number, now + CHALLENGE_US
-            self._send([((node,), _CHALLENGE + number)])
+            self._send(node, _CHALLENGE + number)
+        return False

@@ -49,7 +49,7 @@ class CorosyncTransport(RedundantLinks, Hosted):
     Raises ``TransportError`` if the libraries are missing, or if this node runs already.
     """
 
-    SINGLE = REDUNDANT = LinkTiming(busy=SECOND, suspect=SECOND, down=SECOND, answer=400_000)  # a ping wakes all
+    SINGLE = REDUNDANT = LinkTiming(busy=2 * SECOND, suspect=SECOND, down=SECOND, answer=400_000)
 
     def __init__(self, config: ClusterConfig, options: TransportConfig, libraries: Libraries | None = None) -> None:
         counters = "auth_failures", "corosync_connections"
@@ -57,10 +57,11 @@ class CorosyncTransport(RedundantLinks, Hosted):
         connect = partial(Connection, libraries or load(), f"vsync/{config.cluster}", config.node)
         self.packet_bytes = PACKET_BYTES
         self.timing = lambda: config.timing
-        self._envelopes = Envelopes(options.keys, config.node, self._post, self._proven)
+        self._envelopes = Envelopes(options.keys, config.node, self._defer, self._proven)
         self._envelopes.admit(frozenset(self._peers))
         self._connection: Connection | None = None
         self._outbox = Outbox()
+        self._deferred: dict[bytes, list[int]] = {}  # receivers by frame
         self._logged: dict[str, str] = {}
         self._look_at = 0
         self._claim = _claim(self._tag, config.node)
@@ -101,6 +102,7 @@ class CorosyncTransport(RedundantLinks, Hosted):
                     self._link_frame(frame)
                 else:
                     frames.append(frame)
+        self._post_deferred()
         self._flush(now)
         self.counters["frames_received"] += len(frames)
         self.counters["bytes_received"] += sum(map(len, frames))
@@ -120,6 +122,11 @@ class CorosyncTransport(RedundantLinks, Hosted):
             self._flush(now)
             self._log_changes()
         super().fire(now)
+        self._post_deferred()
+
+    def tell_facts(self, now: int) -> None:
+        super().tell_facts(now)
+        self._post_deferred()  # no turn may follow
 
     def status(self) -> dict[str, Any]:
         """Return name, key and links, and what corosync says."""
@@ -150,7 +157,17 @@ class CorosyncTransport(RedundantLinks, Hosted):
         self._envelopes.use(keys)
 
     def _put(self, node: int, link: int, wire: bytes) -> bool:
-        return self._post([((node,), wire)])
+        self._defer(node, wire)
+        return self._connection is not None
+
+    def _defer(self, node: int, frame: bytes) -> None:
+        """The pings, notices and challenges of one turn share a message, as each message wakes all nodes."""
+        self._deferred.setdefault(frame, []).append(node)
+
+    def _post_deferred(self) -> None:
+        if self._deferred:
+            deferred, self._deferred = self._deferred, {}
+            self._post([(to, frame) for frame, to in deferred.items()])
 
     def _send_counted(self, outgoing: Outgoing, size: int) -> None:
         if self._post(outgoing):
