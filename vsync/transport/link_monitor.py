@@ -33,6 +33,7 @@ MAX_NEED = 32
 STEADY_US = 30_000_000  #: after this time up, earlier failures are forgotten
 BUSY_US = 250_000  #: for this time after a frame was sent to it a peer counts as busy
 MAX_PATIENCE_US = 400_000
+_APART = 0x9E3779B1  # keeps the numbers of pings to different peers far apart
 NEVER = 1 << 62
 
 
@@ -61,7 +62,7 @@ class LinkTiming:
 class Link:
     """One link to one peer."""
 
-    def __init__(self, index: int, now: int, timing: LinkTiming) -> None:
+    def __init__(self, index: int, now: int, timing: LinkTiming, node: int = 0) -> None:
         self.index = index
         self.timing = timing
         self.state = LinkState.DOWN
@@ -75,7 +76,7 @@ class Link:
         self.fell = False  # it was up until now
         self.need = 1  # the very first reply is enough
         self.pings: dict[int, int] = {}  #: those without a reply: number -> sent at
-        self._asked = 0
+        self._asked = node * _APART & 0xFFFFFFFF
         self._history = self._known = 0
 
     @property
@@ -96,6 +97,10 @@ class Link:
         self.last = now
         self.sent += 1
         return self._asked
+
+    def has_asked(self, number: int) -> bool:
+        """True if one of the last pings had this number, answered or not."""
+        return (self._asked - number) & 0xFFFFFFFF < HISTORY
 
     def unsent(self, number: int) -> None:
         """That ping found no connection, or a full queue.
@@ -175,9 +180,9 @@ class Link:
 class PeerLinks:
     """The links to one peer. ``use`` says which to send on; it may change with every call."""
 
-    def __init__(self, count: int, now: int, timing: LinkTiming | None = None) -> None:
+    def __init__(self, count: int, now: int, timing: LinkTiming | None = None, node: int = 0) -> None:
         self.timing = timing or LinkTiming()
-        self.links = [Link(index, now, self.timing) for index in range(count)]
+        self.links = [Link(index, now, self.timing, node) for index in range(count)]
         self.use: tuple[int, ...] = tuple(range(count))
         self._busy_until = 0
         self._unproven = False  # something was sent, and no ping after it
@@ -248,8 +253,7 @@ class PeerLinks:
         self._schedule(now)
 
     def suspect(self, link: int, now: int) -> None:
-        """Another node has trouble with this link. Ping it at once, and do not rely on it until the reply has come.
-        """
+        """Another node has trouble with this link. Ping it at once, and do not rely on it before the reply."""
         if link < len(self.links) and self.links[link].state is LinkState.UP and link in self.use:
             self.links[link].state = LinkState.SUSPECT
             self.made(link, now)

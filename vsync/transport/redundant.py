@@ -224,7 +224,7 @@ class RedundantLinks(ABC):
             self._put_link_frame(node, link, _KNOWS_BUNDLES, number)
         elif kind == _KNOWS_BUNDLES and number == self._question:
             remote.knows_bundles = True
-        elif kind == _PONG:
+        elif kind == _PONG and not self._asked_another(remote, link, number):
             now = boot_us()
             self._refusals.forget(node)
             self._routes.answered(node, link, now)
@@ -296,6 +296,12 @@ class RedundantLinks(ABC):
             self.counters["bytes_sent"] += len(data)
         else:
             self.counters["frames_dropped"] += frames
+
+    def _asked_another(self, remote: RemotePeer, link: int, number: int) -> bool:
+        """True if ``remote`` answers a ping for another peer, whose address it has now."""
+        if remote.links.links[link].has_asked(number):
+            return False
+        return any(each.has_asked(number) for other in self._peers.values() for each in other.links.links)
 
     def _knows_bundles(self, node: int) -> bool:
         """True if the node has said so. Otherwise ask it, for the next time."""

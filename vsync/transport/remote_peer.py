@@ -21,7 +21,7 @@ class RemotePeer:
     def __init__(self, peer: Peer, count: int, now: int, timing: LinkTiming) -> None:
         self.peer = peer
         self.node = peer.node
-        self.links = PeerLinks(count, now, timing)
+        self.links = PeerLinks(count, now, timing, peer.node)
         self.woken = False  #: something was sent since the last tick
         self.recent: deque[tuple[int, bytes]] | None = deque() if count > 1 else None
         self.recent_bytes = 0

@@ -121,6 +121,25 @@ def test_a_name_moves_and_another_node_gets_its_address(net, dns):
     meet(a, net.start(2, "127.0.0.1", "b.test"), other)
 
 
+@pytest.mark.long
+def test_two_nodes_swap_their_addresses(net, dns):
+    """Each answers the pings for the other. Those replies say nothing about the way to itself."""
+    net.ports[2] = net.ports[1]
+    dns.update({"b.test": ["127.0.0.3"], "c.test": ["127.0.0.2"]})
+    b, c = (net.start(node, "127.0.0.1", "127.0.0.2", "127.0.0.3") for node in (2, 3))
+    a = net.start(1, "127.0.0.1", "b.test", "c.test")
+
+    def pinged():
+        a.send((2, 3), b"VSx")
+        assert not connected(a)
+        return all(row["pings"] > 2 for row in a.status()["links"])
+
+    until(pinged, a, b, c)
+    dns.update({"b.test": ["127.0.0.2"], "c.test": ["127.0.0.3"]})
+    until(lambda: a.send((2, 3), b"VSx") or connected(a, 2), a, b, c)
+    until(lambda: a.send((2,), b"VSnew") or b"VSnew" in b.receive(), a, c)
+
+
 def test_a_link_that_works_outlasts_a_wrong_answer(net, dns):
     dns.update({"a.test": ["127.0.0.1"], "b.test": ["127.0.0.1"]})
     a, b = net.start(1, "a.test", "b.test", "dead.test"), net.start(2, "127.0.0.1", "127.0.0.1")
