@@ -1,0 +1,147 @@
+# Three nodes for Kubernetes 1.29 or later. docs/kubernetes.md has the steps and the reasons.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: vsync
+data:
+  vsyncd.toml: |
+    [cluster]
+    name = "kubernetes"
+    key = "/etc/vsync-keys/cluster.key"
+
+    # A pod is the node of its name. That name may still lead to its former address, so it listens on all.
+    [node]
+    listen = "0.0.0.0:7410"
+
+    [[nodes]]
+    id = 1
+    name = "vsync-0"
+    address = "vsync-0.vsync:7410"
+
+    [[nodes]]
+    id = 2
+    name = "vsync-1"
+    address = "vsync-1.vsync:7410"
+
+    [[nodes]]
+    id = 3
+    name = "vsync-2"
+    address = "vsync-2.vsync:7410"
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: vsync
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true  # nodes must find each other before any is ready
+  selector: {app.kubernetes.io/name: vsync}
+  ports:
+    - {name: ring, port: 7410, targetPort: ring}
+    - {name: metrics, port: 9405}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: vsync
+spec:
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: IfHealthyBudget  # a node that is not ready may still vote
+  selector:
+    matchLabels: {app.kubernetes.io/name: vsync}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: vsync
+spec:
+  serviceName: vsync
+  replicas: 3  # as many as [[nodes]]
+  podManagementPolicy: Parallel  # the first pod alone would never be ready
+  minReadySeconds: 10
+  selector:
+    matchLabels: {app.kubernetes.io/name: vsync}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: vsync}
+    spec:
+      terminationGracePeriodSeconds: 90  # for the drain, and then for the node to leave
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 7410
+        runAsGroup: 7410
+        fsGroup: 7410  # the daemon reads its key and writes its volume by this group
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      affinity:
+        podAntiAffinity:  # a machine with two of the nodes would take the quorum with it
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app.kubernetes.io/name: vsync}
+      initContainers:
+        - name: metrics
+          restartPolicy: Always  # a sidecar: it starts before the daemon and ends after it
+          image: vsync:0.2.0
+          command: [vsync, metrics, --listen, "0.0.0.0:9405"]
+          ports:
+            - {name: metrics, containerPort: 9405}
+          resources:
+            requests: {cpu: 20m, memory: 128Mi}
+            limits: {memory: 128Mi}
+          securityContext:
+            runAsUser: 65534  # the daemon's user could change the cluster
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: run, mountPath: /run/vsync, readOnly: true}
+      containers:
+        - name: vsyncd
+          image: vsync:0.2.0
+          ports:
+            - {name: ring, containerPort: 7410}
+          lifecycle:
+            preStop:
+              exec:
+                command: [vsync, drain, --timeout, "60"]
+          livenessProbe:  # patient, as a restart costs the clients their locks
+            httpGet: {path: /livez, port: 9405}
+            timeoutSeconds: 3
+            periodSeconds: 10
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: 9405}
+            timeoutSeconds: 3
+            periodSeconds: 2
+            failureThreshold: 3
+          resources:  # no limit for the processor: all nodes wait for a throttled one
+            requests: {cpu: 500m, memory: 512Mi}
+            limits: {memory: 512Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: config, mountPath: /etc/vsync, readOnly: true}
+            - {name: keys, mountPath: /etc/vsync-keys, readOnly: true}
+            - {name: run, mountPath: /run/vsync}
+            - {name: state, mountPath: /var/lib/vsync}
+      volumes:
+        - name: config
+          configMap: {name: vsync}
+        - name: keys
+          secret:
+            secretName: vsync
+            defaultMode: 288  # 0440; vsyncd refuses a key with the default, 0644
+        - name: run
+          emptyDir: {medium: Memory}
+  volumeClaimTemplates:
+    - metadata:
+        name: state
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 1Gi}

@@ -1,0 +1,81 @@
+"""The Debian package: built as the documentation says, unpacked, and run with Debian's Python and libraries."""
+
+import re
+
+import pytest
+
+from tests.frameworks.pages import ROOT
+from tests.packages.support import (
+    PACKAGES,
+    PLAIN,
+    PROJECT,
+    VERSION,
+    attempt,
+    commands_of,
+    files_below,
+    run,
+    run_demo,
+)
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+
+LIBRARY = "usr/lib/python3/dist-packages"
+CLUSTER = """
+import dlm
+from vsync.testing.local_cluster import LocalCluster
+
+with LocalCluster(2, key=True, settings={"transport": "udp"}) as cluster:
+    with dlm.connect(cluster.nodes[0].url, patience=60) as locks:
+        locks.acquire("job", timeout=60)
+"""
+
+
+@pytest.fixture(scope="module")
+def deb(source, tool):
+    if (check := attempt(tool("dpkg-checkbuilddeps"), source / "configs/debian/control")).returncode:
+        pytest.skip(check.stderr)
+    run("sh", "-ec", commands_of("packages.md", "Debian"), cwd=source, env=PLAIN | {"HOME": str(source.parent)})
+    return source.parent / f"vsync_{VERSION}_all.deb"
+
+
+@pytest.fixture(scope="module")
+def root(deb):
+    run("dpkg-deb", "--raw-extract", deb, deb.parent / "root")
+    return deb.parent / "root"
+
+
+def test_lintian(deb, tool):
+    run(tool("lintian"), "--fail-on", "error,warning", deb)
+
+
+def test_it_has_all_files_and_dependencies(deb, root):
+    for package in PACKAGES:
+        assert files_below(root / LIBRARY / package) == files_below(ROOT / package)
+    for path in ("man/man8/vsyncd.8.gz", "vsync/monitoring/alerts.yml", "doc/vsync/docs/packages.md"):
+        assert (root / "usr/share" / path).exists()
+    units = {
+        path.name: re.search(r"ExecStart=(\S+)", path.read_text())[1] for path in root.rglob("system/*.service")
+    }
+    assert units == {"vsyncd.service": "/usr/bin/vsyncd", "vsync-metrics.service": "/usr/bin/vsync"}
+    needed = {re.match(r"(?:py)?([\w-]+)", each)[1] for each in PROJECT["project"]["dependencies"]}
+    depends = re.findall(r"python3-[^,]+", run("dpkg-deb", "--field", deb, "Depends"))
+    assert {each.split()[0].removeprefix("python3-") for each in depends} == needed
+    run(
+        "dpkg-checkbuilddeps", "-d", ",".join(depends), ROOT / "configs/debian/control"
+    )  # Debian has these versions
+
+
+def test_its_scripts_make_the_user_and_restart_no_node(root):
+    scripts = "".join(path.read_text() for path in root.glob("DEBIAN/*inst"))
+    assert scripts.index("systemd-sysusers") < scripts.index("systemd-tmpfiles")
+    assert "deb-systemd-invoke" not in scripts
+
+
+@pytest.mark.live
+def test_the_demo(root):
+    run_demo(root / "usr/bin/vsync", PLAIN | {"PYTHONPATH": str(root / LIBRARY)})
+
+
+@pytest.mark.live
+def test_udp_with_the_cryptography_of_debian(root):
+    run("/usr/bin/python3", "-c", CLUSTER, env=PLAIN | {"PYTHONPATH": str(root / LIBRARY)})

@@ -1,0 +1,83 @@
+"""Containerfile and Kubernetes example, judged by their own tools."""
+
+import contextlib
+import json
+import os
+import shutil
+
+import pytest
+
+from tests.frameworks.pages import ROOT, until
+from tests.packages.support import CONTAINERFILE, MANIFEST, TOOLS, attempt, commands_of, run, running
+from vsync.testing.network_namespaces import Network, missing
+
+pytestmark = pytest.mark.long
+
+
+def test_hadolint(tool):
+    run(tool("hadolint"), "--failure-threshold=style", ROOT / CONTAINERFILE)
+
+
+@pytest.mark.parametrize("version", ["1.29", "1.37"])
+def test_the_schemas_of_kubernetes(tool, version):
+    for path in MANIFEST.parent.glob("*.yaml"):
+        output = run(tool("kubernetes-validate"), "--strict", "-k", version, path)
+        assert output.count(" passed ") == path.read_text().count("\nkind: "), output
+
+
+@pytest.fixture
+def shell(tool, tmp_path):
+    """Runs a script beside an API server and its controllers, in a network namespace. There is no kubelet."""
+    etcd, server, controllers, _ = map(tool, ("etcd", "kube-apiserver", "kube-controller-manager", "kubectl"))
+    if why := missing():
+        pytest.skip(why)
+    network, key = Network(f"va{os.getpid()}", "10.245", ["api"]), tmp_path / "accounts.pem"
+    inside, env = network.inside("api"), {"PATH": TOOLS, "HOME": str(tmp_path)}
+
+    def shell(script, how=run):
+        return how(*inside, "sh", "-ec", script, env=env, cwd=tmp_path)
+
+    with contextlib.ExitStack() as stack:
+        stack.callback(network.remove)
+        network.make()
+        shell(f"""{tool("openssl")} ecparam -name prime256v1 -genkey -noout -out {key}
+            echo test,admin,1,system:masters > tokens
+            kubectl config set-cluster test --server=https://127.0.0.1:6443 --insecure-skip-tls-verify
+            kubectl config set-credentials test --token=test
+            kubectl config set-context test --cluster=test --user=test; kubectl config use-context test""")
+        stack.enter_context(running(tmp_path / "etcd.log", *inside, etcd, f"--data-dir={tmp_path}/etcd"))
+        options = f"""--etcd-servers=http://127.0.0.1:2379 --cert-dir={tmp_path} --token-auth-file={tmp_path}/tokens
+            --advertise-address={network.address("api")} --service-account-issuer=test
+            --service-account-key-file={key} --service-account-signing-key-file={key}"""
+        stack.enter_context(running(tmp_path / "server.log", *inside, server, *options.split()))
+        until(
+            lambda: not shell("kubectl get --raw /readyz; kubectl get ns default", attempt).returncode, "the server"
+        )
+        options = f"""--kubeconfig={tmp_path}/.kube/config --leader-elect=false --secure-port=0
+            --controllers=statefulset,deployment,replicaset,disruption,serviceaccount"""
+        stack.enter_context(running(tmp_path / "controllers.log", *inside, controllers, *options.split()))
+        yield shell
+
+
+def test_kubernetes_makes_restricted_pods_and_evicts_one_at_a_time(shell, tmp_path):
+    shutil.copytree(ROOT / "configs", tmp_path / "configs")
+    shell("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")
+    shell(commands_of("kubernetes.md", "Start"))
+    names = [f"vsync-{n}" for n in range(3)]
+    selector = json.loads(shell("kubectl get service vsync -o jsonpath={.spec.selector}"))
+    pods = f"kubectl get pods -l {','.join(map('='.join, selector.items()))} -o jsonpath={{..spec.hostname}}"
+    until(lambda: shell(pods).split() == names, "all pods, though none is ready")
+    shell("kubectl get secret $(kubectl get pods -o jsonpath={..secretName})")
+
+    ready = json.dumps({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}})
+    shell(f"kubectl patch pod {' '.join(names)} --subresource=status -p '{ready}'")
+    shell("kubectl wait pdb/vsync --for=jsonpath={.status.disruptionsAllowed}=1 --timeout=60s")
+
+    def evict(name):
+        body = json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}})
+        return shell(
+            f"echo '{body}' | kubectl create --raw /api/v1/namespaces/default/pods/{name}/eviction -f -", attempt
+        )
+
+    assert evict("vsync-0").returncode == 0
+    assert "disruption budget" in evict("vsync-1").stderr

@@ -1,0 +1,118 @@
+"""The image of the Containerfile, in the pods of the Kubernetes example. The tests share one cluster."""
+
+import contextlib
+import os
+import signal
+
+import pytest
+
+from tests.frameworks.pages import until
+from tests.packages.image import build
+from tests.packages.pods import PLACES, Cluster
+from tests.packages.support import MANIFEST
+from vsync.testing.network_namespaces import Network, missing
+from vsync.transport.cluster_key import ClusterKey
+
+pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timeout(600)]
+
+
+@pytest.fixture(scope="module")
+def objects(tool):
+    yaml = pytest.importorskip("yaml", reason="PyYAML is not installed: pip install -e '.[packages]'")
+    for program in ("buildah", "bwrap", "curl", "dnsmasq", "pgrep"):
+        tool(program)
+    if why := missing():
+        pytest.skip(why)
+    found = [each for path in MANIFEST.parent.glob("*.yaml") for each in yaml.safe_load_all(path.read_text())]
+    return {(each["kind"], each["metadata"]["name"]): each for each in found}
+
+
+@pytest.fixture(scope="module")
+def cluster(objects, tool, source, offline, tmp_path_factory):
+    """It begins as every new one: the pods run before any name is known."""
+    secrets = {("Secret", "vsync"): {"data": {"cluster.key": ClusterKey.generate().text()}}}
+    network = Network(f"vk{os.getpid()}", "10.244", ["dns", *PLACES])
+    with contextlib.ExitStack() as stack:
+        stack.callback(os.umask, os.umask(0o022))
+        image = build(tool("buildah"), source, tmp_path_factory.mktemp("image"), offline)
+        stack.callback(network.remove)
+        network.make()
+        cluster = Cluster(objects | secrets, image, network, tmp_path_factory.mktemp("pods"), stack)
+        pods = [cluster.start(n, PLACES[n]) for n in range(objects["StatefulSet", "vsync"]["spec"]["replicas"])]
+        cluster.wait("liveness")
+        assert not any(pod.main.probe("readiness") for pod in pods)
+        until(lambda: "host_unknown" in pods[0].main.log.read_text(), "the warning")
+        cluster.publish()
+        cluster.wait("readiness")
+        yield cluster
+
+
+def fence(pod):
+    """Take the lock in this pod."""
+    done = pod.main.exec("dlm", "run", "--wait=60", "--on-lost=ignore", "job", "--", "printenv", "DLM_FENCE")
+    assert done.stdout, done.stderr
+    return int(done.stdout)
+
+
+def free_place(cluster):
+    return min(set(PLACES) - {pod.place for pod in cluster.pods.values()})
+
+
+def test_the_exporter_has_neither_the_key_nor_the_rights_of_the_daemon(cluster):
+    pod = cluster.pods[0]
+    assert cluster.image.config["User"] == "{runAsUser}:{runAsGroup}".format(**pod.spec["securityContext"])
+    assert pod.main.exec("stat", "-Lc%U:%G %a", "/etc/vsync-keys/cluster.key").stdout == "root:vsync 440\n"
+    assert pod.sidecars[0].exec("test", "-e", "/etc/vsync-keys/cluster.key").returncode == 1
+    assert "root" in pod.sidecars[0].exec("vsync", "drain").stderr
+
+
+def test_a_pod_drains_before_it_stops_and_returns_at_another_address(cluster):
+    pod, before = cluster.pods[2], fence(cluster.pods[2])
+    work = "touch /run/vsync/busy; while [ -e /run/vsync/busy ]; do sleep 0.1; done"
+    pod.main.spawn("holder.log", "dlm", "run", "--wait=60", "--on-lost=ignore", "job", "--", "sh", "-c", work)
+    until((pod.volumes["run"] / "busy").exists, "the holder")
+    hook = pod.pre_stop()
+    until(lambda: "holds 'job'" in (pod.folder / "pre-stop.log").read_text(), "the drain")
+    until(lambda: not pod.main.probe("readiness") and pod.main.probe("liveness"), "a live pod that is not ready")
+    assert hook.poll() is None
+    (pod.volumes["run"] / "busy").unlink()
+    assert hook.wait(60) == 0
+    pod.terminate()
+    pod = cluster.start(2, free_place(cluster))
+    cluster.wait("liveness")
+    meanwhile = fence(cluster.pods[0])  # the name still leads to the former address
+    assert not pod.main.probe("readiness")
+    cluster.publish()
+    cluster.wait("readiness")
+    assert before < meanwhile < fence(pod)
+
+
+def test_a_pod_vanishes_with_its_machine(cluster):
+    before = fence(cluster.pods[0])
+    cluster.pods[0].vanish()
+    cluster.start(0, free_place(cluster))
+    cluster.publish()
+    cluster.wait("readiness")
+    assert fence(cluster.pods[0]) > before
+
+
+def test_two_pods_return_each_at_the_address_of_the_other(cluster):
+    one, two = cluster.pods[1], cluster.pods[2]
+    before = fence(one)
+    one.terminate()
+    two.terminate()
+    cluster.start(1, two.place)
+    cluster.start(2, one.place)
+    cluster.wait("liveness")
+    cluster.publish()
+    cluster.wait("readiness")
+    assert before < fence(cluster.pods[1]) < fence(cluster.pods[2])
+
+
+def test_a_killed_container_starts_again_in_its_pod(cluster):
+    """It finds its old socket, and has the same process id as before."""
+    pod, before = cluster.pods[1], fence(cluster.pods[1])
+    pod.main.stop(signal.SIGKILL)
+    pod.main.start()
+    cluster.wait("readiness")
+    assert fence(pod) > before

@@ -1,0 +1,76 @@
+"""Wheel, sdist and a git URL, each as a user installs it."""
+
+import re
+import shutil
+import sys
+
+import pytest
+
+import vsync
+from tests.frameworks.pages import ROOT
+from tests.packages.support import (
+    CONTAINERFILE,
+    MANIFEST,
+    PACKAGES,
+    PLAIN,
+    VERSION,
+    attempt,
+    files_below,
+    run,
+    run_demo,
+)
+
+PIP = (sys.executable, "-m", "pip", "-q")
+
+
+def installed(what, venv, offline):
+    """Return the program ``vsync`` of a new virtual environment that has not even pip."""
+    run(sys.executable, "-m", "venv", "--without-pip", venv)
+    run(*PIP, "--python", venv / "bin/python", "install", "--no-compile", what, env=PLAIN | offline)
+    for package in PACKAGES:
+        assert files_below(next(venv.glob(f"lib/*/site-packages/{package}"))) == files_below(ROOT / package)
+    assert files_below(venv / "share/vsync/monitoring") == files_below(ROOT / "configs/monitoring")
+    assert list(venv.glob("lib/*/site-packages/vsync-*/licenses/LICENSE"))
+    return venv / "bin/vsync"
+
+
+def test_all_packages_have_one_version():
+    assert vsync.__version__ == VERSION
+    assert (ROOT / "configs/debian/changelog").read_text().startswith(f"vsync ({VERSION})")
+    for path in (*MANIFEST.parent.iterdir(), ROOT / CONTAINERFILE, ROOT / "docs/packages.md"):
+        assert set(re.findall(r"vsync[-:_](\d+\.\d+\.\d+)", path.read_text())) == {VERSION}, path
+
+
+def test_the_containerfile_copies_each_package():
+    assert set(re.findall(r"(?m)^COPY (\w+) \1$", (ROOT / CONTAINERFILE).read_text())) == set(PACKAGES)
+
+
+@pytest.mark.long
+@pytest.mark.live
+def test_the_wheel_alone_runs_the_demo(sdist, offline, tmp_path):
+    run(*PIP, "wheel", "--no-deps", "--no-cache-dir", "-w", tmp_path, sdist, env=PLAIN | offline)
+    program = installed(tmp_path / f"vsync-{VERSION}-py3-none-any.whl", tmp_path / "venv", offline)
+    run_demo(program)
+    run(program, "install", "--root", tmp_path / "root")  # this imports every command
+    assert "vsync[metrics]" in attempt(program, "metrics", "--url", tmp_path / "socket").stderr
+
+
+@pytest.mark.long
+@pytest.mark.live
+def test_a_git_url_runs_the_demo(source, offline, tool, tmp_path):
+    repository = shutil.copytree(source, tmp_path / "repository", ignore=shutil.ignore_patterns("PKG-INFO"))
+    for words in ("init -q", "add .", "-c user.name=test -c user.email=test@example.org commit -qm all"):
+        run(tool("git"), *words.split(), cwd=repository)
+    program = installed(f"vsync[metrics] @ git+file://localhost{repository}", tmp_path / "venv", offline)
+    shutil.rmtree(repository)
+    run(program.with_name("python"), "-c", "import vsync.metrics.server")
+    run_demo(program)
+
+
+@pytest.mark.long
+def test_the_sdist_is_the_same_with_keys_and_notes_in_the_tree(sdist, source, tmp_path):
+    tree = shutil.copytree(source, tmp_path / "tree", ignore=shutil.ignore_patterns("PKG-INFO"))
+    for name in ("cluster.key", "configs/cluster.key", "configs/kubernetes/cluster.key", "notes.md"):
+        (tree / name).write_text("private")
+    run(sys.executable, "-m", "hatchling", "build", "-t", "sdist", cwd=tree)
+    assert run("tar", "-tf", tree / "dist" / sdist.name) == run("tar", "-tf", sdist)
