@@ -79,3 +79,10 @@ def test_the_demo(root):
 @pytest.mark.live
 def test_udp_with_the_cryptography_of_debian(root):
     run("/usr/bin/python3", "-c", CLUSTER, env=PLAIN | {"PYTHONPATH": str(root / LIBRARY)})
+
+
+def test_client_keys_with_the_cryptography_of_debian(root, tmp_path):
+    (tmp_path / "empty.toml").touch()
+    env = PLAIN | {"PYTHONPATH": str(root / LIBRARY), "VSYNC_CONFIG": str(tmp_path / "empty.toml")}
+    run(root / "usr/bin/vsync", "clients", "add", "web", "--user=12345", env=env, cwd=tmp_path)
+    assert "web" in run(root / "usr/bin/vsync", "clients", "ls", env=env)

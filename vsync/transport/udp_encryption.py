@@ -167,10 +167,10 @@ class Decryptor:
         if not life.ciphers:
             frame = bytes(datagram[_BODY:])
         else:
-            header = bytes(datagram[:_BODY])
+            header, body = bytes(datagram[:_BODY]), bytes(datagram[_BODY:])  # cryptography 38 takes no view
             for cipher in life.ciphers:
                 try:
-                    frame = cipher.decrypt(_ZEROS + header[_COUNTER_AT:], datagram[_BODY:], header)
+                    frame = cipher.decrypt(_ZEROS + header[_COUNTER_AT:], body, header)
                     break
                 except InvalidTag:
                     continue
