@@ -13,6 +13,11 @@ data:
     [node]
     listen = "0.0.0.0:7410"
 
+    # For programs in other pods.
+    [remote]
+    listen = "0.0.0.0:7412"
+    keys = "/etc/vsync-keys/clients.keys"
+
     [[nodes]]
     id = 1
     name = "vsync-0"
@@ -38,6 +43,7 @@ spec:
   selector: {app.kubernetes.io/name: vsync}
   ports:
     - {name: ring, port: 7410, targetPort: ring}
+    - {name: clients, port: 7412, targetPort: clients}
     - {name: metrics, port: 9405}
 ---
 apiVersion: policy/v1
@@ -103,6 +109,7 @@ spec:
           image: vsync:0.2.0
           ports:
             - {name: ring, containerPort: 7410}
+            - {name: clients, containerPort: 7412}
           lifecycle:
             preStop:
               exec:

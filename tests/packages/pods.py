@@ -20,13 +20,16 @@ DOMAIN = "default.svc.cluster.local"
 
 def project(folder, files, mode, group):
     """Write a Secret or ConfigMap: root's files behind two links. ``fsGroup`` makes them readable by that group."""
-    (folder / "..1").mkdir()
-    (folder / "..data").symlink_to("..1")
+    version = folder / f"..{len(os.listdir(folder))}"
+    version.mkdir()
     for name, text in files.items():
-        (folder / name).symlink_to(f"..data/{name}")
-        (folder / name).write_text(text)
-        (folder / name).chmod(mode | 0o440 if group else mode)
-        os.chown(folder / name, 0, group)
+        (version / name).write_text(text)
+        (version / name).chmod(mode | 0o440 if group else mode)
+        os.chown(version / name, 0, group)
+        if not (folder / name).is_symlink():
+            (folder / name).symlink_to(f"..data/{name}")
+    (folder / "..new").symlink_to(version.name)
+    (folder / "..new").replace(folder / "..data")
 
 
 def give_to_group(folder, group):
@@ -86,7 +89,8 @@ class Container:
 
     def stop(self, number=signal.SIGTERM):
         """Return the exit code."""
-        os.kill(self.pid, number)
+        if self.process.poll() is None:
+            os.kill(self.pid, number)
         return self.process.wait(60)
 
 
@@ -117,7 +121,7 @@ class Pod:
 
     def volume(self, spec):
         folder = self.folder / spec["name"]
-        folder.mkdir()
+        folder.mkdir(exist_ok=True)
         if source := spec.get("secret") or spec.get("configMap"):
             key = ("Secret", source["secretName"]) if "secret" in spec else ("ConfigMap", source["name"])
             project(folder, self.cluster.objects[key]["data"], source.get("defaultMode", 0o644), self.group)
@@ -125,6 +129,11 @@ class Pod:
             folder.chmod(0o777)
             give_to_group(folder, self.group)
         return folder
+
+    def update_secrets(self):
+        for spec in self.spec["volumes"]:
+            if "secret" in spec:
+                self.volume(spec)
 
     def pre_stop(self):
         return self.main.spawn("pre-stop.log", *self.main.spec["lifecycle"]["preStop"]["exec"]["command"])
@@ -137,8 +146,7 @@ class Pod:
         """As when its machine fails: the others get no sign."""
         self.cluster.network.unplug(self.place)
         for each in (self.main, *self.sidecars):
-            if each.process.poll() is None:
-                each.stop(signal.SIGKILL)
+            each.stop(signal.SIGKILL)
         self.stack.close()
 
 

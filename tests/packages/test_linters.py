@@ -67,6 +67,8 @@ def test_kubernetes_makes_restricted_pods_and_evicts_one_at_a_time(shell, tmp_pa
     selector = json.loads(shell("kubectl get service vsync -o jsonpath={.spec.selector}"))
     pods = f"kubectl get pods -l {','.join(map('='.join, selector.items()))} -o jsonpath={{..spec.hostname}}"
     until(lambda: shell(pods).split() == names, "all pods, though none is ready")
+    until(lambda: shell("kubectl get pods -o name").count("worker") == 2, "the workers")
+    shell(commands_of("kubernetes.md", "Programs"))
     shell("kubectl get secret $(kubectl get pods -o jsonpath={..secretName})")
 
     ready = json.dumps({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}})

@@ -2,16 +2,17 @@
 
 import contextlib
 import os
+import re
 import signal
+from pathlib import Path
 
 import pytest
 
 from tests.frameworks.pages import until
 from tests.packages.image import build
-from tests.packages.pods import PLACES, Cluster
-from tests.packages.support import MANIFEST
+from tests.packages.pods import PLACES, Cluster, Pod
+from tests.packages.support import MANIFEST, TOOLS, commands_of, run
 from vsync.testing.network_namespaces import Network, missing
-from vsync.transport.cluster_key import ClusterKey
 
 pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timeout(600)]
 
@@ -28,16 +29,31 @@ def objects(tool):
 
 
 @pytest.fixture(scope="module")
-def cluster(objects, tool, source, offline, tmp_path_factory):
+def desk(tmp_path_factory):
+    """The folder in which the operator has run the commands of the documentation."""
+    folder = tmp_path_factory.mktemp("desk")
+    script = 'kubectl() { echo "$@" >> kubectl.log; }\n' + commands_of("kubernetes.md", "Start")
+    run("sh", "-ec", script, cwd=folder, env={"PATH": TOOLS})
+    return folder
+
+
+def secrets(desk):
+    return {
+        ("Secret", name): {"data": {Path(at).name: (desk / at).read_text() for at in re.findall(r"=(\S+)", files)}}
+        for name, files in re.findall(r"create secret generic (\S+)(.*)", (desk / "kubectl.log").read_text())
+    }
+
+
+@pytest.fixture(scope="module")
+def cluster(objects, desk, tool, source, offline, tmp_path_factory):
     """It begins as every new one: the pods run before any name is known."""
-    secrets = {("Secret", "vsync"): {"data": {"cluster.key": ClusterKey.generate().text()}}}
     network = Network(f"vk{os.getpid()}", "10.244", ["dns", *PLACES])
     with contextlib.ExitStack() as stack:
         stack.callback(os.umask, os.umask(0o022))
         image = build(tool("buildah"), source, tmp_path_factory.mktemp("image"), offline)
         stack.callback(network.remove)
         network.make()
-        cluster = Cluster(objects | secrets, image, network, tmp_path_factory.mktemp("pods"), stack)
+        cluster = Cluster(objects | secrets(desk), image, network, tmp_path_factory.mktemp("pods"), stack)
         pods = [cluster.start(n, PLACES[n]) for n in range(objects["StatefulSet", "vsync"]["spec"]["replicas"])]
         cluster.wait("liveness")
         assert not any(pod.main.probe("readiness") for pod in pods)
@@ -116,3 +132,27 @@ def test_a_killed_container_starts_again_in_its_pod(cluster):
     pod.main.start()
     cluster.wait("readiness")
     assert fence(pod) > before
+
+
+def test_workers_take_turns_until_their_key_is_revoked(cluster, desk, tool):
+    def worker(place):
+        return Pod(cluster, cluster.objects["Deployment", "worker"], f"worker-{place}", place).main
+
+    def working(container):
+        if container.process.poll() is not None:  # a kubelet starts it again
+            container.start()
+        return [int(each) for each in re.findall(r"working with fence (\d+)\n", container.log.read_text())]
+
+    places = sorted(set(PLACES) - {pod.place for pod in cluster.pods.values()})
+    first = worker(places[0])
+    before = until(lambda: working(first), "the first worker")
+    second = worker(places[1])
+    node = cluster.pods[0].main
+    until(lambda: working(second) or second.pod.address in node.exec("dlm", "show", "worker").stdout, "its request")
+    first.stop()
+    assert until(lambda: working(second), "the second worker") > before
+    run(tool("vsync"), "clients", "revoke", "worker", "-c", desk / "keys/empty.toml")
+    cluster.objects |= secrets(desk)
+    for pod in cluster.pods.values():
+        pod.update_secrets()
+    assert second.process.wait(60) != 0
