@@ -17,6 +17,7 @@ import msgpack
 
 from vsync.errors import ConfigError
 from vsync.settings import Settings
+from vsync.word import Word
 
 __all__ = [
     "MAX_BYTES", "MAX_LINKS", "MAX_NODE", "MAX_VOTES", "NAME", "NodeList", "Peer", "differences", "own_addresses",
@@ -51,6 +52,7 @@ class NodeList:
     removed_ids: tuple[int, ...] = ()  #: ids that were removed, the last one at the end
     settings: Settings | None = None  #: what the cluster has agreed on; ``None``: it has not yet
     files: Settings | None = None  #: what all configuration files said when they were last alike
+    word: Word | None = None  #: under policy ``manual``: which of the nodes are to be members
 
     @classmethod
     def of_file(cls, peers: Iterable[Peer]) -> NodeList:
@@ -95,14 +97,23 @@ class NodeList:
         """Return the list as the cluster's own, if it came from a file."""
         return self if self.version else replace(self, version=1)
 
+    def under_policy(self, manual: bool) -> NodeList:
+        """Return the list with a word if the policy is ``manual``, and else without. The first names all nodes."""
+        if manual == (self.word is not None):
+            return self
+        return replace(self, word=Word(1, self.nodes) if manual else None)
+
     @classmethod
     def unpack(cls, packed: bytes) -> NodeList:
         """The inverse of ``packed``. Raises ``ValueError`` for anything else."""
         try:
             version, rows, removed_ids, *agreed = msgpack.unpackb(packed)
             peers = tuple(Peer(node, name, tuple(addresses), votes) for node, name, addresses, votes, _ in rows)
-            settings = [Settings.of_row(row) for row in agreed]
-            node_list = cls(version, peers, tuple(row[4] for row in rows), tuple(removed_ids), *settings)
+            word = Word.decode(agreed.pop()) if agreed and type(agreed[-1]) is bytes else None
+            settings, files = [Settings.of_row(row) for row in agreed] + [None] * (2 - len(agreed))
+            node_list = cls(
+                version, peers, tuple(row[4] for row in rows), tuple(removed_ids), settings, files, word
+            )
             numbers = (version, *removed_ids, *node_list.added, *(n for p in peers for n in (p.node, p.votes)))
             texts = [text for p in peers for text in (p.name, *p.addresses)]
             good = all(type(n) is int and n >= 0 for n in numbers) and all(type(t) is str for t in texts)
@@ -120,7 +131,8 @@ def _pack(node_list: NodeList) -> bytes:
     peers = zip(node_list.peers, node_list.added, strict=True)
     rows = [(peer.node, peer.name, peer.addresses, peer.votes, added) for peer, added in peers]
     agreed = [settings.row for settings in (node_list.settings, node_list.files) if settings is not None]
-    packed: bytes = msgpack.packb((node_list.version, rows, node_list.removed_ids, *agreed))
+    word = [node_list.word.encode()] if node_list.word is not None else []
+    packed: bytes = msgpack.packb((node_list.version, rows, node_list.removed_ids, *agreed, *word))
     return packed
 
 

@@ -216,6 +216,10 @@ class Service:
     def leaving(self, now: int) -> None:
         """The node is about to leave on purpose: submit what the others must still get. May be called once."""
 
+    def has_state(self) -> bool:
+        """False while it waits for its state from other members. ``vsync view set`` keeps one that has it."""
+        return True
+
     def may_leave(self) -> bool:
         """True if nothing that was submitted in ``leaving`` is still to be delivered."""
         return True

@@ -15,16 +15,17 @@ import msgpack
 
 from vsync.timing import Timing, limits_ms
 
-__all__ = ["POLICIES", "QuorumConfig", "Settings"]
+__all__ = ["FILE_SETTINGS", "POLICIES", "QuorumConfig", "Settings"]
 
-POLICIES = ("majority", "last_man_standing", "two_node", "none")
+POLICIES = ("majority", "last_man_standing", "two_node", "none", "manual")
+FILE_SETTINGS = 0x103  #: the key of a member's report among its announcements; tags of services are below 0x100
 
 
 @dataclass(frozen=True, slots=True)
 class QuorumConfig:
     """When a view is primary (``docs/quorum.md``). Raises ``ValueError`` for what cannot go together."""
 
-    policy: str = "majority"  #: majority, last_man_standing, two_node, none
+    policy: str = "majority"  #: majority, last_man_standing, two_node, none, manual
     wait_for_all: bool = False  #: after a start no view is primary until all nodes were there together once
     auto_tie_breaker: bool = False  #: exactly half of the votes are enough with the node of the lowest id
     unsafe: bool = False  #: allow locks under two_node or none although the other side is not fenced
@@ -39,6 +40,8 @@ class QuorumConfig:
             raise ValueError(f"{self.policy!r} is no policy: it must be one of {', '.join(POLICIES)}")
         if self.auto_tie_breaker and self.policy in ("two_node", "none"):
             raise ValueError(f"auto_tie_breaker has no meaning with policy {self.policy}")
+        if self.policy == "manual" and (self.auto_tie_breaker or self.wait_for_all):
+            raise ValueError("auto_tie_breaker and wait_for_all have no meaning with policy manual")
 
 
 _TIMERS = tuple(field.name for field in fields(Timing))

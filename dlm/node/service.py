@@ -323,6 +323,10 @@ class DlmService(LockNode, Service):
         yield from self.operations.leave()
         self._goodbye_due = True
 
+    def has_state(self) -> bool:
+        """True if this node has the whole table."""
+        return self.replica.complete and self.replica.catch_up_receiver is None
+
     def may_leave(self) -> bool:
         """True if the goodbye is delivered, or the clients have their replies and no member can hear a goodbye."""
         member = self.table.members.get(self.replica.me)

@@ -17,6 +17,7 @@ from dlm.table.budget import ITEM_COST, Start
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.table.messages import TAG, Message
 from dlm.table.table import Effects, Membership, Table
+from vsync.quorum.manual import is_guest, was_guest
 from vsync.quorum.policy import newest_primary
 from vsync.shapes import PAIR, unpacked
 from vsync.types import NO_RING, Entry, Member, RingId, View
@@ -229,7 +230,10 @@ def _enter(
     ended = ended_members(table.members.values(), view, going_on)
     failed = [member for node in ended if not (member := table.members.pop(node)).said_goodbye]
     split = any(summary.split for _, summary in summaries_of(view).values())
-    done.effects += table.failures.begin(table.spaces, failed, table.applied, table.now, split)
+    holders = [
+        member for member in failed if member.serial or not was_guest(view.entries, member.node, member.ring)
+    ]
+    done.effects += table.failures.begin(table.spaces, holders, table.applied, table.now, split)
     # 5, 6: both name by name; members that said goodbye lost their locks then
     yield from table.removing_members(failed, done.effects)
     # 7
@@ -258,6 +262,9 @@ def empty_view(me: int, view: View) -> Table:
     table.begin_epoch(view.id)
     admit_members(table, view, [])
     absent = {node for summary in every for node in summary.nodes} - set(table.members)
+    absent |= {
+        n for n, (_, summary) in summaries_of(view).items() if summary.complete and is_guest(view.entries, n)
+    }
     split = any(summary.split for summary in every)
     table.failures.started_without(table.spaces, absent, table.applied, table.now, split)
     return table
@@ -268,6 +275,8 @@ def admit_members(table: Table, view: View, out: Effects) -> None:
     for member in view.members:
         if member.node not in table.members:
             table.members[member.node] = Membership(member.node, member.incarnation, view.id)
+            if is_guest(view.entries, member.node):
+                continue  # it is not fenced when it leaves again, so an earlier failure of it must stand
             freed = table.failures.returned(member.node, member.incarnation)
             out.extend([freed] if freed is not None else [])
 

@@ -40,6 +40,7 @@ from vsync.transport.udp_encryption import Decryptor, Encryptor
 from vsync.types import Member, RingId
 from vsync.wire import frames, membership_frames
 from vsync.wire.frames import HEADER_SIZE, FrameType, PacketFlag
+from vsync.word import Proposal, Word
 
 TAG = frames.cluster_tag(NAME)
 RING = RingId(1, 1)
@@ -235,12 +236,13 @@ class Announcements(Target):
     def prepare(self):
         core = story().cluster.cores[1]
         valid = core._commit_entry(), core.by_name["dlm"].announce(), packb((5, 6)), core.config.settings.encode()
+        valid += (Proposal(Word(2, (1, 2)), (3,)).encode(),)
         self.seeds = [bytes([number]) + each for number, each in enumerate(valid)]
-        self.decoders = decode_payload, StateSummary.decode, LeaseReport.decode, Settings.decode
+        self.decoders = decode_payload, StateSummary.decode, LeaseReport.decode, Settings.decode, Proposal.decode
         self.silence = None, (0, {}), StateSummary()
 
     def take(self, data):
-        return self.decoders[sum(data[:1]) % 4](data[1:]) not in self.silence
+        return self.decoders[sum(data[:1]) % 5](data[1:]) not in self.silence
 
 
 class NodeLists(Target):
@@ -248,6 +250,7 @@ class NodeLists(Target):
 
     def prepare(self):
         self.seeds = [story().cluster.cores[1].node_list.packed, NodeList.of_file(config(1).peers).packed]
+        self.seeds.append(story().cluster.cores[1].node_list.under_policy(manual=True).packed)
 
     def take(self, data):
         assert NodeList.unpack(data).packed == data

@@ -70,7 +70,8 @@ REQUESTS = [
     ("group", "sends", {"group": "g", "batch": packb([b"a", b"b"]), "order": "agreed"}),
     ("group", "leave", {"group": "g"}),
     *(("node", verb, {}) for verb in ("status", "members", "groups", "watch", "record")),
-    *(("nodes", verb, {}) for verb in ("ls", "settings", "remove_link")),
+    *(("nodes", verb, {}) for verb in ("ls", "settings", "remove_link", "word")),
+    ("nodes", "set_view", {"nodes": ["n1", 2], "off": ["3"], "after": 1, "wait_ms": 100}),
     ("nodes", "configure", {"settings": {"timing.lease_ms": 3000, "quorum.policy": "majority"}}),
 ]
 #: These would disturb the requests after them.

@@ -48,6 +48,7 @@ OTHERS = [
     "vsync clients add @ --user @ -c @", "vsync clients ls -c @", "vsync clients revoke @ -c @",
     "dlm break @", "vsync drain --undo",
     "dlm run --@ a --", "vsync config diff", "vsync keys show", "vsync keys reload",
+    "vsync view", "vsync view set @ --off @",
 ]  # fmt: skip
 
 

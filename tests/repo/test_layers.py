@@ -47,7 +47,7 @@ TOP = {"testing", "bench", "cli", "demo"}
 PURE = (
     "vsync.wire", "vsync.quorum", "vsync.ring", "vsync.services", "vsync.core", "vsync.config.table",
     "vsync.errors", "vsync.node_list", "vsync.service", "vsync.settings", "vsync.text", "vsync.timing",
-    "vsync.types", "vsync.limits", "vsync.shapes", "vsync.health",
+    "vsync.types", "vsync.limits", "vsync.shapes", "vsync.word", "vsync.health",
     "dlm.idle_page", "vsync.ipc.remote.lease",
     "dlm.modes", "dlm.types", "dlm.errors", "dlm.arguments", "dlm.table", "dlm.replication", "dlm.node",
 )  # fmt: skip

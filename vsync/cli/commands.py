@@ -25,6 +25,7 @@ from vsync.cli.options import EXIT_NOT_PRIMARY, SCHEMA, daemon_options, print_js
 from vsync.cli.report import report
 from vsync.cli.status import status
 from vsync.cli.top import top
+from vsync.cli.view import view as view_command
 from vsync.cli.web import web
 from vsync.client.client import connect
 from vsync.errors import VsyncError
@@ -120,6 +121,7 @@ cli.add_command(check)
 cli.add_command(install)
 cli.add_command(report)
 cli.add_command(nodes)
+cli.add_command(view_command)
 cli.add_command(metrics)
 cli.add_command(config)
 cli.add_command(keys)

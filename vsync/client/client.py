@@ -10,7 +10,7 @@ import contextlib
 import itertools
 import os
 import threading
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from queue import SimpleQueue
 from typing import Any, Literal, Self
 
@@ -25,6 +25,7 @@ __all__ = ["Client", "connect"]
 
 _RECORD_S = 60.0
 _CALL_S = 30.0  # only a stopped daemon takes this long
+_Nodes = Iterable[str | int]
 
 
 def connect(url: str | os.PathLike[str] | None = None, name: str | None = None) -> Client:
@@ -39,6 +40,14 @@ def _bytes(data: bytes | str) -> bytes:
     if not isinstance(data, bytes | bytearray | memoryview | str):
         raise TypeError(f"a member's data is bytes or text, not {type(data).__name__}")
     return data.encode() if isinstance(data, str) else bytes(data)
+
+
+def _view_args(nodes: _Nodes, off: _Nodes, after: int | None, timeout: float) -> dict[str, Any]:
+    if isinstance(nodes, str | bytes) or isinstance(off, str | bytes):
+        raise TypeError("nodes and off are lists of names or ids, as in ['a', 'b']")
+    if not 0 < timeout <= 3600:
+        raise RequestFailed("invalid", "the timeout must be more than 0 and at most an hour")
+    return {"nodes": list(nodes), "off": list(off), "after": after, "wait_ms": max(round(timeout * 1000), 1)}
 
 
 class Client:
@@ -172,6 +181,42 @@ class Client:
         """Change settings for all nodes, by key. Return what ``settings`` does. Raises as ``change_nodes``."""
         listing: dict[str, Any] = self.channel.call("nodes", "configure", {"settings": dict(values)}, timeout)
         return listing
+
+    def word(self) -> dict[str, Any]:
+        """Return who is to be a member under policy ``manual`` (``docs/manual-membership.md``).
+
+        ``word`` is its number. ``named``, ``away`` and ``not_named`` are names of nodes. ``primary`` and ``why``
+        are the quorum result. Raises ``RequestFailed`` under another policy, and before the first view.
+        """
+        return dict(self.channel.call("nodes", "word", {}, _CALL_S))
+
+    def set_view(
+        self, nodes: _Nodes, *, off: _Nodes = (), after: int | None = None, timeout: float = 10.0
+    ) -> dict[str, Any]:
+        """Make exactly these nodes the members, by name or id. Return what ``word`` does, when that is in force.
+
+        ``off``: the caller vouches that these nodes are switched off. If one runs, a lock can have two holders.
+        ``after``: refuse unless this is the number of the last word. Raises ``RequestFailed`` with the code
+        ``invalid``, ``no_quorum``, ``overtaken``, ``busy``, ``denied`` or ``timeout``.
+        """
+        return dict(
+            self.channel.call("nodes", "set_view", _view_args(nodes, off, after, timeout), timeout + _CALL_S)
+        )
+
+    async def word_async(self) -> dict[str, Any]:
+        """``word`` for asyncio."""
+        return await self._call_async("word", {}, _CALL_S)
+
+    async def set_view_async(
+        self, nodes: _Nodes, *, off: _Nodes = (), after: int | None = None, timeout: float = 10.0
+    ) -> dict[str, Any]:
+        """``set_view`` for asyncio. A cancelled command goes on until its timeout or ``close``."""
+        return await self._call_async("set_view", _view_args(nodes, off, after, timeout), timeout + _CALL_S)
+
+    async def _call_async(self, verb: str, args: Mapping[str, Any], seconds: float) -> dict[str, Any]:
+        import asyncio  # other programs start faster without it
+
+        return dict(await asyncio.wait_for(asyncio.wrap_future(self.channel.start("nodes", verb, args)), seconds))
 
     def views(self) -> Iterator[ClusterView]:
         """Return the views of the cluster: the current one first, as soon as there is one, then every change.

@@ -167,6 +167,8 @@ class Core:
         self._drain(now)
         for service in self._on_fire:
             service.fire(now)
+        if self.nodes.words.command is not None:
+            self.nodes.words.fire(now)
         self._drain(now)
 
     def next_deadline(self) -> int | None:
@@ -176,6 +178,8 @@ class Core:
             return first  # at once, whatever the others say
         if self._leave_by is not None and (first is None or self._leave_by < first):
             first = self._leave_by
+        if (command := self.nodes.words.command) is not None and (first is None or command.deadline < first):
+            first = command.deadline
         for service in self._timed:
             deadline = service.next_deadline()
             if deadline is not None and (first is None or deadline < first):
@@ -353,6 +357,8 @@ class Core:
         said = MemberFlags.WAITING if self._waiting else MemberFlags(0)
         if self.vetoed:
             said |= MemberFlags.VETOED
+        if self.node_list.word is not None and not all(service.has_state() for service in self.services):
+            said |= MemberFlags.NO_STATE
         forming = self.engine.forming
         # A bootstrap is about the processes that the operator saw. Another one may have lost with its disk that it
         # was in a primary view; and a node that stood still may act on the operator's word long after it was given.
@@ -408,6 +414,8 @@ class Core:
             self._log_alone()
         for service in self.by_name.values():
             service.view(view, now)
+        if not view.transitional:
+            self.nodes.words.view(view)  # last: it may form a ring, for which the services announce their state
         self._follow_veto()
 
     def _follow_veto(self) -> None:

@@ -25,13 +25,12 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from vsync.node_list import NodeList, differences
-from vsync.quorum.policy import eligible, policy_flags
-from vsync.settings import Settings
+from vsync.quorum.policy import PolicyFlags, eligible, policy_flags
+from vsync.quorum.words import count_by_word
+from vsync.settings import FILE_SETTINGS, Settings
 from vsync.types import NO_RING, Entry, RingId
 
 __all__ = ["FILE_SETTINGS", "assign_votes", "file_settings", "node_list_of"]
-
-FILE_SETTINGS = 0x103  #: the key of a member's report among its announcements; tags of services are below 0x100
 
 SHOWN = 4  #: differences that are named
 
@@ -56,6 +55,7 @@ def assign_votes(entries: Mapping[int, Entry], node_lists: Mapping[bytes, NodeLi
         differs = f"node {unknown[0]} counts by a node list that no member has sent"
     if not also and not differs:
         node_list = _with_settings(node_list, entries)
+    node_list = node_list.under_policy(_is_manual(node_list, entries))
     total = sum(node_list.votes.values())
     made = {}
     for node, entry in sorted(entries.items()):
@@ -72,7 +72,13 @@ def assign_votes(entries: Mapping[int, Entry], node_lists: Mapping[bytes, NodeLi
             also=also,
             differs=differs,
         )
-    return made
+    return made if node_list.word is None else count_by_word(made, node_list.word)
+
+
+def _is_manual(node_list: NodeList, entries: Mapping[int, Entry]) -> bool:
+    if node_list.settings is not None:
+        return node_list.settings.quorum.policy == "manual"
+    return all(entry.policy & PolicyFlags.MANUAL for entry in entries.values())
 
 
 def node_list_of(entries: Mapping[int, Entry]) -> NodeList | None:
@@ -101,12 +107,19 @@ def _with_settings(node_list: NodeList, entries: Mapping[int, Entry]) -> NodeLis
         return replace(node_list, settings=first, files=first)
     if not alike or files[0] == node_list.files:
         return node_list
+    if node_list.word is not None and files[0].quorum.policy != "manual" and not _all_vote(node_list, entries):
+        return node_list  # if this view broke, the named nodes could go on by the word and the others without it
     news = {key: said for key, (said, _) in files[0].differences(node_list.files).items()}
     try:
         settings = node_list.settings.changed(news)
     except ValueError:  # they do not fit to what was set by command
         settings = files[0]
     return replace(node_list, settings=settings, files=files[0])
+
+
+def _all_vote(node_list: NodeList, entries: Mapping[int, Entry]) -> bool:
+    """True if all nodes had their votes in each view that may be the last primary one."""
+    return all(dict(base) == node_list.votes for entry in entries.values() for _, base in entry.voter_sets)
 
 
 def _known(entry: Entry, node_lists: Mapping[bytes, NodeList]) -> list[_Named]:

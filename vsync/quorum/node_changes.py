@@ -102,6 +102,7 @@ class Situation:
     stays: Callable[[NodeList], bool] = field(default=lambda node_list: True)
     excludes: bool = True
     lone: bool = False
+    manual_files: bool = False  #: the files of all members say ``manual``, so their releases know that policy
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,6 +151,7 @@ def _may_split(node_list: NodeList) -> bool:
 def _keeps_policy(c: _Case) -> bool:
     before, after = c.node_list.settings, c.after.settings
     complete = set(c.node_list.nodes) <= set(c.situation.present)
+    complete = complete and (c.node_list.word is None or c.node_list.word.nodes == c.node_list.nodes)
     return complete or (before is not None and after is not None and before.quorum == after.quorum)
 
 
@@ -185,6 +187,11 @@ RULES: tuple[tuple[tuple[str, ...], Callable[[_Case], object], str], ...] = (
     (("configure",), lambda c: _may_split(c.node_list) == _may_split(c.after),
      "policies two_node and none go with fence agents, which are read at the start: change the policy in all "
      "files, and restart the daemons one after another"),
+    (("configure",), lambda c: c.node_list.word or not c.after.word or c.situation.manual_files,
+     "a node of an older release could not follow policy manual: set it in all files, and restart the daemons one "
+     "after another"),
+    (("remove", "replace"), lambda c: not c.node_list.word or c.change.node not in c.node_list.word.nodes,
+     "the word names node {node}: first run vsync view set without it"),
     (("configure",), _keeps_policy,
      "the [quorum] settings change only while all nodes are members: vsync status shows who is absent"),
     (("remove",), lambda c: len(c.node_list.peers) > 1,
@@ -232,7 +239,10 @@ def _next(node_list: NodeList, change: Change) -> NodeList:
     if change.kind == "configure":
         if node_list.settings is None:
             raise RequestFailed("invalid", NOT_AGREED)
-        return replace(node_list, version=version, settings=node_list.settings.changed(change.settings))
+        settings = node_list.settings.changed(change.settings)
+        return replace(node_list, version=version, settings=settings).under_policy(
+            settings.quorum.policy == "manual"
+        )
     if change.kind in LINK_KINDS:
         return replace(node_list, version=version, peers=_with_links(node_list.peers, change))
     rows = {peer.node: (peer, added) for peer, added in zip(node_list.peers, node_list.added, strict=True)}

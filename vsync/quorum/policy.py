@@ -16,6 +16,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from enum import IntFlag
 
+from vsync.quorum import manual
 from vsync.types import NO_RING, Entry, QuorumConfig, QuorumResult, RingId, View, VoterSet
 
 __all__ = [
@@ -32,6 +33,7 @@ class PolicyFlags(IntFlag):
     NONE = 4
     WAIT_FOR_ALL = 8
     AUTO_TIE_BREAKER = 16
+    MANUAL = 32
 
 
 class MemberFlags(IntFlag):
@@ -41,6 +43,7 @@ class MemberFlags(IntFlag):
     WAITING = 2  #: the member has not been in a primary view since it started (wait_for_all)
     OVERRIDE = 4  #: an operator: the view is primary, whatever the votes
     UNSURE = 8  #: the stored view is the cluster's first one, and may never have been installed
+    NO_STATE = 16  #: policy manual: a service still waits for its state from other members
     VETOED = 64  #: the member's corosync has no quorum, or cannot be asked: the view is not primary
 
 
@@ -52,6 +55,7 @@ _POLICIES = {
     "last_man_standing": PolicyFlags.LAST_MAN_STANDING,
     "two_node": PolicyFlags.TWO_NODE,
     "none": PolicyFlags.NONE,
+    "manual": PolicyFlags.MANUAL | PolicyFlags.LAST_MAN_STANDING,  # both count from the last primary view
 }
 
 
@@ -116,6 +120,9 @@ def _evaluate(entries: Mapping[int, Entry]) -> QuorumResult:
     if len({_certain_cluster_id(entry) for entry in every} - {0}) > 1:
         return QuorumResult(False, votes, expected, "nodes of two lineages: one has the disk of another cluster")
     voters = eligible(every)
+    if policy & PolicyFlags.MANUAL and manual.word_of(entries) is not None:
+        bases = possible_voter_sets(voters) if any(entry.voter_sets for entry in voters) else []
+        return manual.judge(entries, [entry.member.node for entry in voters], bases)
     if not voters:
         if not all_present and not any(entry.flags & MemberFlags.BOOTSTRAP for entry in every):
             missing = max(entry.nodes for entry in every) - len(every)

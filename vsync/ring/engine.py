@@ -202,7 +202,10 @@ class Engine(EngineState):
         self.introduce()
         here = view == self.ring.id and self.state is OPERATIONAL
         if here and node_list is not None and node_lists.exclude_removed(self, node_list):
-            gather.enter(self, Reason.NODES, now, version=node_list.version)
+            if node_list.word is None:
+                gather.enter(self, Reason.NODES, now, version=node_list.version)
+            elif self.me.node in node_list.word.nodes:  # at the next token: the guests install the view first
+                self.parting = view
 
     def apply_node_list(self, node_list: NodeList, now: int) -> None:
         """A message in a primary view has changed the node list: form the next ring by the new one.
@@ -295,6 +298,8 @@ class Engine(EngineState):
                 stalled = token_visit.on_token(self, sender, decode_token(frame), now)
                 if stalled is not None:
                     gather.give_up(self, stalled, Reason.STALLED, now)
+                elif self.parting is not None:
+                    self._part(now)
             elif kind is FrameType.COMMIT:
                 commit.on_commit(self, sender, decode_commit(frame), now)
             elif kind is FrameType.HOLD_CANCEL:
@@ -318,6 +323,12 @@ class Engine(EngineState):
                     merge_detect.on_merge_detect(self, sender, now)
         except FrameError as error:
             self.bad_frame(claimed_sender(frame), str(error))
+
+    def _part(self, now: int) -> None:
+        """Form the ring without the members that the word does not name."""
+        view, self.parting = self.parting, None
+        if view == self.ring.id and self.state is OPERATIONAL:
+            gather.enter(self, Reason.ASKED, now, why="the word does not name all members")
 
     # ------------------------------------------------------------ timers
 

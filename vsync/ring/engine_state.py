@@ -125,6 +125,8 @@ class EngineState:
         self.budget = DELIVERIES  #: messages that may still be delivered in this step
         self.now = 0  #: of the input that is being handled
         self.departed: set[Member] = set()  #: members that said goodbye, or were removed from the cluster
+        self.left_out: frozenset[int] = frozenset()  #: nodes that the word of this primary view does not name
+        self.parting: RingId | None = None  #: a primary view that has such nodes as members, and so ends soon
         #: by names that operators know from corosync (``stats.srp.*``). A ``Counter`` is slow to write to
         self.counters: defaultdict[str, int] = defaultdict(int)
         self.youngest: dict[int, int] = {}  #: by node: its newest incarnation; earlier ones are dead
@@ -230,7 +232,12 @@ class EngineState:
 
     def others(self) -> tuple[int, ...]:
         """Return all nodes that this node sends to, in the ring or not."""
-        return tuple(peer.node for peer in self.peers.known if peer.node != self.me.node)
+        silent = {self.me.node, *self.left_out.difference(member.node for member in self.gathering.proc)}
+        return tuple(peer.node for peer in self.peers.known if peer.node not in silent)
+
+    def keeps_out(self, node: int) -> bool:
+        """True if the word does not name this node, and no member has brought it into the next ring."""
+        return node in self.left_out and all(member.node != node for member in self.gathering.candidates())
 
     def broadcast(self, frame: bytes) -> None:
         """Send to all of them."""

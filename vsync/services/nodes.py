@@ -21,19 +21,20 @@ import msgpack
 
 from vsync.errors import ConfigError, RequestFailed
 from vsync.node_list import NodeList, differences
-from vsync.quorum.counted_node_list import FILE_SETTINGS, assign_votes
+from vsync.quorum.counted_node_list import FILE_SETTINGS, assign_votes, file_settings
 from vsync.quorum.node_changes import KINDS, Change, Situation, changed
 from vsync.quorum.policy import REMOVED, MemberFlags, evaluate, voter_set_of
 from vsync.service import Host, Service
 from vsync.services.host import NodeHost, check_administrator
 from vsync.services.settings import file_differences, settings_listing
+from vsync.services.words import WordCommands
 from vsync.settings import Settings
 from vsync.types import ClusterConfig, Member, Peer, View
 
 __all__ = ["NodesService"]
 
 TAG = 3
-VERBS = ("ls", "settings", *KINDS)
+VERBS = ("ls", "settings", "word", "set_view", *KINDS)
 BUSY = "another change is on its way: wait until it is in force, then repeat the command"
 OVERTAKEN = "the set of nodes has changed meanwhile: look at vsync nodes, and repeat the command if still needed"
 OWN_REMOVAL = "a node cannot see the end of its own removal: run the command at another node"
@@ -61,7 +62,7 @@ class NodesService(Service):
 
     name = "nodes"
     tag = TAG
-    warnings = frozenset({"nodes_changed", "nodes_differ", "removed", "settings_differ"})
+    warnings = frozenset({"nodes_changed", "nodes_differ", "removed", "settings_differ", "word_proposed"})
     host: NodeHost
 
     def __init__(self, check: Callable[[ClusterConfig], None] | None = None) -> None:
@@ -69,6 +70,7 @@ class NodesService(Service):
         #: member's settings. That is for people only, so that a corrected file is not complained about.
         self.edited_nodes: NodeList | None = None
         self.edited_settings: Callable[[int], Settings | None] | None = None
+        self.words = WordCommands()
         self._check = check
         self._commands: dict[int, _Command] = {}
         self._serial = 0
@@ -79,22 +81,32 @@ class NodesService(Service):
     def attach(self, host: Host, now: int) -> None:
         """Log if the configuration file differs from the stored node list."""
         super().attach(host, now)
+        self.words.attach(self.host)
         self._in_force = self.host.node_list.version
         if self.host.node_list.version and (what := self._differs()):
             self.host.event("nodes_differ", what=what, remedy=DIFFERS.format(what="; ".join(what)))
 
     def asides(self, attempts: Sequence[View] = ()) -> Mapping[int, bytes]:
-        """Report the settings of this node's file."""
-        return {FILE_SETTINGS: self.host.file_settings.encode()}
+        """Report the settings of this node's file, and the word that an operator proposes."""
+        return {FILE_SETTINGS: self.host.file_settings.encode(), **self.words.asides()}
+
+    def close(self, session: int, now: int) -> None:
+        """A client has gone."""
+        self.words.close(session)
 
     # ------------------------------------------------------------ commands
 
     def request(self, session: int, rid: int, verb: str, args: Mapping[str, Any], now: int) -> None:
-        """``ls``, ``settings``, and the changes of ``KINDS``."""
+        """``ls``, ``settings``, ``word``, ``set_view``, and the changes of ``KINDS``."""
         if verb == "ls":
             self.host.reply(session, rid, self.listing())
         elif verb == "settings":
             self.host.reply(session, rid, self._settings())
+        elif verb == "word":
+            self.host.reply(session, rid, self.words.listing())
+        elif verb == "set_view":
+            check_administrator(self.host, session)
+            self.words.set(session, rid, args, now)
         elif verb not in KINDS:
             raise RequestFailed("unknown_verb", f"nodes know {', '.join(VERBS)}, not {verb!r}")
         else:
@@ -155,6 +167,9 @@ class NodesService(Service):
             stays=(lambda after: True) if overridden else partial(_stays, view),
             excludes=quorum.policy not in ("two_node", "none"),
             lone=quorum.auto_tie_breaker,
+            manual_files=all(
+                file and file.quorum.policy == "manual" for file in file_settings(view.entries).values()
+            ),
         )
 
     # ------------------------------------------------------------ the ordered stream
@@ -265,6 +280,7 @@ class NodesService(Service):
             "differs": differs,
             "remedy": remedy,
             "settings": self._settings()["differ"],
+            **self.words.status(),
         }
 
     def _settings(self) -> dict[str, Any]:

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any
 
 from vsync.errors import RequestFailed
+from vsync.quorum.manual import word_of
 from vsync.quorum.policy import PolicyFlags, bootstrapped, evaluate, policy_flags
 from vsync.ring import State
 from vsync.service import Service
@@ -86,6 +87,8 @@ class StatusService(Service):
         if view is not None and view.primary:
             host.reply(session, rid, {"needed": False})
             return
+        if host.config.quorum.policy == "manual" or (view is not None and word_of(view.entries)):
+            raise RequestFailed("invalid", "under policy manual, name the members instead: vsync view says how")
         if not override and (why := self._why_not(view)):
             raise RequestFailed("invalid", why)
         host.override = host.override or override

@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
+from vsync.quorum.manual import is_guest
 from vsync.quorum.policy import vetoed_at
 from vsync.ring.states import Reason
 from vsync.types import ClusterConfig, View
@@ -21,6 +22,7 @@ _WORDS = {
     "stalled": "left: no messages arrived there",
     "silent": "left: not heard by all",
     "removed": "left: removed from the cluster",
+    "unnamed": "left: not named",
     "restarted": "restarted",
     "joined": "joined",
     "apart": "joined again after a time apart",
@@ -53,6 +55,7 @@ class ViewHistory:
         left = [node for node, incarnation in before.items() if self._members.get(node) != incarnation]
         causes = {node: _cause(node, view.reason) if config.peer(node) else "removed" for node in left}
         self.left |= {node: (now, cause) for node, cause in causes.items()}
+        causes |= {node: "unnamed" for node in left if causes[node] == "silent" and is_guest(view.entries, node)}
         for node in joined:
             causes[node] = "restarted" if node in before else "joined"
             self.left.pop(node, None)

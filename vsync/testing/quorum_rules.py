@@ -22,6 +22,7 @@ from vsync.quorum.policy import MemberFlags
 from vsync.testing.trace import Viewed
 from vsync.testing.violation import Violation
 from vsync.types import Entry, Peer, QuorumConfig, RingId, View
+from vsync.word import PROPOSAL, Proposal
 
 __all__ = ["QuorumRules"]
 
@@ -96,6 +97,8 @@ class QuorumRules:
         elif any(entry.flags & MemberFlags.VETOED for entry in view.entries.values()):
             if view.primary:
                 raise Violation("QUO-Q1", f"view {view.id} is primary, though corosync forbids it")
+        elif node_list.word is not None:
+            _check_word(view, node_list, counted)
         elif (counted or all_present) != view.primary:
             text = f"has {said} and primary={view.primary}"
             raise Violation("QUO-Q1", f"view {view.id} of nodes {view.nodes} {text}")
@@ -113,8 +116,7 @@ class QuorumRules:
         return stored is None or stored.settings is None or self._count(view, node_list, stored.settings.quorum)[0]
 
     def _node_list(self, view: View) -> NodeList:
-        """Return the list by which the view is counted. It must not be older than that of the newest primary view.
-        """
+        """Return the list by which the view is counted. It must not be older than the newest primary view's."""
         node_lists = {entry.node_list for entry in view.entries.values()} - {None}
         node_list = next((node_list for node_list in node_lists if node_list), self._file)
         names = {view.entries[node].names[-1] for node in self._voters(view) if view.entries[node].names}
@@ -122,7 +124,7 @@ class QuorumRules:
         if len(_clusters(view)) > 1:
             newest = set()  # views of two clusters have no order, and CHAIN-C7 forbids that this one is primary
         also = {other.digest for entry in view.entries.values() for other in (node_list, *entry.also)}
-        if set(node_list.nodes) <= set(view.nodes):  # such a view may take the settings from the files
+        if set(node_list.nodes) <= set(view.nodes) or node_list.word:  # it may take other settings, or a word
             also |= {digest for digest, known in self._known.items() if _nodes_of(known) == _nodes_of(node_list)}
         self._known[node_list.digest] = node_list
         if len(node_lists) > 1 or (newest and node_list.version > 1 and not newest & also):
@@ -163,7 +165,7 @@ class QuorumRules:
     def _required_majorities(
         self, known: Sequence[Entry], node_list: NodeList, quorum: QuorumConfig
     ) -> list[dict[int, int]]:
-        if quorum.policy != "last_man_standing" or not any(entry.voter_sets for entry in known):
+        if quorum.policy not in ("last_man_standing", "manual") or not any(entry.voter_sets for entry in known):
             return [node_list.votes, *(other.votes for other in known[0].also)]
         sure = max(entry.voter_sets[-1][0] for entry in known if entry.voter_sets)
         return [dict(base) for entry in known for ring, base in entry.voter_sets if ring >= sure]
@@ -176,7 +178,7 @@ class QuorumRules:
         for one, other in pairwise(self._chain[max(0, place - 1) : place + 2]):
             earlier, later = self._in_force[one], self._in_force[other]
             names = f"primary {one} {earlier.view.nodes}", f"primary {other} {later.view.nodes}"
-            if not set(earlier.view.nodes) & set(later.view.nodes):
+            if not set(earlier.view.nodes) & set(later.view.nodes) and not _vouched(later.view):
                 raise Violation("QUO-Q1", f"{names[1]} shares nobody with {names[0]}")
             if later.knows < one and not later.anew:
                 text = f"nobody in {names[1]} knows of {names[0]}: the newest they know is {later.knows}"
@@ -213,6 +215,20 @@ class QuorumRules:
                     raise Violation("CHAIN-C8", f"between {between}: {some} of {old} and {rest} of {new}")
 
 
+def _check_word(view: View, node_list: NodeList, counted: bool) -> None:
+    """Policy ``manual``: a primary view has all named nodes, and a majority or all nodes that are not off."""
+    assert node_list.word is not None
+    alone = set(node_list.nodes) <= {*view.nodes, *_vouched(view)}
+    if view.primary and not (set(node_list.word.nodes) <= set(view.nodes) and (counted or alone)):
+        raise Violation("QUO-Q1", f"view {view.id} of nodes {view.nodes} is primary with {node_list.word}")
+
+
+def _vouched(view: View) -> set[int]:
+    """Return the nodes of which an operator has said that they are off."""
+    said = (Proposal.decode(entry.announcements.get(PROPOSAL, b"")) for entry in view.entries.values())
+    return {node for proposal in said if proposal is not None for node in proposal.off}
+
+
 def _enough(votes: dict[int, int], nodes: Collection[int], quorum: QuorumConfig) -> bool:
     have, of = sum(votes.get(node, 0) for node in nodes), sum(votes.values())
     breaker = min((node for node in votes if votes[node]), default=0)
@@ -232,5 +248,5 @@ def _files_differ(view: View, node_list: NodeList) -> bool:
 
 
 def _nodes_of(node_list: NodeList) -> NodeList:
-    """Return the list without the settings that go with it."""
-    return replace(node_list, settings=None, files=None)
+    """Return the list without the settings and the word that go with it."""
+    return replace(node_list, settings=None, files=None, word=None)

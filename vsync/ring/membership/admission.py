@@ -22,7 +22,7 @@ def check_ring_seq(e: EngineState, sender: Member, ring_seq: int) -> None:
 
 
 def acceptable(e: EngineState, sender: Member, info: NodeInfo, ring_seq: int) -> bool:
-    """True if this node listens to the sender. False for an earlier incarnation of a node.
+    """True if this node listens to the sender. False for an earlier incarnation, and a node that is not named.
 
     Raises ``FrameError`` for a node that people have to look after.
     """
@@ -65,6 +65,10 @@ def acceptable(e: EngineState, sender: Member, info: NodeInfo, ring_seq: int) ->
         e.counters["rx_old_incarnation"] += 1
         outdated.tell(e, sender.node)
         return False
+    if e.keeps_out(sender.node):
+        if info.digest == e.info.digest or not info.last_primary.seq or sender in e.ring.member_set:
+            return False
+        e.left_out -= {sender.node}  # for one view, so that it stores the word and cannot act on an older one
     e.youngest[sender.node] = sender.incarnation
     e.paths.introduced(sender, info.wire_max >= WITH_PATHS, e.now)
     e.highest_ring_seq = max(e.highest_ring_seq, ring_seq)

@@ -41,9 +41,9 @@ def apply(e: EngineState, node_list: NodeList) -> None:
 def exclude_removed(e: EngineState, node_list: NodeList) -> bool:
     """Keep the members that ``node_list`` does not name out of the next ring; if it is this node, the others.
 
-    True if there are any.
+    If the list has a word, that counts. True if there are any.
     """
-    parted = {member for member in e.ring.members if node_list.peer(member.node) is None}
+    parted = {member for member in e.ring.members if member.node not in (node_list.word or node_list).nodes}
     if e.me in parted:
         parted = set(e.ring.member_set - {e.me})
     e.departed |= parted

@@ -32,6 +32,7 @@ And the old ring's state is kept apart from that of the new one, instead of bein
 from __future__ import annotations
 
 from vsync.errors import FrameError
+from vsync.quorum.words import left_out
 from vsync.ring.engine_state import EngineState, Forming, Gathering
 from vsync.ring.membership import backoff, interrupted
 from vsync.ring.ordering import delivery
@@ -163,7 +164,9 @@ def _leave_for(e: EngineState, forming: Forming) -> None:
         packet = old.packets[seq]
         if old.by_node[packet.origin] in senders:
             delivery.deliver_packet(e, old, packet, installing=True)
-    e.output(Install(interrupted.configuration(e, forming, False, old.members, old.id)))
+    regular = interrupted.configuration(e, forming, False, old.members, old.id)
+    e.output(Install(regular))
+    e.left_out = left_out(regular.entries)
     new.delivered = forming.install_seq  # the packets of recovery, which all members have
     new.release(new.delivered)
     new.sole_sender_visits = new.quiet_visits = 0  # the visits of recovery do not count

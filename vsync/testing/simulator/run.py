@@ -17,6 +17,7 @@ from vsync.testing.faults.nemesis import Nemesis, Traffic
 from vsync.testing.faults.node_changes import NodeChanges
 from vsync.testing.faults.setting_changes import SettingChanges
 from vsync.testing.faults.upgrades import Upgrades
+from vsync.testing.faults.words import Words
 from vsync.testing.frame_faults import Cell
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SESSION, SimNode
@@ -69,8 +70,7 @@ def run(options: Options, plugins: Sequence[Plugin] = (), keep_events: int | Non
 
 @contextmanager
 def _seldom_collected() -> Iterator[None]:
-    """Collect garbage seldom: most objects stay until the end of a run, and collecting takes a tenth of the time.
-    """
+    """Collect garbage seldom: most objects stay until a run ends, and collecting takes a tenth of the time."""
     before = gc.get_threshold()
     if 0 < before[0] < _SELDOM:
         gc.set_threshold(_SELDOM, *before[1:])
@@ -153,7 +153,7 @@ def _calm(cluster: SimCluster, nemesis: Nemesis, traffic: Traffic, measured: Mea
     cluster.network.options = replace(options.links, loss=0.0, reorder=0.0)
     nodes = cluster.nodes.values()
     for plugin in cluster.plugins:
-        if isinstance(plugin, NodeChanges):
+        if isinstance(plugin, NodeChanges | Words):
             _put_in_order(cluster, plugin)
     cluster.run_until(lambda: all(n.up and not n.leaving for n in nodes), 10.0, "the end of every leave")
     cluster.options = replace(options, nodes=len(nodes))  # the bounds are for those who are there
@@ -167,7 +167,7 @@ def _calm(cluster: SimCluster, nemesis: Nemesis, traffic: Traffic, measured: Mea
         raise Violation("QUO-Q1", "no view has ever been primary")
 
 
-def _put_in_order(cluster: SimCluster, registrar: NodeChanges) -> None:
+def _put_in_order(cluster: SimCluster, registrar: NodeChanges | Words) -> None:
     """Commands end, and exactly the nodes of the node list run. Each step may cost a view or two."""
     until = cluster.scheduler.now + 4 * cluster.patience
     while missing := registrar.disorder():

@@ -1,0 +1,72 @@
+"""``vsync view``: show and set the members by hand, under policy ``manual``."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import click
+
+from vsync.cli.options import EXIT_NOT_PRIMARY, daemon_options, print_json, seconds
+from vsync.client.client import connect
+from vsync.option_types import MAX_COUNT
+from vsync.text_table import say
+
+__all__ = ["view"]
+
+
+@click.group(invoke_without_command=True)
+@daemon_options
+@click.pass_context
+def view(context: click.Context, url: str | None, as_json: bool) -> int:
+    """Show the word: the nodes that an operator has named as the members. Needs [quorum] policy = "manual"."""
+    context.obj = url, as_json
+    if context.invoked_subcommand is not None:
+        return 0
+    with connect(url, "vsync") as client:
+        return _show(client.word(), as_json)
+
+
+@view.command("set")
+@daemon_options
+@click.argument("nodes", nargs=-1, required=True, metavar="NODE…")
+@click.option(
+    "--off",
+    multiple=True,
+    metavar="NODE",
+    help="You vouch that this node is switched off. If it is not, a lock can have two holders. Once for each node.",
+)
+@click.option("--after", type=click.IntRange(1, MAX_COUNT), metavar="N", help="Refuse unless word N is the last.")
+@click.option(
+    "--timeout", type=seconds, default="10", metavar="TIME", help="How long to wait for the nodes (10 s)."
+)
+@click.pass_obj
+def set_(
+    outer: tuple[str | None, bool],
+    url: str | None,
+    as_json: bool,
+    nodes: tuple[str, ...],
+    off: tuple[str, ...],
+    after: int | None,
+    timeout: float,
+) -> int:
+    """Make exactly these nodes the members. The word is in force when the command returns.
+
+    All of them must run. A majority of the nodes that were named until now must be there, too; otherwise every
+    absent node needs --off.
+    """
+    with connect(url or outer[0], "vsync") as client:
+        return _show(client.set_view(nodes, off=off, after=after, timeout=timeout), as_json or outer[1])
+
+
+def _show(answer: Mapping[str, Any], as_json: bool) -> int:
+    if as_json:
+        print_json(answer)
+    else:
+        say(f"Word       {answer['word']}  {'PRIMARY' if answer['primary'] else 'NON-PRIMARY'}")
+        for title, key in (("Named", "named"), ("Away", "away"), ("Not named", "not_named")):
+            if answer[key]:
+                say(f"{title:<10} {' '.join(answer[key])}")
+        if ";" in answer["why"] or not answer["primary"]:  # it says more than who is named
+            say(f"Quorum     {answer['why']}")
+    return 0 if answer["primary"] else EXIT_NOT_PRIMARY

@@ -1,0 +1,121 @@
+"""Policy ``manual``: whether a view is primary by the word of its node list. Pure.
+
+All nodes that the word names must be members, and only they have votes. The members also need a majority of the
+word in force, and of every later word that may have come into force elsewhere. Without these majorities the
+operator must vouch that *all* absent nodes are off: a word that no member knows may name any of them.
+
+``vsync.quorum.words`` says when a view takes a new word. ``docs/design/quorum.md`` has the reasons.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+
+from vsync.node_list import NodeList
+from vsync.settings import FILE_SETTINGS, Settings
+from vsync.types import Entry, QuorumResult, RingId, VoterSet
+from vsync.word import PROPOSAL, Proposal, Word
+
+__all__ = ["invited", "is_guest", "judge", "names", "proposals", "was_guest", "word_of"]
+
+
+def word_of(entries: Mapping[int, Entry]) -> Word | None:
+    """Return the word by which these entries have been counted; ``None`` under another policy."""
+    node_list = next((entry.node_list for entry in entries.values()), None)
+    return node_list.word if node_list is not None else None
+
+
+def is_guest(entries: Mapping[int, Entry], node: int) -> bool:
+    """True if there is a word, and it does not name this node."""
+    word = word_of(entries)
+    return word is not None and node not in word.nodes
+
+
+def was_guest(entries: Mapping[int, Entry], node: int, ring: RingId) -> bool:
+    """True if the members know that this node was in that primary view without being named, and still is not."""
+    return is_guest(entries, node) and any(
+        stored == ring and (node, 0) in base and entry.node_list is not None and entry.node_list.votes.get(node)
+        for entry in entries.values()
+        for stored, base in entry.voter_sets
+    )
+
+
+def proposals(entries: Mapping[int, Entry], number: int) -> list[Proposal]:
+    """Return what the members propose as the word with this number, by ascending node."""
+    said = (Proposal.decode(entries[node].announcements.get(PROPOSAL, b"")) for node in sorted(entries))
+    return [each for each in said if each is not None and each.word.number == number]
+
+
+def invited(entries: Mapping[int, Entry], word: Word) -> set[int]:
+    """Return the nodes that a proposal would add to this word."""
+    return {node for each in proposals(entries, word.number + 1) for node in each.word.nodes} - set(word.nodes)
+
+
+def names(node_list: NodeList, nodes: Iterable[int]) -> str:
+    """Return the names of these nodes as a command takes them."""
+    return " ".join(peer.name if (peer := node_list.peer(node)) else str(node) for node in sorted(nodes))
+
+
+def judge(entries: Mapping[int, Entry], voters: Collection[int], bases: Sequence[VoterSet]) -> QuorumResult:
+    """Return whether the view is primary.
+
+    ``voters``: the members that have stored a primary view. ``bases``: the votes of the last view that certainly
+    was primary, and of all later ones that may have been.
+    """
+    node_list, word = next(iter(entries.values())).node_list, word_of(entries)
+    assert node_list is not None
+    assert word is not None
+    votes = sum(entry.votes for entry in entries.values()), max(entry.expected_votes for entry in entries.values())
+    said = f"word {word.number} names {names(node_list, word.nodes)}"
+    absent = set(node_list.nodes) - set(entries)
+    margin = min((_margin(base, voters) for base in bases), default=-1)
+    if away := set(word.nodes) - set(entries):
+        remedy = _remedy(node_list, word, entries, margin > 0)
+        return QuorumResult(False, *votes, f"{said}; away: {names(node_list, away)}; {remedy}")
+    if flaw := _flaw(node_list, word, entries):
+        return QuorumResult(False, *votes, f"{said}; {flaw}")
+    if margin > 0:
+        return QuorumResult(True, *votes, said)
+    off = {node for each in proposals(entries, word.number) if each.word == word for node in each.off}
+    if not absent <= off:
+        remedy = _remedy(node_list, word, entries, False)
+        return QuorumResult(False, *votes, f"{said}; the members are no majority of the word before; {remedy}")
+    chained = margin == 0 or not voters  # with exactly half of the votes the others cannot have gone on either
+    said += f"; an operator vouches that these are off: {names(node_list, absent)}" if absent else ""
+    return QuorumResult(True, *votes, said if chained else f"{said}; what was held is lost", chained)
+
+
+def _margin(base: VoterSet, voters: Collection[int]) -> int:
+    """Return how many votes the voters have more than the others."""
+    return sum(votes if node in voters else -votes for node, votes in base)
+
+
+def _flaw(node_list: NodeList, word: Word, entries: Mapping[int, Entry]) -> str:
+    """Return why the named nodes cannot act although they are together, or nothing."""
+    if not any(entry.votes for entry in entries.values()):
+        return "none of them has a vote"
+    if unfit := [node for node in word.nodes if not _knows_policy(entries[node])]:
+        return f'set [quorum] policy = "manual" in the file of {names(node_list, unfit)}, and restart it'
+    if early := invited(entries, word) & set(entries):
+        return f"an operator waits for the next word, for which these have come: {names(node_list, early)}"
+    return ""
+
+
+def _knows_policy(entry: Entry) -> bool:
+    """A new node with another policy in its file may run a release that cannot read a word."""
+    if entry.last_primary.seq:
+        return True
+    file = Settings.decode(entry.announcements.get(FILE_SETTINGS, b""))
+    return file is not None and file.quorum.policy == "manual"
+
+
+def _remedy(node_list: NodeList, word: Word, members: Collection[int], majority: bool) -> str:
+    here, absent = set(word.nodes) & set(members), set(node_list.nodes) - set(members)
+    if not here:
+        wanted = names(node_list, {*word.nodes, *members})
+        return f"this node is not named: run vsync view set {wanted} at a named node"
+    command = f"vsync view set {names(node_list, here)}"
+    if majority:
+        return f"run {command}, or bring back who is away"
+    off = " ".join(f"--off {names(node_list, [node])}" for node in sorted(absent))
+    return f"run vsync view on the other hosts; only if all of them are switched off: {command} {off}"
