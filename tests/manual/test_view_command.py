@@ -27,11 +27,11 @@ def test_an_operator_leads_three_daemons_through_failures(capsys):
         return code, "".join(capsys.readouterr())
 
     def shows(line, text, at="a"):
-        cluster.wait(lambda: text in command(line, at)[1], f"vsync {line} does not say {text!r}")
+        cluster.wait(lambda: text in " ".join(command(line, at)[1].split()), f"vsync {line} does not say {text!r}")
 
     with cluster:
         with dlm.connect(cluster["a"].url) as a, dlm.connect(cluster["c"].url) as c:
-            kept, fence = a.acquire("kept", timeout=60), c.acquire("x", timeout=60).fence
+            kept, lost = a.acquire("kept", timeout=60), c.acquire("x", timeout=60)
             cluster.kill("c")
             for line in ("view", "status", "check"):
                 shows(line, "vsync view set a b")
@@ -40,7 +40,7 @@ def test_an_operator_leads_three_daemons_through_failures(capsys):
             assert command("view set a b --after 7")[0] == 1
             code, text = command("view set a b --after 1 --timeout 60 --json")
             assert (code, json.loads(text)["named"]) == (0, ["a", "b"])
-            assert a.acquire("x", timeout=60).fence > fence
+            assert a.acquire("x", timeout=60).fence > lost.fence
             cluster.wait(lambda: kept.valid, "the lock is not valid again")
             assert "absent: c" not in command("check")[1]
 

@@ -53,6 +53,8 @@ def _absent(status: Status) -> Iterator[Finding]:
     refused, cut = refused_nodes(status), broken_paths(status)
     by_remedy: dict[str, dict[int, str]] = {}
     spare = status["services"].get("nodes", {}).get("manual", {}).get("not_named", ())  # absent on purpose
+    if status["node"]["name"] in spare:
+        return
     for node in (row["id"] for row in status["nodes"] if not row["member"] and row["name"] not in spare):
         row = told.get(node, {"cause": "silent", "text": "for a cause that this daemon does not tell"})
         remedy, text = _REMEDIES.get(row["cause"], _LOOK), row["text"]
