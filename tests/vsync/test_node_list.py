@@ -53,6 +53,13 @@ def configure(key: str, value: object) -> Change:
 
 
 REFUSED = [
+    (node_list(1, 1, 1).under_policy(manual=True), change("remove", 3), Situation(), "view set without it"),
+    (
+        replace(node_list(1), settings=DEFAULT),
+        change("configure", 0, settings={"quorum.policy": "manual"}),
+        Situation((1,)),
+        "set it in all files",
+    ),
     (node_list(1, 1, 1), add(2), Situation(), "node 2 belongs to the cluster already"),
     (node_list(1, 1, 1), change("remove", 4), Situation(), "there is no node 4"),
     (node_list(1, 1, 1), change("replace", 4), Situation(), "there is no node 4"),

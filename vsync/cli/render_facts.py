@@ -76,7 +76,7 @@ def _links_down(row: Row, other: int, status: Row) -> list[int]:
 
 def troubles(status: Row) -> Iterator[str]:
     """Yield a line for each thing that is wrong now."""
-    spare = status["services"].get("nodes", {}).get("manual", {}).get("not_named", ())
+    spare = status.get("services", {}).get("nodes", {}).get("manual", {}).get("not_named", ())
     for row in status.get("absent", ()):
         yield f"Absent  {row['name']}, {'not named; ' if row['name'] in spare else ''}{row['text']}"
     fresh = [row for row in status.get("facts", ()) if row["fresh"]]
