@@ -25,7 +25,7 @@ NAMED = {
     "added": "born",
     "removed_ids": "gone",
 }
-ADDED = ("settings", "files")  #: fields that no record of a former release has
+ADDED = ("settings", "files", "word")  #: fields that no record of a former release has
 
 
 def facts(folder: Path) -> dict[str, Any]:
