@@ -25,7 +25,7 @@ from dataclasses import replace
 
 from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import assign_votes, node_list_of
-from vsync.quorum.policy import cluster_id_of, evaluate, known_cluster_id, vetoed_at, voter_set_of
+from vsync.quorum.policy import cluster_id_of, evaluate, known_cluster_id, voter_set_of
 from vsync.ring.engine_state import EngineState, Forming
 from vsync.ring.membership import node_lists
 from vsync.ring.ordering.window import RingWindow
@@ -47,7 +47,7 @@ def pending_views(e: EngineState, token: Commit) -> tuple[PendingView, ...]:
     """Return what to store when accepting a commit token: all pending views, and this one if it may be primary.
 
     Whether it is primary is known in the second lap, and ``store_result`` corrects the guess then. Mostly the guess
-    is right, which saves a write. A wrong one does no harm, as no member can complete recovery without this node.
+    is right, which saves a write. If this node crashes before that, the other members say "not recovered".
     """
     votes = e.node_list.votes
     voters = tuple((member.node, votes.get(member.node, 0)) for member in token.members)
@@ -65,8 +65,8 @@ def store_result(e: EngineState, forming: Forming) -> None:
     node_list = node_list_of(entries)
     node_lists.learn_from_entries(e, node_list, entries)
     if not evaluate(entries).primary or e.config.quorum.policy in ("two_node", "none"):
-        e.record = replace(e.record, pending_views=others)  # on disk with the next write
-        if vetoed_at(entries):  # it has the votes, so after a crash the guess would pass for a primary view
+        if others != e.record.pending_views:  # after a crash the wrong guess would pass for a primary view
+            e.record = replace(e.record, pending_views=others)
             e.persist(e.record.encode())
         return
     known = known_cluster_id(entries.values())
