@@ -34,6 +34,7 @@ class Hosts:
 @pytest.fixture
 def hosts(monkeypatch):
     monkeypatch.setattr(attendant, "RETRY_S", 0.01)
+    monkeypatch.setattr(attendant, "WAIT_S", 30)  # so a busy machine, too, has connected or left in time
     monkeypatch.setattr(attendant, "TIMERS_S", 0.05)
     monkeypatch.setattr("vsync.transport.corosync.transport.LOOK_US", 10_000)
     with contextlib.ExitStack() as stack:

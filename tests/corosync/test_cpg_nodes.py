@@ -8,6 +8,8 @@ import dlm
 from tests.corosync.conftest import NODES
 from tests.corosync.fake_libraries import NODEDOWN
 from tests.vsync.support import until
+from vsync.core.core import Core
+from vsync.health import findings
 
 pytestmark = pytest.mark.long
 
@@ -67,7 +69,7 @@ def test_the_quorums_news_may_come_before_or_after_that_of_the_group(hosts, node
         for step in order:
             step()
         view(*nodes, primary=False)
-        assert f"corosync gives no quorum at node {C}" in nodes[0].status()["quorum"]["why"]
+        until(lambda: f"corosync gives no quorum at node {C}" in nodes[0].status()["quorum"]["why"])
         hosts.corosync[C].set_quorate(True)
         view(*nodes)
 
@@ -79,3 +81,12 @@ def test_a_quick_restart_with_the_same_pid_is_another_member(hosts, nodes):
         a.stop(graceful=False)
         view(hosts.node(A), b, c)
         assert second.acquire("x", timeout=30).fence > fence
+
+
+def test_a_node_that_is_alone_blames_no_addresses(hosts, monkeypatch):
+    events = {}
+    monkeypatch.setattr(Core, "event", lambda self, name, **fields: events.update({name: fields}))
+    node = hosts.node(A)
+    assert f"no ring with n{B}, n{C}:" in until(lambda: events.get("alone"))["why"]
+    remedies = until(lambda: [each.remedy for each in findings(node.status()) if "absent" in each.cause])
+    assert "addresses" not in str(remedies)

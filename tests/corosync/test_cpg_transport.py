@@ -4,6 +4,7 @@ import ctypes
 import re
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 
@@ -256,3 +257,26 @@ def test_errors_in_the_file(tmp_path, lines, error):
 def test_other_daemons_do_not_import_it():
     program = "import sys, vsync.daemon, vsync.runtime.thread; assert 'vsync.transport.corosync' not in sys.modules"
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_a_forked_child_closes_a_connection_that_is_only_offered(hosts, monkeypatch):
+    """Otherwise corosync would take the node for alive as long as the child lives."""
+    hosts.corosync[A].admits = library.LIBRARY
+    a = hosts.transport(A)
+    hosts.corosync[A].admits = library.OK
+    offered, closed = until(lambda: a._attendant.offered), []
+    hosts.stack.callback(a._attendant.close)
+    with monkeypatch.context() as patch:
+        patch.setattr("vsync.transport.corosync.transport.os", SimpleNamespace(close=closed.append))
+        a._forked()
+        a._forked()  # in a grandchild the numbers may belong to other files
+    assert closed == offered.descriptors
+
+
+def test_what_waits_when_corosync_ends_counts_as_dropped(hosts, three):
+    a, before = three[0], three[0].counters["frames_dropped"]
+    hosts.corosync[A].has_room = False
+    a.send([B], b"frame")
+    hosts.corosync[A].kill()
+    a.receive()
+    assert a.counters["frames_dropped"] == before + 1

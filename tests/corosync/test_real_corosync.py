@@ -85,7 +85,8 @@ def test_corosync_forbids_what_the_own_votes_allow(cluster):
 
 
 def test_the_advice_on_timers_ends_when_it_is_followed(cluster):
-    assert "vsync config set timing.token_ms=3000 timing.lease_ms=5000" in found(cluster, Level.WARNING)
+    advice = "vsync config set timing.token_ms=3000 timing.lease_ms=5000"
+    cluster.wait(lambda: advice in found(cluster, Level.WARNING), "no advice")
 
     def followed():
         try:
@@ -93,6 +94,8 @@ def test_the_advice_on_timers_ends_when_it_is_followed(cluster):
                 client.change_settings({"timing.token_ms": 3000, "timing.lease_ms": 5000})
         except (vsync.RequestFailed, TimeoutError):
             pass  # a view change came between
-        return "corosync carries" not in found(cluster, Level.WARNING)
+        status = cluster.status("a")
+        said = status and status["transport"]["corosync"]
+        return said and said["connected"] and not said["timers"]
 
     cluster.wait(followed, "the advice stays")

@@ -136,6 +136,7 @@ class Core:
         self.bootstrap: frozenset[Member] = frozenset()
         self.override = False
         self.vetoed = False  #: corosync forbids a primary view; after the start only ``veto`` changes it
+        self.hosted = False  #: corosync carries the frames, so the addresses of nodes are not used
         self.bad_messages = 0
         self.io_status: Callable[[], dict[str, Any]] = dict
         self.reload_keys: Callable[[bool], None] = lambda force: None
@@ -482,6 +483,7 @@ class Core:
         if self.engine.peers.is_removed:
             self.event("alone", why=self.nodes.status()["remedy"])
             return
-        others = ", ".join(f"{p.name} ({p.addresses[0]})" for p in self.config.peers if p.node != self.me.node)
+        peers = (p for p in self.config.peers if p.node != self.me.node)
+        others = ", ".join(p.name if self.hosted else f"{p.name} ({p.addresses[0]})" for p in peers)
         why = f"no ring with {others}: they are not running or not reachable, or refuse this node (see their logs)"
         self.event("alone", why=why)

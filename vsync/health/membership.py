@@ -62,6 +62,8 @@ def _absent(status: Status) -> Iterator[Finding]:
             remedy, text = "correct the side that differs from the rest, and restart it", "refused"
         elif cut and row["cause"] in ("cut", "apart"):
             remedy = "repair the broken path; the nodes then join by themselves"
+        elif row["cause"] == "never_heard" and "corosync" in status.get("transport", {}):
+            remedy = "run vsync check on {}; if vsyncd runs there, compare the names of the cluster"
         by_remedy.setdefault(remedy, {})[node] = f"{names(status, [node])}, {text}"
     for remedy, texts in by_remedy.items():
         yield warning("members", f"absent: {'; '.join(texts.values())}", remedy.format(names(status, texts)))

@@ -87,6 +87,7 @@ class Loop:
         self._hosted = transport if isinstance(transport, Hosted) else None
         if self._hosted is not None:
             self._hosted.timing, core.vetoed = lambda: core.config.timing, self._hosted.vetoed
+            core.hosted = True
         self._storage = storage
         self._recordings = recordings
         self._vitals = vitals

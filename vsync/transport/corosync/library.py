@@ -78,9 +78,8 @@ class Connection:
     """
 
     def __init__(self, libraries: Libraries, group: str, node: int) -> None:
-        self.descriptors: list[
-            int
-        ] = []  #: readable when there is something for ``receive``, and for ``read_quorum``
+        #: readable when there is something for ``receive``, and for ``read_quorum``
+        self.descriptors: list[int] = []
         self.quorate = False
         self.ring = 0  #: the number of corosync's ring
         self.nodes: list[int] = []  #: its members

@@ -242,12 +242,14 @@ class CorosyncTransport(RedundantLinks, Hosted):
         assert self._connection is not None
         for descriptor in self._connection.descriptors:
             self._poll.unregister(descriptor)
+        self.counters["frames_dropped"] += len(self._outbox.waiting)
         self._connection, self._outbox, self.vetoed = None, Outbox(), True
         self._attendant.give_back(problem)
 
     def _forked(self) -> None:
         """The child must not leave the group, as that would count for the parent."""
-        for descriptor in self._connection.descriptors if self._connection else ():
+        offered = None if self._poll.closed else self._attendant.offered
+        for descriptor in offered.descriptors if offered else ():
             with contextlib.suppress(OSError):
                 os.close(descriptor)
         self._connection = None
