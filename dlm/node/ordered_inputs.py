@@ -94,7 +94,7 @@ class OrderedInputs:
             lease.left_primary(old, view, departed, applied, now)
         if view.primary:
             lease.entered_primary(before.primary.id if before.primary else NO_RING, summaries_of(view), now)
-        replica.remote.installed(view, replica.me, decision.continuing, now)
+        replica.remote.installed(view, replica.me, decision, now)
         lease.installed(replica.host, view, lease.running and replica.me in decision.full, now)
 
     def enter(self, installed: Installed) -> None:

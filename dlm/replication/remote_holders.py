@@ -8,14 +8,14 @@ lease is over. So a node with ``[remote]`` reports in the commit token how long 
 * After the forced release of a lockspace, grants in a new one of that name wait for a lease. It counts from when
   all members have the release: from then on each client gets the loss before another lease.
 * A node that comes from another ring may have missed such a release. So its grants in all lockspaces but
-  ``default``, which is never released, wait for the reported time.
+  ``default``, which is never released, wait for the reported time. If it catches up they wait for a lease, as the
+  holder's node may be absent.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container
-
 from dlm.replication.lease import Lease, stretched
+from dlm.replication.surviving_state import ViewDecision
 from dlm.table.messages import TAG, prefix_of
 from vsync.types import View
 
@@ -32,7 +32,7 @@ class RemoteHolders:
 
     def __init__(self, lease: Lease) -> None:
         self._lease = lease
-        self.possible = False  #: a member of the view serves remote clients
+        self.possible = False  #: a member of the last primary view, or of a later one, serves remote clients
         self.waits: dict[bytes, int] = {}  #: by prefix of a lockspace: until when
         self._unstable: dict[bytes, int] = {}  # by prefix: the position of a release that a member may lack
 
@@ -41,15 +41,17 @@ class RemoteHolders:
         rest = min(max(self._lease.ever_given_until - now, 0), (1 << 8 * _BYTES) - 1)
         return {REMOTE_ASIDE: rest.to_bytes(_BYTES, "big")}
 
-    def installed(self, view: View, me: int, continuing: Container[int], now: int) -> None:
+    def installed(self, view: View, me: int, decision: ViewDecision, now: int) -> None:
         """A regular view has come."""
         self.run(1 << 64, now)
         serving = [entry for _, entry in sorted(view.entries.items()) if REMOTE_ASIDE in entry.announcements]
-        self.possible = bool(serving)
+        if self.possible and view.primary and me in decision.lagging:
+            self._wait(_ALL, self._lease.all_over(now))
+        self.possible = bool(serving) or (self.possible and not view.primary)
         for entry in serving:
             if not (rest := int.from_bytes(entry.announcements[REMOTE_ASIDE][:_BYTES], "big")):
                 continue
-            if not view.primary or entry.member.node not in continuing:
+            if not view.primary or entry.member.node not in decision.continuing:
                 self._lease.wait_for_all(now + stretched(rest), now, WHY)
             elif entry.old_ring != view.entries[me].old_ring:
                 self._wait(_ALL, now + stretched(rest))

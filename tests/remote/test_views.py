@@ -54,3 +54,39 @@ def test_a_newcomer_may_have_missed_a_forced_release(remote):
     assert not newcomer.may_hold(b"\0x")
     assert not member.waits
     stage.cluster.run_until(lambda: not newcomer.waits, 10)
+
+
+def test_a_node_that_loses_its_quorum_and_is_evicted_by_those_who_saw_that(remote):
+    """All three leave the primary ring together, so nobody has vanished from it."""
+    stage = Three()
+    deadline = stage.locks.lockers[3].replica.lease.deadline
+    veto(stage, True, 1, 2, 3)
+    stage.until(lambda: all(not node.view.primary and len(node.view.members) == 3 for node in stage.cluster))
+    stage.cluster.crash(3)
+    veto(stage, False, 1, 2)
+    stage.granted(stage.locks.lock(stage.client(1), b"x"), within=10)
+    assert (stage.cluster[3].clock() >= deadline) == remote
+
+
+def veto(stage, vetoed, *nodes):
+    for node in nodes:
+        stage.cluster[node].core.veto(vetoed, stage.cluster[node].clock())
+
+
+def test_a_node_that_catches_up_may_find_a_forced_release_among_what_it_has_missed(remote):
+    """The holder's node is absent. With ``answer = "stable"`` the grace period would not cover the name."""
+    stage = Three()
+    one, two = (stage.locks.lockers[node] for node in (1, 2))
+    for service in one, two:
+        service.config = replace(service.config, sections={})
+    before = two.table.applied
+    stage.cluster.network.cut(2, 1)
+    stage.locks.lock(stage.client(2), b"missed")
+    stage.until(lambda: two.table.applied > before)
+    stage.cluster.partition({1}, {2}, {3})
+    stage.until(lambda: not (one.last_view.primary or two.last_view.primary))
+    assert two.table.applied > one.table.applied == before
+    stage.cluster.partition({1, 2}, {3})
+    stage.until(lambda: one.replica.open and two.replica.open)
+    assert one.replica.remote.may_hold(b"space\0x") == remote
+    assert not two.replica.remote.waits
