@@ -51,6 +51,10 @@ class ChildJob:
                 self._terminal.give(os.getpgrp())
             raise
 
+    def kill_at(self, limit: int) -> None:
+        """Let the command be killed at this time of ``boot_us``, even if this process stands still."""
+        self._guard.kill_at(limit)
+
     def pass_on(self, number: int) -> None:
         if number in STOPS:
             self._terminal.job_stopped(self._child.pid, number)

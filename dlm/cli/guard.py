@@ -6,6 +6,9 @@ a crash, the guard kills the group, and ends when no process of it is alive. Unt
 the daemon open. So the session goes on, and nobody else gets the lock. Some processes cannot be killed at once: a
 disk hangs, or they belong to another user. The guard waits for them.
 
+A remote client renews its lease itself, so a stopped ``dlm run`` loses its lock. It tells the guard each deadline,
+and the guard also kills the group when the last one has passed.
+
 It has a session of its own, and blocks the signals that ``dlm run`` passes on. So neither Ctrl-C nor a signal for
 the command ends it. It also has another name, so that a ``pkill`` for ``dlm run`` does not hit it.
 """
@@ -21,11 +24,13 @@ import time
 from pathlib import Path
 
 from dlm.cli.processes import all_processes, close_all_but
+from vsync.clock import boot_us
 
 __all__ = ["FIRST_PAUSE_S", "LONGEST_PAUSE_S", "Guard", "outlives"]
 
 NAME = b"job-guard"  #: what ``ps`` shows
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.001, 0.1  #: between checks of a group that has to end
+_LIMIT = b"@"  #: begins a message with a time
 _ARGUMENTS = slice(45, 47)  #: in /proc/PID/stat, after the name: where the command line begins and ends
 
 
@@ -54,6 +59,11 @@ class Guard:
         """Name the calling process group as the one to end. The command calls this; hardly allocates."""
         os.write(self._line.fileno(), b"%d" % os.getpid())
 
+    def kill_at(self, limit: int) -> None:
+        """Make the guard kill the group at this time of ``boot_us``, unless it is told another one before."""
+        with contextlib.suppress(OSError):
+            self._line.send(_LIMIT + b"%d" % min(limit, 1 << 62), socket.MSG_DONTWAIT)
+
     def end(self) -> None:
         """End the guard. Processes that the command has left behind go on. Doing it twice is not an error."""
         if self.pid:
@@ -68,14 +78,31 @@ def _stand_by(line: socket.socket) -> None:
     os.setsid()
     close_all_but(line.fileno())
     _rename()
-    group = 0
-    with contextlib.suppress(ConnectionError):
-        while message := socket.recv_fds(line, 20, 1)[0]:  # a descriptor in the message stays open
-            group = int(message) or group
+    group = _listen(line)
     pause = FIRST_PAUSE_S
     while group and _signal(group, signal.SIGKILL):
         time.sleep(pause)
         pause = min(2 * pause, LONGEST_PAUSE_S)
+
+
+def _listen(line: socket.socket) -> int:
+    """Wait until ``dlm run`` has ended or is overdue. Return the process group, or 0."""
+    group = limit = 0
+    while True:
+        if group and limit:  # a second at most, as this timer stands still during a suspend
+            line.settimeout(min(max(limit - boot_us(), 0) / 1e6, 1))
+        try:
+            message = socket.recv_fds(line, 20, 1)[0]  # a descriptor in the message stays open
+        except TimeoutError:
+            continue
+        except (BlockingIOError, ConnectionError):
+            return group
+        if not message:
+            return group
+        if message.startswith(_LIMIT):
+            limit = int(message[1:])
+        else:
+            group = int(message) or group
 
 
 def _rename() -> None:

@@ -29,10 +29,12 @@ from dlm.session.replies import LOST_TEXT
 from dlm.types.deadlock import cycle_text
 from dlm.types.locks import Mode
 from dlm.types.names import name_bytes
+from vsync.clock import boot_us
 
 if TYPE_CHECKING:
     from dlm.client.client import Client
     from dlm.session.held import Held
+    from dlm.session.session import Session
 
 __all__ = ["LOCK_LOST", "NOT_ACQUIRED", "UNREACHABLE", "LockedCommand", "Options"]
 
@@ -79,6 +81,7 @@ class LockedCommand:
         self._started = False
         self._ended = threading.Event()  #: the command has exited; its process is reaped only after this is set
         self._killed_for_loss = False
+        self._limit = 0  #: when the guard kills the command of a remote client; 0: never
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # ignored, it would cost the exit code
         try:
             self._job: Job = InPlaceJob(options.command) if options.no_fork else ChildJob(options.command)
@@ -125,6 +128,10 @@ class LockedCommand:
         locks.connection.confirms_breaks = options.on_lost != "kill"  # the command ends before others begin
         xids = [*nesting.outer_xids(), locks.transaction().xid]
         held = self._acquire(locks, xids)
+        session = locks.session
+        if session.channel.remote and options.on_lost == "kill":
+            session.channel.confirms_end = False
+            self._set_limit(session.lease()[1] or boot_us())
         variables = {"DLM_LOCK": options.name, "DLM_SPACE": options.space, "DLM_MODE": held.mode.name}
         variables |= {"DLM_FENCE": str(held.fence), nesting.VARIABLE: " ".join(map(str, xids))}
         try:
@@ -134,7 +141,7 @@ class LockedCommand:
                     self._started = True
             except OSError as error:
                 return not_started(options.command[0], error)
-            threading.Thread(target=self._watch_loss, args=(held,), name="loss", daemon=True).start()
+            threading.Thread(target=self._watch_loss, args=(held, session), name="loss", daemon=True).start()
             code = self._wait_for_end()
         finally:
             held_to_the_end = self._give_back(held)
@@ -154,9 +161,13 @@ class LockedCommand:
         code = self._job.wait()
         with self._order:
             self._ended.set()
+            by_guard = not self._killed_for_loss and 0 < self._limit <= boot_us()
+            self._killed_for_loss |= by_guard
             if self._killed_for_loss:
                 self._job.send(signal.SIGKILL)  # what the command has left behind
         self._job.collect()
+        if by_guard:
+            say(f"lock {self._options.name!r} is lost: its lease was not renewed in time")
         if self._killed_for_loss and self._job.outlives(KILLED_S):
             say(NOT_ENDED)
         return code
@@ -187,8 +198,19 @@ class LockedCommand:
                     # This ends the session: the node withdraws the request, or releases the lock.
                     os._exit(128 + got.si_signo)
 
-    def _watch_loss(self, held: Held) -> None:
+    def _set_limit(self, deadline: int) -> None:
+        assert isinstance(self._job, ChildJob)
+        self._limit = deadline + int(min(self._options.kill_after_s, threading.TIMEOUT_MAX) * 1e6)
+        self._job.kill_at(self._limit)
+
+    def _watch_loss(self, held: Held, session: Session) -> None:
         options = self._options
+        while self._limit and not held.lost.wait(session.lease_rest_s() / 4):
+            with self._order:
+                if self._ended.is_set():
+                    return
+                if boot_us() < self._limit and (deadline := session.lease()[1]):
+                    self._set_limit(deadline)
         if not held.lost.wait() or options.on_lost == "ignore":
             return
         lost = f"lock {options.name!r} is lost ({held.lost.reason})"

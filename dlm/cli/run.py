@@ -11,8 +11,11 @@ import dlm
 from dlm.cli.locked_command import LOCK_LOST, NOT_ACQUIRED, LockedCommand, Options
 from dlm.modes import NAMES
 from dlm.types.names import name_bytes, name_text
+from vsync.errors import NotConnected
+from vsync.ipc.socket_channel import url_of
 from vsync.option_types import duration, whole
 from vsync.text import one_line
+from vsync.url import parse as parse_url
 
 __all__ = ["command_line", "main", "parse"]
 
@@ -45,10 +48,21 @@ def main(arguments: Sequence[str], url: str | None = None) -> int:
     options, own_url = parse(arguments)
 
     def connect() -> dlm.Client:
+        if options.no_fork and _is_remote(own_url or url):
+            raise dlm.ConfigError(
+                "--no-fork needs a daemon on this host, as only that keeps the lock for the command"
+            )
         name = name_text(name_bytes(os.path.basename(options.command[0])))
         return dlm.Client(own_url or url, space=options.space, name=name, patience=options.wait_s or 0)
 
     return LockedCommand(options, connect).run()
+
+
+def _is_remote(url: str | None) -> bool:
+    try:
+        return bool(parse_url(url_of(url)).hosts)
+    except NotConnected:  # the client reports that
+        return False
 
 
 def parse(arguments: Sequence[str]) -> tuple[Options, str | None]:

@@ -34,6 +34,7 @@ class FakeChannel:
     """
 
     PENDING = PENDING
+    remote = False
     local = False
     shared: SharedMemory | None = None
 

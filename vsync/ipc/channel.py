@@ -39,6 +39,8 @@ class Channel(ABC):
     """
 
     local = False  #: the node is in this process
+    remote = False  #: the node is on another host
+    confirms_end = True  #: else a remote node that ends the session keeps its locks for the rest of the lease
     shared: SharedMemory | None = None  #: with the node
 
     def __init__(self) -> None:

@@ -20,6 +20,7 @@ __all__ = ["RemoteBase", "RemoteChannel"]
 class RemoteBase(SocketBase):
     """What the channels for threads and for event loops have in common."""
 
+    remote = True
     _said_why = False  #: the node has sent the reason for the end
 
     def lease_deadline(self) -> tuple[int, int]:
@@ -54,6 +55,7 @@ class RemoteBase(SocketBase):
 
     def _broken(self, error: Exception) -> str:
         self._said_why = isinstance(error, ProtocolError)
+        self._tunnel.says_bye = self.confirms_end
         return super()._broken(error)
 
     def _end(self, reason: str) -> None:

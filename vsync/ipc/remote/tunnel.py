@@ -40,6 +40,7 @@ class Tunnel:
     def __init__(self, line: Line) -> None:
         self.answer = line.answer  #: the latest one that the channel has read
         self.over = False  #: no lock is valid. It is set before ``bye`` is sent
+        self.says_bye = True
         self.failure = ""  #: why the connection has ended, unless the channel ended it
         self._address, self._far = line.address, line.connection
         self.channel_end, self._near = socket.socketpair()
@@ -70,7 +71,8 @@ class Tunnel:
             while self._step():
                 pass
             self.over = True
-            self._say_bye()
+            if self.says_bye:
+                self._say_bye()
         except OSError as e:
             self.failure = f"the connection to {host_text(*self._address)} has ended: {reason(e)}"
             try_last(self._address)
