@@ -16,7 +16,7 @@ from vsync.testing.remote_access import RemoteAccess
 
 class Site(RemoteAccess):
     def __init__(self, cluster):
-        super().__init__(cluster, timeout_ms=2500)
+        super().__init__(cluster)
         self.cluster = cluster
         self.stack = contextlib.ExitStack()
 
@@ -46,7 +46,8 @@ def running():
 
 
 @pytest.fixture
-def site(running):
+def site(running, monkeypatch):
+    monkeypatch.setattr(dial, "NEXT_S", 10)  # a slow node is not passed over
     cluster = running.cluster
     for name in set(cluster.names) - set(cluster.running):
         cluster.restart(name)

@@ -1,5 +1,6 @@
 """Whatever frees a lock early: nobody gets it while the handle of a client behind a cut is valid."""
 
+import contextlib
 import socket
 
 import pytest
@@ -21,7 +22,7 @@ def silence(site, relay, name):
 
 def reset_at_the_node_only(site, relay, name):
     """As a firewall does it."""
-    with relay._lock:
+    with relay._lock, contextlib.suppress(OSError):  # the node may have closed it
         for end in relay._pairs:
             if end.getsockname()[1] != relay.port:
                 end.shutdown(socket.SHUT_RDWR)

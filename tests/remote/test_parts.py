@@ -1,10 +1,12 @@
 """Addresses, the arithmetic of the lease, and files of keys."""
 
 import itertools
+import os
 
 import pytest
 
 import dlm
+from vsync import cli
 from vsync.errors import ConfigError, NotConnected
 from vsync.ipc.remote.key_changes import add_key, revoke_key
 from vsync.ipc.remote.key_list import read_key_list
@@ -63,3 +65,17 @@ def test_without_a_key_nothing_connects(monkeypatch, key, text):
     monkeypatch.delattr("socket.create_connection")
     with pytest.raises(dlm.NotConnected, match=text):
         dlm.connect("vsync://a.invalid")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root, to give a file to another group")
+def test_the_daemons_user_is_known_by_its_group_if_root_owns_the_secrets(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    keys, file = tmp_path / "clients.keys", tmp_path / "vsyncd.toml"
+    file.write_text('[cluster]\nname = "c"\n')
+    add_key(keys, "one", 5, 6, tmp_path / "key")
+    os.chown(keys, 0, 4242)
+    keys.chmod(0o640)
+    assert [cli.run(["clients", "add", "web", "-c", str(file), "--user", user]) for user in ("4242", "4243")] == [
+        1,
+        0,
+    ]

@@ -43,7 +43,7 @@ def add(name: str, user: str, group: str | None, operator: bool, output: str | N
 
     path, (uid, gid), target = _key_list(file), _ids(user, group), Path(output or f"{name}.key")
     like = next((each for each in (path, *key_files(file)) if os.path.exists(each)), None)
-    if uid in (0, like.stat().st_uid if like else os.geteuid()) and not operator:
+    if _may_be_operator(user, like) and not operator:
         raise ConfigError(f"user {user} may change the whole cluster; choose another user, or add --operator")
     keys = add_key(path, name, uid, gid, target, like)
     say(f"Wrote {target} for user {uid}, group {gid}. Give it to the program, and keep it secret.")
@@ -88,6 +88,15 @@ def _key_list(file: str) -> Path:
     from vsync.config.toml import read_toml
 
     return Path(key_list_path(Section(file, "", read_toml(file)).table("remote")))
+
+
+def _may_be_operator(user: str, secret: Path | None) -> bool:
+    """The daemon's user is known by its right to read a secret: as the owner, or by its group."""
+    uid, gid = _ids(user, None)
+    if secret is None:
+        return uid in (0, os.geteuid())
+    state = secret.stat()
+    return uid in (0, state.st_uid) or (gid == state.st_gid and bool(state.st_mode & 0o040))
 
 
 def _ids(user: str, group: str | None) -> tuple[int, int]:

@@ -130,6 +130,8 @@ class Loop:
             from vsync.ipc.remote.server import RemoteServer
 
             self._server = RemoteServer(path, runtime_dir, self)
+            if self._vitals is not None:
+                self._vitals.key_list = self._server.fingerprint
         else:
             self._server = Server(path, runtime_dir, self)
         self._server_door = self._server.fileno()

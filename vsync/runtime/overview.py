@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 from vsync.text import duration
-from vsync.transport.facts import FRESH_US, LEFT, TELL_US, FactExchange, Facts
+from vsync.transport.facts import FRESH_US, KEY_LIST, LEFT, TELL_US, FactExchange, Facts
 from vsync.types import ClusterConfig
 
 __all__ = ["Overview"]
@@ -80,6 +80,7 @@ class Overview:
         return {
             "age_us": age,
             **{key: facts[key] for key in _AS_SAID},
+            **({KEY_LIST: facts[KEY_LIST]} if KEY_LIST in facts else {}),
             "uptime_us": facts["uptime_us"],
             "members": list(facts["members"]),
             "hears": list(facts["hears"]),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +19,7 @@ from vsync.runtime.overview import Overview
 from vsync.settings import Settings
 from vsync.text import one_line
 from vsync.transport import Transport
-from vsync.transport.facts import FactExchange, Facts
+from vsync.transport.facts import KEY_LIST, FactExchange, Facts
 from vsync.transport.redundant import RedundantLinks
 from vsync.types import ClusterConfig
 
@@ -33,6 +33,7 @@ class Vitals:
 
     def __init__(self, core: Core, transport: Transport, state_dir: str | None, file: str) -> None:
         self.disk = DiskWatch(state_dir, self._tell)
+        self.key_list: Callable[[], str] | None = None  #: returns its fingerprint, if there is one
         self._core, self._state_dir = core, state_dir
         self._links = transport if isinstance(transport, RedundantLinks) else None  # others carry no notices
         self._exchange = self._links.facts if self._links else FactExchange(0, core.me.node)
@@ -101,7 +102,14 @@ class Vitals:
             "descriptors": self._gauges.descriptors,
             "file": self._file.encode() if self._file else b"",
             "ended": self._ended,
+            **self._remote_facts(),
         }
+
+    def _remote_facts(self) -> Facts:
+        """Where others serve remote clients, a node shows that its release waits for them."""
+        if self.key_list is not None:
+            return {KEY_LIST: self.key_list()}
+        return {KEY_LIST: ""} if any(said.facts.get(KEY_LIST) for said in self._exchange.said.values()) else {}
 
     def _tell(self) -> None:
         if self._links is not None:

@@ -18,13 +18,18 @@ import msgpack
 from vsync.shapes import either, unpacked
 from vsync.transport.link_monitor import NEVER
 
-__all__ = ["FACTS_MAGIC", "FRESH_US", "LEFT", "TELL_US", "FactExchange", "Facts", "decode_facts", "encode_facts"]
+__all__ = [
+    "FACTS_MAGIC", "FRESH_US", "KEY_LIST", "LEFT", "TELL_US", "FactExchange", "Facts", "decode_facts",
+    "encode_facts",
+]  # fmt: skip
 
 TELL_US = 1_000_000  #: between two notices to a peer
 SOON_US = 100_000  #: from a change to the next notice
 FRESH_US = 3_000_000  #: for this time a node counts as heard, and its facts as true
 FACTS_MAGIC = b"VLf"
 LEFT = "left"  #: the last word of a node that leaves on purpose
+#: A fact only in clusters with remote clients: the fingerprint of the key list; empty at a node that serves none.
+KEY_LIST = "key_list"
 
 Facts = dict[str, Any]
 
@@ -56,9 +61,11 @@ def decode_facts(tag: int, frame: bytes) -> tuple[int, int, int, Facts] | None:
     if (magic, theirs) != (FACTS_MAGIC, tag):
         return None
     try:
-        return sender, about, age, _known(unpacked(frame[_HEAD.size :], _SHAPE), _SHAPE)
+        said = unpacked(frame[_HEAD.size :], _SHAPE)
     except ValueError:
         return None
+    optional = {KEY_LIST: said[KEY_LIST]} if type(said.get(KEY_LIST)) is str else {}
+    return sender, about, age, _known(said, _SHAPE) | optional
 
 
 def _known(value: Any, shape: Any) -> Any:

@@ -113,6 +113,10 @@ class RemoteServer(Server):
         """After how many µs of silence a session ends."""
         return max(int(self._options["timeout_ms"]) * 1000, self.host.config.timing.lease)
 
+    def fingerprint(self) -> str:
+        """Return that of the key list in force."""
+        return self._keys.admitted.fingerprint
+
     def turn(self) -> None:
         if self._door.budget > 0:
             self._door.turn()

@@ -1,0 +1,53 @@
+"""What ``vsync check`` says of nodes that differ."""
+
+import shutil
+
+import pytest
+
+from tests.vsync.support import until
+from vsync.health import remote
+from vsync.health.finding import Level
+from vsync.ipc.remote.key_changes import revoke_key
+from vsync.testing.local_cluster import LocalCluster
+from vsync.testing.remote_access import RemoteAccess
+
+pytestmark = [pytest.mark.live, pytest.mark.long]
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    """Node b has a key list of its own, and c serves no remote clients."""
+    cluster = LocalCluster()
+    plain = cluster["c"].config.read_text()
+    shutil.copy(RemoteAccess(cluster).key_list, cluster.folder / "b.keys")
+    cluster["b"].config.write_text(cluster["b"].config.read_text() + 'keys = "b.keys"\n')
+    cluster["c"].config.write_text(plain)
+    with cluster:
+        yield cluster
+
+
+def settled(cluster, node):
+    def status():
+        found = cluster.status(node)
+        whole = all(row["member"] for row in found["nodes"])
+        return whole and all(row["fresh"] and "key_list" in row for row in found["facts"]) and found
+
+    return {**until(status), "since_us": 60_000_000}
+
+
+def test_a_member_that_does_not_know_remote_clients_is_critical(cluster):
+    status = settled(cluster, "a")
+    assert not list(remote.check(status))
+    del status["facts"][2]["key_list"]
+    (finding,) = remote.check(status)
+    assert finding.level is Level.CRITICAL
+    assert "the release at c " in finding.cause
+
+
+def test_key_lists_that_differ_are_reported_at_each_node(cluster):
+    revoke_key(cluster.folder / "clients.keys", "test")
+    for node in "abc":
+        (finding,) = until(lambda node=node: list(remote.check(settled(cluster, node))))
+        assert "the key lists differ" in finding.cause
+    shutil.copy(cluster.folder / "clients.keys", cluster.folder / "b.keys")
+    until(lambda: not list(remote.check(settled(cluster, "a"))))
