@@ -27,9 +27,11 @@ from vsync.word import PROPOSAL
 class Desk(Plugin):
     """A cluster with locks, and an operator."""
 
-    def __init__(self, nodes=3, policy="manual", start=None):
-        self.replies, self.rid = {}, 0
-        self.sim = SimCluster(options=replace(quiet(1, nodes), quorum=QuorumConfig(policy)), plugins=[self])
+    def __init__(self, nodes=3, policy="manual", start=None, links=None, **more):
+        self.replies, self.recorded, self.rid = {}, [], 0
+        calm = quiet(1, nodes)
+        options = replace(calm, quorum=QuorumConfig(policy), links=links or calm.links)
+        self.sim = SimCluster(options=options, plugins=[self], **more)
         self.start(*start or self.sim.nodes)
 
     def services(self, config):
@@ -37,6 +39,10 @@ class Desk(Plugin):
 
     def reply(self, node, session, rid, ok, data):
         self.replies[rid] = data
+
+    def push(self, node, session, service, kind, data):
+        if kind == "record":
+            self.recorded.append(data)
 
     def post(self, at, service, verb, **args):
         self.rid += 1
@@ -211,6 +217,12 @@ def test_a_running_cluster_takes_the_policy_from_all_files_and_leaves_it_when_al
     desk.edit_files("majority")
     assert desk.acting() == {(1, 2)}
     assert desk.set(1, 1, 2, 3)["word"] == 3
+    desk.crash(1)
+    assert desk.acting() == {(2, 3)}
+
+
+def test_a_command_ends_the_policy_when_all_are_named():
+    desk = Desk()
     assert desk.call(1, "nodes", "configure", settings={"quorum.policy": "majority"})["agreed"]
     desk.crash(1)
     assert desk.acting() == {(2, 3)}

@@ -416,7 +416,7 @@ class Core:
         for service in self.by_name.values():
             service.view(view, now)
         if not view.transitional:
-            self.nodes.words.view(view)  # last: it may form a ring, for which the services announce their state
+            self.nodes.after_view(view)  # last: it may form a ring, for which the services announce their state
         self._follow_veto()
 
     def _follow_veto(self) -> None:

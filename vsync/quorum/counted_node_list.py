@@ -14,8 +14,9 @@ the view is not primary, and the result says whose file differs in what.
 
 Settings (``vsync.settings``) go with the list. Each member reports those of its file, and a view in which no node
 is absent can take them from there: at first, and whenever all files have the same new value. Nobody can go on
-elsewhere with the former ones then. A file that differs alone changes nothing. Releases that report nothing cannot
-read a list with settings, so there are none until all nodes have been upgraded.
+elsewhere with the former ones then, unless the policy lets a minority be primary: such a policy ends one view
+later. A file that differs alone changes nothing. Releases that report nothing cannot read a list with settings, so
+there are none until all nodes have been upgraded.
 """
 
 from __future__ import annotations
@@ -25,12 +26,12 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from vsync.node_list import NodeList, differences
-from vsync.quorum.policy import PolicyFlags, eligible, policy_flags
+from vsync.quorum.policy import PolicyFlags, eligible, policy_flags, possible_voter_sets, voter_set_of
 from vsync.quorum.words import count_by_word
 from vsync.settings import FILE_SETTINGS, Settings
-from vsync.types import NO_RING, Entry, RingId
+from vsync.types import NO_RING, Entry, RingId, View
 
-__all__ = ["FILE_SETTINGS", "assign_votes", "file_settings", "node_list_of"]
+__all__ = ["FILE_SETTINGS", "assign_votes", "file_settings", "node_list_of", "policy_is_due"]
 
 SHOWN = 4  #: differences that are named
 
@@ -107,19 +108,36 @@ def _with_settings(node_list: NodeList, entries: Mapping[int, Entry]) -> NodeLis
         return replace(node_list, settings=first, files=first)
     if not alike or files[0] == node_list.files:
         return node_list
-    if node_list.word is not None and files[0].quorum.policy != "manual" and not _all_vote(node_list, entries):
-        return node_list  # if this view broke, the named nodes could go on by the word and the others without it
     news = {key: said for key, (said, _) in files[0].differences(node_list.files).items()}
     try:
         settings = node_list.settings.changed(news)
     except ValueError:  # they do not fit to what was set by command
         settings = files[0]
-    return replace(node_list, settings=settings, files=files[0])
+    after = replace(node_list, settings=settings, files=files[0])
+    if _ends_shrinking(node_list, after) and not _all_vote(node_list, entries):
+        return node_list  # if this view broke, a few could go on by the old policy and the others by the new one
+    return after
+
+
+def policy_is_due(node_list: NodeList, view: View) -> bool:
+    """True if the files have a policy that this primary view could not take, and the next one can."""
+    stored = ((view.id, voter_set_of(view.entries)),)
+    entries = {node: replace(entry, voter_sets=stored) for node, entry in view.entries.items()}
+    return _ends_shrinking(node_list, _with_settings(node_list, entries))
+
+
+def _ends_shrinking(before: NodeList, after: NodeList) -> bool:
+    """True if a policy ends under which a minority of the nodes can be primary."""
+    if before.settings is None or after.settings is None:
+        return False
+    old, new = before.settings.quorum.policy, after.settings.quorum.policy
+    return old in ("last_man_standing", "manual") and new not in (old, "manual")
 
 
 def _all_vote(node_list: NodeList, entries: Mapping[int, Entry]) -> bool:
     """True if all nodes had their votes in each view that may be the last primary one."""
-    return all(dict(base) == node_list.votes for entry in entries.values() for _, base in entry.voter_sets)
+    known = [entry for entry in entries.values() if entry.voter_sets]
+    return not known or all(dict(base) == node_list.votes for base in possible_voter_sets(known))
 
 
 def _known(entry: Entry, node_lists: Mapping[bytes, NodeList]) -> list[_Named]:

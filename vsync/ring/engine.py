@@ -203,7 +203,9 @@ class Engine(EngineState):
         here = view == self.ring.id and self.state is OPERATIONAL
         if here and node_list is not None and node_lists.exclude_removed(self, node_list):
             if node_list.word is None:
-                gather.enter(self, Reason.NODES, now, version=node_list.version)
+                # A ring of one is formed at once. The caller asks for it, when its services have seen this view.
+                if self.ring.by_node.keys() & node_list.nodes != {self.me.node}:
+                    gather.enter(self, Reason.NODES, now, version=node_list.version)
             elif self.me.node in node_list.word.nodes:  # at the next token: the guests install the view first
                 self.parting = view
 

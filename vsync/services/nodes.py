@@ -21,7 +21,7 @@ import msgpack
 
 from vsync.errors import ConfigError, RequestFailed
 from vsync.node_list import NodeList, differences
-from vsync.quorum.counted_node_list import FILE_SETTINGS, assign_votes, file_settings
+from vsync.quorum.counted_node_list import FILE_SETTINGS, assign_votes, file_settings, policy_is_due
 from vsync.quorum.node_changes import KINDS, Change, Situation, changed
 from vsync.quorum.policy import REMOVED, MemberFlags, evaluate, voter_set_of
 from vsync.service import Host, Service
@@ -34,7 +34,7 @@ from vsync.types import ClusterConfig, Member, Peer, View
 __all__ = ["NodesService"]
 
 TAG = 3
-VERBS = ("ls", "settings", "word", "set_view", *KINDS)
+VERBS = ("ls", "settings", *KINDS, "word", "set_view")
 BUSY = "another change is on its way: wait until it is in force, then repeat the command"
 OVERTAKEN = "the set of nodes has changed meanwhile: look at vsync nodes, and repeat the command if still needed"
 OWN_REMOVAL = "a node cannot see the end of its own removal: run the command at another node"
@@ -227,6 +227,17 @@ class NodesService(Service):
                 self.host.reply(command.session, command.rid, answer)
             elif command.delivered:
                 self._end(serial, command, "lost", LOST)
+
+    def after_view(self, view: View) -> None:
+        """All services have seen a regular view: form the next ring if this one is only a step."""
+        self.words.view(view)
+        if not view.primary or not self.host.in_view():
+            return
+        node_list = self.host.node_list
+        if node_list.word is None and not set(view.nodes) <= set(node_list.nodes):
+            self.host.reform("a member was removed from the cluster")
+        elif policy_is_due(node_list, view):
+            self.host.reform("all files have another quorum policy")
 
     def _compare_files(self, view: View) -> None:
         """Log which files say otherwise than the cluster, when that has changed."""
