@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
 import msgpack
@@ -52,7 +52,8 @@ class NodeList:
     removed_ids: tuple[int, ...] = ()  #: ids that were removed, the last one at the end
     settings: Settings | None = None  #: what the cluster has agreed on; ``None``: it has not yet
     files: Settings | None = None  #: what all configuration files said when they were last alike
-    word: Word | None = None  #: under policy ``manual``: which of the nodes are to be members
+    #: Under policy ``manual``: which of the nodes are to be members. Flight recordings have digests of ``repr``.
+    word: Word | None = field(default=None, repr=False)
 
     @classmethod
     def of_file(cls, peers: Iterable[Peer]) -> NodeList:

@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any
 
 from dlm.node.handles import Sessions
-from dlm.replication.recording import message_row
+from dlm.replication.recording import message_row, word_row
 from dlm.replication.replica import Replica
 from dlm.replication.surviving_state import HeldMessage, summaries_of
 from dlm.table import checksum
@@ -155,7 +155,8 @@ class Recorders:
         ]
         members = [tuple(member) for member in view.members]
         before, behind = ([message_row(*held) for held in each] for each in (prefix, rest))
-        self._push("view", self._replica.now, tuple(view.id), members, sorted(going_on), lives, before, behind)
+        row = tuple(view.id), members, sorted(going_on), lives, before, behind
+        self._push("view", self._replica.now, *row, *word_row(view))
 
     def mark(self, table: Table) -> None:
         """A mark has been taken."""

@@ -10,7 +10,7 @@ begins with one of the words below. A file may end anywhere, because a recorder 
 | table | a piece of the snapshot |
 | message | now, node, incarnation, kind, membership's ring, serial, body |
 | view | now, view, members, who continues, (node, membership's ring, split) of the entries, messages before it, |
-| | and behind it |
+| | and behind it; under policy ``manual`` also the node list and the stored voters, which tell who is a guest |
 | mark | position, value (``dlm.table.checksum``) |
 | end | position, digest of the table, reason |
 
@@ -20,6 +20,7 @@ Locks in private names are not recorded, not even those of the recorded node.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
 from typing import Any
 from zlib import crc32
 
@@ -31,10 +32,12 @@ from dlm.table.messages import TAG, Message
 from dlm.table.snapshot import Damage
 from dlm.table.table import Table
 from vsync.errors import RecordingError
+from vsync.node_list import NodeList
+from vsync.quorum.counted_node_list import node_list_of
 from vsync.shapes import fits, unpacked
 from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
 
-__all__ = ["MAGIC", "Replay", "frame", "header", "message_row", "read"]
+__all__ = ["MAGIC", "Replay", "frame", "header", "message_row", "read", "word_row"]
 
 MAGIC = b"dlmrec"
 VERSION = 3
@@ -65,6 +68,22 @@ def _view_from(ring: Row, members: Iterable[Row], memberships: Iterable[Row]) ->
         for node, admitted, split in memberships
     }
     return View(RingId(*ring), present, (), (), QuorumResult(True), False, "recorded", entries, NO_RING)
+
+
+def word_row(view: View) -> tuple[Any, ...]:
+    """Return what the record of a view has more if there is a word."""
+    node_list = node_list_of(view.entries)
+    if node_list is None or node_list.word is None:
+        return ()
+    stored = {(tuple(ring), base) for entry in view.entries.values() for ring, base in entry.voter_sets}
+    return node_list.packed, sorted(stored)
+
+
+def _with_word(view: View, packed: bytes, stored: Iterable[Row]) -> View:
+    node_list = NodeList.unpack(packed)
+    sets = tuple((RingId(*ring), tuple((node, votes) for node, votes in base)) for ring, base in stored)
+    entries = {node: replace(entry, node_list=node_list, voter_sets=sets) for node, entry in view.entries.items()}
+    return replace(view, entries=entries)
 
 
 def header() -> bytes:
@@ -161,8 +180,9 @@ class Replay:
                 table.now = row[1]
                 table.apply(*_message_from(row[2:]))
             case "view":
-                _, table.now, ring, members, continuing, memberships, before, behind = row
+                _, table.now, ring, members, continuing, memberships, before, behind, *word = row
                 view = _view_from(ring, members, memberships)
+                view = _with_word(view, *word) if word else view
                 held = list(map(_message_from, before)), list(map(_message_from, behind))
                 primary_view(table, view, frozenset(continuing), *held)
                 self._sound()

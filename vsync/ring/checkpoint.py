@@ -17,27 +17,32 @@ from enum import Enum
 from types import ModuleType
 from typing import Any
 
-from vsync import node_list, settings, timing, types
+from vsync import node_list, settings, timing, types, word
 from vsync.ring import engine_state, outputs, state_record, states
 from vsync.ring.engine import Engine
 from vsync.ring.membership import paths, peers, view_change
 from vsync.ring.ordering import window
 from vsync.wire import frames, membership_frames
 
-__all__ = ["GIVEN", "capture", "decode", "encode", "held_bytes", "restore"]
+__all__ = ["GIVEN", "capture", "decode", "decode_state", "encode", "held_bytes", "restore"]
 
 #: Attributes that are not state: the caller of ``restore`` gives them, or they are only for the status.
 GIVEN = frozenset({"config", "timing", "compose_payload", "decode_payload", "recorder", "_refused_at"})
 
 _MODULES: tuple[ModuleType, ...] = (
     types, node_list, settings, timing, frames, membership_frames, engine_state, outputs, state_record, states,
-    paths, peers, view_change, window,
+    paths, peers, view_change, window, word,
 )  # fmt: skip
 _CLASSES: dict[str, type] = {
     name: cls
     for module in _MODULES
     for name, cls in sorted(vars(module).items())
     if isinstance(cls, type) and cls.__module__ == module.__name__
+}
+#: By class: attributes that older recordings lack, with the values that change nothing.
+_ADDED: dict[type, dict[str, Any]] = {
+    Engine: {"left_out": frozenset(), "parting": None},
+    node_list.NodeList: {"word": None},
 }
 _PLAIN = frozenset({type(None), bool, int, float, str, bytes})
 
@@ -154,12 +159,18 @@ def decode(raw: Any) -> Any:
     raise ValueError(f"a checkpoint has an unknown form: {str(raw)[:80]}")
 
 
+def decode_state(raw: Any) -> dict[str, Any]:
+    """Return a recorded checkpoint as ``capture`` would give it today."""
+    return dict(sorted((_ADDED[Engine] | decode(raw)).items()))
+
+
 def _object(cls: Any, items: list[Any]) -> Any:
     made = cls.__new__(cls)
-    if sorted(name for name, _ in items) != sorted(getattr(cls, "__slots__", ())):
+    values = _ADDED.get(cls, {}) | {name: decode(inner) for name, inner in items}
+    if sorted(values) != sorted(getattr(cls, "__slots__", ())):
         raise ValueError(f"a checkpoint has another {cls.__name__} than this release")
-    for name, inner in items:
-        object.__setattr__(made, name, decode(inner))
+    for name, inner in values.items():
+        object.__setattr__(made, name, inner)
     return made
 
 

@@ -1,0 +1,53 @@
+"""Recordings of the ring and of the lock table, with a word and from before there were words."""
+
+from __future__ import annotations
+
+from dlm.modes import EX
+from dlm.replication.recording import frame, header
+from tests.dlm.test_replay import replayed
+from tests.manual.test_words import Desk
+from tests.vsync.test_recorder import Recorders, runs
+from vsync.core.flight_recorder import CHECKPOINT, Recording
+
+
+def test_a_flight_recording_holds_a_word():
+    recorders = Recorders()
+    desk = Desk(core_factory=recorders)
+    desk.set(1, 1, 2)
+    desk.crash(2)
+    desk.start(2)  # its first checkpoint has the word
+    assert not any(run.failure for run in runs(recorders.recordings()))
+
+
+def without_words(raw):
+    if not isinstance(raw, list):
+        return raw
+    new = (["word", None], ["parting", None], ["left_out", ["f", []]])
+    return [without_words(each) for each in raw if each not in new]
+
+
+def test_a_flight_recording_from_before_words_replays():
+    recorders = Recorders()
+    desk = Desk(policy="majority", core_factory=recorders)
+    assert "word" not in repr(desk.sim[1].core.node_list)  # the digest of a view is made of this text
+    now = recorders.recordings()[0]
+    records = [(CHECKPOINT, without_words(each[1])) if each[0] == CHECKPOINT else each for each in now.records]
+    assert records != now.records
+    assert not runs([Recording(now.head, records)])[0].failure
+
+
+def test_a_recorded_lock_table_knows_who_was_a_guest():
+    desk = Desk()
+    desk.call(1, "dlm", "space_create", space="disk", fencing=True)
+    desk.call(3, "dlm", "space_open", space="disk")
+    assert "fence" in desk.call(3, "dlm", "lock", h=1, space="disk", name=b"x", mode=EX)
+    rows = [("head", desk.call(1, "dlm", "record"))]
+    while piece := desk.call(1, "dlm", "record_read"):
+        rows.append(("table", piece))
+    desk.crash(3)
+    desk.set(1, 1, 2)
+    desk.start(3)
+    rows += desk.recorded
+    run = replayed(header() + b"".join(map(frame, rows)))
+    assert not run.problems
+    assert run.table.digest() == desk.table(1).digest() == desk.table(2).digest()
