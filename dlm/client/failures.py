@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import os
 from typing import Any
 
+from dlm.errors import InvalidRequest
 from dlm.session.deadline import Deadline, Timeout
 from dlm.session.lock_client import LockClient
 from dlm.session.session import Session
@@ -70,5 +72,12 @@ async def purge(self: LockClient[Any], node: int | None = None, pid: int = 0) ->
     can drop all, also those of other nodes. Raises ``PermissionDenied``.
     """
     where = {} if node is None else {"node": node}
+
+    async def check(session: Session) -> None:
+        if session.channel.remote:
+            raise InvalidRequest("a remote client's process id means another process at the node; close the client")
+
+    if pid == os.getpid():
+        await self.attempt(check)
     purged: int | None = (await self.call("purge", {"pid": pid, **where}, repeat=False))["purged"]
     return purged

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import socket
 import subprocess
 import sys
@@ -31,6 +32,11 @@ def test_a_lock_excludes_and_a_close_frees_it_without_a_wait(site):
     assert not held.valid
     assert not until(lambda: not (status := site.status())["sessions"] and status)["ending"]
     local.acquire("x", timeout=30).release()
+
+
+def test_the_own_process_id_purges_no_orphans_of_the_nodes_host(site):
+    with pytest.raises(dlm.InvalidRequest, match="another process"):
+        site.connect(site.url("a")).purge(pid=os.getpid())
 
 
 def test_asyncio(site):
