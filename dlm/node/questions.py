@@ -36,7 +36,7 @@ __all__ = ["PATIENCE_US", "Question", "Questions"]
 PAGE_BYTES = 1 << 20  #: of one reply: half of what a frame to a client may have
 PAGE_NAMES = 2048  #: looked at for one reply
 BATCH = 128  #: names whose rows one node makes in one turn
-OWN_BATCHES = 3  #: so many at the asking node, whose rows need no message
+OWN_BATCHES = 3  #: up to so many at the asking node, where that saves questions to others
 WIDE_BATCH = 2048  #: names in one QUESTION to several nodes
 SMALL_ROW = 1024  #: bytes; larger rows are not fetched in wide batches, as most would not fit into the reply
 AT_ONCE = 8  #: questions of one session that are worked on; the others wait for their turn
@@ -149,7 +149,8 @@ class Questions:
             entry = names.get(key)
             node = entry.owner if entry is not None and entry.owner in self.others else self._replica.me
             counts[node] += 1
-            if counts[node] > (BATCH if node in self.others else OWN_BATCHES * BATCH):
+            batches = 1 if node in self.others else min(len(counts), OWN_BATCHES)
+            if counts[node] > batches * BATCH:
                 return keys[:at]
         return keys
 
