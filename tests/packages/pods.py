@@ -69,6 +69,7 @@ class Container:
         command += ["--remount-ro", "/", *self.as_user, *self.spec.get("command", image.config["Cmd"])]
         self.process = pod.stack.enter_context(running(self.log, *command, env=self.env))
         self.pid = int(until(lambda: attempt("pgrep", "-P", self.process.pid).stdout, "the container"))
+        pod.stack.callback(self.stop, signal.SIGKILL)  # it would outlive bwrap
         until(lambda: Path(f"/proc/{self.pid}/comm").read_text() != "bwrap\n", "its own root folder")
 
     def inside(self, *command):
