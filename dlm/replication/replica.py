@@ -36,7 +36,7 @@ from dlm.table.messages import Kind, Message
 from dlm.table.table import Table
 from vsync.errors import Backpressure
 from vsync.service import Host
-from vsync.types import NO_RING, Entry, Member, RingId, View
+from vsync.types import Entry, Member, RingId, View
 
 __all__ = ["Replica", "State"]
 
@@ -288,10 +288,3 @@ class Replica:
         if self.joiner is not None:
             self.in_background(self.joiner.table.dismantle())
         self.donor = self.joiner = self.catch_up_sender = self.catch_up_receiver = None
-
-    # -- what this node reports ------------------------------------------------------------------------------
-
-    @property
-    def ring(self) -> RingId:
-        """The primary view that identifies this copy; ``NO_RING`` while it is not complete."""
-        return self.table.ring if self.complete else NO_RING
