@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import signal
 import subprocess
 import sys
 import threading
-import time
+from collections.abc import Iterator
+from functools import partial
 from importlib.metadata import entry_points
 from pathlib import Path
 
 import pytest
 
 import dlm
+from tests.live.helpers import start, until
 from vsync.testing.local_cluster import LocalCluster
 
 INSTALLED = any(point.value == "dlm.plugin:service" for point in entry_points(group="vsync.services"))
@@ -30,33 +33,46 @@ def program(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
 
 
+@contextlib.contextmanager
+def recording(url: str, file: Path) -> Iterator[None]:
+    """Run ``dlm record`` during the block. It ends even if the block fails."""
+    with start("dlm", "--url", url, "record", file) as recorder:
+        try:
+            assert "recording from position" in recorder.stderr.readline()
+            yield
+            recorder.send_signal(signal.SIGINT)
+            assert "positions" in recorder.communicate(timeout=LONG_S)[1]
+            assert recorder.returncode == 0
+        finally:
+            recorder.kill()
+
+
+def events_of_b(locks: dlm.Client) -> list[str]:
+    """What the client's node remembers of node b's lock."""
+    return [event.what for event in locks.history("nightly") if event.node == 2 and not event.of_name]
+
+
 def test_record_and_replay(tmp_path: Path) -> None:
     file = tmp_path / "a.dlmrec"
     with LocalCluster(3) as cluster:
         url_a, url_b = cluster["a"].url, cluster["b"].url
         with dlm.connect(url_a) as at_a, dlm.connect(url_b) as at_b:
             held = at_a.acquire("nightly")
-            command = [sys.executable, "-m", "dlm", "--url", url_a, "record", str(file)]
-            recorder = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
-            assert recorder.stderr is not None
-            assert "recording from position" in recorder.stderr.readline()
-            waiter = threading.Thread(target=lambda: at_b.acquire("nightly", timeout=LONG_S).release(wait=True))
-            waiter.start()
-            deadline = time.monotonic() + LONG_S
-            while (seen := at_a.show("nightly")) is None or not seen.waiters:
-                assert time.monotonic() < deadline, "node b's request has not come"
-            why = program("--url", url_b, "show", "--why", "nightly")
-            assert "waits for EX on nightly" in why.stdout
-            assert "of node 1 holds EX" in why.stdout
-            held.release()
-            waiter.join(LONG_S)
-            told = at_a.history("nightly").events
-            assert [event.what for event in told if event.node == 2 and not event.of_name] == [
-                "waiting", "granted", "released",
-            ]  # fmt: skip
-            recorder.send_signal(signal.SIGINT)
-            assert "positions" in recorder.communicate(timeout=30)[1]
-            assert recorder.returncode == 0
+            with recording(url_a, file):
+                waiter = threading.Thread(
+                    target=lambda: at_b.acquire("nightly", timeout=LONG_S).release(wait=True)
+                )
+                waiter.start()
+                for locks in (at_a, at_b):
+                    until(partial(events_of_b, locks), "node b's request has not come", LONG_S)
+                why = program("--url", url_b, "show", "--why", "nightly")
+                assert "waits for EX on nightly" in why.stdout
+                assert "of node 1 holds EX" in why.stdout
+                held.release()
+                waiter.join(LONG_S)
+                # Node b confirms the release when it has delivered it. Node a may deliver it later.
+                until(lambda: "released" in events_of_b(at_a), "node b's release has not come", LONG_S)
+                assert events_of_b(at_a) == ["waiting", "granted", "released"]
             assert oct(file.stat().st_mode & 0o777) == "0o600"
             json.loads(program("--url", url_a, "history", "nightly", "--json").stdout)
     done = program("replay", str(file))
