@@ -19,7 +19,7 @@ from dlm.node.handles import Sessions
 from dlm.replication.recording import message_row, word_row
 from dlm.replication.replica import Replica
 from dlm.replication.surviving_state import HeldMessage, summaries_of
-from dlm.table import checksum
+from dlm.table import protocol
 from dlm.table.budget import ITEM_COST, BackgroundJobs
 from dlm.table.messages import Message
 from dlm.table.snapshot import StateCopy
@@ -65,7 +65,7 @@ class Recorders:
             "node": host.me.node,
             "cluster": host.config.cluster,
             "position": table.applied,
-            "every": checksum.EVERY,
+            "every": protocol.MARK_EVERY,
             "now": table.now,
         }
 

@@ -28,7 +28,7 @@ from dlm.replication.surviving_state import (
     primary_view,
     summaries_of,
 )
-from dlm.table import checksum
+from dlm.table import protocol
 from dlm.table.budget import Start
 from dlm.table.checksum import DivergenceCheck
 from dlm.table.effects import Effects
@@ -117,7 +117,7 @@ class Replica:
         if effects is None:
             return None
         self.replay_log.append((position, origin, message))
-        if not self.table.applied % checksum.EVERY:
+        if not self.table.applied % protocol.MARK_EVERY:
             names = self.checker.applied(self.table)
             if names:
                 self.send(Kind.LOOK, (names,))

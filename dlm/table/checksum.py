@@ -1,10 +1,10 @@
 """Checks that all members have the same table: a rolling checksum that they compare from time to time.
 
-All that ordered messages do to shared names goes into one CRC (``RollingChecksum``). At every ``EVERY``-th
+All that ordered messages do to shared names goes into one CRC (``RollingChecksum``). At every ``MARK_EVERY``-th
 position each member takes a *mark* (``take_mark``) of the CRC, the counters and the members. So a decision that
 differed is found at the next mark.
 
-The lowest full member multicasts its mark (CHECK): one message in ``EVERY``, and none if nothing happens. Members
+The lowest full member multicasts its mark (CHECK): one message per mark, and none if nothing happens. Members
 with the same mark are silent. One with another mark multicasts it (VOTE), and then all members vote: full members
 with their marks, others without. When all have voted, all know the same votes in the same order, and draw the same
 conclusion: the majority is right or, without one, the lowest member. The others have *diverged* and begin anew.
@@ -25,6 +25,7 @@ from zlib import crc32
 
 import msgpack
 
+from dlm.table import protocol
 from dlm.table.effects import Effects
 from dlm.table.members import Membership
 from dlm.table.messages import Kind, Message, encode
@@ -33,9 +34,8 @@ from vsync.errors import Backpressure
 from vsync.service import Host
 from vsync.types import NO_RING, Member, RingId
 
-__all__ = ["EVERY", "DivergenceCheck", "diverged", "on_look", "take_mark"]
+__all__ = ["DivergenceCheck", "diverged", "on_look", "take_mark"]
 
-EVERY = 1024  #: positions from one mark to the next; the same at all members
 NAMES = 128  #: names in one LOOK
 NAME_BYTES = 8192  #: about how long they may be together
 KEPT = 16  #: marks that are remembered
@@ -45,7 +45,7 @@ _PACK = msgpack.Packer().pack
 
 
 def take_mark(table: TableState) -> None:
-    """Take a mark of the table. Called at every position that is a multiple of ``EVERY``."""
+    """Take a mark of the table. Called at every position that is a multiple of ``MARK_EVERY``."""
     members = [table.members[node].encode() for node in sorted(table.members)]
     counters = tuple(table.ring), table.applied, table.last_fence
     state = *counters, members, table.spaces.encode(), table.failures.mark()
@@ -105,11 +105,11 @@ class DivergenceCheck:
     def applied(self, table: TableState) -> tuple[bytes, ...]:
         """An operation was applied. Return the names for the next LOOK message, if this node sends it now."""
         full, me, at = self._full, self._host.me.node, table.applied
-        if at % EVERY or not full or at not in table.marks:
+        if at % protocol.MARK_EVERY or not full or at not in table.marks:
             return ()
         if me == full[0]:
             self._send(Kind.CHECK, at, table.marks[at])
-        if me != full[at // EVERY % len(full)]:
+        if me != full[at // protocol.MARK_EVERY % len(full)]:
             return ()
         found = self._some()
         if not found:

@@ -10,13 +10,12 @@ from collections.abc import Sequence
 from enum import IntEnum
 from typing import Any
 
+from dlm.table import protocol
 from dlm.table.messages import Op
 from dlm.table.resource import Context, Resource
 from vsync.types import RingId
 
-__all__ = ["FENCE_BLOCK", "HANDOVER", "PRIVATE", "SHARED", "DirectoryEntry", "FenceReserve", "Placement"]
-
-FENCE_BLOCK = 4096  #: fencing tokens reserved for a master at once
+__all__ = ["HANDOVER", "PRIVATE", "SHARED", "DirectoryEntry", "FenceReserve", "Placement"]
 
 
 class Placement(IntEnum):
@@ -70,7 +69,7 @@ class FenceReserve:
         block = self._blocks[0] if self._blocks else None
         if block is None or block[0] != self._last + 1:
             return 0
-        given = max(0, min(count, block[1] - block[0], self.left - FENCE_BLOCK // 2))
+        given = max(0, min(count, block[1] - block[0], self.left - protocol.FENCE_BLOCK // 2))
         block[0] += given
         self._last += given
         self.left -= given
@@ -81,7 +80,8 @@ class FenceReserve:
     @property
     def is_low(self) -> bool:
         """True if it is time to ask for another block."""
-        return self.left < FENCE_BLOCK // 2 or (self._lent and self.left < FENCE_BLOCK * 3 // 4)
+        block = protocol.FENCE_BLOCK
+        return self.left < block // 2 or (self._lent and self.left < block * 3 // 4)
 
     def encode(self, base: int) -> tuple[Any, ...]:
         """Return a msgpack-able tuple. It has the distances of the tokens from ``base``, which are short."""

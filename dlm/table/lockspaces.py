@@ -19,16 +19,11 @@ from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 from dlm.arguments import PERMISSIONS, VALUE_LIMIT
+from dlm.table import protocol
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.table.messages import prefix_of
 
-__all__ = [
-    "CREATE", "DEFAULT", "EXCLUSIVE", "FORCE_OTHERS", "MAX_PER_USER", "MAX_SPACES", "OPEN", "Release", "Space",
-    "Spaces",
-]  # fmt: skip
-
-MAX_SPACES = 1000  #: they are part of every member's state
-MAX_PER_USER = 100  #: of one user other than root, so that nobody takes them all
+__all__ = ["CREATE", "DEFAULT", "EXCLUSIVE", "FORCE_OTHERS", "OPEN", "Release", "Space", "Spaces"]
 
 OPEN, CREATE, EXCLUSIVE = range(3)  #: how to open: only if it exists, create it if not, only if it does not exist
 FORCE_OTHERS = 1  #: a release that fails only for locks of the releasing node; 0: for all locks, 2: for none
@@ -179,9 +174,9 @@ class Spaces:
             return "space_exists" if how == EXCLUSIVE else "closing" if known.release is not None else ""
         if how == OPEN:
             return "no_space"
-        if len(self.by_name) >= MAX_SPACES:
+        if len(self.by_name) >= protocol.MAX_SPACES:
             return "too_many"
-        if space.uid and sum(other.uid == space.uid for other in self.by_name.values()) >= MAX_PER_USER:
+        if space.uid and sum(other.uid == space.uid for other in self.by_name.values()) >= protocol.MAX_PER_USER:
             return "too_many"
         self.by_name[space.name] = space
         self.set_options(space, space.options)

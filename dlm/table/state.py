@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, MutableMapping
 from typing import TYPE_CHECKING
 
-from dlm.table import packing
+from dlm.table import packing, protocol
 from dlm.table.budget import ITEM_COST, run_for
-from dlm.table.directory import FENCE_BLOCK, HANDOVER, PRIVATE, SHARED, DirectoryEntry, FenceReserve, Placement
+from dlm.table.directory import HANDOVER, PRIVATE, SHARED, DirectoryEntry, FenceReserve, Placement
 from dlm.table.effects import Effects, ReviewName, SendContents
 from dlm.table.failures import Failures
 from dlm.table.history import History
@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from dlm.table.deferred import DeferredChange
 
 __all__ = ["TableState"]
-
-VACANT_KEPT = 1024  #: shared names without locks that are remembered
 
 
 class TableState:
@@ -138,8 +136,8 @@ class TableState:
     def reserve_fences(self, entry: DirectoryEntry) -> None:
         """Reserve a block of fencing tokens for the master. All members count it; only the master keeps it."""
         if entry.fences is not None:
-            entry.fences.add(self.ring.seq << 32 | (self.last_fence + 1), FENCE_BLOCK)
-        self.last_fence += FENCE_BLOCK
+            entry.fences.add(self.ring.seq << 32 | (self.last_fence + 1), protocol.FENCE_BLOCK)
+        self.last_fence += protocol.FENCE_BLOCK
 
     def _next_fence(self) -> int:
         """Return the fencing token for a grant of a shared name."""
@@ -192,7 +190,7 @@ class TableState:
         resource.value, resource.valid = b"", True
         if key not in self.vacant:
             self.vacant[key] = None
-            if len(self.vacant) > VACANT_KEPT and self.find(eldest := next(iter(self.vacant))) is not None:
+            if len(self.vacant) > protocol.VACANT_KEPT and self.find(eldest := next(iter(self.vacant))) is not None:
                 self.remove(eldest)
 
     def begin_epoch(self, ring: RingId) -> None:

@@ -21,7 +21,16 @@ from heapq import heappop, heappush
 from typing import Any
 
 from dlm.modes import ORPHAN
-from dlm.table import checksum, fencing, invariants, lockspace_messages, multilock, multilock_messages, snapshot
+from dlm.table import (
+    checksum,
+    fencing,
+    invariants,
+    lockspace_messages,
+    multilock,
+    multilock_messages,
+    protocol,
+    snapshot,
+)
 from dlm.table.budget import ITEM_COST, Start
 from dlm.table.conversions import convert
 from dlm.table.deadlock_breaking import break_cycles, break_private_cycle, enter_multilock, mark_in_use
@@ -35,9 +44,7 @@ from dlm.table.resource import Effect, Key, Lock, Resource, What
 from dlm.table.state import TableState
 from vsync.types import Member
 
-__all__ = ["DEMOTE_AFTER", "Effects", "Membership", "PurgeOrphans", "ReviewName", "SendContents", "Table"]
-
-DEMOTE_AFTER = 8  #: operations of one node in a row that make a shared name private again
+__all__ = ["Effects", "Membership", "PurgeOrphans", "ReviewName", "SendContents", "Table"]
 
 
 class Table(TableState):
@@ -82,7 +89,7 @@ class Table(TableState):
             self.finish_event(out)
         if self.recently_used.full:
             self.recently_used.pack()
-        if not self.applied % checksum.EVERY:
+        if not self.applied % protocol.MARK_EVERY:
             checksum.take_mark(self)
         return out
 
@@ -90,7 +97,7 @@ class Table(TableState):
         """A job: the work of a message, then the end of its event."""
         yield from job
         yield from self._finishing_event(out)
-        if not self.applied % checksum.EVERY:
+        if not self.applied % protocol.MARK_EVERY:
             checksum.take_mark(self)
 
     def _short_way(self, kind: int, node: int, body: tuple[Any, ...], out: Effects) -> bool:
@@ -161,7 +168,7 @@ class Table(TableState):
         if resource.run_node != node:
             resource.run_node, resource.run = node, 0
         resource.run += 1
-        if resource.run < DEMOTE_AFTER or resource.waiting or resource.converting:
+        if resource.run < protocol.DEMOTE_AFTER or resource.waiting or resource.converting:
             return
         for who in resource.locks:
             if who[0] != node:

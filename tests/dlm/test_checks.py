@@ -11,7 +11,7 @@ import pytest
 from dlm.modes import CR, EX, NL, PR
 from dlm.replication import state_transfer as transfer
 from dlm.table import checksum as checks
-from dlm.table import history
+from dlm.table import history, protocol
 from dlm.table.checksum import MISSING, diverged
 from dlm.table.directory import Placement
 from dlm.table.history import RollingChecksum
@@ -32,7 +32,7 @@ EVERY = 8
 
 @pytest.fixture(autouse=True)
 def often(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(checks, "EVERY", EVERY)
+    monkeypatch.setattr(protocol, "MARK_EVERY", EVERY)
 
 
 @pytest.fixture

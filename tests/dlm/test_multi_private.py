@@ -10,8 +10,8 @@ from dlm.modes import NL, PR
 from dlm.node.private_names import YIELD_AFTER_US
 from dlm.node.unused_names import GIVE_BACK_AFTER_US
 from dlm.table import multilock as multi
-from dlm.table.directory import FENCE_BLOCK
 from dlm.table.messages import key_of
+from dlm.table.protocol import FENCE_BLOCK
 from dlm.table.table import Effects
 from tests.dlm.bus import LEASE, MS, Bus
 from tests.dlm.forms import FORMS, A, B, C, form, own, prepare, share, waiting

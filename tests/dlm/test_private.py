@@ -349,7 +349,7 @@ class TestTurns:
         assert bus.result(bus.call(3, "ls")) == []
 
     def test_the_eldest_goes(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr("dlm.table.state.VACANT_KEPT", 3)
+        monkeypatch.setattr("dlm.table.protocol.VACANT_KEPT", 3)
         bus = Bus()
         for number in range(5):
             for node in (1, 2):

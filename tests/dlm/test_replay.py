@@ -10,7 +10,7 @@ import pytest
 
 from dlm.modes import CR, EX, NL, PR
 from dlm.replication.recording import Replay, frame, header, read
-from dlm.table import checksum as checks
+from dlm.table import protocol
 from dlm.table.budget import ITEM_COST
 from dlm.table.directory import DirectoryEntry
 from dlm.table.table import Table
@@ -20,7 +20,7 @@ from vsync.errors import RecordingError
 
 @pytest.fixture(autouse=True)
 def often(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(checks, "EVERY", 8)
+    monkeypatch.setattr(protocol, "MARK_EVERY", 8)
 
 
 class Recorder:

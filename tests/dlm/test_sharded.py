@@ -27,7 +27,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sharded, "SHARD", SHARD)
     monkeypatch.setattr(sharded, "SPACING", 2)
     monkeypatch.setattr("dlm.table.packing.MAX_UNPACKED", PLAIN)
-    monkeypatch.setattr("dlm.table.state.VACANT_KEPT", PLAIN)
+    monkeypatch.setattr("dlm.table.protocol.VACANT_KEPT", PLAIN)
     for module in "table.state", "table.waits", "table.failures", "node.handles", "node.orphans":
         monkeypatch.setattr(f"dlm.{module}.MAX_PLAIN", PLAIN)
 

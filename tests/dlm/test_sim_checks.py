@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from dlm.modes import EX, NL, PR
-from dlm.table import checksum as checks
+from dlm.table import protocol
 from dlm.table.table import Table
 from dlm.testing.rules import TableRules
 from dlm.testing.workload import LockOptions, LockPlugin
@@ -36,7 +36,7 @@ class Listening(LockPlugin):
 
 @pytest.fixture(autouse=True)
 def often(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(checks, "EVERY", 5)
+    monkeypatch.setattr(protocol, "MARK_EVERY", 5)
 
 
 def test_no_false_alarm() -> None:

@@ -11,8 +11,9 @@ from dlm.arguments import MAX_VALUE_LIMIT, PERMISSIONS, VALUE_LIMIT
 from dlm.modes import EX, NL, PR
 from dlm.node.service import DlmService
 from dlm.table.directory import Placement
-from dlm.table.lockspaces import CREATE, DEFAULT, EXCLUSIVE, MAX_PER_USER, MAX_SPACES, OPEN, Space, Spaces
+from dlm.table.lockspaces import CREATE, DEFAULT, EXCLUSIVE, OPEN, Space, Spaces
 from dlm.table.messages import Kind, key_of, prefix_of
+from dlm.table.protocol import MAX_PER_USER, MAX_SPACES
 from dlm.table.table import Table
 from tests.dlm.bus import LEASE, MS, Bus
 from vsync.service import Credentials

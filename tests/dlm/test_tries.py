@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 
 from dlm.modes import EX, NL, PR, PW
-from dlm.table.directory import FENCE_BLOCK, FenceReserve, Placement
+from dlm.table.directory import FenceReserve, Placement
 from dlm.table.messages import key_of
+from dlm.table.protocol import FENCE_BLOCK
 from tests.dlm.bus import LEASE, Bus
 from tests.dlm.scene import A, B, Scene
 

@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 from dlm.node.handles import LOCKS_PER_NAME
-from dlm.table.lockspaces import MAX_PER_USER, MAX_SPACES
+from dlm.table.protocol import MAX_PER_USER, MAX_SPACES
 from vsync import limits
 from vsync.ipc.room import OWN_DESCRIPTORS
 from vsync.ipc.server import MAX_UNSENT, PAUSE_UNSENT

@@ -1,0 +1,48 @@
+"""Numbers on which the nodes of one ring must agree have the values of the releases."""
+
+from __future__ import annotations
+
+import pkgutil
+
+import pytest
+
+from dlm.table import protocol
+
+#: The reasons for these stand in ``dlm/table/protocol.py``.
+TABLE = {
+    "DEMOTE_AFTER": 8, "VACANT_KEPT": 1024, "FENCE_BLOCK": 4096, "MARK_EVERY": 1024, "MAX_SPACES": 1000,
+    "MAX_PER_USER": 100,
+}  # fmt: skip
+#: Those that belong to other layers: the value, and what depends on it.
+OTHERS = {
+    "dlm.arguments:PERMISSIONS": (0o660, "every member makes lockspaces with it"),
+    "dlm.arguments:VALUE_LIMIT": (1024, "every member makes the lockspace default with it"),
+    "dlm.replication.lease:DRIFT": ((101, 99), "every member waits so much longer than a lost node's lease"),
+    "dlm.replication.lease:SILENT": (10_000_000, "every member waits so long for a lease that it does not know"),
+    "vsync.node_list:MAX_BYTES": (8192, "every member decides by it whether a change of the nodes is made"),
+    "vsync.node_list:MAX_LINKS": (8, "a node refuses a node list with more addresses"),
+    "vsync.node_list:MAX_VOTES": (1000, "a node refuses a node list with more votes"),
+    "vsync.quorum.node_changes:REMEMBERED": (64, "every member computes the next node list with it"),
+    "vsync.ring.membership.connectivity:EXACT": (20, "all nodes must choose the same nodes for a ring"),
+    "vsync.ring.membership.interrupted:MAX_NOT_RECOVERED": (16, "the quorum relies on what others remember"),
+    "vsync.ring.membership.interrupted:MAX_PENDING": (16, "the quorum relies on what others remember"),
+    "vsync.ring.ordering.token_visit:MAX_OUTSTANDING": (2048, "a node drops packets that are much further ahead"),
+    "vsync.types:INDEX_BITS": (16, "every member computes the position of a message with it"),
+    "vsync.types:MAX_MESSAGE": (1 << 20, "every member must take the largest message of the others"),
+}
+UPGRADE = (
+    "Do not just update this test. A cluster is upgraded node by node, so nodes with the released value share a "
+    "ring with yours, and two of them may grant the same lock. Keep the value, or let an ordered message change it "
+    "once all members know the new one. The last way is to raise the service's rule_version: then old and new "
+    "nodes form no ring, and the changelog must tell users to stop the whole cluster for the upgrade."
+)
+
+
+def test_the_constants_of_the_table_have_their_released_values() -> None:
+    assert {name: value for name, value in vars(protocol).items() if name.isupper()} == TABLE, UPGRADE
+
+
+@pytest.mark.parametrize("name", OTHERS)
+def test_a_shared_constant_of_another_layer_has_its_released_value(name: str) -> None:
+    value, reason = OTHERS[name]
+    assert pkgutil.resolve_name(name) == value, f"{name} has changed, but {reason}. {UPGRADE}"
