@@ -101,10 +101,10 @@ class CallbackLock(LockHandle):
         """Give up at the call what the new mode does not allow: others may get it before the reply comes."""
         self._mode = lksb.mode = mode
 
-    def not_begun(self, lksb: Lksb, old: Mode) -> None:
-        """Undo a conversion that could not be sent. There is no callback, as the caller got no status block."""
+    def interrupted(self, lksb: Lksb) -> None:
+        """End a conversion whose call has failed. It may have been sent, so the mode stays what is certain."""
         if lksb is self.operation:
-            self.operation, self._mode = None, old
+            self.operation = None
 
     def granted(self, lksb: Lksb, result: Mapping[str, Any]) -> list[Lksb]:
         """Complete a request or conversion that was granted."""
@@ -112,7 +112,7 @@ class CallbackLock(LockHandle):
             return []  # an unlock has ended it first
         if not self._granted:
             self.mark_granted(result)
-        else:
+        elif self.operation in (lksb, None):  # else a later conversion has limited the mode
             self._mode = Mode(result.get("mode", self._mode))
             self._take(result, written=False)
         lksb.flags, lksb.fence = self.outcome, self._fence
@@ -132,7 +132,7 @@ class CallbackLock(LockHandle):
             lksb.error = NotConnected(str(failure))
         if old is None:
             self.mark_withdrawn()
-        else:
+        elif self.operation in (lksb, None):
             self._mode = Mode.NL if lksb.flags & Outcome.DEMOTED else old
         if status is Status.ECANCEL:
             self.cancel = None  # the reply to the cancel follows at once

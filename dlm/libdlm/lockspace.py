@@ -30,7 +30,7 @@ from dlm.modes import CANCEL, FORCEUNLOCK, IVVALBLK, VALBLK, VALUE_DIRECTION, WR
 from dlm.session import replies
 from dlm.session.deadline import Deadline
 from dlm.session.flows import run
-from dlm.session.handle import POLL_S, WRITERS, both
+from dlm.session.handle import POLL_S, WRITERS, certain_mode
 from dlm.session.session import SERVICE
 from dlm.session.transaction import checked_xid
 from dlm.types.locks import NO_FLAGS, Flag, Holder, LockInfo, Mode
@@ -162,7 +162,7 @@ class Lockspace:
     ) -> Lksb:
         """Request another mode for the lock ``lkid``. Callbacks that are given replace the old ones at once.
 
-        From this call on only what both modes allow is certain. Arguments and exceptions are those of ``lock``.
+        From this call on only what all possible results allow is certain. Arguments and exceptions are as for ``lock``.
         """
         args, given = self._arguments(mode, flags, timeout, parent, range)
         with self._guard:
@@ -179,14 +179,14 @@ class Lockspace:
             args |= self._block(given, writes, value)
             lksb = Lksb(lkid, lock.name, lock.last.value if value is None else value, old, lock.fence)
             lock.call(ast, bast, astarg)
-            lock.limit_mode(lksb, Mode.NL if given & Flag.CONVDEADLK else both(old, new))
+            lock.limit_mode(lksb, certain_mode(old, new, given))
             lock.begin(lksb, given)
             args |= {"h": lkid, "blocking": lock.tells}
         try:
             self._request("convert", args, partial(self._answered, lock, lksb, old))
         except BaseException:
             with self._guard:
-                lock.not_begun(lksb, old)
+                lock.interrupted(lksb)
             self._session.post("cancel", {"h": lkid})
             raise
         return lksb

@@ -18,7 +18,7 @@ from weakref import ref
 
 from dlm.errors import DLMError, InvalidRequest, LockBusy, LockLost, LockTimeout, NotHeld
 from dlm.idle_page import SLOTS
-from dlm.modes import COMPATIBLE
+from dlm.modes import ALTERNATIVES, COMPATIBLE
 from dlm.session import replies
 from dlm.session.any_handle import AnyHandle, Released, Unlock
 from dlm.session.deadline import Deadline, Timeout
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from dlm.session.cache_policy import Entry
     from dlm.session.session import Session
 
-__all__ = ["WRITERS", "H", "LockHandle", "both"]
+__all__ = ["WRITERS", "H", "LockHandle", "both", "certain_mode"]
 
 H = TypeVar("H", bound="LockHandle")
 POLL_S = 0.01  #: a lease that is valid again is written to the page, and no push need follow
@@ -96,7 +96,7 @@ class LockHandle(AnyHandle):
 
     @property
     def mode(self) -> Mode:
-        """The mode that is certainly held. During a conversion that is what the old and the new mode both allow."""
+        """The mode that is certainly held. During a conversion that is what all its possible results allow."""
         return self._mode
 
     @property
@@ -251,7 +251,7 @@ class LockHandle(AnyHandle):
             args |= self._block_for(self._mode, new, value, invalidate)
             if self.entry is not None:
                 session.cache.locks.drop(self.entry, self.user)
-            self._mode = Mode.NL if flags & Flag.CONVDEADLK else both(self._mode, new)
+            self._mode = certain_mode(self._mode, new, flags)
             conversion.send(args)
             await session.outcome(conversion, self.name, deadline)
         except BaseException as failure:
@@ -458,3 +458,12 @@ def both(a: Mode, b: Mode) -> Mode:
     if {a, b} == {Mode.CW, Mode.PR}:
         return Mode.CR
     return min(a, b)
+
+
+def certain_mode(old: Mode, new: Mode, flags: Flag) -> Mode:
+    """Return the strongest mode that every possible result of a conversion includes."""
+    mode = Mode.NL if flags & Flag.CONVDEADLK else both(old, new)
+    for flag, alternative in ALTERNATIVES:
+        if flags & flag:
+            mode = both(mode, Mode(alternative))
+    return mode

@@ -1,0 +1,59 @@
+"""During a conversion a handle claims no more than every possible result allows."""
+
+import asyncio
+
+import pytest
+
+import dlm
+from dlm import Flag, Lockspace, Mode
+from vsync.errors import RequestFailed
+
+CASES = pytest.mark.parametrize(
+    ("old", "flags", "certain"),
+    [
+        (Mode.PW, Flag(0), Mode.PW),
+        (Mode.PW, Flag.ALTPR, Mode.PR),
+        (Mode.PW, Flag.ALTCW, Mode.CW),
+        (Mode.PW, Flag.ALTPR | Flag.ALTCW, Mode.CR),
+        (Mode.PR, Flag.ALTCW, Mode.CR),
+        (Mode.CW, Flag.ALTPR, Mode.CR),
+        (Mode.PW, Flag.CONVDEADLK | Flag.ALTPR, Mode.NL),
+    ],
+)
+
+
+@CASES
+def test_a_converting_handle_has_the_mode_that_all_results_allow(channel, locks, in_thread, old, flags, certain):
+    held = locks.acquire("x", old)
+    channel.script["convert"] = lambda args: channel.PENDING
+    converting = in_thread(lambda: held.convert(Mode.EX, flags=flags))
+    channel.wait_sent("convert")
+    assert held.mode is certain
+    channel.answer(held.serial, channel.grant({"mode": Mode.EX}))
+    converting.outcome()
+    assert held.mode is Mode.EX
+
+
+@CASES
+def test_a_status_block_has_the_mode_that_all_results_allow(channel, locks, old, flags, certain):
+    with Lockspace(locks) as space:
+        lkid = space.lock_wait(old, "x").lkid
+        channel.script["convert"] = lambda args: channel.PENDING
+        lksb = space.convert(lkid, Mode.EX, flags)
+        assert lksb.mode is certain
+        channel.answer(lkid, RequestFailed("canceled", "withdrawn"))
+        assert lksb.mode is old
+
+
+def test_a_task_does_not_claim_to_write_beside_a_reader(three):
+    async def convert():
+        async with dlm.AsyncClient(three.nodes["a"]) as locks:
+            held = await locks.acquire("plan", Mode.PW, timeout=20)
+            converting = asyncio.create_task(held.convert(Mode.EX, flags=Flag.ALTPR))
+            await asyncio.sleep(0)
+            with other.acquire("plan", Mode.PR, timeout=20):  # the event loop reads no reply meanwhile
+                assert held.mode is Mode.PR
+            await converting
+
+    with dlm.Client(three.nodes["b"]) as other, other.acquire("plan", Mode.CR, timeout=20):
+        asyncio.run(convert())
