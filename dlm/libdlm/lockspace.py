@@ -84,7 +84,7 @@ class Lockspace:
             if self._own is not None:
                 self._own.close()
             raise
-        self._guard = threading.RLock()
+        self._guard = threading.RLock()  #: requests are sent under it, so that no unlock or cancel overtakes them
         self._callbacks = Callbacks(poll)
         self._on_lost = on_lost
         self._locks: dict[int, CallbackLock] = {}
@@ -135,15 +135,14 @@ class Lockspace:
             lock.call(ast, bast, astarg)
             lock.begin(lksb, given)
             self._locks[lock.serial] = lock
-        args |= {"h": lock.serial, "blocking": lock.tells, "no_quorum": "wait"}
-        try:
-            self._request("lock", args, partial(self._answered, lock, lksb, None))
-        except BaseException:
-            with self._guard:
+            args |= {"h": lock.serial, "blocking": lock.tells, "no_quorum": "wait"}
+            try:
+                self._request("lock", args, partial(self._answered, lock, lksb, None))
+            except BaseException:
                 self._locks.pop(lock.serial, None)
                 lock.mark_withdrawn()
-            self._session.post("unlock", {"h": lock.serial})
-            raise
+                self._session.post("unlock", {"h": lock.serial})
+                raise
         return lksb
 
     def convert(
@@ -182,13 +181,12 @@ class Lockspace:
             lock.limit_mode(lksb, certain_mode(old, new, given))
             lock.begin(lksb, given)
             args |= {"h": lkid, "blocking": lock.tells}
-        try:
-            self._request("convert", args, partial(self._answered, lock, lksb, old))
-        except BaseException:
-            with self._guard:
+            try:
+                self._request("convert", args, partial(self._answered, lock, lksb, old))
+            except BaseException:
                 lock.interrupted(lksb)
-            self._session.post("cancel", {"h": lkid})
-            raise
+                self._session.post("cancel", {"h": lkid})
+                raise
         return lksb
 
     def unlock(
@@ -249,6 +247,12 @@ class Lockspace:
 
     def _cancel(self, lkid: int, deadlocked: bool) -> Lksb:
         token = object()
+
+        def answered(*_: object) -> None:
+            with self._guard:
+                if lock.cancel is token:
+                    lock.cancel = None
+
         with self._guard:
             self._require_open()
             lock = self._find(lkid, "E21")
@@ -258,17 +262,11 @@ class Lockspace:
             if lksb is None:
                 return lock.last
             lock.cancel, lock.deadlocked = token, deadlocked
-
-        def answered(*_: object) -> None:
-            with self._guard:
-                if lock.cancel is token:
-                    lock.cancel = None
-
-        try:
-            self._request("cancel", {"h": lkid}, answered)
-        except BaseException:
-            answered()
-            raise
+            try:
+                self._request("cancel", {"h": lkid}, answered)
+            except BaseException:
+                answered()
+                raise
         return lksb
 
     # -- operations that wait
