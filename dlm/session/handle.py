@@ -413,6 +413,7 @@ class _Conversion(Reply):
     """One conversion. Its reply changes the handle, even if the caller does not wait any longer."""
 
     running = True
+    withdrawing = False  #: a cancel may be about to be sent, which would hit the next conversion
     _sending = _sent = False
 
     def __init__(self, held: LockHandle, new: Mode) -> None:
@@ -424,7 +425,8 @@ class _Conversion(Reply):
         """Become the conversion of the handle. Raises ``LockBusy`` if it has one."""
         held = self._held()
         assert held is not None
-        held._conversion = last if (last := held._conversion) and last.running else self  # in one step
+        # In one step: of two threads one converts.
+        held._conversion = last if (last := held._conversion) and (last.running or last.withdrawing) else self
         if held._conversion is not self:
             raise LockBusy(f"lock {name_text(held.name)!r} is being converted", name=held.name)
         self._old = held.mode
@@ -447,10 +449,14 @@ class _Conversion(Reply):
 
     def abandon(self) -> None:
         """Withdraw it. If it may not have been sent, the handle keeps the mode that is certain either way."""
-        if not self._sent:
-            self.running = False
-        if self._sending and not self.settled:
-            self._session.post("cancel", {"h": self._serial})
+        try:
+            self.withdrawing = True
+            if self._sending and self.running:
+                self._session.post("cancel", {"h": self._serial})
+        finally:
+            self.withdrawing = False
+            if not self._sent:
+                self.running = False
 
 
 def both(a: Mode, b: Mode) -> Mode:

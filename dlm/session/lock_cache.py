@@ -41,7 +41,8 @@ class LockCache:
             held._fence = entry.fence + entry.uses
             note = session.register(held)
             note.relied_on, note.holder = True, (0, owner) if claims.in_block else None
-            if not entry.ending and not session.root._closed:  # else the news came before the handle was registered
+            # The news of an end may have come before the handle was registered.
+            if not entry.ending and not session.root._closed and held.lost_reason is None:
                 return held
         held.abandon()
         return None

@@ -83,6 +83,7 @@ class Session:
         self.changed.listeners.add(self.watch.notice)
         self.serials = itertools.count(1)  #: the numbers of handles
         self.registered: dict[int, Registration] = {}  #: by number
+        self.closing: dict[object, str] = {}  #: the lockspace of each ``close_space`` in progress
         self.recoveries: dict[str, list[Any]] = defaultdict(list)  #: by lockspace: pushed, and not taken yet
         self.cache = LockCache(self)  #: locks that stay after their release
         self.marks = self.cache.locks.page.words  #: the node marks broken locks there (``dlm.idle_page``)
@@ -206,6 +207,8 @@ class Session:
         note.relied_on, note.told, note.holder = False, False, None
         note.serial, note.name, note.session = handle.serial, handle.name, self
         self.registered[handle.serial] = note
+        if self.closing and handle.space in self.closing.copy().values():
+            handle.mark_lost("space_closed")
         return note
 
     def handles(self) -> list[LockHandle]:
@@ -240,12 +243,23 @@ class Session:
     # -- endings
 
     def close_space(self) -> None:
-        """End all handles in this lockspace, then close the lockspace. The session goes on."""
-        self.cache.locks.leave(self.space)
-        for handle in self.handles():
-            if handle.space == self.space:
-                handle.mark_lost("space_closed")
-        self.post("space_close", {"space": self.space})
+        """End all handles in this lockspace, then close the lockspace. The session goes on.
+
+        The node drops every lock whose request it reads before the close. So until the close is sent, ``register``
+        ends the handles that other threads add.
+        """
+        call = object()
+        try:
+            self.closing[call] = self.space
+            for handle in self.handles():
+                if handle.space == self.space:
+                    handle.mark_lost("space_closed")
+            self.cache.locks.leave(self.space)  # after the handles, as one of them may just have become idle
+            self.post("space_close", {"space": self.space})
+            del self.closing[call]
+        except BaseException:  # not ``finally``, where an interrupt could skip the removal
+            self.closing.pop(call, None)
+            raise
 
     def end_all(self, reason: str) -> None:
         """Mark all handles as lost."""

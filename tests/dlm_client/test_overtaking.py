@@ -62,3 +62,34 @@ def test_a_cancel_does_not_withdraw_the_next_conversion(channel, locks, before):
         space.cancel(lkid)
         outcome()
         assert channel.verbs() == ["lock", "convert", "cancel", "convert"]
+
+
+def test_a_conversion_that_gives_up_does_not_withdraw_the_next_one(channel, locks, before, impatient):
+    def convert_again():
+        channel.answer(held.serial, channel.grant({"mode": Mode.PW}))
+        channel.script["convert"] = channel.grant
+        with contextlib.suppress(dlm.LockBusy):
+            held.convert(Mode.EX)
+
+    held = locks.acquire("x", Mode.PR)
+    channel.script["convert"] = lambda args: channel.PENDING
+    outcome = before("cancel", convert_again)
+    with pytest.raises(dlm.LockTimeout):
+        held.convert(Mode.PW, timeout=0.01)
+    outcome()
+    assert channel.verbs() == ["lock", "convert", "cancel"]
+
+
+def test_no_lock_is_acquired_while_its_lockspace_is_being_closed(locks, before):
+    one, two = locks.space("web"), locks.space("web")
+    outcome = before("space_close", lambda: two.acquire("x"))
+    one.close()
+    with pytest.raises(dlm.LockLost, match="closed its lockspace"):
+        outcome()
+    assert locks.space("web").acquire("x").valid
+
+
+def test_other_lockspaces_go_on_while_one_is_being_closed(locks, before):
+    outcome = before("space_close", lambda: locks.acquire("x"))
+    locks.space("web").close()
+    assert outcome().valid
