@@ -161,7 +161,7 @@ class Lockspace:
     ) -> Lksb:
         """Request another mode for the lock ``lkid``. Callbacks that are given replace the old ones at once.
 
-        From this call on only what all possible results allow is certain. Arguments and exceptions are as for ``lock``.
+        From this call on only what all results allow is certain. Arguments and exceptions are those of ``lock``.
         """
         args, given = self._arguments(mode, flags, timeout, parent, range)
         with self._guard:
