@@ -31,11 +31,12 @@ class Callbacks:
         self._changed = threading.Condition()
         self._running = threading.RLock()  #: reentrant, as a callback may call dispatch
         self._thread: threading.Thread | None = None
+        self._urgent: threading.Event | None = None  #: is set after the latest urgent call
         self._closed = False
         self._reader, self._writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC) if poll else (-1, -1)
 
-    def add(self, call: Callable[[], object]) -> None:
-        """Queue a call."""
+    def add(self, call: Callable[[], object], urgent: bool = False) -> None:
+        """Queue a call. ``catch_up`` waits for one that is ``urgent``."""
         with self._changed:
             if self._closed:
                 return
@@ -44,10 +45,18 @@ class Callbacks:
                 if len(self._due) == 1:
                     os.write(self._writer, b"!")
                 return
+            if urgent:
+                self._urgent = threading.Event()
+                self._due.append(self._urgent.set)
             self._changed.notify()
             if self._thread is None:
                 self._thread = threading.Thread(target=self._run, name="dlm-callbacks", daemon=True)
                 self._thread.start()
+
+    def catch_up(self, timeout: float) -> None:
+        """Wait until the thread has made the urgent calls. A callback does not wait, as they come after it."""
+        if (urgent := self._urgent) is not None and threading.current_thread() is not self._thread:
+            urgent.wait(timeout)
 
     def fileno(self) -> int:
         """Return a descriptor that is readable while callbacks wait. Raises ``InvalidRequest`` without poll."""
@@ -77,6 +86,8 @@ class Callbacks:
                 return
             self._closed = True
             self._due.clear()
+            if self._urgent is not None:
+                self._urgent.set()
             self._changed.notify()
             if self._poll:
                 os.close(self._writer)
@@ -104,7 +115,7 @@ class Callbacks:
             if call is not None:
                 try:
                     call()
-                except Exception:  # noqa: BLE001 - the application's code; the next callback must still run
+                except BaseException:  # noqa: BLE001 - even after ``sys.exit()`` the next callback must run
                     _log.exception("a callback failed")
 
     def __del__(self) -> None:

@@ -59,6 +59,8 @@ class CallbackLock(LockHandle):
     caller wakes those who wait for them, with ``announce``, after it has left ``guard``.
     """
 
+    _announced = False  #: the completion of its grant has been queued
+
     def __init__(
         self, session: Session, guard: RLock, callbacks: Callbacks, name: bytes, mode: Mode, on_lost: OnLost | None
     ) -> None:
@@ -118,7 +120,11 @@ class CallbackLock(LockHandle):
         lksb.flags, lksb.fence = self.outcome, self._fence
         if result.get("value_read"):
             lksb.value = bytes(result.get("value") or b"")
-        return self._complete(lksb, Status.OK)
+        blocks = self._complete(lksb, Status.OK)
+        self._announced = True
+        if self.lost_reason is not None:  # the loss came before the reply
+            self.report_loss(self.lost_reason)
+        return blocks
 
     def refused(self, lksb: Lksb, failure: BaseException, old: Mode | None) -> list[Lksb]:
         """Complete a request (``old`` is ``None``) or a conversion from mode ``old`` that has failed."""
@@ -201,7 +207,17 @@ class CallbackLock(LockHandle):
         if reason == "forked":  # another thread of the parent may have had the guard
             return
         with self._guard:
-            before = self.lost_reason
             super().mark_lost(reason)
-            if before is None and self.lost_reason is not None and self._granted and self._on_lost is not None:
-                self._callbacks.add(partial(self._on_lost, self.serial, reason))
+            if self.lost_reason is not None:
+                self.report_loss(self.lost_reason)
+
+    @property
+    def watched(self) -> bool:
+        """True if the program has been told of the grant, and has neither unlocked nor been told of a loss."""
+        return self._announced and not self._released and self._on_lost is not None
+
+    def report_loss(self, reason: str) -> None:
+        """Queue ``on_lost`` if the lock is ``watched``; afterwards it is not."""
+        if self.watched and self._on_lost is not None:
+            on_lost, self._on_lost = self._on_lost, None
+            self._callbacks.add(partial(on_lost, self.serial, reason), urgent=True)

@@ -25,10 +25,11 @@ from dlm.client.client import Client, HasChannel
 from dlm.errors import InvalidRequest, LockBusy, NotConnected, NotHeld
 from dlm.libdlm.callbacks import Callbacks
 from dlm.libdlm.lock import UNCHANGED, Ast, Bast, CallbackLock, OnLost, Unchanged
+from dlm.libdlm.losses import LeaseWatch
 from dlm.libdlm.status import Lksb
 from dlm.modes import CANCEL, FORCEUNLOCK, IVVALBLK, VALBLK, VALUE_DIRECTION, WRITES
 from dlm.session import replies
-from dlm.session.deadline import Deadline
+from dlm.session.deadline import GRACE_S, Deadline
 from dlm.session.flows import run
 from dlm.session.handle import POLL_S, WRITERS, certain_mode
 from dlm.session.session import SERVICE
@@ -56,8 +57,8 @@ class Lockspace:
 
     ``ast(arg)`` is called once for each operation that completes. ``bast(arg, mode)`` is called when another client
     waits for the lock. ``arg`` is ``astarg``, or the ``Lksb`` of the operation if that is ``None``. ``on_lost(lkid,
-    reason)`` is called when a lock is lost. A thread of this lockspace makes all calls; with ``poll=True``
-    ``dispatch`` makes them.
+    reason)`` is called once when a lock is lost or its lease runs out. A thread of this lockspace makes all calls;
+    with ``poll=True`` ``dispatch`` makes them.
 
     ``close``, or the end of ``with``, releases all locks except persistent ones, and ends the session if it was
     opened here. No callback comes after it.
@@ -88,6 +89,7 @@ class Lockspace:
         self._callbacks = Callbacks(poll)
         self._on_lost = on_lost
         self._locks: dict[int, CallbackLock] = {}
+        self._watch = None if on_lost is None else LeaseWatch(self._session, self._guard, self._locks)
         self._closed = False
 
     # -- operations
@@ -276,6 +278,7 @@ class Lockspace:
         lksb = self.lock(mode, name, flags, **more)
         try:
             lksb.wait()
+            self._callbacks.catch_up(GRACE_S)  # the caller learns of a loss before it gets a new lock
         except BaseException:
             self._withdraw(lksb, keep=bool(flags & Flag.CONVERT))
             raise
@@ -354,6 +357,8 @@ class Lockspace:
         """Release all locks except persistent ones; see the class. Closing twice is not an error."""
         self._session.check_process()
         self._callbacks.close()
+        if self._watch is not None:
+            self._watch.close()
         with self._guard:
             if self._closed:
                 return
@@ -419,8 +424,14 @@ class Lockspace:
         self, lock: CallbackLock, lksb: Lksb, old: Mode | None, result: Any, failure: Exception | None
     ) -> None:
         """Take in the reply to a request (``old`` is ``None``) or to a conversion."""
+
+        def granted() -> list[Lksb]:
+            if self._watch is not None:
+                self._watch.granting(lock, int(result["generation"]))
+            return lock.granted(lksb, result)
+
         if failure is None:
-            self._end(lambda: lock.granted(lksb, result), lock)
+            self._end(granted, lock)
         else:
             self._end(lambda: lock.refused(lksb, failure, old), lock)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import logging
 from concurrent.futures import Future
 from enum import IntEnum
 
@@ -110,7 +111,10 @@ class Lksb:
 
     def announce(self) -> None:
         """Wake those who wait. The lockspace calls this once, when the block is complete."""
-        self._over.set_result(self.status)
+        try:
+            self._over.set_result(self.status)
+        except SystemExit:  # from a callback of the future; it would end the thread that reads all replies
+            logging.getLogger("dlm").exception("a callback failed")
 
     def __repr__(self) -> str:
         mode = self.mode.name if self.mode is not None else "-"

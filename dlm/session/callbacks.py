@@ -13,12 +13,14 @@ from contextvars import ContextVar, copy_context
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from dlm.session.deadline import GRACE_S
 from vsync.ipc.reply import Signal
 
 if TYPE_CHECKING:
     from dlm.session.any_handle import AnyHandle
     from dlm.session.connection import Connection
     from dlm.session.flows import Driver
+    from dlm.session.session import Session
     from dlm.types.locks import Mode
 
 __all__ = ["HandleWatch", "OnBlocking", "OnLost", "Subscription"]
@@ -84,6 +86,15 @@ class HandleWatch:
         """True if no ``on_lost`` is due or runs that the caller can wait for."""
         return _in_callback.get() or not self._due()
 
+    async def catch_up(self, session: Session, generation: int) -> None:
+        """Let ``on_lost`` report an eviction before the caller gets a lock of the new ``generation``.
+
+        The wait has a limit, as a callback may itself wait for the caller.
+        """
+        self.notice()
+        await self.driver.wait(self.caught_up, GRACE_S, self.called)
+        session.root.generation = generation
+
     def _look(self) -> float | None:
         connection = self._connection
         states = [self.states.popleft() for _ in range(len(self.states))] + [connection.state()]
@@ -126,6 +137,8 @@ class HandleWatch:
         context.run(_in_callback.set, True)
         try:
             context.run(self.driver.call_back, lambda: callback(*args), then)
-        except Exception:  # noqa: BLE001 - code of the program; the next callback must still run
+        except (SystemExit, KeyboardInterrupt):  # in an event loop they end the program
+            raise
+        except BaseException:  # noqa: BLE001 - code of the program; the next callback must still run
             _log.exception("a callback of %r failed", args[0])
             then()

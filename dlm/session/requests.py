@@ -82,6 +82,9 @@ class LockRequest(Generic[H]):
             held._at_node = held._at_node and self.reply.error is None
         if relied_on:
             held._rely(self._holder)
+        if held.generation > session.root.generation:
+            await held._wait_for_lease(self._deadline)
+            await session.watch.catch_up(session, held.generation)
         if held.loss_now():
             await held._wait_for_lease(self._deadline)
         if held.entry is not None:

@@ -83,6 +83,7 @@ class Session:
         self.changed.listeners.add(self.watch.notice)
         self.serials = itertools.count(1)  #: the numbers of handles
         self.registered: dict[int, Registration] = {}  #: by number
+        self.generation = self.lease()[0]  #: ``on_lost`` has had its turn for locks of earlier generations
         self.closing: dict[object, str] = {}  #: the lockspace of each ``close_space`` in progress
         self.recoveries: dict[str, list[Any]] = defaultdict(list)  #: by lockspace: pushed, and not taken yet
         self.cache = LockCache(self)  #: locks that stay after their release

@@ -53,6 +53,8 @@ class ThreadDriver:
             callback()
         except SystemExit as error:  # it would end this thread, and the other callbacks with it
             raise RuntimeError("sys.exit() ends no program from a callback's thread; use os._exit()") from error
+        except KeyboardInterrupt as error:  # raised by the callback, as no signal handler runs in this thread
+            raise RuntimeError("KeyboardInterrupt ends no program from a callback's thread") from error
         then()
 
 

@@ -113,6 +113,8 @@ def test_the_owner_of_ex_is_cut_off(three: Three, spaces: dict[str, Lockspace]) 
         assert waits.wait(WAIT_S) is Status.OK
         assert waits.flags == Outcome.VALNOTVALID
         assert waits.fence > held.fence
+        until(lambda: len(lost) == 2, "on_lost while the node is cut off")
+        assert lost == [(held.lkid, "lease"), (idle.lkid, "lease")]
         with pytest.raises(dlm.LockLost):
             cut.check(held.lkid)
         refused = cut.lock_wait(Mode.EX, "third", Flag.NOQUEUE)
