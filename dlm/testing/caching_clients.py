@@ -14,12 +14,11 @@ from typing import Any
 
 from dlm.modes import EX, NONE
 from dlm.session.cache_policy import Entry, Key
-from dlm.testing.simulated_clients import Client, Handle, Operation
+from dlm.testing.simulated_clients import Client, Handle, Operation, split_name
 from vsync.testing.violation import Violation
 
 __all__ = ["CachingClients"]
 
-SPACE = "default"
 Lock = tuple[int, int, int, int]  #: node, its incarnation, session, handle number
 
 
@@ -44,7 +43,7 @@ class CachingClients:
     def lock(self, client: Client, name: bytes, mode: int = EX, noqueue: bool = False) -> Handle:
         """Use a cached lock again, or request one that may be cached."""
         self._users += 1
-        key: Key = (SPACE, name, mode, 0)
+        key: Key = (split_name(name)[0], name, mode, 0)
         if (entry := client.cache.find(key)) is not None:
             if client.cache.take(entry, self._users, client.lease(), client.clock()):
                 return self._again(client, entry, name, mode)

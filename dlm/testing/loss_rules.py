@@ -18,7 +18,7 @@ from dlm.table.lock import State
 from dlm.table.messages import key_of
 from dlm.testing.linear import fence_text
 from dlm.testing.rules import contents_of
-from dlm.testing.simulated_clients import Client, Handle
+from dlm.testing.simulated_clients import Client, Handle, split_name
 from vsync.quorum.policy import evaluate, newest_primary
 from vsync.testing.violation import Violation
 from vsync.types import NO_RING, RingId, View
@@ -39,12 +39,14 @@ def check_losses(node: int, service: DlmService, clients: Iterable[Client]) -> N
         if client.node.id != node or not client.connected or client.inbox:
             continue
         for handle in client.handles.values():
+            if handle.generation < service.replica.lease.generation and service.operations.closings.unfinished:
+                continue  # its page tells it, and the push is still to come
             if handle.held and handle.operation is None and not handle.canceling:
                 _check_loss(node, service, handle)
 
 
 def _check_loss(node: int, service: DlmService, handle: Handle) -> None:
-    key = key_of("default", handle.name)
+    key = key_of(*split_name(handle.name))
     entry = service.table.names.get(key)
     if entry is not None and entry.placement is Placement.HANDOVER:
         return  # in a handover the contents are in no table

@@ -1,6 +1,5 @@
 """The reactions to a failed node in the simulator: agents fence it and applications recover.
 
-FAILURE   No client gets a lock that a failed node may hold before the failure is resolved (``dlm.table.failures``).
 FENCED    A node counts as fenced only after an agent has reported success.
 """
 
@@ -10,10 +9,6 @@ from collections.abc import Sequence
 from random import Random
 from typing import Any
 
-from dlm.node.deferred_replies import is_same_or_weaker
-from dlm.node.handles import Handle
-from dlm.node.service import DlmService
-from dlm.table.lock import Effect, What
 from dlm.table.lockspace_options import Options
 from dlm.testing.client_requests import ClientRequests
 from vsync.service import Spawn
@@ -21,7 +16,7 @@ from vsync.testing.simulator.host import SimNode
 from vsync.testing.trace import Noted
 from vsync.testing.violation import Violation
 
-__all__ = ["NodeFailures", "draw_options", "sections", "watch_grants"]
+__all__ = ["NodeFailures", "draw_options", "sections"]
 
 AGENT = "fence_sim"
 FIRST_SESSION = 1 << 20  #: above the sessions of lock clients
@@ -45,7 +40,9 @@ class NodeFailures:
     """Fence agents, an application at every node that recovers, and an operator."""
 
     def __init__(self, clients: ClientRequests, options: Options, unknown: float, rng: Random) -> None:
-        """``unknown``: share of agents of which nobody can know whether they have switched the host off."""
+        """``options``: all that any lockspace may come to demand. ``unknown``: share of agents of which nobody can
+        know whether they have switched the host off.
+        """
         self._clients = clients
         self._options = options
         self._rng = rng
@@ -110,7 +107,7 @@ class NodeFailures:
                 continue
             for row in self._clients.lockers[node.id].fencing.rows():
                 if row["actor"] is None and row["node"] not in cluster.nodes:
-                    self._ask(node, "operator", "fence_ack", {"node": row["node"]})
+                    self.ask(node, "operator", "fence_ack", {"node": row["node"]})
         cluster.scheduler.after(self._token, self._acknowledge)
 
     def _recover(self) -> None:
@@ -121,40 +118,16 @@ class NodeFailures:
             if not node.up or locker is None:
                 continue
             recovery = locker.recovery
-            for failure in filter(recovery.ready, recovery.recoveries("default")):
+            due = [failure for space in locker.table.spaces for failure in recovery.recoveries(space.name)]
+            for failure in filter(recovery.ready, due):
                 self._clients.met["recovered"] += 1
-                args = {"space": "default", "node": failure.node, "position": failure.position}
-                self._ask(node, "recoverer", "recovered", args)
+                args = {"space": failure.space, "node": failure.node, "position": failure.position}
+                self.ask(node, "recoverer", "recovered", args)
         cluster.scheduler.after(self._rng.randint(1, self._token), self._recover)
 
-    def _ask(self, node: SimNode, who: str, verb: str, args: dict[str, Any]) -> None:
+    def ask(self, node: SimNode, who: str, verb: str, args: dict[str, Any]) -> None:
+        """Send a request as root, in a session of its own."""
         self._session += 1
         node.open_session(self._session, who)
         node.request(self._session, 1, "dlm", verb, args)
         node.close_session(self._session)
-
-
-def watch_grants(node: int, locker: DlmService) -> None:
-    """FAILURE: check every grant that this lock manager sends. It raises ``Violation``."""
-    replies = locker.replies
-    send, send_granted = replies.send, replies.send_granted
-
-    def check(handle: Handle, effect: Effect | None) -> None:
-        if effect is None or effect.what is not What.GRANTED or is_same_or_weaker(handle, effect):
-            return
-        waiting = locker.table.failures.blocking(handle.key)
-        if waiting:
-            why = ", ".join(f"node {each.node} in {each.space}" for each in waiting)
-            raise Violation("FAILURE", f"node {node}: {handle.key!r} is granted before the end of {why}")
-
-    def one(handle: Handle, effect: Effect) -> None:
-        check(handle, effect)
-        send(handle, effect)
-
-    def several(handles: Sequence[Handle]) -> None:
-        for handle in handles:
-            check(handle, handle.outcome)
-        send_granted(handles)
-
-    replies.send = one  # type: ignore[method-assign]
-    replies.send_granted = several  # type: ignore[method-assign]

@@ -17,7 +17,7 @@ from dlm.node.unused_names import GIVE_BACK_AFTER_US
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.testing.client_requests import ClientRequests
 from dlm.testing.node_failures import draw_options
-from dlm.testing.simulated_clients import Client, Handle
+from dlm.testing.simulated_clients import Client, Handle, join_name
 from vsync.testing.simulator.host import SimNode
 
 __all__ = ["LockOptions", "RandomClients"]
@@ -87,6 +87,7 @@ class RandomClients:
         self._options = options
         self._rng = rng
         self.over = False  #: no new requests
+        self.most_handles = 3  #: of one client
         self._scheduler = clients.cluster.scheduler
 
     def started(self, node: SimNode) -> None:
@@ -96,7 +97,7 @@ class RandomClients:
 
     def deliver(self, client: Client, read: Callable[[], None]) -> None:
         """Put a message into a client's socket. ``read()`` happens now, or later if the client is slow."""
-        if not client.lag and not client.inbox:
+        if not client.lag and not client.inbox and not client.stopped:
             read()
             return
         client.inbox.append(read)
@@ -104,7 +105,7 @@ class RandomClients:
 
     @staticmethod
     def _read(client: Client) -> None:
-        if client.alive and client.inbox:
+        if client.alive and client.inbox and not client.stopped:
             client.inbox.popleft()()
 
     def grant_sent(self, node: SimNode) -> None:
@@ -140,9 +141,11 @@ class RandomClients:
         if self.over or not client.connected:
             return
         rng = self._rng
-        if handle is None or handle.over:
+        if client.stopped or client.space not in client.spaces:
+            pass
+        elif handle is None or handle.over:
             node = client.node.id if rng.random() < 0.95 else rng.choice(sorted(self._clients.cluster.nodes))
-            handle = self._clients.caching.lock(client, b"again%d" % node)
+            handle = self._clients.caching.lock(client, join_name(client.space, b"again%d" % node))
         elif handle.operation is None and not self._clients.caching.release(handle):
             self._release(handle)
         self._scheduler.sometime(rng, self._options.interval // 2, self._repeat, client, handle)
@@ -161,7 +164,7 @@ class RandomClients:
         handles = list(client.handles.values())
         if rng.random() < self._options.flags / 4:
             self._clients.purge(client, rng.choice(sorted(self._clients.cluster.nodes)))
-        elif len(handles) < 3 and (not handles or rng.random() < 0.4):
+        elif len(handles) < self.most_handles and (not handles or rng.random() < 0.4):
             if self._options.together and rng.random() < self._options.together:
                 self._lock_all(client)
             else:
@@ -187,6 +190,7 @@ class RandomClients:
             name = f"own{client.node.id}".encode()
         else:
             name = f"r{rng.randrange(options.names)}".encode()
+        name = join_name(client.space, name)
         more: dict[str, Any] = {"no_quorum": "fail"} if rng.random() < 0.2 else {}
         mode, noqueue = rng.choice(options.modes), rng.random() < 0.2
         if options.caching and mode in CACHED and rng.random() < options.caching:
@@ -206,7 +210,7 @@ class RandomClients:
         names = rng.sample(known, min(len(known), rng.choice([1, 2, 2, 3, 5])))
         more: dict[str, Any] = {"no_quorum": "fail"} if rng.random() < 0.2 else {}
         more |= self._flags(("nodlckwt", "nodlckblk"))
-        asked = [(name, rng.choice(options.modes)) for name in names]
+        asked = [(join_name(client.space, name), rng.choice(options.modes)) for name in names]
         self._clients.lock_all(client, asked, rng.random() < 0.2, **more)
 
     def _flags(self, words: tuple[str, ...]) -> dict[str, Any]:
@@ -245,7 +249,7 @@ class RandomClients:
 
     def _yield(self, handle: Handle) -> None:
         client = handle.client
-        if self.over or not client.connected or handle.over or handle.operation is not None:
+        if self.over or not client.connected or client.stopped or handle.over or handle.operation is not None:
             return
         if handle.granted > PR and self._rng.random() < 0.5:
             self._clients.convert(handle, NL, False, valblk=True)
@@ -266,7 +270,7 @@ class RandomClients:
         for locker in requests.lockers.values():
             locker.idle.cached_for = 0
         for client in list(requests.clients):
-            client.lag = 0
+            client.lag, client.stopped = 0, False
             while client.inbox:
                 self._read(client)
             if not client.connected:

@@ -9,7 +9,7 @@ MULTI     A multi-lock is granted as a whole, with one reply; no table has a par
 QUEUE     A view change keeps the order of the waiting requests: none is lost, none overtakes. Those that can be
           granted now are granted by the view itself, without a message.
 CHAIN-K8  A primary view continues the state of the last primary view before it, or begins with an empty one.
-LOSS, FREEZE: see ``loss_rules``.
+LOSS, FREEZE: see ``loss_rules``. FAILURE: see ``failure_rules``.
 TABLE     Members with a complete table have equal tables at equal positions, and each table's invariants hold.
 """
 
@@ -32,7 +32,7 @@ from dlm.table.packing import contents
 from dlm.table.resource import Resource
 from dlm.table.state import TableState
 from dlm.testing.linear import fence_text
-from dlm.testing.simulated_clients import Handle, Operation
+from dlm.testing.simulated_clients import Handle, Operation, split_name
 from vsync.testing.violation import Violation
 from vsync.types import RingId, View
 
@@ -60,6 +60,10 @@ class HolderRules:
         if handle not in others:
             others.append(handle)
         self.check(handle)
+
+    def relied_on(self) -> list[Handle]:
+        """Return the valid handles of all clients, also of those whose daemon has ended."""
+        return [handle for believed in self._believed.values() for handle in believed if handle.valid()]
 
     def switched_off(self, node: SimNode) -> None:
         """A host was switched off, with all clients on it."""
@@ -170,8 +174,8 @@ def _check_queues(node: int, before: dict[bytes, Place], free: set[Key], going_o
     """
     for name, queues in before.items():
         resource = contents_of(table, name)
-        if resource is None:
-            continue  # the only node that knew this name has gone
+        if resource is None or (name[0] and table.deferred):
+            continue  # the only node that knew this name has gone, or its lockspace may have been released
         for queue in queues:
             left = [key for key in queue if key[0] in going_on and key not in free]
             lost = [key for key in left if key not in resource.locks]
@@ -241,9 +245,10 @@ def check_multilocks(node: int, service: DlmService, operations: Iterable[Operat
     """MULTI: check that the table has no multi-lock without a reply that is held in part. Raises ``Violation``."""
     for operation in operations:
         states: set[str] = set()
-        left = operation.given_up or any(handle.over for handle in operation.together)
+        left = operation.given_up or operation.handle.client.purged or b"/" in operation.handle.name
+        left = left or any(handle.over for handle in operation.together)
         for handle in operation.together:
-            resource = contents_of(service.table, key_of("default", handle.name))
+            resource = contents_of(service.table, key_of(*split_name(handle.name)))
             if resource is not None:
                 client = handle.client
                 lock = resource.locks.get((client.node.id, client.session, handle.h))
@@ -279,14 +284,15 @@ class TableRules:
     def __init__(self) -> None:
         self._digests: dict[tuple[RingId, int], tuple[int, str]] = {}
         self._last: dict[int, tuple[RingId, int]] = {}
+        self.damaged = False  #: a fault has changed a table on purpose
 
     def check(self, node: int, service: DlmService) -> None:
         """Compare this node's table with the others at the same position, if it has changed its position."""
-        if not service.replica.complete:
-            return
+        if not service.replica.complete or service.table.deferred:
+            return  # a digest would make the deferred changes, and so hide the faults of a table that lacks them
         table = service.table
         place = (table.ring, table.applied)
-        if self._last.get(node) == place:
+        if self._last.get(node) == place or self.damaged:
             return
         self._last[node] = place
         digest = table.digest()

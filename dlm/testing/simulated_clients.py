@@ -20,7 +20,18 @@ if TYPE_CHECKING:
     from dlm.testing.client_clocks import OtherClock
     from vsync.testing.simulator.host import SimNode
 
-__all__ = ["Client", "Handle", "Operation", "Page"]
+__all__ = ["Client", "Handle", "Operation", "Page", "join_name", "split_name"]
+
+
+def join_name(space: str, name: bytes) -> bytes:
+    """Return what clients and rules call a name: ``b"space/name"``, and in ``default`` the name alone."""
+    return name if space == "default" else space.encode() + b"/" + name
+
+
+def split_name(name: bytes) -> tuple[str, bytes]:
+    """The inverse of ``join_name``."""
+    space, _, rest = name.rpartition(b"/")
+    return space.decode() or "default", rest
 
 
 @dataclass(slots=True)
@@ -70,6 +81,7 @@ class Handle:
     operation: Operation | None = None  #: the lock request or conversion in progress
     canceling: bool = False
     listens: bool = False  #: it wants blocking callbacks
+    grant_lost: bool = False  #: its lockspace was lost while it waited, so a grant is worth nothing
     persistent: bool = False  #: the lock stays as an orphan when its process ends
 
     @property
@@ -111,6 +123,10 @@ class Client:
     lag: int = 0  #: µs until it reads a message, at most; 0: at once
     other_clock: OtherClock | None = None  #: its own one; ``None``: that of its host
     alive: bool = True
+    stopped: bool = False  #: it reads no message and does nothing, but its handles are valid as its pages say
+    purged: bool = False  #: it has purged its own locks, which end one after the other
+    space: str = "default"  #: where it asks for its next lock
+    spaces: set[str] = field(default_factory=lambda: {"default"})  #: those that it has opened
     reads_marks: bool = False  #: it looks for broken locks in the idle page
     rid: int = 0
     next_handle: int = 0

@@ -6,7 +6,7 @@ what they read. All random choices come from the seed of the run.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from random import Random
@@ -17,11 +17,12 @@ from dlm.node.fencing import STARTUP_US
 from dlm.node.service import DlmService
 from dlm.plugin import service as make_service
 from dlm.replication import lease
-from dlm.table.lockspace_options import PLAIN
+from dlm.table.lockspace_options import PLAIN, Options
 from dlm.testing.client_requests import ClientRequests
+from dlm.testing.failure_rules import FailureRules
 from dlm.testing.former_release import FormerService
 from dlm.testing.loss_rules import check_losses, watch_freezes
-from dlm.testing.node_failures import NodeFailures, sections, watch_grants
+from dlm.testing.node_failures import NodeFailures, sections
 from dlm.testing.random_clients import LockOptions, RandomClients
 from dlm.testing.reply_rules import OUTCOMES, check_failure, check_outcome
 from dlm.testing.rules import ChainRules, TableRules, check_multilocks, contents_of, watch_queues
@@ -54,6 +55,7 @@ class LockPlugin(ClientRequests, Plugin):
         self._chain = ChainRules()
         self._old_pages: list[tuple[int, Page]] = []  #: by node: the lease pages of daemons that have ended
         self._inputs = 0
+        self._compared_every = 1  #: positions from one comparison of the tables to the next
 
     # -- hooks of the simulator
 
@@ -67,23 +69,36 @@ class LockPlugin(ClientRequests, Plugin):
             options = cluster.options
             self.options = LockOptions.draw(self._seed, options.chaos, options.timing.token)
         self._late, self._other_clocks = self.options.late, self.options.other_clocks
-        self._random_clients = RandomClients(self, self.options, self._rng)
+        self._failures = FailureRules(cluster, self.options.space)
+        self._random_clients = self._draw_clients(self.options)
         self._unheard_node = UnheardNode(self, self.options.unheard, self._rng)
         failing = Random(f"locks/failing/{self._seed}")
-        self._node_failures = NodeFailures(self, self.options.space, self.options.unknown, failing)
+        self._node_failures = NodeFailures(self, self._demands(self.options), self.options.unknown, failing)
+
+    def _draw_clients(self, options: LockOptions) -> RandomClients:
+        return RandomClients(self, options, self._rng)
+
+    def _demands(self, options: LockOptions) -> Options:
+        """Return all that a lockspace of this run may demand after a failure."""
+        return options.space
+
+    def _configured(self, config: ClusterConfig) -> ClusterConfig:
+        """Return the configuration of a lock manager."""
+        assert self.options is not None
+        if self.options.space == PLAIN:
+            return config
+        return replace(config, sections=sections(self.options.space, [peer.name for peer in config.peers]))
 
     def services(self, config: ClusterConfig) -> Sequence[Service]:
         """Return the lock manager for a node that starts."""
-        assert self.options is not None
-        if self.options.space != PLAIN:
-            names = [peer.name for peer in config.peers]
-            config = replace(config, sections=sections(self.options.space, names))
+        config = self._configured(config)
         former = self.cluster.nodes[config.node].former
         locker = FormerService(config) if former else make_service(config)
         assert isinstance(locker, DlmService)
         self.lockers[config.node] = locker
         watch_queues(config.node, locker)
         watch_freezes(config.node, locker)
+        self._failures.watch(config.node, locker)
         self._pages[config.node] = Page()
         return (locker,)
 
@@ -93,7 +108,6 @@ class LockPlugin(ClientRequests, Plugin):
         owned = self.lockers[node.id].owned
         owned.yield_after, owned.unused.give_back_after = self.options.contended, self.options.idle
         self.lockers[node.id].idle.cached_for = self.options.cached_for
-        watch_grants(node.id, self.lockers[node.id])
         self._random_clients.started(node)
 
     def may_stand_still(self, node: SimNode) -> bool:
@@ -121,10 +135,25 @@ class LockPlugin(ClientRequests, Plugin):
 
     def program(self, node: SimNode, wanted: Spawn) -> tuple[int, int | None, bytes] | None:
         """Run a fence agent."""
-        return self._node_failures.program(node, wanted)
+        after, code, output = self._node_failures.program(node, wanted)
+        if code == 0:
+            self._failures.agent_succeeds(wanted.stdin)
+        return after, code, output
+
+    def asked(
+        self, node: SimNode, session: int, rid: int, service: str, verb: str, args: Mapping[str, Any]
+    ) -> None:
+        """Show the rules a request of any client."""
+        if service == "dlm":
+            self._failures.asked(node.id, session, rid, verb, args)
+
+    def closed(self, node: SimNode, session: int) -> None:
+        """Show the rules the end of any client."""
+        self._failures.closed(node.id, session)
 
     def reply(self, node: SimNode, session: int, rid: int, ok: bool, data: Any) -> None:
         """Check that each request has one reply, and put it into the client's socket. Raises ``Violation``."""
+        self._failures.answered(node.id, session, rid, ok, data)
         client = self._by_session.get((node.id, node.incarnation, session))
         if client is None or not client.alive:
             return
@@ -182,8 +211,9 @@ class LockPlugin(ClientRequests, Plugin):
             self._check_renewed(node)
         if locker.replica.backlog.busy:
             return  # the rules of the table hold between events
-        self._tables.check(node.id, locker)
-        if locker.replica.complete and self._unanswered:
+        if not locker.table.applied % self._compared_every:
+            self._tables.check(node.id, locker)
+        if locker.replica.complete and self._unanswered and not locker.table.deferred:
             check_multilocks(node.id, locker, self._unanswered.values())
         self._inputs += 1
         if self._inputs % 50 == 0:

@@ -142,7 +142,7 @@ class Locker:
 
         self.replica = SimpleNamespace(complete=complete)
         self.table = SimpleNamespace(
-            ring=RingId(5, 1), applied=applied, digest=lambda: digest, invariants=invariants
+            ring=RingId(5, 1), applied=applied, digest=lambda: digest, invariants=invariants, deferred=[]
         )
 
 

@@ -257,6 +257,8 @@ class SimNode:
 
     def request(self, session: int, rid: int, service: str, verb: str, args: Mapping[str, Any]) -> None:
         """Give the core a request; later if the process is stopped, never if it has ended."""
+        for plugin in self.cluster.plugins:
+            plugin.asked(self, session, rid, service, verb, args)
         self._input(lambda now: self.core.request(session, rid, service, verb, args, now))
 
     def open_session(self, session: int, name: str, shared: SharedMemory | None = None) -> None:
@@ -269,6 +271,8 @@ class SimNode:
 
     def close_session(self, session: int) -> None:
         """A local client has gone."""
+        for plugin in self.cluster.plugins:
+            plugin.closed(self, session)
         self._input(lambda now: self.core.close_session(session, now))
 
     def peer_gone(self, node: int) -> None:

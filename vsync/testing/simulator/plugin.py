@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from vsync.service import Service, Spawn
@@ -37,6 +37,14 @@ class Plugin:
 
     def stopped(self, node: SimNode) -> None:
         """A process has crashed or left."""
+
+    def asked(
+        self, node: SimNode, session: int, rid: int, service: str, verb: str, args: Mapping[str, Any]
+    ) -> None:
+        """A session of this node has sent a request. The process may read it later, or never."""
+
+    def closed(self, node: SimNode, session: int) -> None:
+        """A client has closed its session at this node."""
 
     def reply(self, node: SimNode, session: int, rid: int, ok: bool, data: Any) -> None:
         """A session of this node gets a reply."""

@@ -26,7 +26,7 @@ from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.trace import Trace
 from vsync.testing.violation import Violation
 
-__all__ = ["Measured", "Result", "run"]
+__all__ = ["Measured", "Result", "run", "seldom_collected"]
 
 Measured = dict[str, tuple[int, int]]
 
@@ -64,12 +64,12 @@ class Result:
 
 def run(options: Options, plugins: Sequence[Plugin] = (), keep_events: int | None = 4_000) -> Result:
     """Run a seed. A broken rule ends the run and is in the result; no other exception is caught."""
-    with _seldom_collected():
+    with seldom_collected():
         return _run(options, plugins, keep_events)
 
 
 @contextmanager
-def _seldom_collected() -> Iterator[None]:
+def seldom_collected() -> Iterator[None]:
     """Collect garbage seldom: most objects stay until a run ends, and collecting takes a tenth of the time."""
     before = gc.get_threshold()
     if 0 < before[0] < _SELDOM:

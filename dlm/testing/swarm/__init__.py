@@ -1,0 +1,9 @@
+"""The swarm: short simulated runs, each with another small part of all that a lock manager can be asked to do.
+
+    python -m dlm.testing.swarm --seeds 1..2000 --jobs 2     hunt
+    python -m dlm.testing.swarm --seed 7                     repeat one seed, and show its plan
+    python -m dlm.testing.swarm.coverage                     the statements that 300 seeds do not reach
+    python -m dlm.testing.swarm.mutants                      how often seeds find known faults
+
+A seed that used everything would spend its time on a few common paths. So each one draws a ``plan``.
+"""

@@ -1,0 +1,123 @@
+"""Tiny values for the budgets and thresholds that only a large table crosses.
+
+A seed shrinks some of them, so that a dozen locks take the paths of a million. They are constants of modules, which
+all nodes of a run share. So those that members must agree on are equal at all nodes.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from functools import cache
+from importlib import import_module
+from inspect import getsource
+from random import Random
+from types import ModuleType
+
+from vsync.limits import Limit
+
+__all__ = ["TINY", "Budgets", "draw_budgets", "shrunk"]
+
+Budgets = Mapping[str, int | Limit]
+
+TINY: dict[str, tuple[int | Limit, ...]] = {
+    # work in portions
+    "dlm.table.budget.TURN_BUDGET": (16, 16, 48),
+    "dlm.replication.backlog.PORTION": (1, 16, 200),
+    "dlm.node.node._EFFECTS_AT_ONCE": (1, 2),
+    "dlm.node.closings.END_BATCH": (1, 2),
+    "dlm.node.paced_jobs.WINDOW": (1, 2),
+    "dlm.node.idle_locks.AT_ONCE": (1, 2),
+    "dlm.node.private_names.AT_ONCE": (1, 2),
+    "dlm.node.private_names.FEW_QUEUED": (1,),
+    "dlm.node.request_timeouts.SLACK": (1,),
+    "dlm.node.request_timeouts.MET": (1,),
+    "dlm.table.lockspace_messages._PAGE": (1, 2),
+    "vsync.ring.engine_state.DELIVERIES": (1, 3),
+    # packing and shards
+    "dlm.table.packing.MAX_UNPACKED": (1, 2),
+    "dlm.node.handles.OPEN": (1, 2),
+    "dlm.node.handles.IN_ORDER": (1,),
+    "dlm.node.handles.LOCKS_PER_NAME": (4,),
+    "dlm.table.sharded.MAX_PLAIN": (1, 8),
+    "dlm.table.sharded.SHARD": (1, 4),
+    "dlm.table.sharded.SPACING": (1, 2),
+    "dlm.table.sorted_keys.RUN": (4, 8),
+    "dlm.idle_page.SLOTS": (2, 4),
+    # the same at all members
+    "dlm.table.protocol.VACANT_KEPT": (1, 2),
+    "dlm.table.protocol.DEMOTE_AFTER": (1, 2, 3),
+    "dlm.table.protocol.FENCE_BLOCK": (64, 128),
+    "dlm.table.protocol.MARK_EVERY": (4, 16),
+    "dlm.table.checksum.NAMES": (1, 3),
+    "dlm.table.history.BATCH": (1, 3),
+    "dlm.table.deadlock_check.FEW": (1,),
+    "dlm.table.deadlock_check.NEAR": (1, 2),
+    "dlm.table.waits.MANY": (1,),
+    # transfers
+    "dlm.replication.catch_up.PIECE": (40, 200),
+    "dlm.replication.state_transfer.CHUNK_SIZE": (64, 200),
+    "dlm.replication.state_transfer.ROWS": (1, 2),
+    "dlm.replication.state_transfer.LARGEST": (100,),
+    "dlm.replication.state_transfer.WINDOW": (1, 2),
+    "dlm.replication.state_transfer.READ": (16,),
+    "dlm.replication.state_transfer.FREED": (1,),
+    "dlm.replication.state_transfer.RATE": (300, 2_000),
+    # what is kept
+    "dlm.node.idle_locks.MOST": (1, 2),
+    "dlm.node.unused_names.GIVE_BACK_BATCH": (1, 2),
+    "dlm.node.unused_names.UNUSED_KEPT": (1, 3),
+    "dlm.node.unused_names.LARGE": (1, 2),
+    "dlm.node.unused_names.EARLY_BATCH": (1, 2),
+    "dlm.node.unused_names.EARLY_SPARED": (0, 1),
+    "dlm.node.unused_names.COUNTED": (3,),
+    # questions
+    "dlm.node.questions.PAGE_NAMES": (2, 4),
+    "dlm.node.questions.BATCH": (1, 2),
+    "dlm.node.questions.WIDE_BATCH": (2,),
+    "dlm.node.questions.AT_ONCE": (1,),
+    "dlm.node.answers.ANSWER_BYTES": (1, 200),
+    "dlm.node.longest_waits.LOOKS": (1, 2),
+    "dlm.node.longest_waits.ROWS": (1,),
+    # shares of users
+    "dlm.table.protocol.MAX_SPACES": (3, 4),
+    "dlm.table.protocol.MAX_PER_USER": (1,),
+    "vsync.limits.LOCKS": (Limit("locks", 4, 6),),
+    "vsync.limits.LOCK_MEMORY": (Limit("bytes of lock memory", 12_000, 20_000),),
+}
+
+
+def draw_budgets(rng: Random) -> Budgets:
+    """Return the constants that a seed shrinks: none, half of them, or nearly all."""
+    share = rng.choice([0.0, 0.5, 0.5, 0.9, 0.9])
+    chosen = {name: rng.choice(values) for name, values in TINY.items() if rng.random() < share}
+    if isinstance(rows := chosen.get("dlm.replication.state_transfer.ROWS"), int):
+        chosen["dlm.replication.state_transfer.BURST"] = 2 * rows  # with less than ROWS no chunk is ever made
+    return chosen
+
+
+@contextmanager
+def shrunk(budgets: Budgets) -> Iterator[None]:
+    """While this context lasts, the constants have these values."""
+    changes = [(*place, value) for path, value in budgets.items() for place in _places(path)]
+    before = [(module, name, getattr(module, name)) for module, name, _ in changes]
+    try:
+        for module, name, value in changes:
+            setattr(module, name, value)
+        yield
+    finally:
+        for module, name, value in before:
+            setattr(module, name, value)
+
+
+@cache
+def _places(path: str) -> list[tuple[ModuleType, str]]:
+    """Return the module of a constant and those that have imported it, each with the constant's name."""
+    where, _, name = path.rpartition(".")
+    home = import_module(where)
+    usual = getattr(home, name)
+    loaded = [module for key, module in sys.modules.items() if key.startswith(("dlm.", "vsync."))]
+    texts = {module: getsource(module) for module in loaded if vars(module).get(name) is usual}
+    users = [each for each, text in texts.items() if f"from {where} import" in text and f"\n{name} = " not in text]
+    return [(module, name) for module in (home, *users)]

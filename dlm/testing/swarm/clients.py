@@ -1,0 +1,112 @@
+"""Model clients that lock in several lockspaces, that are stopped at bad moments, and that aim at weak spots."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import TYPE_CHECKING, Any
+
+from dlm.modes import EX
+from dlm.table.messages import key_of, split_key
+from dlm.table.table import Table
+from dlm.testing.random_clients import RandomClients
+from dlm.testing.simulated_clients import Client, Handle, join_name, split_name
+
+if TYPE_CHECKING:
+    from dlm.testing.swarm.plugin import SwarmPlugin
+
+__all__ = ["SwarmClients"]
+
+
+class SwarmClients(RandomClients):
+    """Decides what the model clients of a swarm run do."""
+
+    def __init__(self, swarm: SwarmPlugin, rng: Random) -> None:
+        super().__init__(swarm, swarm.plan.locks, rng)
+        self._swarm, self._plan = swarm, swarm.plan
+        self.most_handles = swarm.plan.handles
+
+    def maybe_stop(self, client: Client, chance: float) -> None:
+        """Stop a client for up to three leases."""
+        if not self.over and not client.stopped and self._rng.random() < chance:
+            client.stopped = True
+            self._scheduler.after(self._rng.randint(1, 3 * self._plan.ring.timing.lease), self._go_on, client)
+
+    def _go_on(self, client: Client) -> None:
+        client.stopped = False
+        while client.alive and client.inbox and not client.stopped:
+            self._read(client)
+
+    def _act(self, client: Client) -> None:
+        if self.over or not client.connected:
+            return
+        self.maybe_stop(client, self._plan.stops / 100)
+        if not client.stopped:
+            client.space = self._rng.choice(self._plan.spaces)
+            if client.space in client.spaces:
+                super()._act(client)
+                return
+            self._open(client, client.space)
+        self._scheduler.sometime(self._rng, self._options.interval, self._act, client)
+
+    def _lock(self, client: Client) -> None:
+        """Often ask for a name that lacks a deferred change, or that the table has dropped under a valid handle."""
+        table = self._swarm.lockers[client.node.id].table
+        names = [each.name for each in self._swarm.relied_on() if _dropped(table, each)]
+        if table.deferred:
+            behind = sorted(key for key, entry in table.names.items() if entry.change_number != table.change_number)
+            names += [join_name(*split_key(key)) for key in behind if key[-2:-1].isalpha()]
+        names = [name for name in names if split_name(name)[0] in client.spaces]
+        if names and self._rng.random() < 0.7:
+            self._swarm.lock(client, self._rng.choice(names), EX, self._rng.random() < 0.3, valblk=True)
+        else:
+            super()._lock(client)
+
+    def _open(self, client: Client, space: str) -> None:
+        if any(each.verb in ("space_create", "space_open") for each in client.pending.values()):
+            return
+        rng = self._rng
+        args: dict[str, Any] = {"no_quorum": "fail"} if rng.random() < 0.1 else {}
+        if rng.random() < 0.1:
+            self._swarm.command(client, "space_open", space, args)
+            return
+        args |= self._plan.created.row() if "loosen" not in self._plan.acts or rng.random() < 0.6 else {}
+        args |= {"exclusive": rng.random() < 0.1, "permissions": rng.choice([0o666, 0o666, 0o600])}
+        self._swarm.command(client, "space_create", space, args | {"value_limit": rng.choice([8, 1024])})
+
+    def follow_up(self, client: Client, space: str) -> None:
+        """A program goes on at once when a lockspace has changed: it makes it again, or locks in it."""
+        if self.over or not client.connected or client.stopped or self._rng.random() < 0.2:
+            return
+        if space in client.spaces:
+            client.space = space
+            self._lock(client)
+        elif space in self._plan.spaces:
+            self._open(client, space)
+
+    # -- acts of the plan
+
+    def close(self, client: Client, space: str) -> None:
+        """Leave a lockspace, with all locks in it."""
+        client.cache.leave(space)
+        for handle in list(client.handles.values()):
+            if split_name(handle.name)[0] == space:
+                client.drop(handle)
+                if handle.operation is not None:
+                    handle.operation.given_up = True
+        client.spaces -= {space} - {"default"}
+        self._swarm.post(client, "space_close", space=space)
+
+    def purge(self, client: Client, space: str) -> None:
+        """Purge the locks of the own process. It relies on them until it is told of their end."""
+        client.purged = True
+        self._swarm.command(client, "purge", space, {"pid": client.session})
+
+    def burst(self, client: Client, space: str) -> None:
+        """Ask for many locks at once, so that long work has something to do."""
+        if space in client.spaces and len(client.handles) < 8:
+            for index in range(self._rng.randint(3, 8)):
+                self._swarm.lock(client, join_name(space, b"many%d" % index), self._rng.choice(self._options.modes))
+
+
+def _dropped(table: Table, handle: Handle) -> bool:
+    return handle.client.node.id not in table.members or key_of(*split_name(handle.name)) not in table.names

@@ -1,0 +1,51 @@
+"""Requests that no library sends: any verb, with arguments that are missing, of a wrong type or out of range."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any
+
+from dlm.arguments import FLAGS
+from dlm.node.lock_requests import VERBS
+
+__all__ = ["draw_request"]
+
+#: What msgpack can carry. No number is a valid lock delay or time-out that would outlast a run.
+_ODD: tuple[Any, ...] = (
+    None, True, False, 0, 1, -1, 7, (1 << 63) - 1, 1 << 63, (1 << 64) - 1, -(1 << 63), 1.5, float("nan"),
+    "", "x", "*", "\0", "é" * 200, b"", b"\0", b"\xff", b"x" * 70_000,
+    [], [[]], [None], [[b"x", 9]], [[b"x", 5], [b"x", 5]], {}, {"h": 1}, [{"h": []}], [{"h": 1, "value": 1}],
+)  # fmt: skip
+_WORDS = (
+    "h", "space", "name", "mode", "value", "xid", "owner", "timeout_us", "fences", "no_quorum", "locks", "keep",
+    "node", "pid", "session", "fence", "position", "limit", "prefix", "after", "contains", "fresh", "local", "on",
+    "force", "exclusive", "permissions", "value_limit", "answer", "lock_delay_ms", "fencing", "recovery", "parent",
+    "range", *FLAGS,
+)  # fmt: skip
+_ON_LOCKS = ("lock", "lock", "lock", "lock_all", "convert", "convert", "unlock", "unlock_all", "cancel")
+
+
+def draw_request(rng: Random, space: str, name: bytes, wrong: float) -> tuple[str, dict[str, Any]]:
+    """Return a verb and its arguments. ``wrong``: the chance that some of them are spoilt.
+
+    The others are right, or the first check would refuse every request.
+    """
+    verb = rng.choice([*VERBS, "no_such_verb"] if rng.random() < 0.5 else _ON_LOCKS)
+    h, mode = rng.randint(1, 4), rng.randrange(6)
+    args: dict[str, Any] = {"space": space, "h": h}
+    if verb == "lock_all":
+        args["locks"] = [[name, mode], [b"odd%d" % rng.randrange(3), mode]]
+    elif verb == "unlock_all":
+        args["locks"] = [{"h": h, "keep": True}, {"h": h + 1, "valblk": True, "value": b""}]
+    elif verb in _ON_LOCKS:
+        args |= {"name": name, "mode": mode, "keep": rng.random() < 0.5}
+        args |= dict.fromkeys(rng.sample(sorted(FLAGS), rng.choice([0, 0, 1, 1, 2])), True)
+        args |= rng.choice([{}, {}, {"persistent": True}, {"orphan": True}]) if verb == "lock" else {}
+    else:
+        args |= {"name": name, "node": rng.randint(1, 4), "session": 1, "fence": 1, "position": rng.randrange(30)}
+    if rng.random() < wrong:
+        for word in rng.sample([*args, *rng.sample(_WORDS, 3)], rng.randint(1, 2)):
+            args[word] = rng.choice(_ODD)
+            if rng.random() < 0.1:
+                del args[word]
+    return verb, args

@@ -1,0 +1,245 @@
+"""Operators and other users, who act on a cluster while its clients hold locks.
+
+They use raw sessions. ANSWER holds for them, too: each request gets one reply, and none is an internal error.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from random import Random
+from typing import TYPE_CHECKING, Any
+
+from dlm.testing.simulated_clients import Client
+from dlm.testing.swarm.odd_requests import draw_request
+from vsync.service import Credentials
+from vsync.testing.simulator.host import SimNode
+from vsync.testing.violation import Violation
+
+if TYPE_CHECKING:
+    from dlm.testing.swarm.plugin import SwarmPlugin
+
+__all__ = ["Operators"]
+
+FIRST_SESSION = 500_000
+_USERS = (0, 1001, 1002)
+_LOOKS = (
+    "ls", "ls_fresh", "find", "show", "show_fresh", "why", "why", "why", "waits", "waits", "history", "held_at",
+    "waiting", "stats", "space_ls", "failures", "recoveries", "recover_watch", "fences",
+)  # fmt: skip
+_MAY_WAIT = frozenset({"lock", "lock_all", "convert"})  # for locks that these sessions never release
+
+
+@dataclass(slots=True)
+class _Session:
+    node: SimNode
+    incarnation: int
+    number: int
+    rid: int = 0
+    pending: dict[int, tuple[str, str]] = field(default_factory=dict)  #: verb and lockspace, by request
+
+    @property
+    def connected(self) -> bool:
+        return self.node.up and self.node.incarnation == self.incarnation
+
+
+class Operators:
+    """Does the acts of the plan, one after the other, until ``settle``."""
+
+    def __init__(self, swarm: SwarmPlugin, rng: Random) -> None:
+        self._swarm, self._plan, self._rng = swarm, swarm.plan, rng
+        self._cluster, self._scheduler = swarm.cluster, swarm.cluster.scheduler
+        self._token = swarm.plan.ring.timing.token
+        self._sessions: dict[int, _Session] = {}
+        self._present: dict[tuple[int, int], _Session] = {}  # by node and user
+        self._troubled_until = 0
+        self._over = False
+        if self._plan.acts:
+            self._scheduler.after(self._token // 2, self._act)
+
+    def _act(self) -> None:
+        if self._over:
+            return
+        rng, swarm = self._rng, self._swarm
+        act, space = rng.choice(self._plan.acts), rng.choice(self._plan.spaces)
+        clients = [client for client in swarm.clients if client.connected and not client.stopped]
+        if clients:
+            client = rng.choice(clients)
+            if act in ("close", "purge", "burst"):
+                getattr(swarm.model, act)(client, space)
+            else:
+                getattr(self, "_" + act)(client.node, space)
+        self._scheduler.sometime(rng, self._plan.acting, self._act)
+
+    def members_changed(self, node: SimNode) -> None:
+        """A node has lost a member. Its grants wait now, and an operator changes a lockspace or asks why."""
+        acts = [act for act in self._plan.acts if act in ("release", "force", "tighten", "loosen", "look", "fence")]
+        if acts and not self._over and node.up and self._rng.random() < 0.6:
+            getattr(self, "_" + self._rng.choice(acts))(node, self._rng.choice(self._plan.spaces))
+
+    # -- sessions
+
+    def _ask(self, node: SimNode, verb: str, args: dict[str, Any], uid: int = 0) -> None:
+        if not node.up:
+            return
+        session = self._present.get((node.id, uid))
+        if session is None or not session.connected:
+            number = FIRST_SESSION + len(self._sessions)
+            session = _Session(node, node.incarnation, number)
+            self._present[node.id, uid] = self._sessions[number] = session
+            node.admit(number, Credentials(number, uid, uid, "operator"))
+        session.rid += 1
+        session.pending[session.rid] = verb, str(args.get("space"))
+        node.request(session.number, session.rid, "dlm", verb, args)
+
+    def _hang_up(self, node: SimNode, uid: int) -> None:
+        session = self._present.pop((node.id, uid), None)
+        if session is not None and session.connected:
+            node.close_session(session.number)
+
+    def reply(self, number: int, rid: int, ok: bool, data: Any) -> None:
+        """Read a reply, if it is for one of these sessions. Raises ``Violation``."""
+        session = self._sessions.get(number)
+        if session is None:
+            return
+        if rid not in session.pending:
+            raise Violation("ANSWER", f"node {session.node.id} session {number}: request {rid} is answered twice")
+        verb, space = session.pending.pop(rid)
+        if not ok and data["code"] == "internal":
+            raise Violation("ANSWER", f"{verb} failed with an internal error: {data['message']}")
+        if ok and verb in ("space_set", "space_release"):
+            self._scheduler.after(1, self._follow_up, session.node, verb, space)
+
+    def _follow_up(self, node: SimNode, verb: str, space: str) -> None:
+        clients: list[Client] = [client for client in self._swarm.clients if client.node is node]
+        for client in clients:
+            if verb == "space_release":
+                client.spaces -= {space} - {"default"}
+            self._swarm.model.follow_up(client, space)
+
+    def settle(self) -> None:
+        """Start nothing new, and end all drains."""
+        self._over = True
+        self._scheduler.after(1, self._wind_up)
+
+    def _wind_up(self) -> None:
+        for node in self._cluster.nodes.values():
+            if node.up and self._swarm.lockers[node.id].drain.by:
+                self._ask(node, "drain", {"on": False})
+        for session_key, session in list(self._present.items()):
+            if all(verb in _MAY_WAIT for verb, _ in session.pending.values()):
+                self._hang_up(session.node, session_key[1])
+        self._scheduler.after(self._token // 4, self._wind_up)
+
+    def unsettled(self) -> str:
+        """Return which request has no reply yet; else empty."""
+        for session in self._present.values():
+            if session.connected:
+                return f"node {session.node.id}: an operator waits for {sorted(session.pending.values())}"
+        return ""
+
+    # -- lockspaces
+
+    def _change(self, node: SimNode, verb: str, args: dict[str, Any]) -> None:
+        """Change a lockspace. At times the messages of this node or of another are lost from now on."""
+        rng, now = self._rng, self._scheduler.now
+        if now >= self._troubled_until and rng.random() < self._plan.trouble:
+            self._troubled_until = now + 3 * self._token
+            self._swarm.mute(node if rng.random() < 0.6 else rng.choice(list(self._cluster.nodes.values())))
+        self._ask(node, verb, args)
+
+    def _release(self, node: SimNode, space: str) -> None:
+        if self._rng.random() < 0.5:  # else it is seldom empty
+            for client in [client for client in self._swarm.clients if client.connected and not client.stopped]:
+                self._swarm.model.close(client, space)
+            self._scheduler.after(self._token // 4, self._release_now, node, space)
+        else:
+            self._release_now(node, space)
+
+    def _release_now(self, node: SimNode, space: str) -> None:
+        if not self._over:
+            self._change(node, "space_release", {"space": space})
+
+    def _force(self, node: SimNode, space: str) -> None:
+        self._change(node, "space_release", {"space": space, "force": self._rng.choice([1, 2, 2])})
+
+    def _tighten(self, node: SimNode, space: str) -> None:
+        choices: list[dict[str, Any]] = [{"answer": "stable"}, {"lock_delay_ms": 50}, {"recovery": True}]
+        choices += [{"fencing": True}] * 3 * self._plan.agents
+        self._change(node, "space_set", {"space": space, **self._rng.choice(choices)})
+
+    def _loosen(self, node: SimNode, space: str) -> None:
+        plain = {"answer": "delivery", "lock_delay_ms": 0, "recovery": False, "fencing": False}
+        self._change(node, "space_set", {"space": space, **plain})
+
+    # -- nodes
+
+    def _drain(self, node: SimNode, space: str) -> None:
+        self._ask(node, "drain", {"on": True})
+        self._scheduler.after(self._rng.randint(1, self._token // 3), self._ask, node, "drain", {"on": False})
+
+    def _stop(self, node: SimNode, space: str) -> None:
+        """An orderly stop, and a new start."""
+        if self._scheduler.now >= self._troubled_until:
+            self._troubled_until = self._scheduler.now + 3 * self._token
+            node.restart(True, lambda: True)
+
+    def _restart(self, node: SimNode, space: str) -> None:
+        """One node hangs, and all others start again: their table begins empty. Their programs set the options."""
+        if self._scheduler.now < max(self._troubled_until, 2 * self._token):
+            return
+        self._troubled_until = self._scheduler.now + 8 * self._token
+        node.pause()
+        for other in self._cluster.nodes.values():
+            if other is not node:
+                other.restart(False, lambda: True)
+
+    def _fence(self, node: SimNode, space: str) -> None:
+        target = self._rng.choice(list(self._cluster.nodes.values()))
+        verb = "fence_check" if target.up else "fence_ack"
+        self._ask(node, verb, {"node": target.id}, self._rng.choice([0, 0, 0, _USERS[1]]))
+
+    def _damage(self, node: SimNode, space: str) -> None:
+        """A bit flips in the checksum of one table. The members must find that."""
+        self._swarm.damage(node)
+
+    # -- requests that only look, and odd ones
+
+    def _name(self) -> bytes:
+        rng = self._rng
+        return rng.choice([b"r%d" % rng.randrange(self._plan.names)] * 3 + [b"own%d" % rng.randint(1, 3), b"many1"])
+
+    def _look(self, node: SimNode, space: str) -> None:
+        rng = self._rng
+        extras: list[dict[str, Any]] = [
+            {}, {}, {}, {"fresh": True}, {"local": True}, {"limit": 1}, {"prefix": b"r"}, {"after": b"own1"},
+            {"contains": b"1"}, {"node": rng.randint(1, 3)}, {"pid": rng.randint(101, 106)}, {"space": None},
+        ]  # fmt: skip
+        for verb in rng.sample(_LOOKS, 3):
+            position = max(0, self._swarm.lockers[node.id].table.applied - rng.randrange(-1, 20))
+            args = {"space": space, "name": self._name(), "position": position, **rng.choice(extras)}
+            self._ask(node, verb, args, rng.choice([0, 0, 0, _USERS[1]]))
+
+    def _record(self, node: SimNode, space: str) -> None:
+        session = self._present.get((node.id, 0))
+        if session is not None and any(verb.startswith("record") for verb, _ in session.pending.values()):
+            if self._rng.random() < 0.5:
+                self._hang_up(node, 0)
+            return
+        for verb in self._rng.choice([("record", "record_read"), ("record",), ("record_read",), ("record_end",)]):
+            self._ask(node, verb, {})
+
+    def _odd(self, node: SimNode, space: str) -> None:
+        """Some user sends what comes to mind, and soon goes: its locks must not keep the clients waiting."""
+        rng, uid = self._rng, self._rng.choice(_USERS)
+        space = rng.choice([space, space, "u"])
+        self._ask(node, "space_create", {"space": space, "permissions": rng.choice([0o600, 0o666])}, uid)
+        wrong = rng.choice([0.0, 0.5, 0.9])
+        for _ in range(rng.randint(4, 12)):
+            request = draw_request(rng, space, rng.choice([self._name(), b"odd0"]), wrong)
+            delay = rng.choice([0, rng.randrange(self._token // 3)])
+            self._scheduler.after(delay, self._ask_now, node, *request, uid)
+        self._scheduler.after(self._token // 2, self._hang_up, node, uid)
+
+    def _ask_now(self, node: SimNode, verb: str, args: dict[str, Any], uid: int) -> None:
+        if not self._over:
+            self._ask(node, verb, args, uid)

@@ -1,0 +1,133 @@
+"""What a seed of the swarm draws. Times are in µs."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields, replace
+from random import Random
+
+from dlm.table.lockspace_options import Options as SpaceOptions
+from dlm.testing.random_clients import LockOptions
+from dlm.testing.swarm.budgets import Budgets, draw_budgets
+from vsync.testing.simulator.options import LinkOptions, Options, scaled
+from vsync.types import QuorumConfig
+
+__all__ = ["ACTS", "TIMING", "Plan", "draw_plan"]
+
+#: Few rotations of an idle token and a short lease: a run spends its time on requests, not on waiting.
+TIMING = replace(scaled(0.1), hold=22_000, lease=150_000)
+TOKEN = TIMING.token
+
+#: What operators and clients do beside locking. Each is a method of ``Operators`` or ``SwarmClients``.
+ACTS = (
+    "release", "force", "tighten", "loosen", "close", "purge", "drain", "look", "record", "stop", "restart",
+    "fence", "odd", "burst", "damage",
+)  # fmt: skip
+_RARE = {"damage": 0.1, "restart": 0.25, "stop": 0.25}
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """One run."""
+
+    seed: int
+    ring: Options
+    locks: LockOptions
+    budgets: Budgets
+    turn: int  #: how long one turn of long work takes
+    walk: int  #: until a deferred change reaches the names that clients use, as in a large table
+    spaces: tuple[str, ...]
+    created: SpaceOptions  #: the options with which programs create lockspaces
+    acts: tuple[str, ...]
+    acting: int  #: mean time between two of them
+    stops: float  #: chance that a client is stopped just before it would read of a loss
+    trouble: float  #: chance that a node fails just when a lockspace changes
+    handles: int  #: of one client, at most
+    threads: int  #: in one client, for deadlock detection
+    owned: bool  #: the files name an owner of lockspace ``s``, so the nodes make it again
+    agents: bool  #: the nodes have fence agents
+    remote: bool  #: the nodes serve remote clients
+
+    @property
+    def names(self) -> int:
+        """How many names all nodes use in each lockspace: ``r0``, ``r1`` and so on."""
+        return self.locks.names
+
+    def lines(self) -> list[str]:
+        """The plan for people."""
+        return [f"{field.name} = {getattr(self, field.name)}" for field in fields(self)]
+
+
+def draw_plan(seed: int) -> Plan:
+    """Return the plan of a seed."""
+    rng = Random(f"swarm/{seed}")
+    ring, agents = _draw_ring(seed, rng), rng.random() < 0.4
+    agents = agents or not ring.quorum.excludes
+    walk = rng.choice([0, TOKEN // 2, 2 * TOKEN])
+    return Plan(
+        seed=seed,
+        ring=ring,
+        locks=_draw_locks(ring, _draw_options(rng, agents), rng),
+        budgets=draw_budgets(Random(f"swarm/budgets/{seed}")),
+        turn=max(rng.choice([TOKEN // 1000, TOKEN // 100, TOKEN // 20]), walk // 20),
+        walk=walk,
+        spaces=rng.choice([("s",), ("s",), ("default", "s"), ("default", "s", "t"), ("default",)]),
+        created=_draw_options(rng, agents),
+        acts=tuple(act for act in ACTS if rng.random() < _RARE.get(act, 0.45)),
+        acting=TOKEN // rng.choice([1, 3, 8]),
+        stops=rng.choice([0.0, 0.3, 0.8]),
+        trouble=rng.choice([0.0, 0.2, 0.6]),
+        handles=rng.choice([1, 3, 6]),
+        threads=rng.choice([1, 1, 3]),
+        owned=rng.random() < 0.15,
+        agents=agents,
+        remote=rng.random() < 0.3,
+    )
+
+
+def _draw_options(rng: Random, agents: bool) -> SpaceOptions:
+    if rng.random() < 0.45:
+        return SpaceOptions()
+    delay = rng.choice([0, 0, 2 * TOKEN // 1000])
+    return SpaceOptions(rng.random() < 0.6, delay, agents and rng.random() < 0.6, rng.random() < 0.3)
+
+
+def _draw_ring(seed: int, rng: Random) -> Options:
+    """Few faults of the ring, which has its own seeds: locks need time in which it works."""
+    nodes, hop = rng.choice([2, 3, 3, 3, 3, 3, 4]), TOKEN // rng.choice([25, 40])
+    kinds = ("crash", "leave", "partition", "one_way", "pause")
+    crash, leave, partition, one_way, pause = (rng.choice([0, 1, 2]) for _ in kinds)
+    return Options(
+        seed=seed,
+        nodes=nodes,
+        chaos=TOKEN * rng.choice([4, 6, 8]),
+        timing=replace(TIMING, linger=rng.choice([0, TIMING.linger])),
+        links=LinkOptions(hop // 2, hop, rng.choice([0.0, 0.0, 0.01]), cut_in_flight=rng.random() < 0.5),
+        drift_ppm=rng.choice([0, 10_000]),
+        fault_interval=TOKEN * rng.choice([2, 5, 100]),
+        evidence=rng.choice([0.0, 1.0, 1.0]),
+        packet_bytes=rng.choice([60_000, 60_000, 60_000, 400]),
+        send_queue=rng.choice([4_096, 4_096, 4]),
+        quorum=QuorumConfig(auto_tie_breaker=nodes % 2 == 0),
+        crash=crash,
+        leave=leave,
+        partition=partition,
+        one_way=one_way,
+        pause=pause,
+    )
+
+
+def _draw_locks(ring: Options, default: SpaceOptions, rng: Random) -> LockOptions:
+    drawn = LockOptions.draw(ring.seed, ring.chaos, TOKEN)
+    clients = rng.choice([1, 2, 2])
+    return replace(
+        drawn,
+        clients=clients,
+        names=rng.choice([1, 3, 3, 8]),
+        interval=TOKEN * clients // rng.choice([4, 8, 16]),
+        end=rng.choice([0.0, 0.005, 0.05]),
+        late=rng.choice([0, 0, TOKEN // 10, TIMING.lease]),
+        space=default,
+        sudden=drawn.sudden / 3,
+        unheard=rng.choice([0, 0, 0, ring.chaos]),
+        breaking=drawn.breaking / 3,
+    )

@@ -1,0 +1,224 @@
+"""The lock managers of a swarm run: their turns take time, and operators act on them while clients hold locks."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from random import Random
+from typing import Any
+
+from dlm.modes import NONE
+from dlm.node.service import DlmService
+from dlm.table.lockspace_options import Options
+from dlm.testing.node_failures import sections
+from dlm.testing.random_clients import LockOptions, RandomClients
+from dlm.testing.reply_rules import EXPECTED
+from dlm.testing.simulated_clients import Client, Handle, Operation, split_name
+from dlm.testing.swarm.clients import SwarmClients
+from dlm.testing.swarm.operators import Operators
+from dlm.testing.swarm.plan import Plan
+from dlm.testing.workload import LockPlugin
+from vsync.service import Service
+from vsync.testing.simulator.cluster import SimCluster
+from vsync.testing.simulator.host import SimNode
+from vsync.testing.trace import Noted
+from vsync.testing.violation import Violation
+from vsync.types import ClusterConfig
+
+__all__ = ["SwarmPlugin"]
+
+#: Of locks, because of tiny limits and of what operators do.
+_REFUSALS = frozenset({"no_space", "closing", "draining", "permission", "too_many"})
+_COMPARED_EVERY = 8
+
+
+class SwarmPlugin(LockPlugin):
+    """The lock managers, their model clients and the operators in one swarm run."""
+
+    model: SwarmClients
+
+    def __init__(self, plan: Plan) -> None:
+        super().__init__(plan.seed, plan.locks)
+        self.plan = plan
+        self.sent: Counter[str] = Counter()  #: verbs, and ``verb.argument`` for those that were given and not false
+        self._turn, self._walk = plan.turn, plan.walk
+        self._compared_every = _COMPARED_EVERY
+
+    # -- hooks of the simulator
+
+    def begin(self, cluster: SimCluster) -> None:
+        """Start clients and operators."""
+        super().begin(cluster)
+        self._operators = Operators(self, Random(f"swarm/operators/{self.plan.seed}"))
+        cluster.trace.subscribe(Noted, self._noted)
+
+    def _draw_clients(self, options: LockOptions) -> RandomClients:
+        self.model = SwarmClients(self, self._rng)
+        return self.model
+
+    def _demands(self, options: LockOptions) -> Options:
+        return Options(fencing=True, recovery=True)
+
+    def _configured(self, config: ClusterConfig) -> ClusterConfig:
+        plan = self.plan
+        found = sections(plan.locks.space._replace(fencing=plan.agents), [peer.name for peer in config.peers])
+        found["dlm"]["lockspace"] = {"default": plan.locks.space.row()}
+        if plan.owned:
+            found["dlm"]["lockspace"]["s"] = {"owner": 0, "mode": "666", **plan.created.row()}
+        if plan.remote:
+            found["remote"] = {}
+        return replace(config, sections=found, history=8 if plan.budgets else config.history)
+
+    def services(self, config: ClusterConfig) -> Sequence[Service]:
+        """Return a lock manager whose long work takes time: frames and requests come between two of its turns."""
+        (locker,) = super().services(config)
+        assert isinstance(locker, DlmService)
+        fire, next_deadline, tidy, last = locker.fire, locker.next_deadline, locker.tidy, 0
+
+        def timed_fire(now: int) -> None:
+            nonlocal last
+            last = now
+            fire(now)
+
+        def after_turn() -> int | None:
+            due = next_deadline()
+            return due if due is None else max(due, last + self._turn)
+
+        def late_tidy() -> None:
+            table = locker.table
+            if table.deferred and table.now >= table.deferred[0].at[1] + self._walk:
+                tidy()
+
+        vars(locker).update(fire=timed_fire, next_deadline=after_turn, tidy=late_tidy)
+        return (locker,)
+
+    def _noted(self, event: Noted) -> None:
+        if event.name == "dlm.view" and len(event.fields["going_on"]) < len(self.cluster.nodes):
+            delay = self._rng.randint(1, self.plan.ring.timing.token // 4)
+            self.cluster.scheduler.after(delay, self._operators.members_changed, self.cluster[event.who.node])
+
+    def asked(
+        self, node: SimNode, session: int, rid: int, service: str, verb: str, args: Mapping[str, Any]
+    ) -> None:
+        """Count what clients of any kind send."""
+        super().asked(node, session, rid, service, verb, args)
+        self.sent.update([verb, *(f"{verb}.{word}" for word, given in args.items() if given)])
+
+    def reply(self, node: SimNode, session: int, rid: int, ok: bool, data: Any) -> None:
+        """Give a reply to the model client or the operator that has asked."""
+        super().reply(node, session, rid, ok, data)
+        self._operators.reply(session, rid, ok, data)
+
+    def settle(self, cluster: SimCluster) -> None:
+        """The faults end, and long work is quick from now on."""
+        self._turn, self._walk = min(self._turn, 20), 0
+        self._operators.settle()
+        super().settle(cluster)
+
+    def patience(self, cluster: SimCluster) -> int:
+        """Breaks, lock delays and failed fence agents follow each other."""
+        return super().patience(cluster) + 20 * cluster.options.longest_lease
+
+    def settled(self, cluster: SimCluster) -> str:
+        """Return what is still missing."""
+        return self._operators.unsettled() or super().settled(cluster)
+
+    # -- faults
+
+    def mute(self, node: SimNode) -> None:
+        """Let the messages of this node get lost for a moment, and then let it fail."""
+        if node.up:
+            self.cluster.disturbed()
+            self._unheard_node.mute(node)
+
+    def damage(self, node: SimNode) -> None:
+        """Change the checksum of one table. TABLE no longer holds in this run."""
+        self._tables.damaged = True
+        self.lockers[node.id].table.history.rolling.add(("damage", node.id))
+
+    # -- requests of model clients
+
+    def relied_on(self) -> list[Handle]:
+        """Return the valid handles of all clients."""
+        return self._holders.relied_on()
+
+    def command(self, client: Client, verb: str, space: str, args: dict[str, Any]) -> None:
+        """Send a request that is not about one lock."""
+        self.ask(verb, Handle(client, 0, space.encode()), NONE, False, {"space": space, **args})
+
+    def ask(
+        self,
+        verb: str,
+        handle: Handle,
+        mode: int,
+        noqueue: bool,
+        more: dict[str, Any],
+        together: tuple[Handle, ...] = (),
+    ) -> Operation:
+        """Send a request, with the lockspace that its names have, from one of the client's threads."""
+        if verb in ("lock", "break"):
+            space, name = split_name(more["name"])
+            more = more | {"space": space, "name": name}
+        elif verb == "lock_all":
+            locks = [(split_name(name)[1], mode) for name, mode in more["locks"]]
+            more = more | {"space": split_name(handle.name)[0], "locks": locks}
+        if verb in ("lock", "lock_all") and self.plan.threads > 1 and "cache" not in more:
+            more = more | {"owner": self._rng.randrange(self.plan.threads), "xid": self._rng.choice([0, 0, 0, 7])}
+        return super().ask(verb, handle, mode, noqueue, more, together)
+
+    def end(self, client: Client) -> None:
+        """End a client. Nobody relies on an orphan that an operator may remove."""
+        safe = {"purge", "odd"}.isdisjoint(self.plan.acts)
+        for handle in client.handles.values():
+            handle.persistent &= safe and split_name(handle.name)[0] == "default"
+        super().end(client)
+
+    # -- what model clients read
+
+    def push(self, node: SimNode, session: int, service: str, kind: str, data: Any) -> None:
+        """Put a push into a client's socket. Some clients are stopped before they can read of a loss."""
+        client = self._by_session.get((node.id, node.incarnation, session))
+        if client is not None and client.alive and kind in ("lost", "space_lost"):
+            self.model.maybe_stop(client, self.plan.stops)
+            if kind == "space_lost":
+                self.model.deliver(client, partial(self._read_space_lost, client, data))
+        super().push(node, session, service, kind, data)
+
+    def _read_space_lost(self, client: Client, data: dict[str, Any]) -> None:
+        client.cache.leave(data["space"])
+        for handle in list(client.handles.values()):
+            if split_name(handle.name)[0] == data["space"]:
+                handle.grant_lost = True
+                if handle.held:
+                    self._give_up(handle)
+
+    def _give_up(self, handle: Handle) -> None:
+        """The handle is lost. Its program releases it a moment later."""
+        self.caching.drop(handle)
+        handle.client.drop(handle)
+        self.cluster.scheduler.after(1, partial(self.post, handle.client, "unlock", h=handle.h))
+
+    def _succeeded(self, client: Client, operation: Operation, data: dict[str, Any]) -> None:
+        handle = operation.handle
+        if operation.verb in ("space_create", "space_open"):
+            client.spaces.add(handle.name.decode())
+            self.cluster.scheduler.after(1, self.model.follow_up, client, handle.name.decode())
+        if operation.verb == "lock" and handle.grant_lost and not handle.over:
+            self._give_up(handle)
+        super()._succeeded(client, operation, data)
+
+    def _failed(self, client: Client, operation: Operation, data: dict[str, Any]) -> None:
+        verb, code = operation.verb, data["code"]
+        if code in ("unknown_verb", "internal"):
+            raise Violation("ANSWER", f"{verb} failed with {code!r} ({data['message']})")
+        if verb not in EXPECTED or verb == "purge":
+            return
+        if verb in ("lock", "lock_all") and code in _REFUSALS:
+            if code == "no_space":
+                client.spaces -= {split_name(operation.handle.name)[0]} - {"default"}
+            data = data | {"code": "lost"}
+        elif verb == "convert" and code in ("lost", "unknown", "draining"):  # only a push ends a handle
+            data = data | {"code": "no_quorum"}
+        super()._failed(client, operation, data)
