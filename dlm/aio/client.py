@@ -23,7 +23,7 @@ from dlm.client import failures as node_failures
 from dlm.client import lockspaces
 from dlm.client.base import ClientBase
 from dlm.recipes import Recipes
-from dlm.recipes.lock_object import refuse_plain_number
+from dlm.recipes.lock_object import check_plain_number
 from dlm.session import breaking, inspection, replies
 from dlm.session.connection import Connection, Dropped
 from dlm.session.deadline import Timeout
@@ -89,7 +89,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
 
     # -- taking locks
 
-    @refuse_plain_number
+    @check_plain_number
     def lock(
         self,
         name: str | bytes,
@@ -132,8 +132,8 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
         """Return several locks to be acquired by ``async with`` at one moment; see ``Client.all`` and ``lock``."""
         return AsyncLockAll(self, merged(names, mode), timeout, no_quorum, on_lost, xid)._cancelling(cancel_on_lost)
 
-    acquire = async_call(refuse_plain_number(ClientBase[AsyncHeld, AsyncHeldAll]._acquire, 3))
-    try_lock = async_call(refuse_plain_number(ClientBase[AsyncHeld, AsyncHeldAll]._try_lock, 3))
+    acquire = async_call(check_plain_number(ClientBase[AsyncHeld, AsyncHeldAll]._acquire, 3))
+    try_lock = async_call(check_plain_number(ClientBase[AsyncHeld, AsyncHeldAll]._try_lock, 3))
     acquire_all = async_call(ClientBase[AsyncHeld, AsyncHeldAll]._acquire_all)
     try_all = async_call(ClientBase[AsyncHeld, AsyncHeldAll]._try_all)
 

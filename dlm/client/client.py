@@ -21,7 +21,7 @@ from dlm.client import lockspaces
 from dlm.client.base import ClientBase
 from dlm.client.lock import Lock, LockAll
 from dlm.recipes import Recipes, ReentrantLock
-from dlm.recipes.lock_object import refuse_plain_number
+from dlm.recipes.lock_object import check_plain_number
 from dlm.session import breaking, inspection, replies
 from dlm.session.connection import Connection, Dropped
 from dlm.session.deadline import Timeout, checked_timeout
@@ -133,7 +133,7 @@ class Client(ClientBase[Held, HeldAll], Recipes):
     @overload
     def lock(self, name: str | bytes, mode: Mode | str = ..., timeout: Timeout = ..., **more: Any) -> Lock: ...
 
-    @refuse_plain_number  # type: ignore[misc]
+    @check_plain_number  # type: ignore[misc]
     def lock(
         self,
         name: str | bytes,
@@ -189,8 +189,8 @@ class Client(ClientBase[Held, HeldAll], Recipes):
             checked_timeout(kwargs["timeout"])
         return self._cached(claims, name_bytes(args[0]), mode, kwargs.get("cache"))
 
-    acquire = blocking_call(refuse_plain_number(ClientBase[Held, HeldAll]._acquire, 3), _if_cached)
-    try_lock = blocking_call(refuse_plain_number(ClientBase[Held, HeldAll]._try_lock, 3))
+    acquire = blocking_call(check_plain_number(ClientBase[Held, HeldAll]._acquire, 3), _if_cached)
+    try_lock = blocking_call(check_plain_number(ClientBase[Held, HeldAll]._try_lock, 3))
     acquire_all = blocking_call(ClientBase[Held, HeldAll]._acquire_all)
     try_all = blocking_call(ClientBase[Held, HeldAll]._try_all)
 

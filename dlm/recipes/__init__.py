@@ -11,7 +11,7 @@ from typing import Any, ParamSpec, TypeVar
 from dlm.recipes.barrier import Barrier, Passage
 from dlm.recipes.counter import Counter
 from dlm.recipes.election import Election, Leader, Term
-from dlm.recipes.lock_object import refuse_plain_number
+from dlm.recipes.lock_object import check_plain_number
 from dlm.recipes.reentrant import ReentrantLock
 from dlm.recipes.semaphore import Permit, Semaphore
 from dlm.recipes.synchronized import synchronized
@@ -54,7 +54,7 @@ class Recipes:
         """Return a number that the whole cluster shares as long as anybody has it open. It begins at ``start``."""
         return Counter(self, name, start)
 
-    @refuse_plain_number
+    @check_plain_number
     def synchronized(
         self: Any,
         template: str,

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import functools
+import itertools
 import logging
+import sys
+import traceback
+import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from types import EllipsisType
@@ -22,7 +26,7 @@ from dlm.session.requests import WhenNoQuorum
 from dlm.types.locks import Holder, Mode
 from dlm.types.names import name_bytes, name_text
 
-__all__ = ["BlockingLock", "LockObject", "NamedLock", "none_if_taken", "refuse_plain_number"]
+__all__ = ["BlockingLock", "LockObject", "NamedLock", "check_plain_number", "none_if_taken"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -32,16 +36,29 @@ _MODES = (Mode, str)
 _log = logging.getLogger("dlm")
 
 
-def refuse_plain_number(method: Callable[P, R], place: int = 2) -> Callable[P, R]:
-    """Refuse a number after the name. Other libraries take a time-out there; here 3 would be a shared mode."""
+def check_plain_number(method: Callable[P, R], place: int = 2) -> Callable[P, R]:
+    """Check a plain number after the name. Other libraries take a time-out there; here 3 is a shared mode.
+
+    The number of a mode gets a warning, as released programs give it. Any other number is refused.
+    """
 
     @functools.wraps(method)
     def checked(*args: P.args, **kwargs: P.kwargs) -> R:
         if len(args) > place and not isinstance(args[place], _MODES):
-            raise TypeError(f"the second argument is the mode: write timeout={args[place]!r}, or mode=…")
+            _warn_or_refuse(args[place])
         return method(*args, **kwargs)
 
     return checked
+
+
+def _warn_or_refuse(number: object) -> None:
+    advice = f"the second argument is the mode: write timeout={number!r}, or mode="
+    if not isinstance(number, int) or isinstance(number, bool) or number not in list(Mode):
+        raise TypeError(f"{advice}…")
+    # The warning names the program's line, however many frames of the client lie between.
+    modules = (frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_stack(sys._getframe()))
+    ours = sum(1 for _ in itertools.takewhile(lambda module: module.startswith("dlm."), modules))
+    warnings.warn(f"{advice}dlm.Mode.{Mode(number).name}", FutureWarning, stacklevel=ours + 1)
 
 
 async def none_if_taken(attempt: Flow[R]) -> R | None:
