@@ -18,7 +18,16 @@ MAX_DEPTH = 32
 _TOO_DEEP = f"has tables or lists more than {MAX_DEPTH} deep: remove them, as no setting is so deep"
 _TOO_LARGE = "has a whole number of more than 128 bits: correct it, as no setting is so large"
 # Looked for before parsing, as the parser's time and memory grow with the square of the parts of a key.
-_DEEP_KEY = re.compile(rf"""(?:\.[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+){{{MAX_DEPTH}}}""")
+_DEEP_KEY = rf"""(?:\.[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+){{{MAX_DEPTH}}}"""
+# Dots in strings and comments belong to no key. A string may lack its end, so that no text is searched twice.
+_SKIPPED = (
+    r'"""(?:[^"\\]|\\[\s\S]|"(?!""))*+"{0,5}',
+    r"'''(?:[^']|'(?!''))*+'{0,5}",
+    r'"(?:[^"\\\n]|\\.)*+"?',
+    r"'[^'\n]*+'?",
+    r"#.*",
+)
+_DEEP_OR_SKIPPED = re.compile("|".join((f"({_DEEP_KEY})", *_SKIPPED)))
 _PLACE = re.compile(r"\(at line (\d+), column (\d+)\)$")
 
 
@@ -37,7 +46,7 @@ def read_toml(file: str) -> dict[str, Any]:
 
 def parse_toml(text: str) -> dict[str, Any]:
     """Return the tables of a text. Raises ``ValueError`` with a sentence that lacks its subject."""
-    if _DEEP_KEY.search(text):
+    if any(found[1] for found in _DEEP_OR_SKIPPED.finditer(text)):
         raise ValueError(_TOO_DEEP)
     try:
         tables = tomllib.loads(text)
