@@ -9,16 +9,29 @@ import struct
 import subprocess
 import tempfile
 import time
+import tomllib
 import zlib
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
+
+import pytest
 
 import vsync
 from vsync.testing.local_cluster import die_with_parent, free_ports
 
 NAMES = "abc"
 LIMIT_S = 40.0
+CONFIGS = ("cluster.toml", "remote.toml")
+PORT = re.compile(r'(?<=:)\d+(?=")')
+RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/cluster.toml"))
+FIRST = Path(__file__).with_name("78ab309")
+#: For tests of what the first release lacks, and of what only its folder has.
+first_release = pytest.mark.parametrize("release", [FIRST], indirect=True, ids=lambda path: path.name)
+#: For tests of what came after it.
+later_releases = pytest.mark.parametrize(
+    "release", [path for path in RELEASES if path != FIRST], indirect=True, ids=lambda path: path.name
+)
 SLOT, SECTOR = 64 * 1024, 512  #: of the file ``record``
 SLOT_HEAD = struct.Struct(">8sQII")  #: magic, number, length of the body, its CRC-32; then the CRC-32 of this
 
@@ -50,34 +63,40 @@ def until(condition: Callable[[], Any], what: str) -> Any:
 
 
 class Cluster:
-    """Three nodes in a temporary folder; ``with`` ends what runs and removes it."""
+    """Three nodes in a temporary folder; ``with`` ends what runs and removes it.
 
-    def __init__(self, release: Path, states: bool = True) -> None:
+    ``part``: the folder within the release that has the cluster's files, if it is not the release's own.
+    """
+
+    def __init__(self, release: Path, states: bool = True, part: str = "") -> None:
         self.folder = Path(tempfile.mkdtemp(prefix="vsync-"))  # short, as sockets lie in it
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
-        config = (release / "cluster.toml").read_text()
-        stored = re.findall(r"(?<=:)\d+(?=\")", config)
-        free = [port for port in map(str, free_ports(2 * len(NAMES))) if port not in stored]  # or replaced twice
-        ports = dict(zip(stored, free[: len(NAMES)], strict=True))
-        for former, port in ports.items():
-            config = config.replace(f":{former}", f":{port}")
-        # Absolute, since clients in other working directories cannot use a daemon of 78ab309 with a relative path.
-        config = config.replace('"./', f'"{self.folder}/')
-        (self.folder / "cluster.toml").write_text(config)
-        key = self.folder / "cluster.key"
-        shutil.copyfile(release / "cluster.key", key)
-        key.chmod(0o600)
-        for name in NAMES if states else "":
-            state = self.folder / f"{name}.state"
-            shutil.copytree(release / state.name, state)
-            record = state / "record"
+        source = release / part
+        configs = {name: (source / name).read_text() for name in CONFIGS if (source / name).exists()}
+        stored = sorted(set(PORT.findall("".join(configs.values()))))
+        free = [port for port in map(str, free_ports(2 * len(stored))) if port not in stored]  # or replaced twice
+        ports = dict(zip(stored, free[: len(stored)], strict=True))
+        for name, config in configs.items():
+            moved = PORT.sub(lambda port: ports[port[0]], config)
+            # Absolute, since clients in other folders cannot use a daemon of 78ab309 with a relative path.
+            (self.folder / name).write_text(re.sub(r'"\.\.?/', f'"{self.folder}/', moved))
+        for key in (*release.glob("*.key"), *release.glob("*.keys")):
+            shutil.copyfile(key, self.folder / key.name)
+            (self.folder / key.name).chmod(0o600)  # git does not keep that
+        for state in source.glob("*.state") if states else ():
+            record = shutil.copytree(state, self.folder / state.name) / "record"
             record.write_bytes(with_ports(record.read_bytes(), ports))
 
-    def start(self, name: str, package: Package) -> None:
+    def remote_url(self, key: str = "live.key") -> str:
+        """What a remote client connects to, at the node that was started with ``remote.toml``."""
+        address = tomllib.loads((self.folder / "remote.toml").read_text())["remote"]["listen"]
+        return f"vsync://{address}?key={self.folder / key}"
+
+    def start(self, name: str, package: Package, config: str = "cluster.toml") -> None:
         """Start a node with the programs of ``package``."""
         with open(self.folder / f"{name}.log", "ab") as log:
             self._processes[name] = subprocess.Popen(
-                [package.programs / "vsyncd", "--config", "cluster.toml", "--node", name],
+                [package.programs / "vsyncd", "--config", config, "--node", name],
                 cwd=self.folder,
                 env=package.env,
                 stdin=subprocess.DEVNULL,

@@ -1,18 +1,29 @@
 """What former releases promised, kept by every later one: stored data opens, programs run, clusters are upgraded.
 
-Each release has a folder here, named by its commit; every test runs once for each. It holds::
+Each release has a folder here, named by its commit; a test runs once for each, unless it is marked
+``first_release`` or ``later_releases``. All keys are throw-away test data. A folder holds::
 
     *.whl                       the release itself, by ``pip wheel --no-deps .``
     cluster.toml, cluster.key   three nodes a, b and c, with relative paths
-    a.state, b.state, c.state   their state directories after ``vsync nodes set c --votes 2``
+    a.state, b.state, c.state   their state directories after one node got two votes by ``vsync nodes set``
     a.state/flight              a flight recording, by ``vsync record dump``
     locks.record                ``dlm record`` at a, while locks came and went at a and b
     locks.events, locks.table   what ``dlm replay`` and ``dlm replay --state`` print of it
     facts.json                  what the release reads in the state directories, by ``tests/released/facts.py``
     surface.json                what programs and scripts can name, by ``tests/released/surface.py``
     every-key.toml              a configuration with every key that the release knows
+
+That of the first release also has::
+
     examples/                   of README.md and docs/*.md the code blocks with Python or commands
     tests/                      tests of the release that use public names, as they were, and what they need
+
+Those of later ones also have::
+
+    manual/                     x, y and z under policy ``manual``; word 2 names x and y, z has word 1
+    remote.toml, clients.keys   node a with remote clients; it accepts ``live.key``, and ``revoked.key`` no more
+    limits.record.xz            a lock recording that reaches the table's limits, by ``tests/released/limits.py``
+    api.json                    entry points, metrics, keys of the configuration, bases of errors, fields of tuples
 
 A further release is added by making such a folder with its own programs. What is in one is never changed: users
 have it on their disks.
@@ -27,10 +38,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.cluster import NAMES, Cluster, Package
+from tests.released.cluster import NAMES, RELEASES, Cluster, Package
 
 collect_ignore_glob = ["*/tests"]  # ``test_programs.py`` runs them, apart from the tests of today
-RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/cluster.toml"))
 
 
 @pytest.fixture(scope="session", params=RELEASES, ids=lambda path: path.name)

@@ -188,11 +188,14 @@ def answers(cluster: Cluster) -> dict[str, list[str]]:
             for words in (
                 "vsync status", "vsync members", "vsync groups", "vsync nodes", "vsync nodes ls", "vsync version",
                 "vsync record dump", "dlm ls", "dlm show plan", "dlm show --why plan", "dlm history plan",
-                "dlm space ls", "dlm failures", "dlm fences",
+                "dlm space ls", "dlm failures", "dlm fences", "dlm ls --waiting", "vsync config show",
+                "vsync config diff", "vsync keys show", "vsync drain --undo",
             ):  # fmt: skip
                 found[words] = sorted(fields(json.loads(said(*words.split(), "--json", url=url))))
             held.release()
             waiter.join()
+        with contextlib.suppress(dlm.LockLost), locks.lock("broken"):
+            found["dlm break"] = sorted(fields(json.loads(said("dlm", "break", "broken", "--json", url=url))))
     return found
 
 

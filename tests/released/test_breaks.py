@@ -9,10 +9,10 @@ import pytest
 
 import dlm
 from tests.live.test_break_and_drain import python
-from tests.released.cluster import LIMIT_S
+from tests.released.cluster import LIMIT_S, first_release
 from vsync import cli
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, first_release]
 
 STOPPING = """
 import contextlib, dlm, os, signal, sys

@@ -6,9 +6,9 @@ import json
 
 import pytest
 
-from tests.released.cluster import until
+from tests.released.cluster import first_release, until
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, first_release]
 
 
 @pytest.mark.parametrize(("node", "words"), [("a", "too old to report"), ("b", "an older release at a")])

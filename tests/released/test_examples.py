@@ -17,6 +17,7 @@ import pytest
 import dlm
 import vsync
 from tests.released import surface
+from tests.released.cluster import first_release
 from vsync.testing.local_cluster import free_ports
 
 PAGES = sorted(Path(__file__).parent.glob("*/examples/*.md"))
@@ -101,6 +102,7 @@ def test_the_programs_of_a_page_run(page: Path, node: vsync.Node) -> None:
     gc.collect()
 
 
+@first_release
 def test_commands_are_understood(release: Path, tmp_path: Path) -> None:
     """They ask for a daemon that is not there: what they are given was right."""
     pages = "".join(page.read_text() for page in sorted((release / "examples").glob("*.md")))

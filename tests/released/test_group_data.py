@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 import vsync
-from tests.released.cluster import until
+from tests.released.cluster import first_release, until
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, first_release]
 
 
 def test_an_older_node_sees_members_with_data_and_their_messages(fresh, old, today):

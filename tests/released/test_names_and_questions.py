@@ -8,9 +8,9 @@ import pytest
 
 import dlm
 from dlm.cli import main
-from tests.released.cluster import LIMIT_S, Cluster, Package, until
+from tests.released.cluster import LIMIT_S, Cluster, Package, first_release, until
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, first_release]
 
 LONG = "long/".ljust(299, "x")
 

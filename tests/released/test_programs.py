@@ -14,8 +14,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.released.cluster import first_release
 from tests.released.surface import MODULES, OURS
 from vsync.testing.local_cluster import free_ports
+
+pytestmark = first_release
 
 
 def imports(path: Path) -> Iterator[tuple[str, set[str]]]:

@@ -40,11 +40,13 @@ def test_every_logger_has_its_name(before: dict[str, Any]) -> None:
     assert before["loggers"].keys() <= surface.loggers().keys()
 
 
-def test_every_key_of_the_configuration_is_known(release: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize("second_key", ["next_key", "previous_key"])  # a file may have only one of them
+def test_every_key_of_the_configuration_is_known(release: Path, tmp_path: Path, second_key: str) -> None:
     """Also those of services: a daemon refuses what it does not know."""
-    config = shutil.copy(release / "every-key.toml", tmp_path)
-    shutil.copy(release / "cluster.key", tmp_path)
-    (tmp_path / "cluster.key").chmod(0o600)
+    config = tmp_path / "every-key.toml"
+    config.write_text((release / config.name).read_text().replace("next_key", second_key))
+    for key in (*release.glob("*.key"), *release.glob("*.keys")):
+        Path(shutil.copy(key, tmp_path)).chmod(0o600)
     assert f"{config}: good" in surface.said("vsyncd", "--check-config", "--config", str(config))
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.released.cluster import Cluster, Package, until
+from tests.released.cluster import Cluster, Package, first_release, until
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, first_release]
 
 
 @pytest.mark.parametrize(("node", "words"), [("a", "too old to show locks"), ("b", "No request waits")])

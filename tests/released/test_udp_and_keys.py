@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from tests.released.cluster import until
+from tests.released.cluster import first_release, until
 from vsync.cli import run
 from vsync.transport.cluster_key import create_key_file
 
 
+@first_release
 @pytest.mark.long
 def test_a_released_node_is_a_member_and_is_not_cut_off_by_a_new_key(fresh, old, today, capsys):
     config = fresh.folder / "cluster.toml"

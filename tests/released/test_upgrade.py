@@ -15,7 +15,7 @@ import pytest
 
 import dlm
 from dlm import Flag, Mode
-from tests.released.cluster import NAMES, Cluster, Package, until
+from tests.released.cluster import FIRST, NAMES, Cluster, Package, until
 from vsync.testing.local_cluster import die_with_parent
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -89,10 +89,23 @@ def orphans(cluster: Cluster, node: str) -> set[str]:
         return {lock.name.decode()[-1] for lock in locks.ls("orphan/") if lock.holders}
 
 
+def operate_across_releases(cluster: Cluster, upgraded: str, old: Package, today: Package) -> None:
+    """Lockspace operations, breaks and multi-locks between an upgraded node and the last one, in both directions.
+
+    Each client holds its locks at a daemon of the other release.
+    """
+    for package, here, there in ((old, upgraded, NAMES[-1]), (today, NAMES[-1], upgraded)):
+        words = [Path(__file__).with_name("operations.py"), here + there, cluster.url(here), cluster.url(there)]
+        done = subprocess.run(
+            [sys.executable, *words], env=package.env, capture_output=True, text=True, timeout=100, check=False
+        )
+        assert done.returncode == 0, done.stderr
+
+
 @pytest.mark.alone  # a disk that others keep busy may delay a view change beyond the lease
 @pytest.mark.timeout(400)
 def test_a_rolling_upgrade_costs_only_the_clients_of_the_node_that_restarts(
-    fresh: Cluster, old: Package, today: Package
+    release: Path, fresh: Cluster, old: Package, today: Package
 ) -> None:
     for node in NAMES:
         fresh.start(node, old)
@@ -109,6 +122,8 @@ def test_a_rolling_upgrade_costs_only_the_clients_of_the_node_that_restarts(
             fresh.leave(upgraded)
             fresh.start(upgraded, today)
             fresh.together()
+            if release != FIRST and upgraded != NAMES[-1]:
+                operate_across_releases(fresh, upgraded, old, today)
             all_take_turns(workers)
             for worker in workers:
                 assert (len(worker.said("loses")) > losses[worker.name]) == (worker.node == upgraded), worker.name
@@ -123,6 +138,8 @@ def test_a_rolling_upgrade_costs_only_the_clients_of_the_node_that_restarts(
                 assert "PRIMARY  3 of 3 votes" in done.stdout
             leave_an_orphan(fresh, upgraded)
         turns = [turn for worker in workers for turn in worker.said("turn")]
+    for log in fresh.folder.glob("*.log"):
+        assert not any(word in log.read_text() for word in ("Traceback", "diverged")), fresh.logs()
     for name in ("one", "two"):
         times = sorted((since, end, fence) for lock, fence, since, end in turns if lock == name)
         for (_, end, fence), (since, _, next_fence) in pairwise(times):

@@ -1,0 +1,60 @@
+"""What ``api.json`` of a release has beyond its ``surface.json``: nothing of that is missing either."""
+
+from __future__ import annotations
+
+import json
+import pkgutil
+import tomllib
+from importlib import metadata
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.monitoring.stage import becomes, exporter, get
+from tests.released.cluster import Cluster, later_releases
+
+pytestmark = later_releases
+
+
+@pytest.fixture(scope="module")
+def api(release: Path) -> dict[str, Any]:
+    return json.loads((release / "api.json").read_text())
+
+
+def test_errors_keep_their_bases_and_tuples_their_fields(api: dict[str, Any]) -> None:
+    for name, known in api["names"].items():
+        if known["kind"] == "class":
+            thing = pkgutil.resolve_name(name)
+            assert set(known.get("bases", ())) <= {base.__name__ for base in thing.__mro__}, name
+            if "tuple" in known:
+                assert list(thing._fields) == known["tuple"], name
+
+
+def test_every_entry_point_is_there(api: dict[str, Any]) -> None:
+    now = {f"{point.group}:{point.name}" for point in metadata.distribution("vsync").entry_points}
+    assert set(api["entry_points"]["vsync"]) <= now
+
+
+def test_the_configuration_with_every_key_lacks_none(release: Path, api: dict[str, Any]) -> None:
+    """``test_surface.py`` gives that file to a daemon, also with ``previous_key`` in place of ``next_key``."""
+    config = tomllib.loads((release / "every-key.toml").read_text())
+    config["cluster"]["previous_key"] = config["cluster"]["next_key"]
+    tables = {name: [table] for name, table in config.items()} | {
+        "(top)": [config],
+        "nodes": config["nodes"],
+        "group.x": config["group"].values(),
+        "dlm.fencing.b": config["dlm"]["fencing"].values(),
+        "dlm.lockspace.x": config["dlm"]["lockspace"].values(),
+    }
+    for name, keys in api["configuration"].items():
+        assert set(keys) <= set().union(*tables[name]), name
+
+
+@pytest.mark.live
+@pytest.mark.long
+def test_every_metric_is_there(api: dict[str, Any], mixed: Cluster) -> None:
+    with exporter(mixed.url("b")) as port:
+        becomes(lambda: get(port, "/readyz"), (200, "ok\n"))
+        text = get(port, "/metrics")[1]
+    assert not [name for name in api["metrics"] if f"# TYPE {name} " not in text]

@@ -1,0 +1,41 @@
+"""A lock recording of a release reaches the limits of the table, so it notices when one of them changes."""
+
+from __future__ import annotations
+
+import lzma
+from pathlib import Path
+
+import pytest
+
+from dlm.replication.recording import Replay, read
+from dlm.table import protocol
+from tests.released.cluster import later_releases
+
+pytestmark = later_releases
+
+
+def replayed(release: Path) -> Replay:
+    rows, torn = read(lzma.decompress((release / "limits.record.xz").read_bytes()), "limits")
+    assert not torn
+    replay = Replay(rows, "limits")
+    replay.run()
+    return replay
+
+
+def test_the_table_decides_at_its_limits_as_the_release_did(release: Path) -> None:
+    replay = replayed(release)
+    assert replay.problems == []
+    assert replay.marks > 1
+    assert replay.ended == "stopped"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("factor", [0.5, 2])
+@pytest.mark.parametrize("name", protocol.__all__)
+def test_another_value_of_a_shared_constant_fails_the_replay(
+    release: Path, monkeypatch: pytest.MonkeyPatch, name: str, factor: float
+) -> None:
+    if (name, factor) == ("MARK_EVERY", 0.5):
+        factor = 0.75  # with half the distance, every recorded mark is taken too
+    monkeypatch.setattr(protocol, name, int(getattr(protocol, name) * factor))
+    assert replayed(release).problems

@@ -1,0 +1,56 @@
+"""Client keys, settings and the operator's word that a release has stored; remote clients between releases."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+import dlm
+import vsync
+from tests.released.cluster import LIMIT_S, Cluster, Package, later_releases, until
+
+pytestmark = [pytest.mark.live, pytest.mark.long, later_releases]
+
+STORED_FENCE = 404448381545492486  #: the last one that the stored cluster gave
+
+
+@pytest.mark.parametrize("daemons", ["old", "today"])
+def test_stored_keys_serve_clients_of_both_releases(
+    release: Path, old: Package, today: Package, daemons: str
+) -> None:
+    """Two nodes run. Only by the stored votes and setting is their view what it is."""
+    with Cluster(release) as cluster:
+        for name, config in (("a", "remote.toml"), ("b", "cluster.toml")):
+            cluster.start(name, old if daemons == "old" else today, config)
+        assert [status["votes"] for status in cluster.together("ab")] == [3, 3]
+        with vsync.connect(cluster.url("b")) as session:
+            assert session.settings()["settings"]["timing.lease_ms"] == 3000
+        fences = [STORED_FENCE]
+        for client in (old, today):
+            for url in (cluster.remote_url(), cluster.url("b")):
+                done = client.run("dlm", "run", "-u", url, "-w", "30", "x", "--", "sh", "-c", "echo $DLM_FENCE")
+                assert done.returncode == 0, done.stderr
+                fences.append(int(done.stdout))
+        assert fences == sorted(set(fences))
+        with pytest.raises(dlm.DLMError, match="revoked"):
+            dlm.connect(cluster.remote_url("revoked.key"))
+        assert "state_repaired" not in cluster.logs()
+
+
+def test_the_stored_word_stays_in_force(release: Path, today: Package) -> None:
+    """By their files alone x and y would wait for z. That node comes with an older word, which changes nothing."""
+    with Cluster(release, part="manual") as cluster:
+
+        def word() -> dict[str, object]:
+            return json.loads(today.run("vsync", "view", "--json", "-u", cluster.url("x")).stdout)
+
+        for name in "xy":
+            cluster.start(name, today)
+        cluster.together("xy")
+        with dlm.connect(cluster.url("y")) as locks, locks.lock("x", timeout=LIMIT_S) as held:
+            assert held.valid
+        cluster.start("z", today)
+        until(lambda: len(cluster.status("x")["view"]["members"]) == 3, "a view with z")
+        assert word().items() >= {"word": 2, "named": ["x", "y"], "not_named": ["z"], "primary": True}.items()
