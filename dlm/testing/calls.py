@@ -27,7 +27,7 @@ __all__ = [
 
 
 class What(StrEnum):
-    """Kinds of notes. The last three are about the cluster."""
+    """Kinds of notes. The last four are about the cluster."""
 
     CALL = "call"  #: an operation begins: op, verb, handle, and the arguments of the verb
     RETURN = "return"  #: it has ended: op, result, and what it returned
@@ -37,6 +37,7 @@ class What(StrEnum):
     TROUBLE = "trouble"  #: a fault begins: reason
     CALM = "calm"  #: the cluster has recovered
     LEAVING = "leaving"  #: node ``name`` stops cleanly: it may end leases before their deadline
+    STOPPED = "stopped"  #: client ``name`` has not run from the time ``value`` until ``t``
 
 
 class Verb(StrEnum):
@@ -189,6 +190,7 @@ class History:
     deaths: dict[str, int] = field(default_factory=dict)  #: clients that were killed, and when
     calm: list[tuple[int, int]] = field(default_factory=list)  #: times without faults: from, to
     leaves: dict[str, list[int]] = field(default_factory=lambda: defaultdict(list))  #: by node: when it was stopped
+    stops: dict[str, list[tuple[int, int]]] = field(default_factory=dict)  #: by client: from, to
     problems: list[Problem] = field(default_factory=list)
     end: int = 0  #: time of the last note
 
@@ -206,6 +208,8 @@ def read(notes: Iterable[Note]) -> History:
         history.end = max(history.end, note.t)
         if note.what is What.DIED:
             history.deaths[note.client] = note.t
+        elif note.what is What.STOPPED:
+            history.stops.setdefault(note.name, []).append((note.value, note.t))
         elif note.what in (What.TROUBLE, What.CALM, What.LEAVING):
             marks.append(note)
         else:

@@ -238,9 +238,24 @@ class _LockHistory:
         """Return the earliest time at which a lock can have been lost whose loss was noticed at ``noticed``."""
         acquire = self.handle.acquire
         began = acquire.returned or 0
+        release = self.handle.release
+        reason = self.lost.reason if self.lost is not None else release.reason if release is not None else ""
+        if reason in GIVEN_UP:
+            return self._seen
+        if reason in TAKEN:
+            return self._end_by_taking(noticed)
         if any(began - LEAVE_US <= t <= noticed for t in self._history.leaves.get(acquire.node, ())):
             return self._seen  # a node that leaves ends leases before their deadline
         return max(self._seen, min(noticed, self._deadline))
+
+    def _end_by_taking(self, noticed: int) -> int:
+        """A client that runs confirms such a loss before it notes it. A stopped one has the lock for its lease."""
+        acquire = self.handle.acquire
+        seen = [note.deadline for note in self.handle.notices if note.what is What.SEEN]
+        deadline = max([acquire.deadline, *seen])
+        stops = self._history.stops.get(acquire.client, ())
+        ends = [min(until, deadline) for since, until in stops if self._seen <= since and until <= noticed]
+        return max([self._seen, *ends[:1]])
 
     def _after_loss(self, note: Note) -> None:
         assert self.lost is not None
@@ -299,6 +314,8 @@ class _LockHistory:
         self._verdict.problems.append(Problem(rule, text))
 
 
+GIVEN_UP = ("space_closed", "purged")  #: reasons of a loss that the client itself has asked for
+TAKEN = ("broken", "released")  #: reasons of a loss that an operator has asked for
 LEAVE_US = 1_000_000  #: a node that is stopped cleanly may grant locks for so long
 
 # -- one name ----------------------------------------------------------------------------------------------------

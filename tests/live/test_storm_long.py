@@ -12,6 +12,7 @@ import pytest
 from dlm.testing.calls import Verb, What, parse
 from dlm.testing.storm.faults import FAULTS
 from dlm.testing.storm.run import Plan, Storm
+from dlm.testing.storm.space_faults import SPACE_FAULTS
 from tests.live.arena import Arena, needs_network, short
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(400)]
@@ -49,6 +50,15 @@ def test_faults_on_top_of_each_other(tmp_path: Path, nodes: int) -> None:
         verdict = storm.finish()
     assert verdict.good, f"{verdict.report()}\nevidence: {tmp_path}"
     assert verdict.grants >= 300
+
+
+def test_operations_on_lockspaces_never_give_two_holders(tmp_path: Path) -> None:
+    with Storm(Plan(seed=5, fast=True, namespaces=False, spaces=True), short(tmp_path)) as storm:
+        for fault in SPACE_FAULTS:
+            storm.strike(fault)
+        verdict = storm.finish()
+    assert verdict.good, f"{verdict.report()}\nevidence: {tmp_path}"
+    assert storm.refusals < len(SPACE_FAULTS)
 
 
 def test_the_command_on_the_loopback(tmp_path: Path) -> None:

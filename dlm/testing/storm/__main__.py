@@ -22,16 +22,20 @@ from dlm.testing.linear import Verdict
 from dlm.testing.storm.faults import FAULTS
 from dlm.testing.storm.remote import RemoteStorm
 from dlm.testing.storm.run import Plan, Storm
+from dlm.testing.storm.space_faults import SPACE_FAULTS
 from vsync.errors import VsyncError
 from vsync.option_types import MAX_COUNT, SEED, duration, number, whole
 from vsync.testing import corosync_cluster
 from vsync.testing.network_namespaces import missing
+
+CHOICES = FAULTS | SPACE_FAULTS
 
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command and return its exit code."""
     more = argparse.ArgumentParser(add_help=False)
     more.add_argument("--remote", action="store_true", help="clients on hosts of their own, whose cables are cut")
+    more.add_argument("--spaces", action="store_true", help="with lockspaces, and operations on them as faults")
     return run(parse(argv, "python -m dlm.testing.storm", [more]))
 
 
@@ -42,9 +46,10 @@ def run(args: argparse.Namespace) -> int:
     plan = Plan(
         seed=args.seed, nodes=args.nodes, clients=args.clients, hot=args.names, fast=args.fast, rough=args.rough,
         namespaces=not why, pace=args.pace, stable=args.stable, transport=args.transport,
+        spaces=getattr(args, "spaces", False) or any(name in SPACE_FAULTS for name in args.fault),
     )  # fmt: skip
     remote = getattr(args, "remote", False)
-    if why and (remote or any(FAULTS[name].network for name in args.fault)):
+    if why and (remote or any(CHOICES[name].network for name in args.fault)):
         print(f"storm: these faults need network namespaces ({why})", file=sys.stderr)
         return 2
     folder = Path(args.folder or tempfile.mkdtemp(prefix="storm-"))
@@ -78,6 +83,8 @@ def _tell(storm: Storm, verdict: Verdict, seconds: float) -> None:
     faults = ", ".join(f"{count} {name}" for name, count in sorted(storm.counts.items())) or "none"
     pause = max((after - before for before, after in pairwise(sorted(storm.notes.grants))), default=0) / 1e6
     print(f"faults       {sum(storm.counts.values())}: {faults}")
+    if storm.plan.spaces:
+        print(f"             operations on lockspaces that were refused: {storm.refusals}")
     print(f"grants       {verdict.grants} in {seconds:.0f} s, conversions {verdict.conversions}")
     print(f"             longest time without a grant {pause:.1f} s")
     print(f"not granted  {verdict.refused}; lost {verdict.lost}; of unknown outcome {verdict.unknown}")
@@ -120,7 +127,7 @@ def parse(
     parser.add_argument("--transport", default="zmq", choices=("zmq", "udp", "corosync"), help="default zmq")
     parser.add_argument("--loopback", action="store_true", help="without a network that can be cut; needs no root")
     parser.add_argument(
-        "--fault", action="append", default=[], choices=list(FAULTS), help="just these, in this order"
+        "--fault", action="append", default=[], choices=list(CHOICES), help="just these, in this order"
     )
     parser.add_argument("--folder", help="work here and keep everything (default: a temporary one)")
     parser.set_defaults(**defaults)
@@ -128,8 +135,8 @@ def parse(
     if args.transport == "corosync" and (why := "--loopback" if args.loopback else corosync_cluster.missing()):
         parser.error(f"corosync cannot run in network namespaces: {why}")
     for fault in args.fault:
-        if FAULTS[fault].nodes > args.nodes:
-            parser.error(f"{fault!r} needs {FAULTS[fault].nodes} nodes")
+        if CHOICES[fault].nodes > args.nodes:
+            parser.error(f"{fault!r} needs {CHOICES[fault].nodes} nodes")
     return args
 
 

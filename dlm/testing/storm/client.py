@@ -23,7 +23,19 @@ from typing import Any, NamedTuple
 import dlm
 from dlm.session.handle import WRITERS
 from dlm.testing.calls import BUSY, PASSING, Notebook, Result, Verb, What
-from dlm.testing.storm.registers import OWN_NAMES, Registers, from_data, hot_name, kept_name, own_name, to_data
+from dlm.testing.storm.registers import (
+    OWN_NAMES,
+    SPACES,
+    Registers,
+    from_data,
+    hot_name,
+    in_space,
+    kept_name,
+    own_name,
+    split_name,
+    to_data,
+)
+from dlm.testing.storm.views import Views
 from vsync.clock import boot_us
 from vsync.errors import NotConnected
 from vsync.ipc import socket_channel as ipc
@@ -41,6 +53,8 @@ WATCH_S = 0.02
 KEEP_S = 3.0
 PUSH_S = 5.0  #: ``on_lost`` must be called so soon after a loss was noticed
 MOVE_AFTER = 200  #: rounds, on average, until a client changes its node without need
+CLOSES, PURGES = 0.01, 0.002  #: of the rounds with lockspaces: another thread ends the client's locks meanwhile
+SPACE_ERRORS = (dlm.NoSuchSpace, dlm.SpaceBusy)  #: the lockspace has been released, or is being released
 MILLION = 1_000_000
 
 
@@ -50,6 +64,7 @@ class Session(NamedTuple):
     node: str
     channel: ipc.SocketChannel
     locks: dlm.Client
+    views: Views | None = None  #: if the client uses named lockspaces
 
 
 class Book(Notebook):
@@ -103,11 +118,15 @@ class Grip:
         op = self._book.call(
             Verb.ACQUIRE, self._handle, name=self.name, mode=mode.name, node=self._session.node, patient=timeout > 0
         )
+        views, (space, name) = self._session.views, split_name(self.name)
         try:
             on_lost = self._on_lost if keep else None
-            self._held = self._session.locks.acquire(self.name, mode, timeout, on_lost=on_lost)
-        except (dlm.LockError, dlm.NotConnected) as error:
+            locks = self._session.locks if views is None else views.get(space)
+            self._held = locks.acquire(name, mode, timeout, on_lost=on_lost)
+        except (dlm.LockError, dlm.NotConnected, *SPACE_ERRORS) as error:
             self._book.answer(op, Result.NO, reason=_reason(error, timeout))
+            if views is not None and isinstance(error, dlm.NoSuchSpace):
+                views.close(space)
             return False
         self._book.answer(
             op, Result.OK, mode=self._held.mode.name, fence=self._held.fence, deadline=self._deadline()
@@ -123,7 +142,7 @@ class Grip:
             decided = not self.held.converting
             self._book.answer(op, Result.NO if decided else Result.UNKNOWN, reason=_reason(error, timeout))
             return decided
-        except (dlm.LockError, dlm.NotConnected) as error:
+        except (dlm.LockError, dlm.NotConnected, *SPACE_ERRORS) as error:
             self._book.answer(op, Result.UNKNOWN, reason=_reason(error, timeout))
             return False
         self._book.answer(op, Result.OK, mode=self.held.mode.name, fence=self.held.fence)
@@ -225,7 +244,7 @@ class Worker:
 
     def __init__(
         self, name: str, index: int, number: int, folder: Path, urls: Sequence[tuple[str, str]], hot: int,
-        kept: int, seed: str, pace: float,
+        kept: int, seed: str, pace: float, spaces: bool = False,
     ) -> None:  # fmt: skip
         self.name = name
         self.stopping = False
@@ -235,6 +254,7 @@ class Worker:
         self._registers = Registers(folder)
         self._hot, self._kept_names = hot, kept
         self._pace = pace
+        self._spaces = spaces
         self._chance = random.Random(seed)
         self._book = Book(name, folder / f"{name}.notes", number)
         self._session: Session | None = None
@@ -264,7 +284,8 @@ class Worker:
         for node, url in self._urls:
             try:
                 channel = ipc.connect(url, f"storm-{self.name}")
-                self._session = Session(node, channel, dlm.Client.over(channel))
+                locks = dlm.Client.over(channel)
+                self._session = Session(node, channel, locks, Views(locks) if self._spaces else None)
             except (NotConnected, dlm.NotConnected):
                 continue
             return
@@ -281,11 +302,30 @@ class Worker:
     # -- rounds
 
     def _one_round(self, session: Session) -> bool:
+        """Do a round, now and then against a thread that ends all its locks. Return what ``_lock_once`` does."""
+        name, views = self._somewhere(self._choose()), session.views
+        if views is None:
+            return self._lock_once(session, name)
+        space, draw, seconds = split_name(name)[0], self._chance.random(), self._chance.random() * CHECK_S
+        if draw < CLOSES:
+            views.close_soon(space, seconds)
+        elif draw < CLOSES + PURGES and not session.channel.remote:
+            views.purge_soon(seconds)
+        stay = self._lock_once(session, name)
+        if views.settle():
+            views.close(space)
+        return stay
+
+    def _somewhere(self, name: str) -> str:
+        """Choose a lockspace for a name."""
+        return in_space(name, self._chance.choice(("default", *SPACES))) if self._spaces else name
+
+    def _lock_once(self, session: Session, name: str) -> bool:
         """Lock, use, convert, use, unlock. Return False if the client should try another node."""
         dice = self._chance.random
         mode = self._chance.choices(list(MODES), list(MODES.values()))[0]
         timeout = self._chance.choices((PATIENCE_S, 0.001 + dice() * 0.02, 0), (90, 4, 6))[0]
-        grip = Grip(self._book, self._chance, session, self._choose(), self._registers)
+        grip = Grip(self._book, self._chance, session, name, self._registers)
         if grip.acquire(mode, timeout):
             grip.use()
             usable = True
@@ -318,7 +358,7 @@ class Worker:
             if over:
                 self._give_up_kept()
         elif not self._heir and self._chance.random() < 0.1:
-            name = kept_name(self._chance.randrange(self._kept_names))
+            name = self._somewhere(kept_name(self._chance.randrange(self._kept_names)))
             grip = Grip(self._book, self._chance, session, name, self._registers)
             mode = self._chance.choice((dlm.Mode.EX, dlm.Mode.EX, dlm.Mode.PR))
             if grip.acquire(mode, self._chance.choice((0, 0.05)), keep=True):
@@ -363,12 +403,14 @@ def main(argv: Sequence[str] | None = None) -> int:
         parser.add_argument(f"--{key}", type=int, required=True)
     parser.add_argument("--seed", required=True)
     parser.add_argument("--pace", type=float, required=True)
+    parser.add_argument("--spaces", action="store_true")
     parser.add_argument("urls", nargs="+", metavar="NODE=URL")
     args = parser.parse_args(argv)
     urls = [(node, url) for node, _, url in (each.partition("=") for each in args.urls)]
     worker = Worker(
-        args.name, args.index, args.number, args.folder, urls, args.hot, args.kept, args.seed, args.pace
-    )
+        args.name, args.index, args.number, args.folder, urls, args.hot, args.kept, args.seed, args.pace,
+        args.spaces,
+    )  # fmt: skip
 
     def stop(number: int, frame: FrameType | None) -> None:
         worker.stopping = True

@@ -157,6 +157,16 @@ class Faults:
         finally:
             self.storm.signal_client(name, signal.SIGCONT)
 
+    @contextmanager
+    def node_failed(self, name: str) -> Iterator[None]:
+        """Kill a daemon, stop it or cut it off, and repair that afterwards."""
+        ways = [self._kill, self._stop]
+        if self.storm.plan.namespaces:
+            ways.append(lambda name: self._apart([other for other in self.cluster.names if other != name], [name]))
+        self.chance.choice(ways)(name)
+        yield
+        self.mend()
+
     def kill(self) -> None:
         """Kill a daemon (SIGKILL)."""
         name = self._one()

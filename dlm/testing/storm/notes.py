@@ -46,6 +46,10 @@ class Notes:
         asked = {note.name for note in self._asked.values()}
         return [name for name in clients if any(not wanted or n in asked for n in self._keeping[name].values())]
 
+    def kept_by(self, client: str) -> list[str]:
+        """Return the names on which a client keeps locks."""
+        return list(self._keeping[client].values())
+
     def _look(self, note: Note) -> None:
         if note.what is What.CALL and note.verb is Verb.ACQUIRE:
             self._asked[note.client, note.op] = note

@@ -7,10 +7,23 @@ from pathlib import Path
 from dlm.testing.fenced_resource import FencedResource
 
 __all__ = [
-    "OWN_NAMES", "Registers", "all_names", "from_data", "hot_name", "is_kept", "kept_name", "own_name", "to_data",
+    "OWN_NAMES", "SPACES", "Registers", "all_names", "from_data", "hot_name", "in_space", "is_kept", "kept_name",
+    "own_name", "split_name", "to_data",
 ]  # fmt: skip
 
 OWN_NAMES = 4
+SPACES = ("red", "blue")  #: the lockspaces besides ``default``, if a storm has any
+
+
+def in_space(name: str, space: str) -> str:
+    """Return what the notes and the registers call a name of a lockspace."""
+    return name if space == "default" else f"{name}@{space}"
+
+
+def split_name(noted: str) -> tuple[str, str]:
+    """Return the lockspace and the name that ``in_space`` has joined."""
+    name, _, space = noted.partition("@")
+    return space or "default", name
 
 
 def hot_name(number: int) -> str:

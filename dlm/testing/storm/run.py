@@ -27,7 +27,8 @@ from dlm.testing.linear import Verdict, judge
 from dlm.testing.register import judge_registers
 from dlm.testing.storm.faults import COROSYNC_FAULTS, FAULTS, Faults, possible_faults
 from dlm.testing.storm.notes import Notes
-from dlm.testing.storm.registers import Registers, all_names, from_data
+from dlm.testing.storm.registers import SPACES, Registers, all_names, from_data, in_space, split_name
+from dlm.testing.storm.space_faults import SPACE_FAULTS
 from vsync.clock import boot_us
 from vsync.errors import VsyncError
 from vsync.testing.corosync_cluster import CorosyncCluster
@@ -74,6 +75,7 @@ class Plan:
     ``fast``: short timers instead of the default ones. ``rough``: most faults come before the cluster has recovered
     from the last one. ``namespaces``: each node has a network namespace, which needs root; else all are on the
     loopback. ``pace``: mean pause of a client between two rounds, in seconds. ``stable``: ``answer = "stable"``.
+    ``spaces``: clients lock in named lockspaces too, and operations on these are among the faults.
     """
 
     seed: int = 1
@@ -87,6 +89,7 @@ class Plan:
     pace: float = 0.01
     stable: bool = False
     transport: str = "zmq"
+    spaces: bool = False
 
     @property
     def on_corosync(self) -> bool:
@@ -106,7 +109,8 @@ class Plan:
     @property
     def names(self) -> list[str]:
         """All names that are locked."""
-        return all_names(self.hot, self.kept, self.clients)
+        spaces = ("default", *SPACES) if self.spaces else ("default",)
+        return [in_space(name, space) for space in spaces for name in all_names(self.hot, self.kept, self.clients)]
 
 
 @dataclass(slots=True)
@@ -134,6 +138,7 @@ class Storm:
         self.folder = folder
         self.lease_s = plan.lease_s
         self.counts: Counter[str] = Counter()  #: how often each fault was caused
+        self.refusals = 0  #: operations on lockspaces that were refused
         self.notes = Notes(folder)
         self.cluster = self._cluster()
         self.small_disk = self.cluster.names[-1]  #: the node whose disk can be filled
@@ -173,7 +178,7 @@ class Storm:
             self.heal()
 
     def _cause(self, fault: str) -> None:
-        (FAULTS | COROSYNC_FAULTS)[fault].act(self._faults)
+        (FAULTS | COROSYNC_FAULTS | SPACE_FAULTS)[fault].act(self._faults)
 
     def heal(self) -> None:
         """Repair everything and wait until all nodes are in one view and every client gets locks again."""
@@ -187,6 +192,8 @@ class Storm:
         weights = possible_faults(self.plan.nodes, self.plan.namespaces, self.plan.rough)
         if self.plan.on_corosync:
             weights |= {f.name: f.weight for f in COROSYNC_FAULTS.values() if f.nodes <= self.plan.nodes}
+        if self.plan.spaces:
+            weights |= {fault.name: fault.weight for fault in SPACE_FAULTS.values()}
         limit = time.monotonic() + seconds
         while time.monotonic() < limit and not (self.counts and len(self.notes.grants) >= rounds):
             self.strike(self._chance.choices(list(weights), list(weights.values()))[0])
@@ -338,6 +345,7 @@ class Storm:
             sys.executable, "-m", "dlm.testing.storm.client", "--name", name, "--index", str(index),
             "--number", str(index * 1000 + life), "--folder", str(self.folder), "--hot", str(plan.hot),
             "--kept", str(plan.kept), "--seed", f"{plan.seed}/{name}", "--pace", str(plan.pace),
+            *(["--spaces"] if plan.spaces else []),
             *(f"{node.name}={self._url(index, node)}" for node in (*nodes[first:], *nodes[:first])),
         ]  # fmt: skip
         return start_child([*self._host(index), *command], self.folder / f"{name}.log")
@@ -423,7 +431,8 @@ class Storm:
 def _prove(book: Notebook, op: int, node: str, locks: dlm.Client, name: str) -> list[Problem]:
     book.write(What.CALL, op=op, verb=Verb.ACQUIRE, handle=op, name=name, mode="EX", node=node, patient=True)
     try:
-        held = locks.acquire(name, timeout=PROOF_S)
+        space, lock = split_name(name)
+        held = locks.space(space).acquire(lock, timeout=PROOF_S)
     except (dlm.LockError, dlm.NotConnected) as error:
         book.write(What.RETURN, op=op, result=Result.NO, reason=str(error))
         return [Problem("proof", f"{name} is not free at node {node}: {error}")]
