@@ -21,13 +21,16 @@ from dlm.node.lockspace_owners import creation
 from dlm.node.lockspace_visibility import may_see
 from dlm.node.operations import Operations
 from dlm.node.orphan_permissions import administers
+from dlm.node.present_rules import all_know_rules
 from dlm.node.replies import Replies
 from dlm.replication.replica import Replica
 from dlm.table.budget import ITEM_COST
 from dlm.table.effects import AskForLocks, LockspaceEnded, LockspaceReply
+from dlm.table.lockspace_messages import VOID
 from dlm.table.lockspace_options import PLAIN, Changes, Configured, Options
 from dlm.table.lockspaces import CREATE, DEFAULT, EXCLUSIVE, FORCE_OTHERS, Space
 from dlm.table.messages import Kind
+from vsync.types import RingId, View
 
 __all__ = ["LockspaceAccess", "refusal"]
 
@@ -37,6 +40,7 @@ _WORDS = {
     "no_space": "there is no lockspace {!r}: dlm.connect(space=...) makes it, and so does `dlm space create`",
     "space_exists": "there is a lockspace {!r} already",
     "space_busy": "there are locks in lockspace {!r}",
+    "space_waits": "lockspace {!r} waits for the fencing or recovery of a failed node: see `vsync status`",
     "closing": "lockspace {!r} is being released: no new locks",
     "too_many": "there are too many lockspaces to make {!r} as well",
     "permission": "no permission for lockspace {!r}",
@@ -45,6 +49,8 @@ _WORDS = {
     "not_open": "lockspace {!r} is not open here: space_open opens it, and so does dlm.connect(space=...)",
 }
 _RULES = {"no_space": "E11", "closing": "E11", "not_open": "E11"}
+_CODES = {"not_open": "no_space", "space_waits": "space_busy"}  #: what clients get instead
+_IN_VIEW = {Kind.SPACE_SET: Kind.SPACE_SET_IN_VIEW, Kind.SPACE_RELEASE: Kind.SPACE_RELEASE_IN_VIEW}
 
 
 @dataclass(slots=True, eq=False)
@@ -58,6 +64,7 @@ class Pending:
     body: tuple[Any, ...]
     again: bool = False  #: it may be made twice
     sent: bool = False
+    view: RingId | None = None  #: it counts only in this view (``dlm.node.present_rules``)
 
 
 class LockspaceAccess:
@@ -82,6 +89,7 @@ class LockspaceAccess:
         self._given_up: dict[str, set[int]] = {}  #: by lockspace: sessions that were told ahead of the table
         self._deferred: list[LockspaceReply] = []  #: replies that wait for the view that is being installed
         self._ticket = 0
+        self._view: RingId | None = None  #: the last primary view, unless it has an older member
 
     # -- looked at by every request
 
@@ -159,9 +167,12 @@ class LockspaceAccess:
             code = "closing"
         elif force <= FORCE_OTHERS and self._own_locks(space):
             code = "space_busy"
+        elif not force and replica.table.failures.keep(name):
+            code = "space_waits"
         else:
             space.leaving = space.shut = True  # so that this stays so
-            self._start(Pending(session, rid, name, Kind.SPACE_RELEASE, (force,)))
+            view = None if force else self._view
+            self._start(Pending(session, rid, name, Kind.SPACE_RELEASE, (force,), view=view))
             return
         self._refuse(session, rid, code, name)
 
@@ -176,7 +187,8 @@ class LockspaceAccess:
         elif not (space.owned_by(uid) or (name == DEFAULT.name and administers(replica, uid))):
             code = "permission"
         else:
-            self._start(Pending(session, rid, name, Kind.SPACE_SET, (changes,)))
+            view = self._view if PLAIN.changed(changes).fencing else None
+            self._start(Pending(session, rid, name, Kind.SPACE_SET, (changes,), view=view))
             return
         self._refuse(session, rid, code, name)
 
@@ -199,7 +211,8 @@ class LockspaceAccess:
 
     def _send(self, ticket: int, pending: Pending) -> None:
         pending.sent = True
-        self._replica.send(pending.kind, (pending.name, pending.session, ticket, *pending.body))
+        kind = pending.kind if pending.view is None else _IN_VIEW[pending.kind]
+        self._replica.send(kind, (pending.name, pending.session, ticket, *pending.body, *(pending.view or ())))
 
     # -- what the table has decided
 
@@ -232,6 +245,9 @@ class LockspaceAccess:
             self._bound(effect.space, space)
         elif pending.session not in self._sessions:
             return
+        elif effect.code == VOID:
+            repeat = self.release if kind is Kind.SPACE_RELEASE else self.set_options
+            repeat(pending.session, pending.rid, pending.name, *pending.body)
         elif effect.code:
             self._refuse(pending.session, pending.rid, effect.code, effect.space)
         elif kind is Kind.SPACE_RELEASE:
@@ -337,6 +353,10 @@ class LockspaceAccess:
 
     # -- lives
 
+    def entered(self, view: View) -> None:
+        """The table is in this primary view."""
+        self._view = view.id if all_know_rules(view) else None
+
     def begin_anew(self) -> None:
         """What is on its way will be asked again, but for what must not happen twice."""
         self._deferred.clear()
@@ -392,4 +412,4 @@ class LockspaceAccess:
 def refusal(code: str, name: str) -> arguments.BadArgument:
     """The exception that becomes the refusal of a request about this lockspace."""
     rule = _RULES.get(code, "")
-    return arguments.BadArgument(_WORDS[code].format(name), rule, "no_space" if code == "not_open" else code)
+    return arguments.BadArgument(_WORDS[code].format(name), rule, _CODES.get(code, code))

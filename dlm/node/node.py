@@ -67,7 +67,8 @@ __all__ = ["LockNode"]
 
 TRANSFERS = 3  #: that may come damaged in a row; then the next view must bring a better one
 _REQUESTS = frozenset({Kind.LOCK, Kind.LOCK_ALL})
-_LONG = frozenset({Kind.GOODBYE, Kind.SPACE_RELEASE, Kind.SPACE_ANSWER})  #: these concern any number of names
+#: These concern any number of names.
+_LONG = frozenset({Kind.GOODBYE, Kind.SPACE_RELEASE, Kind.SPACE_RELEASE_IN_VIEW, Kind.SPACE_ANSWER})
 _EFFECTS_AT_ONCE = 64
 _BREAKS = frozenset({Kind.BREAK, Kind.BROKEN})
 _BESIDE_TABLE = _BREAKS | {Kind.CHUNK, Kind.CATCH_UP, Kind.CHECK, Kind.VOTE, Kind.QUESTION, Kind.ANSWER}
@@ -262,6 +263,7 @@ class LockNode:
         replica, me, said = self.replica, self.replica.me, summaries_of(view)
         replica.entered(view, decision, said)
         leads = me == min(decision.full or said)
+        self.lockspaces.entered(view)
         self.recovery.entered(leads)
         self.fencing.entered(decision, {node: summary.agents for node, (_, summary) in said.items()})
         if said.keys() - decision.continuing and leads and decision.full:

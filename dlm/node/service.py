@@ -33,6 +33,7 @@ from dlm.node.lockspace_visibility import may_see_group
 from dlm.node.node import LockNode
 from dlm.node.notices import EVENTS, without_agent
 from dlm.node.ordered_inputs import OrderedInputs, takes_locks
+from dlm.node.present_rules import RULES_ASIDE
 from dlm.node.private_names import OwnedNames
 from dlm.node.questions import Questions
 from dlm.node.request_timeouts import Timeouts
@@ -111,9 +112,10 @@ class DlmService(LockNode, Service):
         return summary.encode()
 
     def asides(self, attempts: Sequence[View] = ()) -> dict[int, bytes]:
-        """This node's lease, and that it breaks locks, for the same entry. Older releases pass over them."""
+        """This node's lease, and what it can do, for the same entry. Older releases pass over them."""
         remote = self.replica.remote.report(self.replica.now) if "remote" in self.config.sections else {}
-        return {ASIDE: self.replica.lease.report(attempts, self.replica.now).encode(), BREAKS_ASIDE: b"", **remote}
+        lease = self.replica.lease.report(attempts, self.replica.now).encode()
+        return {ASIDE: lease, BREAKS_ASIDE: b"", RULES_ASIDE: b"", **remote}
 
     # -- the ordered sequence --------------------------------------------------------------------------------
 

@@ -16,7 +16,7 @@ Two cases affect more than single names:
 * Under a policy that lets two parts of a cluster act at once (``two_node``, ``none``) a failure affects every name
   of every lockspace (``EVERYWHERE``) until the other part is fenced: it may have granted anything.
 * If a table begins empty, nobody knows which locks were held before. Configured nodes that are absent then may
-  still hold locks, on a host that hangs. Under those policies, and in each lockspace that is created with fencing,
+  still hold locks, on a host that hangs. Under those policies, and in each lockspace with fencing,
   they count as failed (with incarnation 0), and every name is affected.
 
 Failures are part of the replicated state, except ``since``, ``recently_lost`` and ``to_free``.
@@ -30,7 +30,7 @@ from typing import Any
 from dlm.modes import NL
 from dlm.table.directory import DirectoryEntry, Placement
 from dlm.table.effects import FailureResolved, FailureStarted
-from dlm.table.lockspace_options import FENCING, words
+from dlm.table.lockspace_options import FENCING, RECOVERY, words
 from dlm.table.lockspaces import Space, Spaces
 from dlm.table.members import Membership
 from dlm.table.messages import prefix_of
@@ -132,6 +132,11 @@ class Failures:
         """True if the member has to be fenced should a name be affected: the same at all members."""
         return any(each.member == member and each.needs & FENCING for each in self.all)
 
+    def keep(self, space: str) -> bool:
+        """True if a name of this lockspace waits for fencing or recovery, which a release would cancel."""
+        own = (each for each in self.all if each.space == space)
+        return any(each.needs & (FENCING | RECOVERY) and each.affects_any for each in own)
+
     def unfenced(self) -> list[Member]:
         """Return the members that have to be fenced, sorted, as far as this node has looked at names."""
         return sorted({each.member for each in self.all if each.needs_fencing})
@@ -180,8 +185,8 @@ class Failures:
             self.lockspace_created(space, position, now)
 
     def lockspace_created(self, space: Space, position: int, now: int) -> list[FailureStarted]:
-        """A lockspace was created. Absent nodes may hold locks in an earlier one of the same name."""
-        known = {failure.node for failure in self._whole.get(_EVERYWHERE, ())}
+        """A lockspace was created, or got fencing. Absent nodes may hold locks in an earlier one of its name."""
+        known = {each.node for prefix in (_EVERYWHERE, space.prefix) for each in self._whole.get(prefix, ())}
         nodes = [node for node in self.absent_at_start if node not in known] if space.options.fencing else []
         begun = [Failure(space.name, node, 0, position, FENCING, now) for node in nodes]
         self._add(begun)

@@ -14,8 +14,12 @@ from dlm.table.lockspaces import Release, Space
 from dlm.table.members import Membership
 from dlm.table.state import TableState
 
-__all__ = ["nodes_gone", "on_answer", "on_create", "on_forced_release", "on_release", "on_set", "remove_contended"]
+__all__ = [
+    "VOID", "nodes_gone", "on_answer", "on_create", "on_forced_release", "on_release", "on_release_in_view",
+    "on_set", "on_set_in_view", "remove_contended",
+]  # fmt: skip
 
+VOID = "void"  #: the code of a reply: the members have changed, so the node has to ask again
 _PAGE = 64  #: names that are listed in one step
 
 
@@ -37,6 +41,28 @@ def on_set(table: TableState, sender: Membership, body: tuple[Any, ...], out: Ef
     out.append(LockspaceReply(sender.node, session, ticket, name, "no_space" if space is None else ""))
 
 
+def on_set_in_view(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
+    """Change options. With fencing, nodes that were absent when the table began count as failed."""
+    if _is_in_view(table, sender, body, out):
+        on_set(table, sender, body[:-2], out)
+        if (space := table.spaces.get(body[0])) is not None:
+            out.extend(table.failures.lockspace_created(space, table.applied, table.now))
+
+
+def on_release_in_view(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> Iterator[int]:
+    """A job: the first step of a release that holds only while the members stay the same."""
+    if _is_in_view(table, sender, body, out):
+        yield from on_release(table, sender, body[:-2], out, in_view=True)
+
+
+def _is_in_view(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> bool:
+    """True if the message names the present view. Else it is void: an older node may have joined since."""
+    name, session, ticket, *_ = body
+    if body[-2:] != table.ring:
+        out.append(LockspaceReply(sender.node, session, ticket, name, VOID))
+    return body[-2:] == table.ring
+
+
 def _to_release(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> Space | None:
     """Return the lockspace that a release names, or refuse the release."""
     name, session, ticket, _ = body
@@ -55,7 +81,9 @@ def on_forced_release(table: TableState, sender: Membership, body: tuple[Any, ..
         out.append(LockspaceReply(sender.node, session, ticket, name))
 
 
-def on_release(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> Iterator[int]:
+def on_release(
+    table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects, in_view: bool = False
+) -> Iterator[int]:
     """A job: the first step of a release without ``force``."""
     name, session, ticket, _ = body
     if (space := _to_release(table, sender, body, out)) is None:
@@ -63,7 +91,7 @@ def on_release(table: TableState, sender: Membership, body: tuple[Any, ...], out
     # The releasing node has looked at its own names before it sent this.
     yield from _bring_up_to_date(table, space)
     asked = tuple(sorted(table.spaces.masters.get(name, {}).keys() - {0, sender.node}))
-    table.spaces.close(space, Release(sender.node, session, ticket, table.applied, asked))
+    table.spaces.close(space, Release(sender.node, session, ticket, table.applied, asked, in_view))
     yield from _judge(table, space, out)
     if asked and space.release is not None:
         out.append(AskForLocks(name, table.applied, asked))
@@ -83,12 +111,18 @@ def on_answer(table: TableState, sender: Membership, body: tuple[Any, ...], out:
 
 
 def nodes_gone(table: TableState, nodes: Iterable[int], out: Effects) -> Iterator[int]:
-    """A job: these nodes are no longer members, so a release does not wait for their answers."""
+    """A job: these nodes are no longer members, so a release does not wait for their answers.
+
+    It runs at every view and every goodbye. So no node that joins gets a table with a release ``in_view``.
+    """
     if not table.spaces.closing:
         return
     dead = frozenset(nodes)
     for space in list(table.spaces):
-        if space.release is not None:
+        if (release := space.release) is not None and release.in_view:
+            table.spaces.reopen(space)
+            out.append(LockspaceReply(release.node, release.session, release.ticket, space.name, VOID))
+        elif space.release is not None:
             asked = tuple(node for node in space.release.asked if node not in dead)
             space.release = space.release._replace(asked=asked)
             yield from _judge(table, space, out)

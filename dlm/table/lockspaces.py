@@ -10,6 +10,9 @@ in it is asked. The release is decided with the last answer; nodes that leave th
 name has locks, and a name in handover is wanted by two nodes: both mean that the lockspace is busy. With ``force``
 1 the releasing node has seen to it that it has no locks there itself, and with 2 all locks are ignored: neither
 needs to ask.
+
+A release ends the failures of its lockspace. So a node sends none with ``force`` 0 while one waits for fencing or
+recovery. If the members change before the release is decided, it is void, and that node looks again.
 """
 
 from __future__ import annotations
@@ -39,6 +42,7 @@ class Release(NamedTuple):
     ticket: int
     position: int  #: identifies the release in the answers
     asked: tuple[int, ...]
+    in_view: bool = False  #: it is void if the members change, as a failure may have begun
 
 
 class Space:
@@ -98,6 +102,8 @@ class Space:
     def encode(self) -> tuple[Any, ...]:
         """Return the replicated part as a msgpack-able tuple."""
         release = None if self.release is None else tuple(self.release)
+        if release is not None and not release[-1]:
+            release = release[:-1]  # older members do not know ``in_view``
         made = self.name, self.uid, self.gid, self.permissions, self.value_limit, self.created
         return *made, tuple(self.options), release
 

@@ -2,7 +2,7 @@
 
 The array is ``(kind, ring seq, ring rep, serial, *body)``. The ring admitted the sender's membership, and serial
 numbers have no gaps: so messages of an earlier membership do not count, and repeated ones count once. CHUNK,
-CATCH_UP, CHECK, VOTE and the kinds from QUESTION on have neither, because they do not change the table themselves.
+CATCH_UP, CHECK, VOTE and the kinds from QUESTION to BROKEN have neither, because they do not change the table.
 
 | kind | body |
 |---|---|
@@ -23,6 +23,8 @@ CATCH_UP, CHECK, VOTE and the kinds from QUESTION on have neither, because they 
 | SPACE_RELEASE | lockspace, session, ticket, force |
 | SPACE_ANSWER | lockspace, position of its release, whether the sender's private names there have locks |
 | SPACE_SET | lockspace, session, ticket, changes of its options (``dlm.table.lockspace_options``) |
+| SPACE_SET_IN_VIEW | as SPACE_SET, then view seq, view rep – absent nodes are fenced as at a creation |
+| SPACE_RELEASE_IN_VIEW | as SPACE_RELEASE with force 0, then view seq, view rep – void if the members change |
 | CLEARED | node, incarnation, lockspace or "*", bits, who says so [, position of the last failure it is about] – |
 | | what a failure needed has happened (``dlm.table.failures``) |
 | FENCE_TRIED | node, incarnation, attempts, exit code or nil, text, gave up (``dlm.table.fencing``) |
@@ -99,6 +101,8 @@ class Kind(IntEnum):
     ANSWER = 28
     BREAK = 29
     BROKEN = 30
+    SPACE_SET_IN_VIEW = 31
+    SPACE_RELEASE_IN_VIEW = 32
 
 
 LOCK, UNLOCK = Kind.LOCK, Kind.UNLOCK  # Python 3.11 is slow to look up a member of an enum
@@ -219,6 +223,8 @@ _BODIES: dict[int, Any] = {
     Kind.VOTE: (int, int, int, _NUMBER),
     Kind.CATCH_UP: (int, int, int, int, bytes),
     Kind.SPACE_SET: (str, int, int, (_SWITCH, _NUMBER, _SWITCH, _SWITCH)),
+    Kind.SPACE_SET_IN_VIEW: (str, int, int, (_SWITCH, _NUMBER, _SWITCH, _SWITCH), int, int),
+    Kind.SPACE_RELEASE_IN_VIEW: (str, int, int, int, int, int),
     Kind.CLEARED: either((int, int, str, int, str), (int, int, str, int, str, _NUMBER)),
     Kind.FENCE_TRIED: (int, int, int, _NUMBER, str, bool),
     Kind.LOOK: ([bytes],),

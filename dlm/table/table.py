@@ -413,6 +413,7 @@ _HANDLERS: dict[int, Callable[[Table, Membership, tuple[Any, ...], Effects], Non
     Kind.CANCEL_ALL: multilock_messages.on_cancel_all,
     Kind.SPACE_CREATE: lockspace_messages.on_create,
     Kind.SPACE_SET: lockspace_messages.on_set,
+    Kind.SPACE_SET_IN_VIEW: lockspace_messages.on_set_in_view,
     Kind.CLEARED: Table._on_cleared,
     Kind.FENCE_TRIED: fencing.on_fence_tried,
     Kind.LOOK: checksum.on_look,
@@ -420,5 +421,6 @@ _HANDLERS: dict[int, Callable[[Table, Membership, tuple[Any, ...], Effects], Non
 _JOBS: dict[int, Callable[[Table, Membership, tuple[Any, ...], Effects], Iterator[int]]] = {
     Kind.GOODBYE: Table._on_goodbye,
     Kind.SPACE_RELEASE: lockspace_messages.on_release,
+    Kind.SPACE_RELEASE_IN_VIEW: lockspace_messages.on_release_in_view,
     Kind.SPACE_ANSWER: lockspace_messages.on_answer,
 }

@@ -548,7 +548,8 @@ class TestRelease:
         bus.kill(1)
         bus.view([2, 3])
         bus.run()
-        assert [space.name for space in bus[3].table.spaces] == ["default"]
+        assert [space.name for space in bus[3].table.spaces] == ["default", "web"]  # the release is void
+        assert not bus[3].table.spaces.closing
         bus.check_at_rest()
 
     def test_a_late_answer_to_an_earlier_release_counts_for_nothing(self) -> None:

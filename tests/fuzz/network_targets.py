@@ -75,6 +75,9 @@ def ordered_messages() -> list[bytes]:
         Kind.REFILL: (b"\0a", 1), Kind.GIVE_BACK: (((b"\0a", 1),),), Kind.SPACE_ANSWER: ("wéb", 1, False),
         Kind.CATCH_UP: (*RING, 0, 1, b""), Kind.CANCEL_ALL: (1, 0, ((b"\0b", 2),)),
         Kind.IN_USE: (b"\0a", 1, 1, 0, 0, None), Kind.END: (1, ((b"\0a", 1),)),
+        Kind.SPACE_RELEASE: ("wéb", 1, 1, 0), Kind.SPACE_RELEASE_IN_VIEW: ("wéb", 1, 1, 0, *RING),
+        Kind.SPACE_SET: ("wéb", 1, 1, (None, 1, True, None)),
+        Kind.SPACE_SET_IN_VIEW: ("wéb", 1, 1, (None, 1, True, None), *RING),
     }  # fmt: skip
     return [*found, *(messages.encode(kind, RING, 1, body) for kind, body in rare.items())]
 

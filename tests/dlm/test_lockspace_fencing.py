@@ -1,0 +1,112 @@
+"""Fencing that is turned on by a command, and releases of lockspaces that wait for a failed node."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from dlm.modes import EX
+from dlm.node.fencing import STARTUP_US
+from dlm.node.present_rules import RULES_ASIDE
+from dlm.table.messages import Kind
+from tests.dlm.fencing import SECOND, FencedBus, refused
+from tests.dlm.test_fencing import HORIZON, anew
+
+
+def done(bus: FencedBus, node: int, verb: str, **args: Any) -> Any:
+    rid = bus.call(node, verb, **args)
+    bus.run()
+    return bus.result(rid)
+
+
+def pass_for_older(bus: FencedBus, node: int) -> None:
+    service = bus[node].service
+    asides = service.asides
+    service.asides = lambda attempts=(): {k: v for k, v in asides(attempts).items() if k != RULES_ASIDE}
+
+
+@pytest.mark.parametrize("view_between", [False, True])
+@pytest.mark.parametrize("space", ["default", "web"])
+def test_fencing_by_command_waits_for_absent_nodes(space: str, view_between: bool) -> None:
+    bus = anew({"lockspace": {}})
+    bus.advance(HORIZON)
+    if space != "default":
+        done(bus, 2, "space_create", space=space)
+    asked = bus.call(2, "space_set", space=space, fencing=True)
+    if view_between:
+        bus.view([1, 2])
+    bus.run()
+    assert bus.result(asked)["fencing"]
+    done(bus, 2, "space_set", space=space, fencing=True)
+    assert len(bus[1].table.failures.all) == 1
+    rid, _ = bus.lock(2, b"R", EX, space=space)
+    bus.advance(SECOND)
+    assert not bus.granted(rid)
+    bus.advance(STARTUP_US + SECOND)
+    assert [run.target for run in bus.runs] == ["n3"]
+    assert bus.granted(rid)
+    bus.check_at_rest()
+
+
+def test_an_older_member_gets_only_messages_that_it_knows() -> None:
+    bus = FencedBus()
+    pass_for_older(bus, 3)
+    bus.view([1, 2, 3])
+    done(bus, 2, "space_create", space="web")
+    bus.call(2, "space_set", space="web", fencing=True)
+    bus.call(2, "space_release", space="web")
+    bus.settle()
+    assert bus.kinds(2) == [Kind.SPACE_SET, Kind.SPACE_RELEASE]
+
+
+def test_a_message_in_flight_changes_nothing_when_an_older_node_has_joined() -> None:
+    """The older node passes over it. So the others do, and the sender repeats it in the older form."""
+    bus = FencedBus(5, section={"lockspace": {}})
+    for node in range(1, 6):
+        bus.kill(node)
+    for node in (1, 2, 3):
+        bus.boot(node)
+    bus.view([1, 2, 3])
+    bus.run()
+    rid = bus.call(2, "space_set", space="default", fencing=True)
+    assert bus.kinds(2) == [Kind.SPACE_SET_IN_VIEW]
+    bus.boot(4)
+    pass_for_older(bus, 4)
+    bus.view([1, 2, 3, 4])
+    bus.run()
+    assert bus.result(rid)["fencing"]
+    assert bus[1].table.failures.all == []
+    bus.check_at_rest()
+
+
+@pytest.mark.parametrize("fails", ["before", "while it is sent", "while the master is asked"])
+@pytest.mark.parametrize("option", ["fencing", "recovery"])
+def test_a_release_without_force_does_not_cancel_fencing_or_recovery(option: str, fails: str) -> None:
+    bus = FencedBus(section={"lockspace": {}})
+    bus.agent = refused
+    done(bus, 2, "space_create", space="web", **{option: True})
+    done(bus, 3, "space_open", space="web")
+    held, _ = bus.lock(3, b"R", EX, space="web")
+    bus.advance(SECOND)
+    assert bus.granted(held)
+    bus.kill(3)
+    if fails == "before":
+        bus.view([1, 2])
+        bus.run()
+    rid = bus.call(2, "space_release", space="web")
+    bus.settle()
+    if fails == "while the master is asked":
+        bus.sequence(2)
+        bus.deliver(1, 2)
+        bus.settle()
+        assert bus[1].table.spaces.closing
+    if fails != "before":
+        bus.view([1, 2])
+    bus.advance(HORIZON)
+    assert bus.result(rid) == "space_busy"
+    waiting, _ = bus.lock(2, b"R", EX, space="web")
+    bus.advance(HORIZON)
+    assert not bus.granted(waiting)
+    assert done(bus, 1, "space_release", space="web", force=2) == {}
+    assert bus[1].table.failures.all == []
