@@ -1,51 +1,41 @@
-"""The command as a child of ``dlm run``, in a process group of its own."""
+"""The command as a child of the guard of ``dlm run``, in a process group of its own."""
 
 from __future__ import annotations
 
-import contextlib
-import ctypes
 import os
 import signal
-import subprocess
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
-from dlm.cli.guard import Guard, outlives
-from dlm.cli.job import OWN_FAILURE, SIGNALS, kill_group, not_ignored
+from dlm.cli.descendants import adopt_orphans, descendants, kill_descendants, send
+from dlm.cli.guard import Guard
+from dlm.cli.guard_process import LocalLease, Report
+from dlm.cli.job import SIGNALS, kill_group, not_ignored, repeat_while
+from dlm.cli.processes import process
 from dlm.cli.terminal import STOPS, Terminal
 
 __all__ = ["ChildJob"]
 
-_PR_SET_PDEATHSIG = 1
+REAP_S = 1.0  #: between looks for orphans that are not the command's; process 1 inherits them
 
 
 class ChildJob:
-    """A ``Job``. Its guard ends it if ``dlm run`` is killed. Raises ``OSError``."""
+    """A ``Job``. Its guard ends it if ``dlm run`` is killed or stands still. Raises ``OSError``."""
 
     def __init__(self, command: Sequence[str]) -> None:
-        self._command = command
         self.signals = not_ignored((*SIGNALS, *STOPS))
-        self._old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, self.signals)
-        self._guard = Guard()
+        self.lease: LocalLease | None = None  #: for the guard to watch; set it before ``start``
+        self.may_go_on: Callable[[], bool] = lambda: True  #: else a stopped command is killed, not continued
+        self.overdue = False  #: it was killed for the lease or by ``may_go_on``
+        old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, self.signals)
+        adopt_orphans()  # in case the guard is killed
         self._terminal = Terminal()
+        self._guard = Guard(command, self._terminal, old_mask)
+        self._pid = 0
 
     def start(self, variables: Mapping[str, str], connection: int) -> None:
-        prctl = ctypes.CDLL(None).prctl  # looked up here, as little is allowed between fork and exec
-        parent, foreground = os.getpid(), self._terminal.is_free()
-
-        def in_child() -> None:
-            prctl(_PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0)
-            if os.getppid() != parent:
-                os._exit(OWN_FAILURE)
-            if foreground:
-                self._terminal.give(os.getpid())
-            self._guard.watch_me()
-            signal.pthread_sigmask(signal.SIG_SETMASK, self._old_mask)
-
-        self._guard.hold(connection)
-        environment = {**os.environ, **variables}
+        foreground = self._terminal.is_free()
         try:
-            # in_child hardly allocates, so it needs no lock that another thread may hold.
-            self._child = subprocess.Popen(self._command, env=environment, process_group=0, preexec_fn=in_child)
+            self._pid = self._guard.start(variables, connection, foreground, self.lease)
         except OSError:
             if foreground:
                 self._terminal.give(os.getpgrp())
@@ -57,41 +47,63 @@ class ChildJob:
 
     def pass_on(self, number: int) -> None:
         if number in STOPS:
-            self._terminal.job_stopped(self._child.pid, number)
+            self._terminal.job_stopped(self._pid, number)
         else:
-            self.send(number)
+            kill_group(self._pid, number)
 
     def send(self, number: int) -> None:
-        kill_group(self._child.pid, number)
+        kill_group(self._pid, number)
+        if number == signal.SIGKILL:
+            kill_descendants(self._guard.pid)
+            return
+        for each in descendants(self._guard.pid):
+            if each.group != self._pid:
+                send(each.pid, number)
 
     def wait(self) -> int:
-        """The command is not reaped, so its group keeps its number. Orphans are: process 1 inherits them."""
         while True:
-            event = os.waitid(os.P_ALL, 0, os.WEXITED | os.WSTOPPED | os.WNOWAIT)
-            assert event is not None
-            if event.si_code == os.CLD_STOPPED:
-                self._stopped(event.si_pid)
-            elif event.si_pid == self._child.pid:
-                return event.si_status if event.si_code == os.CLD_EXITED else 128 + event.si_status
-            elif event.si_pid == self._guard.pid:
-                self._guard.end()
-            else:
-                os.waitpid(event.si_pid, 0)
-
-    def collect(self) -> None:
-        self._guard.end()  # before the number can belong to another group
-        self._child.wait()
-        if self._terminal.take_back(self._child.pid):
-            kill_group(0, signal.SIGCONT)  # a pager may have asked for the terminal just now
+            try:
+                report, number = self._guard.report(REAP_S)
+            except TimeoutError:
+                self._reap_orphans()
+                continue
+            if report is Report.EXITED:
+                return number
+            if report is Report.GONE:
+                self._end_without_guard()
+                return 128 + signal.SIGKILL
+            if report is Report.OVERDUE:
+                self.overdue = True
+            elif not self._guard.has_report():  # else the stop is past
+                self._terminal.command_stopped(self._pid, number, self._go_on)
 
     def outlives(self, seconds: float) -> bool:
-        return outlives(self._child.pid, seconds)
+        return not self._guard.finish(seconds)
+
+    def collect(self) -> None:
+        self._guard.end()
+        if self._terminal.take_back(self._pid):
+            kill_group(0, signal.SIGCONT)  # a pager may have asked for the terminal just now
 
     def cancel(self, code: int) -> None:
         self._guard.end()
 
-    def _stopped(self, pid: int) -> None:
-        with contextlib.suppress(ChildProcessError):  # it has ended since
-            still = os.waitid(os.P_PID, pid, os.WSTOPPED | os.WNOHANG)
-            if still is not None and pid == self._child.pid:
-                self._terminal.command_stopped(pid, still.si_status)
+    def _go_on(self) -> None:
+        """Continue the stopped command. The lock may have been lost while this process was stopped, too."""
+        if self.may_go_on():
+            kill_group(self._pid, signal.SIGCONT)
+        else:
+            self.overdue = True
+            self.send(signal.SIGKILL)
+
+    def _reap_orphans(self) -> None:
+        while (event := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)) is not None:
+            if event.si_pid == self._guard.pid:
+                return
+            os.waitpid(event.si_pid, 0)
+
+    def _end_without_guard(self) -> None:
+        """The guard was killed, and the kernel kills the command for that. This process has inherited the rest."""
+        os.waitid(os.P_PID, self._guard.pid, os.WEXITED | os.WNOWAIT)
+        guard = process(self._guard.pid)
+        repeat_while(lambda: kill_descendants(os.getpid(), guard.began if guard else 0))

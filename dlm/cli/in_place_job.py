@@ -18,8 +18,7 @@ import threading
 import time
 from collections.abc import Mapping, Sequence
 
-from dlm.cli.guard import FIRST_PAUSE_S, LONGEST_PAUSE_S
-from dlm.cli.job import OWN_FAILURE, SIGNALS, not_ignored, not_started, say
+from dlm.cli.job import FIRST_PAUSE_S, OWN_FAILURE, SIGNALS, not_ignored, not_started, repeat_while, say
 from dlm.cli.processes import Process, all_processes, close_all_but, has_open, process
 
 __all__ = ["InPlaceJob"]
@@ -72,10 +71,7 @@ class InPlaceJob:
     def wait(self) -> int:
         """The exit code goes to the parent of the command, and is not known here."""
         self._listener.join()
-        pause = FIRST_PAUSE_S
-        while self._runs(self._pid):  # some programs close all that they inherit
-            time.sleep(pause)
-            pause = min(2 * pause, LONGEST_PAUSE_S)
+        repeat_while(lambda: self._runs(self._pid))  # some programs close all that they inherit
         return 0
 
     def collect(self) -> None:

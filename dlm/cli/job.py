@@ -6,16 +6,21 @@ import contextlib
 import os
 import signal
 import sys
-from collections.abc import Iterable, Mapping
+import time
+from collections.abc import Callable, Iterable, Mapping
 from typing import Protocol
 
 from vsync.text import one_line
 
-__all__ = ["OWN_FAILURE", "SIGNALS", "Job", "kill_group", "not_ignored", "not_started", "say"]
+__all__ = [
+    "FIRST_PAUSE_S", "OWN_FAILURE", "SIGNALS", "Job", "kill_group", "not_ignored", "not_started", "repeat_while",
+    "say",
+]  # fmt: skip
 
 OWN_FAILURE = 125
 CANNOT_EXECUTE = 126
 NOT_FOUND = 127
+FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.001, 0.1  #: between checks of processes that have to end
 
 #: Signals that are passed on as they are.
 SIGNALS = (
@@ -39,13 +44,13 @@ class Job(Protocol):
         """Send a signal to all processes."""
 
     def wait(self) -> int:
-        """Wait for the end and return the exit code. ``send`` can be used until ``collect``."""
+        """Wait for the end and return the exit code. ``send`` can be used until ``outlives`` or ``collect``."""
 
     def collect(self) -> None:
         """Clean up after the end."""
 
     def outlives(self, seconds: float) -> bool:
-        """True if a process is still alive after so many seconds."""
+        """After SIGKILL: true if a process is still alive after so many seconds. Call it before ``collect``."""
 
     def cancel(self, code: int) -> None:
         """The command has not been started, and ``dlm run`` ends with this exit code."""
@@ -60,6 +65,14 @@ def kill_group(group: int, number: int) -> None:
     """Send a signal to a process group, as far as that exists and it is permitted."""
     with contextlib.suppress(ProcessLookupError, PermissionError):
         os.killpg(group, number)
+
+
+def repeat_while(step: Callable[[], bool]) -> None:
+    """Call ``step`` until it returns false, with growing pauses."""
+    pause = FIRST_PAUSE_S
+    while step():
+        time.sleep(pause)
+        pause = min(2 * pause, LONGEST_PAUSE_S)
 
 
 def not_started(program: str, error: OSError) -> int:

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING
 from dlm import errors
 from dlm.cli import nesting
 from dlm.cli.child_job import ChildJob
+from dlm.cli.guard_process import LocalLease
 from dlm.cli.in_place_job import InPlaceJob
 from dlm.cli.job import OWN_FAILURE, Job, not_started, say
 from dlm.cli.long_wait import explaining
@@ -30,6 +31,7 @@ from dlm.types.deadlock import cycle_text
 from dlm.types.locks import Mode
 from dlm.types.names import name_bytes
 from vsync.clock import boot_us
+from vsync.ipc.socket_channel import SocketBase
 
 if TYPE_CHECKING:
     from dlm.client.client import Client
@@ -81,6 +83,7 @@ class LockedCommand:
         self._started = False
         self._ended = threading.Event()  #: the command has exited; its process is reaped only after this is set
         self._killed_for_loss = False
+        self._grace_us = int(min(options.kill_after_s, threading.TIMEOUT_MAX) * 1e6)
         self._limit = 0  #: when the guard kills the command of a remote client; 0: never
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # ignored, it would cost the exit code
         try:
@@ -129,9 +132,8 @@ class LockedCommand:
         xids = [*nesting.outer_xids(), locks.transaction().xid]
         held = self._acquire(locks, xids)
         session = locks.session
-        if session.channel.remote and options.on_lost == "kill":
-            session.channel.confirms_end = False
-            self._set_limit(session.lease()[1] or boot_us())
+        if options.on_lost == "kill":
+            self._watch_lease(held, session)
         variables = {"DLM_LOCK": options.name, "DLM_SPACE": options.space, "DLM_MODE": held.mode.name}
         variables |= {"DLM_FENCE": str(held.fence), nesting.VARIABLE: " ".join(map(str, xids))}
         try:
@@ -157,19 +159,33 @@ class LockedCommand:
             say(f"got {options.name!r}, fence {held.fence}, after {time.monotonic() - began:.3f} s")
         return held
 
+    def _watch_lease(self, held: Held, session: Session) -> None:
+        """See to it that the command ends with the lease, even if this process stands still."""
+        job, channel = self._job, session.channel
+        if not isinstance(job, ChildJob):
+            return
+        job.may_go_on = lambda: held.valid or self._options.kill_after_s > 0
+        if channel.remote:
+            channel.confirms_end = False
+            self._set_limit(session.lease()[1] or boot_us())
+        elif isinstance(channel, SocketBase) and (page := channel.lease_page) is not None:
+            job.lease = LocalLease(page.path, page.shift, held.generation, self._grace_us)
+
     def _wait_for_end(self) -> int:
         code = self._job.wait()
         with self._order:
             self._ended.set()
-            by_guard = not self._killed_for_loss and 0 < self._limit <= boot_us()
+            by_guard = not self._killed_for_loss and isinstance(self._job, ChildJob) and self._job.overdue
             self._killed_for_loss |= by_guard
             if self._killed_for_loss:
                 self._job.send(signal.SIGKILL)  # what the command has left behind
+        outlives = self._killed_for_loss and self._job.outlives(KILLED_S)
         self._job.collect()
         if by_guard:
             say(f"lock {self._options.name!r} is lost: its lease was not renewed in time")
-        if self._killed_for_loss and self._job.outlives(KILLED_S):
+        if outlives:
             say(NOT_ENDED)
+            os._exit(self._options.lost_code)  # a release or a goodbye would tell the node that they have ended
         return code
 
     def _give_back(self, held: Held) -> bool:
@@ -200,7 +216,7 @@ class LockedCommand:
 
     def _set_limit(self, deadline: int) -> None:
         assert isinstance(self._job, ChildJob)
-        self._limit = deadline + int(min(self._options.kill_after_s, threading.TIMEOUT_MAX) * 1e6)
+        self._limit = deadline + self._grace_us
         self._job.kill_at(self._limit)
 
     def _watch_loss(self, held: Held, session: Session) -> None:
@@ -221,8 +237,8 @@ class LockedCommand:
             if self._ended.is_set():
                 return
             self._killed_for_loss = True
-            self._job.send(signal.SIGTERM)
-            self._job.send(signal.SIGCONT)
+            for number in (signal.SIGTERM, signal.SIGCONT) if options.kill_after_s else (signal.SIGKILL,):
+                self._job.send(number)
             # A pager may not read for hours, and SIGKILL must not wait for it.
             threading.Thread(target=say, args=(f"{lost}: ending the command",), daemon=False).start()
         if not self._ended.wait(options.kill_after_s):

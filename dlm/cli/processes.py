@@ -18,15 +18,19 @@ class Process(NamedTuple):
     parent: int
     group: int
     began: int
+    name: bytes
 
 
 def process(pid: int) -> Process | None:
     """Return the process; ``None`` if there is none, or it cannot be seen."""
     try:
-        fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()  # its name is any bytes
+        head, _, rest = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")  # its name is any bytes
     except OSError:
         return None
-    return Process(pid, fields[0] not in b"ZX", int(fields[1]), int(fields[2]), int(fields[19])) if fields else None
+    if not (fields := rest.split()):
+        return None
+    alive = fields[0] not in b"ZX" or int(fields[17]) > 1  # other threads can outlive the first one
+    return Process(pid, alive, int(fields[1]), int(fields[2]), int(fields[19]), head.partition(b"(")[2])
 
 
 def all_processes() -> list[Process]:

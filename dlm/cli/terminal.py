@@ -10,6 +10,7 @@ import contextlib
 import os
 import signal
 import time
+from collections.abc import Callable
 
 from dlm.cli.job import kill_group
 from dlm.cli.processes import all_processes
@@ -29,6 +30,10 @@ class Terminal:
         self._descriptor = 0
         with contextlib.suppress(OSError):
             self._descriptor = os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK)
+
+    def fileno(self) -> int:
+        """Return its descriptor."""
+        return self._descriptor
 
     def is_free(self) -> bool:
         """True if the command may have it from the start: no other program of a pipeline can want it."""
@@ -53,8 +58,11 @@ class Terminal:
             self._stopping = True
             kill_group(command, signal.SIGTSTP)
 
-    def command_stopped(self, command: int, number: int) -> None:
-        """A signal has stopped the command. The shell waits until its job stops, too, and continues only that."""
+    def command_stopped(self, command: int, number: int, go_on: Callable[[], None]) -> None:
+        """A signal has stopped the command. The shell waits until its job stops, too, and continues only that.
+
+        ``go_on`` continues the command.
+        """
         wanted = number in WANTS_TERMINAL
         if self._stopping:
             wanted = self.take_back(command)
@@ -68,7 +76,7 @@ class Terminal:
             return  # whoever has stopped it continues it
         if wanted and self._belongs_to(os.getpgrp()):
             self.give(command)
-        kill_group(command, signal.SIGCONT)
+        go_on()
 
     def _wait_for_foreground(self, command: int, number: int) -> None:
         """Stop a job in the background as the terminal would."""

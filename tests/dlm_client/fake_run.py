@@ -52,7 +52,7 @@ def main() -> int:
         return dlm.Client.over(channel, clock_us=lambda: channel.now)
 
     if os.environ.get("FAKE_OTHER_USER"):
-        os.killpg = _not_permitted
+        os.killpg = os.kill = _not_permitted
     long_wait.QUIET_S = 3600  # a slow machine adds no line to what the tests read
     code = LockedCommand(options, connect).run()
     if verbs := os.environ.get("FAKE_VERBS"):

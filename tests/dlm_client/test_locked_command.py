@@ -274,6 +274,35 @@ def test_what_the_command_has_started_does_not_outlive_a_killed_runner(runs: Run
     until(lambda: not alive(guard), "the guard has outlived the command")
 
 
+#: Leaves an orphan in a session of its own, without the variables of ``dlm run``.
+ESCAPES = "(env -i setsid sh -c 'echo $$ >pid; exec sleep 100' >&- 2>&- &); read line"
+
+
+@pytest.mark.parametrize("end", ["loss", "loss with time", "killed runner", "killed guard"])
+def test_an_orphan_in_another_session_ends_before_the_lock_can_go(runs: Runs, end: str) -> None:
+    lose, options = runs.path("lose"), ["--kill-after", "30"] * (end == "loss with time")
+    process = runs.start(*options, "job", "--", SHELL, "-c", ESCAPES, LOSE=str(lose))
+    orphan, guard = pid_in(runs.path("pid")), guard_of(process.pid)
+    if end.startswith("loss"):
+        lose.touch()
+    else:
+        os.kill(guard if end == "killed guard" else process.pid, signal.SIGKILL)
+    until(lambda: not alive(guard) and not alive(process.pid), "the connection to the daemon stays open")
+    assert not alive(orphan)
+
+
+def test_a_stopped_command_is_not_continued_after_a_loss(runs: Runs) -> None:
+    lose = runs.path("lose")
+    script = "trap '' TERM; trap 'echo >continued' CONT; echo $$ >pid; while :; do read line; done"
+    process = runs.start("job", "--", SHELL, "-c", script, LOSE=str(lose))
+    command = pid_in(runs.path("pid"))
+    os.kill(command, signal.SIGSTOP)
+    until(lambda: ") T" in Path(f"/proc/{command}/stat").read_text(), "the command does not stop")
+    lose.touch()
+    assert process.wait(30) == 76
+    assert not runs.path("continued").exists()
+
+
 def test_signals_do_not_end_the_guard(runs: Runs) -> None:
     """Not those for the run, nor those for the command, nor what is sent to all that is called like the run."""
     script = "trap 'echo got >>got' TERM; sleep 1000 & echo $! >pid; while :; do wait; done"
@@ -436,7 +465,7 @@ def test_orphans_are_reaped() -> None:
         preexec_fn=lambda: prctl(set_child_subreaper, 1, 0, 0, 0),
     ) as process:
         orphan = int(process.stdout.readline())
-        assert f"PPid:\t{process.pid}\n" in Path(f"/proc/{orphan}/status").read_text()
+        assert f"PPid:\t{guard_of(process.pid)}\n" in Path(f"/proc/{orphan}/status").read_text()
         os.kill(orphan, signal.SIGKILL)
         until(lambda: not os.path.exists(f"/proc/{orphan}"), "the orphan stays a zombie")
     assert process.returncode == 7

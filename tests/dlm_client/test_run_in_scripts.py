@@ -203,3 +203,14 @@ def test_with_no_fork_a_signal_withdraws_the_request(cluster, locks, start):
         run.terminate()
         assert end(run)[0] == -signal.SIGTERM
         until(lambda: not waiters(locks, "wanted"), "its end", LONG_S)
+
+
+def test_the_command_of_a_stopped_run_ends_with_the_lease(cluster, locks, start):
+    process = start(cluster["a"], "stopped", "-c", "echo $$; exec sleep 1000")
+    command = int(process.stdout.readline())
+    process.send_signal(signal.SIGSTOP)
+    locks.break_lock("stopped")
+    with locks.acquire("stopped", timeout=LONG_S):
+        until(lambda: not alive(command))
+    process.send_signal(signal.SIGCONT)
+    assert end(process)[0] == 76

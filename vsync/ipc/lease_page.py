@@ -101,9 +101,12 @@ class LeasePage:
 class LeasePageReader:
     """The reader's side. Raises ``LeasePageError`` if the page cannot be read."""
 
-    def __init__(self, path: str | os.PathLike[str], greeted: int = 0, lease: int = 0) -> None:
+    def __init__(
+        self, path: str | os.PathLike[str], greeted: int = 0, lease: int = 0, shift: int | None = None
+    ) -> None:
         """``greeted``: when the client greeted the daemon. ``lease``: how long locks are valid at most; used if the
-        daemon is of an older release, which does not write the time. Both in µs.
+        daemon is of an older release, which does not write the time. ``shift``: that of another reader with the
+        same clock, instead of ``greeted``. All in µs.
         """
         try:
             with open(path, "rb") as file:
@@ -120,7 +123,9 @@ class LeasePageReader:
         self._last = -1, (0, 0)  #: the version that was read last, and what it says
         made = self._words[_WRITTEN]
         same_id = self._words[_CLOCK] == clock_id() != 0
-        self._shift = clock_shift(greeted, made, boot_us(), same_id) if made else 0
+        if shift is None:
+            shift = clock_shift(greeted, made, boot_us(), same_id) if made else 0
+        self.path, self.shift = os.fspath(path), shift
 
     def read(self) -> tuple[int, int]:
         """Return (generation, deadline by the clock of this process).
@@ -138,13 +143,13 @@ class LeasePageReader:
             generation, deadline, check = words[_GENERATION], words[_DEADLINE], words[_CHECK]
             if words[_VERSION] == version and check == _check(version, generation, deadline):
                 self._compare(deadline)
-                last = self._last = version, (generation, deadline + self._shift)
+                last = self._last = version, (generation, deadline + self.shift)
                 return last[1]
         return 0, 0
 
     def _compare(self, deadline: int) -> None:
-        written = self._words[_WRITTEN] or deadline - self._lease
-        if clock_changed(self._shift, written, boot_us()):
+        written = self._words[_WRITTEN] or (deadline - self._lease if self._lease else 0)
+        if clock_changed(self.shift, written, boot_us()):
             raise LeasePageError("the clock of this process does not go with the daemon's")
 
     def close(self) -> None:

@@ -85,6 +85,11 @@ class SocketBase(Channel):
             hang_up(self._socket)
             return 0, 0
 
+    @property
+    def lease_page(self) -> LeasePageReader | None:
+        """The page that a daemon on this host writes the lease to, while the session lasts."""
+        return self._page
+
     def fileno(self) -> int:
         return self._socket.fileno()
 
