@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from pathlib import PurePath
 
 from dlm.table.lockspace_options import SECTION
 from vsync.config.table import Section
@@ -25,6 +26,11 @@ MAX_TEXT = 200  #: characters of what an agent said that are kept
 HIDDEN = "***"
 
 _KEY = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]*")
+#: With these a running node counts as off, or anybody may pose as the device. So every spelling of "no" counts.
+_RISKY_SWITCHES = ("missing_as_off", "ssl_insecure", "notls")
+_OFF = ("0", "no", "off", "false")
+#: The first prefers ``nodename`` to ``plug``, and the second takes it for the host of the virtual machine.
+_MISREAD_NODENAME = ("fence_scsi", "fence_pve")
 _SECRET = re.compile(r"pass|secret|token|key|community|credential", re.IGNORECASE)
 
 
@@ -67,10 +73,23 @@ def _read(table: Section, node: str) -> Agent:
         table.fail("options", "must be a table, as in { ip = '10.0.0.3', plug = '4' }")  # without what was given
     options = table.table("options")
     table.end()
-    lines = [f"action={action}", f"nodename={node}", *_lines(options)]
+    lines = [f"action={action}", *_nodename(program, node, options), *_lines(options)]
     stdin = "".join(f"{line}\n" for line in lines).encode()
     secrets = tuple(str(value) for key, value in sorted(options.values.items()) if _SECRET.search(key) and value)
     return Agent(program, action, timeout, retries, delay, stdin, secrets)
+
+
+def _nodename(program: str, node: str, options: Section) -> list[str]:
+    """Return the line that names the node, unless the options have their own, or it would mislead the agent."""
+    has_plug = not options.values.keys().isdisjoint(("plug", "port"))
+    if "nodename" in options.values or (has_plug and PurePath(program).name in _MISREAD_NODENAME):
+        return []
+    return [f"nodename={node}"]
+
+
+def _is_off(key: str, value: object) -> bool:
+    """True if the option must be left out. Agents take most switches for on if they are there at all."""
+    return value is False or (key.replace("-", "_") in _RISKY_SWITCHES and str(value).lower() in _OFF)
 
 
 def _lines(options: Section) -> list[str]:
@@ -78,14 +97,15 @@ def _lines(options: Section) -> list[str]:
     for key, value in sorted(options.values.items()):
         if not _KEY.fullmatch(key):
             options.fail(key, "is no key: letters, digits and . _ - are allowed")
-        if key in ("action", "nodename", "option"):
+        if key in ("action", "option"):
             options.fail(key, "is given by this node: set `action` beside `options`")
         if not isinstance(value, str | int | float):
             options.fail(key, "must be a text, a number, true or false")
         text = str(int(value)) if isinstance(value, bool) else str(value)
         if not text.isprintable():
             options.fail(key, "must be one line of printable characters")  # the value itself is not shown
-        lines.append(f"{key}={text}")
+        if not _is_off(key, value):
+            lines.append(f"{key}={text}")
     return lines
 
 

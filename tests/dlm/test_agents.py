@@ -44,9 +44,32 @@ def test_all_keys() -> None:
     options["password"] = "s=e c"
     table = {"agent": "/x/y", "action": "off", "timeout_s": 1.5, "retries": 0, "delay_s": 3, "options": options}
     agents = agents_of(config(c=table))
-    lines = b"ip=10.0.0.1\nlanplus=1\npassword=s=e c\nplug=4\npower_wait=2.5\nverbose=0\n"
+    lines = b"ip=10.0.0.1\nlanplus=1\npassword=s=e c\nplug=4\npower_wait=2.5\n"
     stdin = b"action=off\nnodename=c\n" + lines
     assert agents == {3: Agent("/x/y", "off", 1_500_000, 0, 3 * SECOND, stdin, ("s=e c",))}
+
+
+def given(program: str = "x", **options: Any) -> list[str]:
+    """The lines after ``action`` that the agent of node b gets."""
+    return agents_of(config(b={"agent": program, "options": options}))[2].stdin.decode().splitlines()[1:]
+
+
+@pytest.mark.parametrize("value", [False, 0, "0", "no", "off", "False"])
+@pytest.mark.parametrize("key", ["missing_as_off", "missing-as-off", "ssl_insecure"])
+def test_a_switch_that_is_off_is_left_out(key: str, value: object) -> None:
+    assert given(**{key: value}) == ["nodename=b"]
+
+
+def test_a_zero_is_passed_on() -> None:
+    assert given(plug=0, lanplus=0, verbose=False) == ["nodename=b", "lanplus=0", "plug=0"]
+
+
+def test_the_name_of_the_node_does_not_override_the_plug() -> None:
+    assert given("fence_scsi", plug="other") == ["plug=other"]
+    assert given("/usr/sbin/fence_pve", port=101) == ["port=101"]
+    assert given("fence_scsi") == ["nodename=b"]
+    assert given("wrapper", plug="other", nodename=False) == ["plug=other"]
+    assert given("wrapper", nodename="other") == ["nodename=other"]
 
 
 @pytest.mark.parametrize(
