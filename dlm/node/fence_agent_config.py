@@ -7,10 +7,13 @@ shown; what the program says is shown without them.
 
 from __future__ import annotations
 
+import json
 import re
+import shlex
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import PurePath
+from urllib.parse import quote, quote_plus
 
 from dlm.table.lockspace_options import SECTION
 from vsync.config.table import Section
@@ -31,7 +34,12 @@ _RISKY_SWITCHES = ("missing_as_off", "ssl_insecure", "notls")
 _OFF = ("0", "no", "off", "false")
 #: The first prefers ``nodename`` to ``plug``, and the second takes it for the host of the virtual machine.
 _MISREAD_NODENAME = ("fence_scsi", "fence_pve")
-_SECRET = re.compile(r"pass|secret|token|key|community|credential", re.IGNORECASE)
+#: Options whose values may be shown. All others are hidden, as a password may stand under any name.
+_HARMLESS = re.compile(
+    r"ip|ipaddr|ipport|plug|port|nodename|username|login|type|method|lanplus|cipher|verbose|ssl|ssl_(in)?secure"
+    r"|missing_as_off|delay|retry_on|(power|login|shell)_(wait|timeout)"
+)
+_NO_REASON = re.compile(r"Please use '-h' for usage$")  #: agents print this after the reason
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +83,11 @@ def _read(table: Section, node: str) -> Agent:
     table.end()
     lines = [f"action={action}", *_nodename(program, node, options), *_lines(options)]
     stdin = "".join(f"{line}\n" for line in lines).encode()
-    secrets = tuple(str(value) for key, value in sorted(options.values.items()) if _SECRET.search(key) and value)
+    secrets = tuple(
+        str(value)
+        for key, value in sorted(options.values.items())
+        if not (_HARMLESS.fullmatch(key.replace("-", "_")) or isinstance(value, bool) or value == "")
+    )
     return Agent(program, action, timeout, retries, delay, stdin, secrets)
 
 
@@ -125,10 +137,26 @@ def unfenced_peers(config: ClusterConfig, agents: Iterable[int]) -> list[str]:
 
 
 def gist(agent: Agent, output: bytes) -> str:
-    """What an agent said, in one line without secrets: its last one, where programs say why they failed."""
+    """What an agent said, in one line without secrets: the last one that can say why it failed."""
     text = output.decode(errors="replace")
-    for secret in sorted(agent.secrets, key=len, reverse=True):
-        text = text.replace(secret, HIDDEN)
+    forms = {form for secret in agent.secrets for form in _forms(secret) if form}
+    if forms:
+        text = re.sub("|".join(map(re.escape, sorted(forms, key=lambda form: (-len(form), form)))), HIDDEN, text)
     lines = [line.strip() for line in text.splitlines() if line.strip()]
-    line = lines[-1] if lines else ""
+    line = next((line for line in reversed(lines) if not _NO_REASON.search(line)), lines[-1] if lines else "")
     return "".join(c if c.isprintable() else " " for c in line)[-MAX_TEXT:]
+
+
+def _forms(secret: str) -> set[str]:
+    """Return how an agent may print a value: as it is, or quoted for Python, JSON, a shell or a URL, also twice."""
+    forms = {secret, secret.strip(), secret.strip().strip('"')}  # agents strip blanks and quotes
+    for _ in range(2):
+        forms |= {quoted for form in forms for quoted in _quoted(form)}
+    return forms
+
+
+def _quoted(text: str) -> Iterable[str]:
+    yield from (repr(text)[1:-1], repr(f'{text}"')[1:-2], repr(text.encode())[2:-1], json.dumps(text)[1:-1])
+    yield from (quote(text), quote(text, safe=""), quote_plus(text))
+    if "'" in text:
+        yield shlex.quote(text)[1:-1]

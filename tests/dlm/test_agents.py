@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import re
+import shlex
 import subprocess
 import sys
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import pytest
 
@@ -126,6 +129,20 @@ def test_what_an_agent_says() -> None:
     assert gist(agent, b"first\n  last: abcdef abc \n\n \n") == "last: *** ***"
     assert gist(agent, b"\xff\x1b[31mred\n") == "\ufffd [31mred"
     assert gist(agent, b"x" * 1000 + b"end") == "x" * 197 + "end"
+
+
+@pytest.mark.parametrize("key", ["password", "pwd", "pasword", "auth"])
+@pytest.mark.parametrize("secret", ["hunter2", "hun\\ter2", "hun'ter\"2", "hünter 2&"])
+def test_a_secret_is_hidden_under_any_name_and_however_it_is_quoted(key: str, secret: str) -> None:
+    agent = agents_of(config(b={"agent": "x", "options": {key: secret, "ip": "127.0.0.1"}}))[2]
+    for form in (secret, repr(secret), repr(repr(secret)), json.dumps(secret), shlex.quote(secret), quote(secret)):
+        said = gist(agent, f"127.0.0.1 refuses {form}".encode())
+        assert re.fullmatch(r"""127.0.0.1 refuses [\\'"]*\*{3}[\\'"]*""", said)
+
+
+def test_the_reason_is_shown_instead_of_the_hint_at_the_usage() -> None:
+    output = b"ERROR: Failed: You have to set login name\n\nERROR: Please use '-h' for usage\n\n"
+    assert gist(Agent("x"), output) == "ERROR: Failed: You have to set login name"
 
 
 def test_secrets_are_not_in_what_is_printed() -> None:
