@@ -4,17 +4,22 @@ from __future__ import annotations
 
 import math
 import time
+from collections.abc import Callable
+from contextvars import ContextVar
 from datetime import timedelta
 from typing import SupportsFloat
 
 from vsync.timeouts import MAX_SECONDS
 
-__all__ = ["FOREVER", "GRACE_S", "TRY_PATIENCE_S", "Deadline", "Timeout", "checked_timeout"]
+__all__ = ["CLOCK", "FOREVER", "GRACE_S", "TRY_PATIENCE_S", "Deadline", "Timeout", "checked_timeout"]
 
 Timeout = SupportsFloat | timedelta | None  #: seconds; ``None``: no limit
 
 TRY_PATIENCE_S = 5.0  #: how long a request with a time-out of 0 waits for a daemon that runs
 GRACE_S = 1.0  #: how long a reply may take that waits for no other holder
+
+#: The clock of the deadlines that a task makes, in seconds, if its driver does not wait by ``time.monotonic``.
+CLOCK: ContextVar[Callable[[], float] | None] = ContextVar("dlm-clock", default=None)
 
 
 def checked_timeout(timeout: Timeout) -> float | None:
@@ -40,11 +45,12 @@ class Deadline:
 
     def __init__(self, timeout: Timeout) -> None:
         self.timeout = checked_timeout(timeout)
-        self.at = None if self.timeout is None else time.monotonic() + self.timeout  #: on the monotonic clock
+        self._clock = CLOCK.get() or time.monotonic
+        self.at = None if self.timeout is None else self._clock() + self.timeout  #: on that clock
 
     def rest(self) -> float | None:
         """Return the seconds that are left, at least 0; ``None`` if there is no limit."""
-        return None if self.at is None else max(0.0, self.at - time.monotonic())
+        return None if self.at is None else max(0.0, self.at - self._clock())
 
     def within(self, seconds: float) -> float:
         """Return the seconds that are left, but at most ``seconds``."""

@@ -38,6 +38,7 @@ class ClientRequests:
         self._pages: dict[int, Page] = {}
         self._purged: set[int] = set()  #: nodes whose orphans may be removed at any time
         self._broken: set[tuple[int, int]] = set()  #: session and handle of locks that may be broken at any time
+        self._taken: set[bytes] = set()  #: names whose orphans a program may adopt or break at any time
         self._unanswered: dict[tuple[int, int], Operation] = {}  #: multi-locks, by session and request
         self._holders = HolderRules()
         self._fences = FenceRules()
@@ -62,7 +63,7 @@ class ClientRequests:
         client.alive = False
         for handle in client.handles.values():
             stays = client.node.id not in self._purged and (client.session, handle.h) not in self._broken
-            if handle.persistent and handle.held and stays:
+            if handle.persistent and handle.held and stays and handle.name not in self._taken:
                 self.orphans.append(handle)
             else:
                 handle.over = True
@@ -198,6 +199,10 @@ class ClientRequests:
     def _forget_multilocks(self, client: Client) -> None:
         for key in [key for key in self._unanswered if key[0] == client.session]:
             del self._unanswered[key]
+
+    def _give_up_orphans(self, name: bytes) -> None:
+        self._taken.add(name)
+        self._forget_orphans(lambda orphan: orphan.name == name)
 
     def _forget_orphans(self, which: Callable[[Handle], bool]) -> None:
         for orphan in self.orphans:

@@ -17,6 +17,7 @@ from dlm.node.unused_names import GIVE_BACK_AFTER_US
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.testing.client_requests import ClientRequests
 from dlm.testing.node_failures import draw_options
+from dlm.testing.programs.habits import Habits
 from dlm.testing.simulated_clients import Client, Handle, join_name
 from vsync.testing.simulator.host import SimNode
 
@@ -50,6 +51,7 @@ class LockOptions:
     other_clocks: float = 0.0  #: share of clients whose clock is not their daemon's (``dlm.testing.client_clocks``)
     unknown: float = 0.0  #: share of fence agents whose result cannot be known
     breaking: float = 0.0  #: chance that a client breaks somebody's lock before its next action
+    programs: Habits | None = None  #: of the programs with the real client (``dlm.testing.programs``)
 
     @staticmethod
     def draw(seed: int, chaos: int, token: int) -> LockOptions:
@@ -76,6 +78,7 @@ class LockOptions:
             other_clocks=reality.choice([0.0, 0.0, 0.5]),
             unknown=reality.choice([0.0, 0.5]),
             breaking=reality.choice([0.0, 0.0, 0.05, 0.3]),
+            programs=Habits.draw(seed, chaos, token, 3, ("a", "b")),
         )
 
 

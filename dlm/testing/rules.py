@@ -18,7 +18,7 @@ from __future__ import annotations
 from bisect import bisect_right, insort
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from dlm.modes import COMPATIBLE, MODES, NAMES, NOORDER, NOQUEUE, PW
 from dlm.replication.backlog import HeldBack, Installed
@@ -47,13 +47,35 @@ __all__ = [
 ]  # fmt: skip
 
 
+class Believed(Protocol):
+    """A lock as its client sees it: the handle of a simulated client, or that of a program."""
+
+    name: bytes
+    fence: int
+
+    @property
+    def mode(self) -> int:
+        """The mode that the client relies on now."""
+
+    @property
+    def granted(self) -> int:
+        """The mode of the last grant."""
+
+    @property
+    def over(self) -> bool:
+        """True if it can never be valid again."""
+
+    def valid(self) -> bool:
+        """True if the client may rely on the lock now."""
+
+
 class HolderRules:
     """GRANT-Q2. Checked whenever a handle becomes valid: at a grant, and when an expired lease is renewed."""
 
     def __init__(self) -> None:
-        self._believed: dict[bytes, list[Handle]] = {}
+        self._believed: dict[bytes, list[Believed]] = {}
 
-    def granted(self, handle: Handle) -> None:
+    def granted(self, handle: Believed) -> None:
         """A client has read that it holds ``handle.mode``. Raises ``Violation``."""
         others = self._believed.setdefault(handle.name, [])
         others[:] = [other for other in others if not other.over]
@@ -68,9 +90,10 @@ class HolderRules:
     def switched_off(self, node: SimNode) -> None:
         """A host was switched off, with all clients on it."""
         for handle in (each for believed in self._believed.values() for each in believed):
-            handle.over = handle.over or handle.client.node is node
+            if isinstance(handle, Handle) and handle.client.node is node:
+                handle.over = True
 
-    def check(self, handle: Handle) -> None:
+    def check(self, handle: Believed) -> None:
         """Check that no other valid handle is incompatible with this one now. Raises ``Violation``."""
         if not handle.valid():
             return
@@ -85,9 +108,9 @@ class FenceRules:
 
     def __init__(self) -> None:
         self._highest: dict[bytes, list[int]] = {}  # per mode
-        self._given: dict[bytes, dict[int, Handle]] = {}
+        self._given: dict[bytes, dict[int, Believed]] = {}
 
-    def granted(self, handle: Handle) -> None:
+    def granted(self, handle: Believed) -> None:
         """A client has read a grant with its mode and fence. Raises ``Violation``."""
         given = self._given.setdefault(handle.name, {})
         first = given.setdefault(handle.fence, handle)
@@ -112,18 +135,18 @@ class ValueRules:
         self._asked: dict[bytes, set[int]] = {}  # fences that may have been written
         self._written: dict[bytes, list[tuple[int, int]]] = {}  # (fence, mode)
 
-    def asks(self, handle: Handle) -> None:
+    def asks(self, handle: Believed) -> None:
         """A request was sent that may write the holder's fence to the value block."""
         if handle.granted >= PW:
             self._asked.setdefault(handle.name, set()).add(handle.fence)
 
-    def writes(self, handle: Handle) -> None:
+    def writes(self, handle: Believed) -> None:
         """The request has succeeded: from now on the value is there, or the block is marked as not valid."""
         self.asks(handle)
         if handle.granted >= PW:
             self._written.setdefault(handle.name, []).append((handle.fence, handle.granted))
 
-    def reads(self, handle: Handle, value: bytes) -> None:
+    def reads(self, handle: Believed, value: bytes) -> None:
         """A client has read this value as valid, with a new grant. Raises ``Violation``."""
         if not value:
             return

@@ -23,6 +23,7 @@ from dlm.testing.failure_rules import FailureRules
 from dlm.testing.former_release import FormerService
 from dlm.testing.loss_rules import check_losses, watch_freezes
 from dlm.testing.node_failures import NodeFailures, sections
+from dlm.testing.programs.plugin import Programs
 from dlm.testing.random_clients import LockOptions, RandomClients
 from dlm.testing.reply_rules import OUTCOMES, check_failure, check_outcome
 from dlm.testing.rules import ChainRules, TableRules, check_multilocks, contents_of, watch_queues
@@ -48,6 +49,7 @@ class LockPlugin(ClientRequests, Plugin):
     def __init__(self, seed: int, options: LockOptions | None = None) -> None:
         super().__init__(Random(f"locks/{seed}"))
         self.options = options
+        self.programs: Programs | None = None
         self.granted = 0
         self.answered = 0
         self._seed = seed
@@ -74,6 +76,9 @@ class LockPlugin(ClientRequests, Plugin):
         self._unheard_node = UnheardNode(self, self.options.unheard, self._rng)
         failing = Random(f"locks/failing/{self._seed}")
         self._node_failures = NodeFailures(self, self._demands(self.options), self.options.unknown, failing)
+        if habits := self.options.programs:
+            self.programs = Programs(habits, self._holders, self._fences, self._values, self._give_up_orphans)
+            cluster.add(self.programs)
 
     def _draw_clients(self, options: LockOptions) -> RandomClients:
         return RandomClients(self, options, self._rng)
@@ -92,6 +97,8 @@ class LockPlugin(ClientRequests, Plugin):
     def services(self, config: ClusterConfig) -> Sequence[Service]:
         """Return the lock manager for a node that starts."""
         config = self._configured(config)
+        if self.programs is not None and self.programs.serves_remote:
+            config = replace(config, sections={**config.sections, "remote": {}})
         former = self.cluster.nodes[config.node].former
         locker = FormerService(config) if former else make_service(config)
         assert isinstance(locker, DlmService)
@@ -132,6 +139,12 @@ class LockPlugin(ClientRequests, Plugin):
                     handle.operation = None
                 self._forget_multilocks(client)
         self.clients = [client for client in self.clients if client.connected]
+
+    def switched_off(self, node: SimNode) -> None:
+        """The host is off, with its programs."""
+        super().switched_off(node)
+        if self.programs is not None:
+            self.programs.switched_off(node)
 
     def program(self, node: SimNode, wanted: Spawn) -> tuple[int, int | None, bytes] | None:
         """Run a fence agent."""

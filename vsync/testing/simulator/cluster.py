@@ -84,6 +84,11 @@ class SimCluster:
         for plugin in self.plugins:
             plugin.begin(self)
 
+    def add(self, plugin: Plugin) -> None:
+        """Add a plug-in that belongs to another one, in the ``begin`` of that one. Its ``close`` is not called."""
+        self.plugins += (plugin,)
+        plugin.begin(self)
+
     def __enter__(self) -> SimCluster:
         for node in self.nodes.values():
             node.start()

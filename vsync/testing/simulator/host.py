@@ -193,8 +193,16 @@ class SimNode:
     def leave(self) -> None:
         """Ask the process to leave gracefully; it ends with its ``Stopped`` output."""
         if self.up and not self.paused:
-            self.cluster.disturbed()
             self.leaving = True
+            self._leave_when_let(self.stops)
+
+    def _leave_when_let(self, stops: int) -> None:
+        if self.stops != stops:
+            return
+        if self.paused or False in [plugin.lets_leave(self) for plugin in self.cluster.plugins]:
+            self.cluster.scheduler.after(self.config.timing.join, self._leave_when_let, stops)
+        else:
+            self.cluster.disturbed()
             self._do(self.core.leave)
 
     def restart(self, cleanly: bool, wanted: Callable[[], bool]) -> None:

@@ -35,6 +35,10 @@ class Plugin:
         """True if this node's clock may stand still while it is paused. Leases are promised only if clocks run."""
         return True
 
+    def lets_leave(self, node: SimNode) -> bool:
+        """The daemon is asked to leave. False while its shell waits before it tells the core."""
+        return True
+
     def stopped(self, node: SimNode) -> None:
         """A process has crashed or left."""
 

@@ -1,0 +1,294 @@
+"""The random calls of one task of a program: locks of every kind, conversions, value blocks and lockspaces.
+
+CALL  A call raises only what its documentation names, and it ends when the faults have ended.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any, TypeVar
+
+from dlm import errors
+from dlm.aio.client import AsyncClient
+from dlm.aio.held import AsyncHandle, AsyncHeld
+from dlm.modes import QUECVT_FROM
+from dlm.session.cache_policy import MODES as CACHED
+from dlm.session.flows import Flow
+from dlm.session.handle import WRITERS, LockHandle
+from dlm.testing.programs.beliefs import Belief
+from dlm.testing.programs.channels import RemoteChannel
+from dlm.testing.programs.process import SECOND, Interrupted
+from dlm.testing.programs.program import Program
+from dlm.testing.simulated_clients import join_name
+from dlm.types.locks import NO_FLAGS, Flag, Mode
+from vsync.testing.violation import Violation
+
+__all__ = ["RandomCalls"]
+
+R = TypeVar("R")
+ANYWHERE = (
+    Flag.HEADQUE, Flag.NOORDER, Flag.ALTPR, Flag.ALTCW, Flag.NOQUEUEBAST, Flag.NODLCKWT, Flag.NODLCKBLK,
+    Flag.PERSISTENT,
+)  # fmt: skip
+#: What a correct call may raise under faults.
+EXPECTED = (
+    Interrupted, errors.LockTimeout, errors.LockLost, errors.NotConnected, errors.Deadlock, errors.NotHeld,
+    errors.LockCancelled, errors.NoSuchSpace, errors.PermissionDenied, errors.SpaceBusy, errors.NotSupported,
+)  # fmt: skip
+MOST_HELD = 3
+XIDS = (1, 2)  #: so few that programs meet in them
+
+
+class RandomCalls:
+    """One task. ``run`` is its flow."""
+
+    def __init__(self, program: Program) -> None:
+        self.program = program
+        self.held: list[AsyncHandle] = []
+        self.call = ""  #: the one that it makes now
+        self._world, self._habits, self._rng = program.world, program.world.habits, program.rng
+        self._spaces: dict[str, AsyncClient] = {}
+        self._last: tuple[str, bytes, Mode, bool | None] | None = None
+
+    async def run(self) -> None:
+        """Act until the faults end."""
+        process, rng = self.program.process, self._rng
+        while True:
+            await process.sleep(1 + int(rng.expovariate(1 / self._habits.interval)))
+            if self._world.over or self.program.client.connection.closed:
+                break
+            try:
+                await self._act()
+            except EXPECTED as error:
+                self._world.met[type(error).__name__] += 1
+            self.call = ""
+            if self._world.over or not process.alive:
+                break
+        await self.release_all()
+
+    async def release_all(self) -> None:
+        """Release what the task holds, also a lock that is being converted."""
+        while self.held:
+            with suppress(errors.LockLost, errors.NotHeld):
+                await self.held.pop().release()
+
+    def _happens(self, chance: float) -> bool:
+        return chance > 0 and self._rng.random() < chance
+
+    async def _act(self) -> None:
+        habits, rng = self._habits, self._rng
+        if self._happens(habits.end):
+            await self._end()
+            return
+        for held in [held for held in self.held if rng.random() < 0.3 and not held.valid and rng.random() < 0.7]:
+            await self._release(held)
+        if self._happens(habits.breaking):
+            await self._break()
+        elif self._spaces and self._happens(0.05):
+            self._world.met["space closed"] += 1
+            await self._spaces.pop(rng.choice(sorted(self._spaces))).close()
+        elif not self.held or (len(self.held) < MOST_HELD and self._happens(0.3 * (1 - habits.repeating))):
+            await (self._lock_all() if self._happens(habits.together) else self._lock())
+        elif isinstance(held := rng.choice(self.held), AsyncHeld) and self._happens(habits.converting):
+            await self._convert(held)
+        else:
+            await self._release(held)
+        self._trouble()
+
+    async def _make(self, what: str, call: Flow[R]) -> R:
+        """Make a call that may wait, and interrupt some."""
+        self.call = what
+        if self._happens(self._habits.flags):
+            return await self.program.process.interrupted_after(self._moment(), call)
+        return await call
+
+    def _moment(self) -> int:
+        """Draw a time in µs: often so short that it ends while a reply is on its way."""
+        return self._rng.randint(1, self._rng.choice([300, 4 * self._habits.interval]))
+
+    # -- faults
+
+    async def _end(self) -> None:
+        program = self.program
+        for belief in program.beliefs:
+            if belief.held in self._world.persistent:
+                self._world.orphans.append((program.home, belief.held.space, belief.held.name, belief.held.mode))
+        if self._happens(0.5):
+            await program.client.close()
+        self._world.replace(program)
+
+    def _trouble(self) -> None:
+        program, habits, world = self.program, self._habits, self._world
+        if world.over:
+            return
+        longest = 2 * world.cluster.options.timing.lease
+        if self._happens(habits.stop):
+            world.met["stopped"] += 1
+            program.stop(self._rng.randint(1, longest))
+        if isinstance(channel := program.channel, RemoteChannel) and self._happens(habits.cut):
+            world.met["cut"] += 1
+            if self._happens(0.3):
+                channel.reset()
+            else:
+                channel.cut = True
+                world.cluster.scheduler.after(self._rng.randint(1, 2 * longest), channel.mend)
+
+    # -- arguments
+
+    def _name(self) -> bytes:
+        if self._happens(self._habits.own):
+            nodes = sorted(self._world.cluster.nodes)
+            return b"own%d" % (self._rng.choice(nodes) if self._happens(0.05) else self.program.home.id)
+        return b"r%d" % self._rng.randrange(self._habits.names)
+
+    def _mode(self) -> Mode:
+        return Mode(self._rng.choice(self._habits.modes))
+
+    def _space(self) -> str:
+        return self._rng.choice(("default", *self._habits.spaces))
+
+    async def _client(self, space: str) -> AsyncClient:
+        if space == "default":
+            return self.program.client
+        if space not in self._spaces or self._happens(0.2):  # another task or an operator may have closed it
+            self._spaces[space] = await self._make(f"space({space})", self.program.client.space(space))
+        return self._spaces[space]
+
+    def _timeout(self) -> float | None:
+        if self._happens(0.2):
+            return 0
+        return self._moment() / SECOND if self._happens(0.1 + 2 * self._habits.flags) else None
+
+    def _flags(self, *more: Flag) -> Flag:
+        flags = NO_FLAGS
+        for flag in (*ANYWHERE, *more) if self._habits.flags else ():
+            if self._rng.random() < self._habits.flags:
+                flags |= flag
+        return flags
+
+    def _common(self) -> dict[str, Any]:
+        """Draw the arguments that locks and multi-locks have in common."""
+        return {
+            "timeout": self._timeout(),
+            "no_quorum": "fail" if self._happens(0.2) else "wait",
+            "xid": self._rng.choice(XIDS) if self._happens(self._habits.flags) else None,
+            "on_lost": self._on_lost if self._happens(0.2) else None,
+        }
+
+    # -- calls
+
+    async def _lock(self) -> None:
+        world, args = self._world, self._common()
+        orphans = [orphan for orphan in world.orphans if orphan[0] is self.program.home]
+        if orphans and self._happens(0.5):
+            world.orphans.remove(orphans[0])
+            (_, space, name, mode), flags, cache = orphans[0], Flag.ORPHAN, None
+            world.takes_orphans(join_name(space, name))
+        elif self._last is not None and self._happens(self._habits.repeating):
+            (space, name, mode, cache), flags = self._last, NO_FLAGS
+        else:
+            space, name, mode = self._space(), self._name(), self._mode()
+            cache = True if mode in CACHED and self._happens(self._habits.caching) else None
+            expedite = mode is Mode.NL and args["timeout"] != 0
+            flags = NO_FLAGS if cache else self._flags(Flag.EXPEDITE if expedite else Flag.NOQUEUE)
+            self._last = space, name, mode, cache
+        if self._happens(0.3):
+            args["on_blocking"] = self._on_blocking
+        client = await self._client(space)
+        began = world.cluster.scheduler.now
+        held = await self._make(f"acquire({name!r})", client.acquire(name, mode, flags=flags, cache=cache, **args))
+        if world.cluster.scheduler.now == began:
+            self._check_reuse(held, cache)
+        world.met.update(str(flag.name).lower() for flag in flags)
+        if flags & (Flag.PERSISTENT | Flag.ORPHAN):
+            world.persistent.append(held)
+        self.held.append(held)
+        self._got(held)
+
+    def _check_reuse(self, held: AsyncHeld, cache: bool | None) -> None:
+        """LEASE. The call has not waited, so the lock comes from the cache. Raises ``Violation``."""
+        self._world.met["taken again" if cache else "taken again by default"] += 1
+        belief = Belief(self.program, held)
+        if not belief.valid():
+            raise Violation("LEASE", f"{belief} of {held.name!r} is taken again, but it is not valid")
+
+    async def _lock_all(self) -> None:
+        names = [(self._name(), self._mode()) for _ in range(self._rng.choice([1, 2, 2, 3, 5]))]
+        client = await self._client(self._space())
+        group = await self._make(f"acquire_all({names})", client.acquire_all(*names, **self._common()))
+        self._world.met["together"] += 1
+        self.held.append(group)
+        for held in group:
+            self._got(held)
+
+    def _got(self, held: LockHandle) -> None:
+        self._world.granted += 1
+        belief = self.program.got(held)
+        if held.value_valid:
+            self._world.values.reads(belief, held.value)
+
+    async def _convert(self, held: AsyncHeld) -> None:
+        old, new, timeout = held.mode, self._rng.choice([self._mode(), self._mode(), Mode.NL]), self._timeout()
+        more = [Flag.QUECVT] if new in QUECVT_FROM[old] else []
+        flags = self._flags(*more, *([] if timeout == 0 else [Flag.CONVDEADLK]))
+        if held.converting:  # an interrupted one has no reply yet
+            return
+        args: dict[str, Any] = {}
+        if old in WRITERS and new <= old and self._happens(0.5):
+            args = {"invalidate": True} if self._happens(0.2) else {"value": self._stamp(held).value}
+        fence = held.fence
+        await self._make(f"convert({held.name!r})", held.convert(new, timeout, flags=flags, **args))
+        self._world.met.update(["converted", *(str(flag.name).lower() for flag in (*flags, *held.outcome))])
+        if held.fence > fence and old not in WRITERS and held.value_valid:
+            self._world.values.reads(_AsNow(self.program, held), held.value)
+
+    def _stamp(self, held: AsyncHeld) -> _AsNow:
+        writer = _AsNow(self.program, held)
+        self._world.values.asks(writer)
+        return writer
+
+    async def _release(self, held: AsyncHandle) -> None:
+        if held not in self.held:
+            return
+        self.held.remove(held)
+        if not isinstance(held, AsyncHeld) or held.mode not in WRITERS or not self._happens(0.25):
+            await self._make("release()", held.release(wait=self._happens(0.1)))
+        elif self._happens(0.2):
+            await self._make("release(invalidate)", held.release(invalidate=True))
+        else:
+            writer, certain = self._stamp(held), self._happens(0.7) and not held.converting
+            held.value = writer.value
+            await self._make("release(value)", held.release(wait=certain))
+            if certain:
+                self._world.values.writes(writer)
+
+    async def _break(self) -> None:
+        client, name = await self._client(self._space()), self._name()
+        self._world.takes_orphans(join_name(client.space_name, name))
+        self._world.met["broken"] += len(await self._make(f"break_lock({name!r})", client.break_lock(name)))
+
+    # -- callbacks
+
+    def _on_lost(self, held: AsyncHandle, reason: str) -> None:
+        self._world.met[f"on_lost {reason}"] += 1
+
+    def _on_blocking(self, held: AsyncHeld, mode: Mode) -> None:
+        async def give_way() -> None:
+            with suppress(*EXPECTED):
+                if held in self.held and not held.converting:
+                    self.held.remove(held)
+                    await held.release()
+
+        self._world.met["advice"] += 1
+        self.program.process.spawn(give_way)
+
+
+class _AsNow(Belief):
+    """A handle with the mode and the fence that it has at this moment."""
+
+    granted = 0  # type: ignore[assignment]
+
+    def __init__(self, program: Program, held: LockHandle) -> None:
+        super().__init__(program, held)
+        self.fence, self.granted = held.fence, self.mode
+        self.value = held.fence.to_bytes(8, "big")  #: what it writes: its fence says who it was

@@ -1,0 +1,182 @@
+"""The plug-in that starts programs on the hosts of a simulated cluster, and carries their frames."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from random import Random
+from typing import Any
+
+from dlm.node.service import DlmService
+from dlm.session.handle import LockHandle
+from dlm.testing.programs.beliefs import Belief
+from dlm.testing.programs.calls import RandomCalls
+from dlm.testing.programs.door import Door
+from dlm.testing.programs.habits import Habits
+from dlm.testing.programs.program import Program
+from dlm.testing.rules import FenceRules, HolderRules, ValueRules
+from dlm.types.locks import Mode
+from vsync.testing.simulator.cluster import SimCluster
+from vsync.testing.simulator.host import SimNode
+from vsync.testing.simulator.plugin import Plugin
+
+__all__ = ["Programs"]
+
+FIRST_NUMBER = 1 << 24  #: of sessions and processes: above those of all other clients
+USERS = (1000, 1001)
+
+
+class Programs(Plugin):
+    """The programs of one run. They share the rules with the other clients of ``LockPlugin``.
+
+    ``takes_orphans(key)`` is called before a program adopts or breaks a lock, which may be another client's orphan.
+    """
+
+    def __init__(
+        self,
+        habits: Habits,
+        holders: HolderRules,
+        fences: FenceRules,
+        values: ValueRules,
+        takes_orphans: Callable[[bytes], None],
+    ) -> None:
+        self.habits = habits
+        self.values = values
+        self.takes_orphans = takes_orphans
+        self.met: Counter[str] = Counter()  #: how often rare things happened, by name
+        self.granted = 0
+        self.over = False  #: the faults have ended
+        self.doors: dict[int, Door] = {}  #: by node: that of its latest process
+        self.running: dict[Program, list[RandomCalls]] = {}
+        self.persistent: list[LockHandle] = []
+        self.orphans: list[tuple[SimNode, str, bytes, Mode]] = []  #: what programs may have left
+        self._holders, self._fences = holders, fences
+        self._number = FIRST_NUMBER
+        self._peopled: list[SimNode] = []
+
+    def new_number(self) -> int:
+        """Return a number for a session or a process."""
+        self._number += 1
+        return self._number
+
+    def judge(self, belief: Belief) -> None:
+        """Show the rules a handle that is new or may have changed. Raises ``Violation``."""
+        known, belief.fence = belief.fence, belief.held.fence
+        if known:
+            self._holders.check(belief)
+        else:
+            self._holders.granted(belief)
+        if belief.fence != known:
+            self._fences.granted(belief)
+
+    # -- programs
+
+    def start(self, home: SimNode, **traits: Any) -> Program:
+        """Start a program that has no task yet; ``traits`` are those of ``Program``."""
+        program = Program(self, home, Random(self._rng.random()), **traits)
+        self.running[program] = []
+        return program
+
+    def replace(self, program: Program) -> None:
+        """Kill a program, and start another one soon."""
+        program.kill()
+        if self.running.pop(program, None):
+            self.cluster.scheduler.after(self._rng.randint(1, 50_000), self._appear, program.home)
+
+    def switched_off(self, node: SimNode) -> None:
+        """The host is off, with all programs on it."""
+        for program in [program for program in self.running if program.node is node]:
+            self.replace(program)
+
+    def _appear(self, home: SimNode) -> None:
+        habits, chance = self.habits, self._rng.random
+        if self.over:
+            return
+        program = self.start(
+            home,
+            remote=self.serves_remote and chance() < habits.remote,
+            uid=self._rng.choice(USERS) if chance() < habits.other_users else 0,
+            lag=habits.late if chance() < 0.5 else 0,
+            other_clock=chance() < habits.other_clocks,
+        )
+        for _ in range(self._rng.randint(1, habits.tasks)):
+            self.running[program].append(calls := RandomCalls(program))
+            program.process.spawn(calls.run)
+
+    # -- hooks of the simulator
+
+    def begin(self, cluster: SimCluster) -> None:
+        """Keep the cluster. A former release knows no remote clients, so a run with an upgrade has none."""
+        self.cluster = cluster
+        self.serves_remote = bool(self.habits.remote) and not cluster.options.upgrade
+        self._rng = Random(f"programs/{cluster.options.seed}")
+
+    def started(self, node: SimNode) -> None:
+        """Let the daemon accept sessions. Programs start with the first daemon of their host, and outlive it."""
+        (locker,) = (service for service in node.services if isinstance(service, DlmService))
+        self.doors[node.id] = Door(node, locker)
+        if node not in self._peopled:
+            self._peopled.append(node)
+            for _ in range(self.habits.programs):
+                self.cluster.scheduler.after(self._rng.randint(1, 5_000), self._appear, node)
+
+    def stopped(self, node: SimNode) -> None:
+        """The programs of this daemon will read the end of their connections."""
+        if door := self.doors.pop(node.id, None):
+            door.close()
+
+    def lets_leave(self, node: SimNode) -> bool:
+        """A daemon leaves when its remote sessions are over."""
+        return node.id not in self.doors or self.doors[node.id].lets_leave()
+
+    def may_stand_still(self, node: SimNode) -> bool:
+        """Return True if no program relies on this host's clock for a lease."""
+        channels = [program.channel for program in self.running if program.node is node and program.channel]
+        if any(getattr(channel.end, "deadline", 0) > node.clock() for channel in channels):
+            return False
+        return not (self.running and node.id in self.doors and self.doors[node.id].gives_leases())
+
+    def reply(self, node: SimNode, session: int, rid: int, ok: bool, data: Any) -> None:
+        """Queue a reply for the end of the turn."""
+        if session > FIRST_NUMBER and (end := self.doors[node.id].ends.get(session)):
+            end.reply(rid, ok, data)
+
+    def push(self, node: SimNode, session: int, service: str, kind: str, data: Any) -> None:
+        """Queue a push for the end of the turn."""
+        if session > FIRST_NUMBER and (end := self.doors[node.id].ends.get(session)):
+            end.push(service, kind, data, {})
+
+    def carried_out(self, node: SimNode) -> None:
+        """End the daemon's turn."""
+        if door := self.doors.get(node.id):
+            door.end_turn()
+
+    def settle(self, cluster: SimCluster) -> None:
+        """Let all programs release their locks. No call is interrupted for that: each must end by itself."""
+        self.over = True
+        for program, tasks in self.running.items():
+            program.lag = 0
+            program.process.resume()
+            for calls in tasks:
+                program.process.spawn(calls.release_all)
+
+    def patience(self, cluster: SimCluster) -> int:
+        """A frame that was sent before may still be late, and a cable may still be cut."""
+        cut = 6 * cluster.options.longest_lease if self.serves_remote else 0
+        return self.habits.late + cut + 200_000 * bool(self.running)  # the client's own pauses are not scaled
+
+    def settled(self, cluster: SimCluster) -> str:
+        """Return which call has not ended. A program without calls closes its client."""
+        if not self.over:
+            return ""
+        for program, tasks in list(self.running.items()):
+            removed = program.node is not None and cluster.nodes.get(program.home.id) is not program.home
+            busy = [calls.call or "release()" for calls in tasks if calls.call or calls.held]
+            if busy and not removed:
+                return f"{program}: {busy[0]} has not ended"
+            program.client.connection.closed = True
+            if program.channel is not None:
+                program.channel.close()
+            self.replace(program)
+        left = [node for node, door in self.doors.items() if door.ends]
+        return f"node {left[0]} has the session of a program that has ended" if left else ""

@@ -1,0 +1,118 @@
+"""One simulated program: a process with a real ``AsyncClient``, its clock, its user and its way to a node."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import TYPE_CHECKING
+
+from dlm.aio.client import AsyncClient
+from dlm.client.base import ClientBase
+from dlm.errors import NotConnected
+from dlm.session.connection import Connection
+from dlm.session.handle import LockHandle
+from dlm.testing.programs.beliefs import Belief
+from dlm.testing.programs.channels import LocalChannel, RemoteChannel, Seat, SimChannel
+from dlm.testing.programs.process import Process
+from vsync.service import Credentials
+from vsync.testing.simulator.host import SimNode
+
+if TYPE_CHECKING:
+    from dlm.testing.programs.plugin import Programs
+
+__all__ = ["Program"]
+
+HOUR = 3_600_000_000
+MILLION = 1_000_000
+SOCKET_US = 20  #: a frame's way through a Unix socket
+URL = "/run/vsync/sim.sock"
+
+
+class Program:
+    """It runs on the host ``home``. If it is ``remote`` it has a host of its own, and may use any node.
+
+    ``lag``: the µs until it reads a frame, at most.
+    """
+
+    def __init__(
+        self, world: Programs, home: SimNode, rng: Random, *, remote: bool = False, uid: int = 0, lag: int = 0,
+        other_clock: bool = False,
+    ) -> None:  # fmt: skip
+        self.world, self.home, self.rng = world, home, rng
+        self.node = None if remote else home  #: it ends when this host is switched off
+        self.pid, self.uid, self.lag = world.new_number(), uid, lag
+        self.process = Process(world.cluster.scheduler, rng, self.judge)
+        self.channel: SimChannel | None = None  #: the latest one
+        self.beliefs: list[Belief] = []
+        self._timing = timing = world.cluster.options.timing
+        self._way = rng.choice([200, timing.lease // 50]) if remote else SOCKET_US
+        self._other_clock = other_clock
+        self._since = home.clock()
+        self._ahead = rng.choice([HOUR, rng.randint(-timing.lease, timing.lease)]) if other_clock or remote else 0
+        drift = world.cluster.options.drift_ppm
+        self._ppm = rng.choice([-drift, drift]) if remote else rng.choice([0, -1_000, 1_000]) if other_clock else 0
+        patience = rng.choice([0, None, timing.token / MILLION])
+        connection = Connection(lambda: self.process, self._connect, patience, True, "keep")
+        connection.clock_us = self.clock
+        self.client = AsyncClient.__new__(AsyncClient)  # its own constructor would choose asyncio and a socket
+        ClientBase.__init__(self.client, connection, "default", True)
+
+    def clock(self) -> int:
+        """Return its boot-time clock in µs."""
+        if self.node is None:
+            now = self.process.scheduler.now
+            return HOUR + self._ahead + now + now * self._ppm // MILLION
+        host = self.node.clock()
+        return host + self._ahead + (host - self._since) * self._ppm // MILLION
+
+    async def _connect(self) -> SimChannel:
+        rng, world = self.rng, self.world
+        if self.node is None and (self.channel is not None or not self.home.up):
+            self.home = rng.choice(list(world.cluster.nodes.values()))
+        door = world.doors.get(self.home.id)
+        if door is None or not door.open or door.node is not self.home or (self.node is None and self.home.leaving):
+            raise NotConnected("no daemon listens", url=URL)
+        lag = lambda: self._way + int(rng.random() * self.lag)  # noqa: E731
+        seat, number = Seat(self.process, self.clock, lambda: self._way, lag, self.judge), world.new_number()
+        if self.node is None:
+            self.channel = RemoteChannel(seat, door, number)
+        else:
+            slack = rng.randint(0, self._timing.lease // 4) if self._other_clock else 0
+            around = self.clock() - slack, self.clock() + slack
+            self.channel = LocalChannel(seat, door, number, rng.random() < 0.9, *around, not self._other_clock)
+        pid = 0 if self.node is None else self.pid
+        who = Credentials(pid, self.uid, self.uid, f"program{self.pid}", self.channel.shared)
+        self.process.scheduler.after(0, door.admit, self.channel.end, who)
+        world.met["remote session" if self.node is None else "local session"] += 1
+        return self.channel
+
+    # -- what it believes
+
+    def got(self, held: LockHandle) -> Belief:
+        """A call has returned this handle. Raises ``Violation``."""
+        belief = Belief(self, held)
+        self.beliefs.append(belief)
+        self.world.judge(belief)
+        return belief
+
+    def judge(self) -> None:
+        """Show the rules all handles as they are now. Raises ``Violation``."""
+        if self.beliefs:
+            self.beliefs = [belief for belief in self.beliefs if not belief.over]
+            for belief in self.beliefs:
+                self.world.judge(belief)
+
+    # -- what the world does to it
+
+    def stop(self, micros: int) -> None:
+        """Stop the process for so long. Its tasks that are ready still finish their steps."""
+        self.process.stopped = True
+        self.process.scheduler.after(micros, self.process.resume)
+
+    def kill(self) -> None:
+        """End the process at once."""
+        if self.channel is not None:
+            self.channel.hang_up()
+        self.process.end()
+
+    def __str__(self) -> str:
+        return f"{'remote ' if self.node is None else ''}program {self.pid} at node {self.home.id}"
