@@ -2,6 +2,7 @@
 
 ``python -m dlm.testing --seed 7`` is one simulated run. Reading order: ``simulated_clients``, ``client_requests``,
 ``random_clients``, ``rules``, ``workload`` (the plug-in that brings them into the simulator).
+``programs`` runs the real client there.
 """
 
 from __future__ import annotations

@@ -9,8 +9,6 @@ from typing import Any
 
 from dlm.modes import EX, NONE
 from dlm.node.service import DlmService
-from dlm.testing.caching_clients import CachingClients
-from dlm.testing.client_clocks import draw_clock
 from dlm.testing.rules import FenceRules, HolderRules, ValueRules
 from dlm.testing.simulated_clients import Client, Handle, Operation, Page
 from vsync.testing.simulator.cluster import SimCluster
@@ -28,11 +26,8 @@ class ClientRequests:
         self.clients: list[Client] = []
         self.orphans: list[Handle] = []  #: persistent locks of clients that have ended
         self.met: Counter[str] = Counter()  #: how often rare things happened, by name: tests see that they do
-        self.caching = CachingClients(self.ask, self.believes, self.met)
         self._rng = rng
         self._late = 0  #: µs until a slow client reads its socket, at most
-        self._other_clocks = 0.0  #: share of clients whose clock is not their daemon's
-        self._clock_rng = Random("clocks")
         self._sessions = 100
         self._by_session: dict[tuple[int, int, int], Client] = {}  #: by node, its incarnation and session
         self._pages: dict[int, Page] = {}
@@ -51,11 +46,9 @@ class ClientRequests:
         self._sessions += 1
         lag = self._late if self._late and self._rng.random() < 0.5 else 0
         client = Client(node, self._sessions, self._pages[node.id], node.incarnation, lag)
-        if self._other_clocks and self._clock_rng.random() < self._other_clocks:
-            client.other_clock = draw_clock(node, self.cluster.options.timing.lease, self._clock_rng)
         self.clients.append(client)
         self._by_session[(node.id, node.incarnation, client.session)] = client
-        node.open_session(client.session, f"client{client.session}", client.cache.page)
+        node.open_session(client.session, f"client{client.session}")
         return client
 
     def end(self, client: Client) -> None:
@@ -107,7 +100,6 @@ class ClientRequests:
     def unlock_all(self, client: Client, handles: Sequence[Handle]) -> Operation:
         """Release several locks with one request."""
         for handle in handles:
-            self.caching.drop(handle)
             client.drop(handle)
         locks = [{"h": handle.h} for handle in handles]
         return self.ask("unlock_all", Handle(client, 0, b""), NONE, False, {"locks": locks})
@@ -117,13 +109,11 @@ class ClientRequests:
         if more.get("valblk"):
             more["value"] = _stamp(handle)
             self._values.asks(handle)
-        self.caching.drop(handle)
         handle.asks_for(mode, _flags(more))
         return self.ask("convert", handle, mode, noqueue, more)
 
     def unlock(self, handle: Handle, **more: Any) -> Operation:
         """Release a lock. The client stops relying on it now, not when the reply comes."""
-        self.caching.drop(handle)
         handle.client.drop(handle)
         if more.get("valblk") and "value" not in more:
             more["value"] = _stamp(handle)

@@ -54,7 +54,7 @@ def _check_loss(node: int, service: DlmService, handle: Handle) -> None:
     lock = resource.locks.get((node, handle.client.session, handle.h)) if resource is not None else None
     if lock is None or lock.state is State.WAITING:
         raise Violation("LOSS", f"{handle} believes in {_held(handle)}, which is gone, and was not told so")
-    if lock.mode != handle.granted or lock.fence not in (handle.first, handle.fence):
+    if lock.mode != handle.granted or lock.fence != handle.fence:
         there = f"{NAMES[lock.mode]} with fence {fence_text(lock.fence)}"
         raise Violation("LOSS", f"{handle} believes in {_held(handle)}, and the table has {there}")
 

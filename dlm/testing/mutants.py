@@ -33,12 +33,15 @@ from dlm.replication.lease import Lease, Leases
 from dlm.replication.outbox import Outbox
 from dlm.replication.replica import Replica
 from dlm.replication.surviving_state import StateSummary
+from dlm.session import handle
 from dlm.session.cache_policy import CachedLocks
 from dlm.table import lockspace_options
 from dlm.table.directory import FenceReserve
 from dlm.table.table import Table
+from dlm.testing.programs.habits import Habits
 from dlm.testing.workload import LockOptions, LockPlugin
 from vsync.ipc import lease_page
+from vsync.ipc.remote.lease import Promise
 from vsync.testing import mutants
 from vsync.testing.mutants import FIRST, Mutant
 from vsync.testing.simulator.options import LinkOptions, Options, scaled
@@ -107,6 +110,11 @@ def _clients(clients: int = 2, names: int = 3, interval: int = 15_000, **more: A
     return lambda seed: (LockPlugin(seed, options),)
 
 
+def _programs(programs: int = 2, interval: int = 15_000, idle: int = 20_000, **more: Any) -> Plugins:
+    """The same with the real client; ``more`` are its ``Habits``."""
+    return _clients(clients=0, idle=idle, contended=5_000, programs=Habits(programs, interval, **more))
+
+
 #: Half of the requests are for a name that only one node uses.
 sharing = _clients(own=0.5)
 #: Many wait at the owner of a name. It yields so late that it may be cut off and return before.
@@ -118,9 +126,9 @@ flagged = _clients(flags=0.15, modes=MODES, end=0.1)
 #: They hold their locks for half a lease.
 holding = _clients(interval=100_000)
 #: So do these, and they read their sockets late.
-reading_late = _clients(interval=100_000, late=500_000)
+reading_late = _programs(interval=100_000, late=500_000)
 #: They also break each other's locks.
-breaking = _clients(names=1, interval=150_000, late=900_000, breaking=0.8)
+breaking = _programs(names=1, interval=100_000, breaking=0.4, stop_at_loss=0.8)
 #: Names are claimed and returned all the time, and daemons crash right after a grant.
 claiming = _clients(idle=1_000, sudden=0.05)
 #: Different nodes use a name in turn and return it.
@@ -129,14 +137,18 @@ visiting = _clients(clients=1, names=6, interval=8_000, idle=500)
 unheard = _clients(names=2, interval=10_000, unheard=60_000)
 #: The same with names that are mostly free.
 unheard_at_rest = _clients(clients=1, names=2, interval=8_000, idle=500, unheard=40_000)
-#: So do these, and their clocks are not their daemons'.
-elsewhere = _clients(interval=100_000, other_clocks=1.0)
+#: They hold their locks for half a lease, and their clocks are not their daemons'.
+elsewhere = _programs(interval=100_000, other_clocks=1.0)
 #: Whoever vanishes is fenced, and often nobody knows whether that has worked.
 fencing = _clients(space=lockspace_options.Options(fencing=True), unknown=0.5)
 #: They cache all locks and use them again.
-keeping = _clients(interval=6_000, caching=1.0, idle=200_000, contended=5_000)
+keeping = _programs(interval=6_000, idle=200_000, own=0.5, caching=0.5, repeating=0.8, converting=0.0)
 #: So do these, and they read their sockets late.
-keeping_late = _clients(interval=10_000, caching=1.0, idle=2_000_000, late=500_000)
+keeping_late = _programs(interval=10_000, idle=2_000_000, caching=1.0, repeating=0.9, converting=0.0, late=100_000)
+#: They convert their locks, with all flags.
+converting = _programs(names=1, modes=MODES, flags=0.2, converting=0.8, late=20_000)
+#: They run on other hosts, hold their locks for half a lease, and their cables are cut.
+remote = _programs(names=1, interval=100_000, remote=1.0, cut=0.3)
 
 # ------------------------------------------------------------ bugs
 
@@ -258,6 +270,10 @@ MUTANTS = (
     _mutant("a client reads its daemon's deadline by its own clock", "K10",
         (lease_page.clock_shift, FIRST, "return 0"), (lease_page.clock_changed, FIRST, "return False"),
         stress=DEATHS, plugins=elsewhere),
+    _mutant("a node forgets how long it has promised a lease to a remote client", "K10",
+        (Promise.answer, "max(self.until, came + span)", "0"), stress=CALM, plugins=remote),
+    _mutant("a converting handle forgets that it may get another mode", "K11",
+        (handle.certain_mode, FIRST, "flags &= ~(Flag.ALTPR | Flag.ALTCW)"), stress=CALM, plugins=converting),
     _mutant("a node releases an idle lock without a word in the idle page", "K11",
         (idle_page.take_back, "(slot, 0, ", "(slot, serial, "), stress=CALM, plugins=keeping_late, seed=4),
     _mutant("a client uses a cached lock without a word in the idle page", "K11",

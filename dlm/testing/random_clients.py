@@ -23,7 +23,6 @@ from vsync.testing.simulator.host import SimNode
 
 __all__ = ["LockOptions", "RandomClients"]
 
-CACHED = (PR, PW, EX)  #: as in ``dlm.session.cache_policy.MODES``
 ANYWHERE = ("headque", "noorder", "altpr", "altcw", "noqueuebast", "nodlckwt", "nodlckblk", "persistent")
 
 
@@ -45,10 +44,8 @@ class LockOptions:
     idle: int = GIVE_BACK_AFTER_US  #: µs until a node returns a private name without locks
     space: Options = PLAIN  #: options of lockspace ``default``
     sudden: float = 0.0  #: chance that a daemon crashes right after it has sent a grant
-    caching: float = 0.0  #: share of requests for cached locks (``dlm.testing.caching_clients``)
     cached_for: int = CACHED_FOR_US  #: µs until a node takes a cached lock back
     unheard: int = 0  #: mean µs between two faults of ``dlm.testing.unheard_node``; 0: none
-    other_clocks: float = 0.0  #: share of clients whose clock is not their daemon's (``dlm.testing.client_clocks``)
     unknown: float = 0.0  #: share of fence agents whose result cannot be known
     breaking: float = 0.0  #: chance that a client breaks somebody's lock before its next action
     programs: Habits | None = None  #: of the programs with the real client (``dlm.testing.programs``)
@@ -73,12 +70,10 @@ class LockOptions:
             space=draw_options(rng, token),
             sudden=rng.choice([0.0, 0.0, 0.03]),
             unheard=rng.choice([0, 0, 0, chaos // 4]),
-            caching=rng.choice([0.0, 0.3, 0.9]),
             cached_for=rng.choice([CACHED_FOR_US, token, token // 10]),
-            other_clocks=reality.choice([0.0, 0.0, 0.5]),
             unknown=reality.choice([0.0, 0.5]),
             breaking=reality.choice([0.0, 0.0, 0.05, 0.3]),
-            programs=Habits.draw(seed, chaos, token, 3, ("a", "b")),
+            programs=Habits.draw(seed, chaos, token, 3),
         )
 
 
@@ -132,33 +127,13 @@ class RandomClients:
     def _appear(self, node: SimNode, incarnation: int) -> None:
         if node.up and node.incarnation == incarnation and not self.over:
             client = self._clients.connect(node)
-            if self._options.breaking and self._rng.random() < 0.5:
-                client.reads_marks = True
-                self._clients.post(client, "reads_marks")
             self._scheduler.sometime(self._rng, self._options.interval, self._act, client)
-            if self._options.caching and not client.on_purpose:
-                self._scheduler.sometime(self._rng, self._options.interval, self._repeat, client, None)
-
-    def _repeat(self, client: Client, handle: Handle | None) -> None:
-        """Take and release a name that other nodes seldom want: only such a lock is cached by default."""
-        if self.over or not client.connected:
-            return
-        rng = self._rng
-        if client.stopped or client.space not in client.spaces:
-            pass
-        elif handle is None or handle.over:
-            node = client.node.id if rng.random() < 0.95 else rng.choice(sorted(self._clients.cluster.nodes))
-            handle = self._clients.caching.lock(client, join_name(client.space, b"again%d" % node))
-        elif handle.operation is None and not self._clients.caching.release(handle):
-            self._release(handle)
-        self._scheduler.sometime(rng, self._options.interval // 2, self._repeat, client, handle)
 
     def _act(self, client: Client) -> None:
         if self.over or not client.connected:
             return
         rng = self._rng
-        confused = client.other_clock is not None and client.other_clock.changed
-        if confused or rng.random() < self._options.end:
+        if rng.random() < self._options.end:
             self._clients.end(client)
             self._scheduler.after(rng.randint(1, 50_000), self._appear, client.node, client.incarnation)
             return
@@ -185,10 +160,6 @@ class RandomClients:
 
     def _lock(self, client: Client) -> None:
         rng, options = self._rng, self._options
-        if client.cache.idle and rng.random() < 0.7:
-            _, name, mode, _ = rng.choice(list(client.cache.idle))
-            self._clients.caching.lock(client, name, mode, rng.random() < 0.2)
-            return
         if rng.random() < options.own:
             name = f"own{client.node.id}".encode()
         else:
@@ -196,9 +167,6 @@ class RandomClients:
         name = join_name(client.space, name)
         more: dict[str, Any] = {"no_quorum": "fail"} if rng.random() < 0.2 else {}
         mode, noqueue = rng.choice(options.modes), rng.random() < 0.2
-        if options.caching and mode in CACHED and rng.random() < options.caching:
-            self._clients.caching.lock(client, name, mode, noqueue)
-            return
         more |= self._flags(ANYWHERE if mode != NL or noqueue else (*ANYWHERE, "expedite"))
         orphans = [handle for handle in self._clients.orphans if handle.client.node is client.node]
         if orphans and rng.random() < 0.3:
@@ -260,10 +228,9 @@ class RandomClients:
             self._release(handle)
 
     def _release(self, handle: Handle) -> None:
-        """Release the lock. A holder of PW or EX may write the value block; else the lock may stay cached."""
+        """Release the lock. A holder of PW or EX may write the value block."""
         writes = handle.granted >= PW and handle.operation is None and self._rng.random() < 0.3
-        if writes or self.over or not self._clients.caching.release(handle):
-            self._clients.unlock(handle, **({"valblk": True} if writes else {}))
+        self._clients.unlock(handle, **({"valblk": True} if writes else {}))
 
     # -- the end of a run
 

@@ -42,8 +42,8 @@ if TYPE_CHECKING:
     from vsync.testing.simulator.host import SimNode
 
 __all__ = [
-    "ChainRules", "FenceRules", "HolderRules", "TableRules", "ValueRules", "check_multilocks", "contents_of",
-    "watch_queues",
+    "Believed", "ChainRules", "FenceRules", "HolderRules", "TableRules", "ValueRules", "check_multilocks",
+    "contents_of", "watch_queues",
 ]  # fmt: skip
 
 
@@ -52,6 +52,14 @@ class Believed(Protocol):
 
     name: bytes
     fence: int
+
+    @property
+    def lock(self) -> tuple[int, int]:
+        """The session and the number of its lock. All uses of a cached lock have the same."""
+
+    @property
+    def node(self) -> int:
+        """The node of its session."""
 
     @property
     def mode(self) -> int:
@@ -83,7 +91,7 @@ class HolderRules:
             others.append(handle)
         self.check(handle)
 
-    def relied_on(self) -> list[Handle]:
+    def relied_on(self) -> list[Believed]:
         """Return the valid handles of all clients, also of those whose daemon has ended."""
         return [handle for believed in self._believed.values() for handle in believed if handle.valid()]
 
@@ -109,11 +117,18 @@ class FenceRules:
     def __init__(self) -> None:
         self._highest: dict[bytes, list[int]] = {}  # per mode
         self._given: dict[bytes, dict[int, Believed]] = {}
+        self._blocks: dict[bytes, list[tuple[range, Believed]]] = {}
+
+    def reserved(self, handle: Believed, count: int) -> None:
+        """A cached lock has got so many fences for its uses. No other lock may get one of them."""
+        self._blocks.setdefault(handle.name, []).append((range(handle.fence, handle.fence + count), handle))
 
     def granted(self, handle: Believed) -> None:
         """A client has read a grant with its mode and fence. Raises ``Violation``."""
         given = self._given.setdefault(handle.name, {})
         first = given.setdefault(handle.fence, handle)
+        for block, owner in self._blocks.get(handle.name, ()):
+            first = owner if handle.fence in block and owner.lock != handle.lock else first
         if first is not handle:
             text = f"fence {fence_text(handle.fence)} for {handle} was given to {first}"
             raise Violation("FENCE-K14", f"{handle.name!r}: {text}")

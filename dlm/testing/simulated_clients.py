@@ -11,13 +11,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from dlm import idle_page
 from dlm.modes import CR, NL, NONE, is_down, is_middle
-from dlm.session.cache_policy import CachedLocks, Entry
-from vsync.service import SharedMemory
 
 if TYPE_CHECKING:
-    from dlm.testing.client_clocks import OtherClock
     from vsync.testing.simulator.host import SimNode
 
 __all__ = ["Client", "Handle", "Operation", "Page", "join_name", "split_name"]
@@ -40,7 +36,6 @@ class Page:
 
     generation: int = 0
     deadline: int = 0  #: boot-time µs of its host
-    written: int = 0  #: when, by the same clock
     own: dict[int, Page] = field(default_factory=dict)  #: by session: the pages that differ from this one
 
 
@@ -73,9 +68,6 @@ class Handle:
     asked: int = NONE  #: the requested mode, in a multi-lock
     granted: int = NONE  #: the mode in the last reply
     fence: int = 0
-    first: int = 0  #: the fence in the table: the first of a block, if the lock is cached
-    entry: Entry | None = None  #: its lock in the client's cache, if it is there
-    user: int = 0  #: number of this use of the cached lock
     generation: int = 0
     over: bool = False  #: released or lost, or its process has ended
     operation: Operation | None = None  #: the lock request or conversion in progress
@@ -89,12 +81,20 @@ class Handle:
         """True if the client believes that it holds the lock, whatever its lease says."""
         return self.mode != NONE and not self.over
 
+    @property
+    def lock(self) -> tuple[int, int]:
+        """The session and the number of its lock."""
+        return self.client.session, self.h
+
+    @property
+    def node(self) -> int:
+        """The node of its session."""
+        return self.client.node.id
+
     def valid(self) -> bool:
         """True if the client may rely on the lock now."""
-        if self.client.reads_marks and idle_page.occupant(self.client.cache.page, self.h) == -self.h:
-            return False
         generation, deadline = self.client.lease()
-        return self.held and self.generation == generation and self.client.clock() < deadline
+        return self.held and self.generation == generation and self.client.node.clock() < deadline
 
     def asks_for(self, mode: int, flags: frozenset[str] = frozenset()) -> None:
         """Begin a conversion. The client stops relying now on what it may take away, as others may have that before
@@ -121,38 +121,26 @@ class Client:
     page: Page
     incarnation: int  #: incarnation of the daemon to which it is connected
     lag: int = 0  #: µs until it reads a message, at most; 0: at once
-    other_clock: OtherClock | None = None  #: its own one; ``None``: that of its host
     alive: bool = True
     stopped: bool = False  #: it reads no message and does nothing, but its handles are valid as its pages say
     purged: bool = False  #: it has purged its own locks, which end one after the other
     space: str = "default"  #: where it asks for its next lock
     spaces: set[str] = field(default_factory=lambda: {"default"})  #: those that it has opened
-    reads_marks: bool = False  #: it looks for broken locks in the idle page
     rid: int = 0
     next_handle: int = 0
     handles: dict[int, Handle] = field(default_factory=dict)
     pending: dict[int, Operation] = field(default_factory=dict)  #: by request number: those without a reply
-    cache: CachedLocks = field(default_factory=lambda: CachedLocks(SharedMemory()))
     inbox: deque[Callable[[], None]] = field(default_factory=deque)  #: the messages in its socket
-
-    @property
-    def on_purpose(self) -> bool:
-        """True if it caches with ``cache=True``. Every third client has the library's default."""
-        return self.session % 3 != 0
 
     @property
     def connected(self) -> bool:
         """True if the client and its daemon run."""
         return self.alive and self.node.up and self.node.incarnation == self.incarnation
 
-    def clock(self) -> int:
-        """Return the boot-time clock of this process, in µs."""
-        return self.other_clock.now() if self.other_clock is not None else self.node.clock()
-
     def lease(self) -> tuple[int, int]:
-        """Return generation and deadline of its lease, the deadline by its own clock."""
+        """Return generation and deadline of its lease."""
         page = self.page.own.get(self.session, self.page)
-        return self.other_clock.lease(page) if self.other_clock is not None else (page.generation, page.deadline)
+        return page.generation, page.deadline
 
     def new_handle(self, name: bytes) -> Handle:
         """Make a handle with the next number."""

@@ -70,7 +70,7 @@ class LockPlugin(ClientRequests, Plugin):
         if self.options is None:
             options = cluster.options
             self.options = LockOptions.draw(self._seed, options.chaos, options.timing.token)
-        self._late, self._other_clocks = self.options.late, self.options.other_clocks
+        self._late = self.options.late
         self._failures = FailureRules(cluster, self.options.space)
         self._random_clients = self._draw_clients(self.options)
         self._unheard_node = UnheardNode(self, self.options.unheard, self._rng)
@@ -194,7 +194,6 @@ class LockPlugin(ClientRequests, Plugin):
 
     def _read_push(self, client: Client, kind: str, data: Any) -> None:
         handle = client.handles.get(data["h"])
-        client.cache.end(data["h"])
         if handle is not None and kind == "blocking":
             self._asked_to_yield(handle, data["mode"])
         elif handle is not None:
@@ -211,11 +210,11 @@ class LockPlugin(ClientRequests, Plugin):
         generation, deadline = locker.lease(0)
         step = self.cluster.options.timing.lease // PAGE_STEP
         resumed = any(session not in locker.own_leases for session in page.own)
-        page.own = {session: Page(*locker.lease(session), node.clock()) for session in locker.lease_ends}
+        page.own = {session: Page(*locker.lease(session)) for session in locker.lease_ends}
         if generation != page.generation or deadline < page.deadline or deadline >= page.deadline + step:
             ended = generation != page.generation
             lapsed = ended or node.clock() >= page.deadline
-            page.generation, page.deadline, page.written = generation, deadline, node.clock()
+            page.generation, page.deadline = generation, deadline
             if ended and not locker.replica.backlog.busy:
                 check_losses(node.id, locker, self.clients)
             if lapsed:
@@ -315,13 +314,9 @@ class LockPlugin(ClientRequests, Plugin):
         if handle.over:
             return  # released before the reply arrived
         check_outcome(operation, data)
-        new_fence = data["fence"] > handle.fence  # the client may have used a later fence of its block
+        new_fence = data["fence"] > handle.fence
         handle.mode = handle.granted = data["mode"]
-        handle.fence, handle.generation = max(data["fence"], handle.fence), data["generation"]
-        if operation.verb == "lock":
-            self.caching.succeeded(operation, data)
-        elif new_fence:
-            handle.first = handle.fence
+        handle.fence, handle.generation = data["fence"], data["generation"]
         self.granted += 1
         self.met.update(word for word, bit in OUTCOMES.items() if data["flags"] & bit)
         self.met.update(operation.flags & {"orphan", "expedite", "quecvt"})
@@ -339,7 +334,6 @@ class LockPlugin(ClientRequests, Plugin):
         if verb in ("lock", "convert"):
             handle.operation = None
         if verb == "lock":
-            self.caching.drop(handle)
             client.drop(handle)
         elif verb == "convert" and not handle.over:
             if code == "no_quorum":

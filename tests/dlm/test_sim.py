@@ -39,7 +39,7 @@ def test_many_seeds(record_property: Callable[[str, object], None]) -> None:
 def adoptions_to_expect(seed: int) -> float:
     """A measure for the rarest event: it needs persistent locks whose clients end."""
     locks = LockOptions.draw(seed, 1_000_000, 100_000)
-    return locks.flags * locks.end * locks.clients * (1 - locks.caching) / locks.interval
+    return locks.flags * locks.end * locks.clients / locks.interval
 
 
 @pytest.mark.long
@@ -61,7 +61,7 @@ def test_locks_that_are_cached_by_default_are_used_again_under_faults() -> None:
     for seed in range(1, 21):
         (plugin,) = keeping(seed)
         assert run(replace(CUT_OFF, seed=seed), [plugin]).violation is None
-        count += plugin.met["taken again by default"]
+        count += plugin.programs.met["taken again by default"]
         if count >= 50:
             return
     raise AssertionError(f"only {count} uses")

@@ -33,6 +33,8 @@ def test_a_mutant_survives_without_its_dimension(option: str) -> None:
     (locks,) = mutant.plugins(caught.seed)
     if hasattr(options, option):
         options = replace(options, **{option: off})
+    elif hasattr(locks.options.programs, option):
+        locks.options = replace(locks.options, programs=replace(locks.options.programs, **{option: off}))
     else:
         locks.options = replace(locks.options, **{option: off})
     with mutant.alive():

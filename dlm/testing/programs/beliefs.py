@@ -33,9 +33,12 @@ class Belief:
     """One handle that a call has returned."""
 
     def __init__(self, program: Program, held: LockHandle) -> None:
-        self.client = program
+        self.program = program
         self.held = held
         self.name = join_name(held.space, held.name)
+        welcome = held._session.channel.welcome
+        self.node: int = welcome["node"]["id"]
+        self.lock: tuple[int, int] = welcome["session"], held.serial
         self.fence = 0  #: the last one that the rules have judged
 
     @property
@@ -48,11 +51,11 @@ class Belief:
     @property
     def over(self) -> bool:
         """True if the handle can never be valid again."""
-        return self.held.released or not self.client.process.alive
+        return self.held.released or not self.program.process.alive
 
     def valid(self) -> bool:
         """True if the program would go on with its work now, also if it is stopped."""
         return not self.over and would_be_valid(self.held)
 
     def __str__(self) -> str:
-        return f"{self.client} session {self.held._session.channel.welcome['session']} handle {self.held.serial}"
+        return f"{self.program} session {self.lock[0]} handle {self.lock[1]}"

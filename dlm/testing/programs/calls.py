@@ -35,6 +35,7 @@ EXPECTED = (
     Interrupted, errors.LockTimeout, errors.LockLost, errors.NotConnected, errors.Deadlock, errors.NotHeld,
     errors.LockCancelled, errors.NoSuchSpace, errors.PermissionDenied, errors.SpaceBusy, errors.NotSupported,
 )  # fmt: skip
+REFUSALS = ("too_many", "draining")  #: the codes of ``InvalidRequest`` that are no mistake of the caller
 MOST_HELD = 3
 XIDS = (1, 2)  #: so few that programs meet in them
 
@@ -61,6 +62,9 @@ class RandomCalls:
                 await self._act()
             except EXPECTED as error:
                 self._world.met[type(error).__name__] += 1
+            except errors.InvalidRequest as error:
+                if error.code not in REFUSALS:
+                    raise
             self.call = ""
             if self._world.over or not process.alive:
                 break
@@ -145,7 +149,7 @@ class RandomCalls:
         return Mode(self._rng.choice(self._habits.modes))
 
     def _space(self) -> str:
-        return self._rng.choice(("default", *self._habits.spaces))
+        return self._rng.choice(self._habits.spaces)
 
     async def _client(self, space: str) -> AsyncClient:
         if space == "default":
@@ -224,6 +228,8 @@ class RandomCalls:
     def _got(self, held: LockHandle) -> None:
         self._world.granted += 1
         belief = self.program.got(held)
+        if held.fences > 1:
+            self._world.fences.reserved(belief, held.fences)
         if held.value_valid:
             self._world.values.reads(belief, held.value)
 
@@ -234,7 +240,7 @@ class RandomCalls:
         if held.converting:  # an interrupted one has no reply yet
             return
         args: dict[str, Any] = {}
-        if old in WRITERS and new <= old and self._happens(0.5):
+        if old in WRITERS and new <= old and self._happens(2 * self._habits.writing):
             args = {"invalidate": True} if self._happens(0.2) else {"value": self._stamp(held).value}
         fence = held.fence
         await self._make(f"convert({held.name!r})", held.convert(new, timeout, flags=flags, **args))
@@ -251,7 +257,7 @@ class RandomCalls:
         if held not in self.held:
             return
         self.held.remove(held)
-        if not isinstance(held, AsyncHeld) or held.mode not in WRITERS or not self._happens(0.25):
+        if not isinstance(held, AsyncHeld) or held.mode not in WRITERS or not self._happens(self._habits.writing):
             await self._make("release()", held.release(wait=self._happens(0.1)))
         elif self._happens(0.2):
             await self._make("release(invalidate)", held.release(invalidate=True))

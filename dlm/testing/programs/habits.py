@@ -19,16 +19,18 @@ class Habits:
     tasks: int = 1  #: per program, at most
     names: int = 3
     modes: tuple[int, ...] = (EX,)
-    spaces: tuple[str, ...] = ()  #: lockspaces beside ``default``
+    spaces: tuple[str, ...] = ("default",)
     own: float = 0.0  #: share of requests for a name that other nodes seldom use
     flags: float = 0.0  #: chance of each flag, of a time-out, of an interrupt and of a transaction
     converting: float = 0.25  #: chance that a held lock is converted rather than released
+    writing: float = 0.0  #: chance that a release writes the value block, which also keeps a lock out of the cache
     together: float = 0.0  #: share of multi-locks
     caching: float = 0.0  #: share of requests with ``cache=True``
     repeating: float = 0.0  #: share of requests that repeat the last one, as a cache needs it
     breaking: float = 0.0  #: chance to break the locks of a name
     late: int = 0  #: until a slow program reads a frame, at most; half of the programs are slow
     stop: float = 0.0  #: chance to be stopped, for two leases at most
+    stop_at_loss: float = 0.0  #: chance to be stopped just before it would read of a loss
     end: float = 0.0  #: chance to be killed or to close the client
     remote: float = 0.0  #: share of programs on hosts without a node
     cut: float = 0.0  #: chance that the cable of such a program is cut or reset
@@ -36,7 +38,7 @@ class Habits:
     other_clocks: float = 0.0  #: share of local programs whose clock is not their daemon's
 
     @staticmethod
-    def draw(seed: int, chaos: int, token: int, names: int, spaces: tuple[str, ...]) -> Habits:
+    def draw(seed: int, chaos: int, token: int, names: int) -> Habits:
         """Draw the habits of a seed. ``chaos``, ``token``: the duration of the faults and the token timeout."""
         pick = Random(f"programs/habits/{seed}").choice
         return Habits(
@@ -45,16 +47,18 @@ class Habits:
             tasks=pick([1, 2]),
             names=pick([1, names]),
             modes=pick([(EX,), (EX, EX, PR), (EX, PW, PR), MODES, MODES]),
-            spaces=pick([(), spaces]),
+            spaces=pick([("default",), ("default", "a", "b")]),
             own=pick([0.0, 0.3, 0.8]),
             flags=pick([0.0, 0.05, 0.2]),
             converting=pick([0.1, 0.3, 0.7]),
+            writing=pick([0.0, 0.0, 0.3]),
             together=pick([0.0, 0.1, 0.4]),
             caching=pick([0.0, 0.3, 0.9]),
             repeating=pick([0.0, 0.3, 0.8]),
             breaking=pick([0.0, 0.0, 0.03, 0.2]),
             late=pick([0, token // 10, 2 * token]),
             stop=pick([0.0, 0.02, 0.1]),
+            stop_at_loss=pick([0.0, 0.3, 0.8]),
             end=pick([0.0, 0.02, 0.1]),
             remote=pick([0.0, 0.0, 0.5]),
             cut=pick([0.0, 0.03, 0.15]),

@@ -41,7 +41,7 @@ class Programs(Plugin):
         takes_orphans: Callable[[bytes], None],
     ) -> None:
         self.habits = habits
-        self.values = values
+        self.fences, self.values = fences, values
         self.takes_orphans = takes_orphans
         self.met: Counter[str] = Counter()  #: how often rare things happened, by name
         self.granted = 0
@@ -50,7 +50,7 @@ class Programs(Plugin):
         self.running: dict[Program, list[RandomCalls]] = {}
         self.persistent: list[LockHandle] = []
         self.orphans: list[tuple[SimNode, str, bytes, Mode]] = []  #: what programs may have left
-        self._holders, self._fences = holders, fences
+        self._holders = holders
         self._number = FIRST_NUMBER
         self._peopled: list[SimNode] = []
 
@@ -67,7 +67,7 @@ class Programs(Plugin):
         else:
             self._holders.granted(belief)
         if belief.fence != known:
-            self._fences.granted(belief)
+            self.fences.granted(belief)
 
     # -- programs
 
@@ -145,6 +145,10 @@ class Programs(Plugin):
         """Queue a push for the end of the turn."""
         if session > FIRST_NUMBER and (end := self.doors[node.id].ends.get(session)):
             end.push(service, kind, data, {})
+            if kind in ("lost", "space_lost") and not self.over and self._rng.random() < self.habits.stop_at_loss:
+                for program in self.running:
+                    if program.channel is not None and program.channel.end is end:
+                        program.stop(self._rng.randint(1, 3 * self.cluster.options.timing.lease))
 
     def carried_out(self, node: SimNode) -> None:
         """End the daemon's turn."""

@@ -105,8 +105,9 @@ class Program:
 
     def stop(self, micros: int) -> None:
         """Stop the process for so long. Its tasks that are ready still finish their steps."""
-        self.process.stopped = True
-        self.process.scheduler.after(micros, self.process.resume)
+        if not self.process.stopped:
+            self.process.stopped = True
+            self.process.scheduler.after(micros, self.process.resume)
 
     def kill(self) -> None:
         """End the process at once."""

@@ -9,7 +9,8 @@ from dlm.modes import EX
 from dlm.table.messages import key_of, split_key
 from dlm.table.table import Table
 from dlm.testing.random_clients import RandomClients
-from dlm.testing.simulated_clients import Client, Handle, join_name, split_name
+from dlm.testing.rules import Believed
+from dlm.testing.simulated_clients import Client, join_name, split_name
 
 if TYPE_CHECKING:
     from dlm.testing.swarm.plugin import SwarmPlugin
@@ -87,7 +88,6 @@ class SwarmClients(RandomClients):
 
     def close(self, client: Client, space: str) -> None:
         """Leave a lockspace, with all locks in it."""
-        client.cache.leave(space)
         for handle in list(client.handles.values()):
             if split_name(handle.name)[0] == space:
                 client.drop(handle)
@@ -108,5 +108,5 @@ class SwarmClients(RandomClients):
                 self._swarm.lock(client, join_name(space, b"many%d" % index), self._rng.choice(self._options.modes))
 
 
-def _dropped(table: Table, handle: Handle) -> bool:
-    return handle.client.node.id not in table.members or key_of(*split_name(handle.name)) not in table.names
+def _dropped(table: Table, handle: Believed) -> bool:
+    return handle.node not in table.members or key_of(*split_name(handle.name)) not in table.names

@@ -6,6 +6,7 @@ from dataclasses import dataclass, fields, replace
 from random import Random
 
 from dlm.table.lockspace_options import Options as SpaceOptions
+from dlm.testing.programs.habits import Habits
 from dlm.testing.random_clients import LockOptions
 from dlm.testing.swarm.budgets import Budgets, draw_budgets
 from vsync.testing.simulator.options import LinkOptions, Options, scaled
@@ -63,7 +64,7 @@ def draw_plan(seed: int) -> Plan:
     ring, agents = _draw_ring(seed, rng), rng.random() < 0.4
     agents = agents or not ring.quorum.excludes
     walk = rng.choice([0, TOKEN // 2, 2 * TOKEN])
-    return Plan(
+    plan = Plan(
         seed=seed,
         ring=ring,
         locks=_draw_locks(ring, _draw_options(rng, agents), rng),
@@ -81,6 +82,20 @@ def draw_plan(seed: int) -> Plan:
         owned=rng.random() < 0.15,
         agents=agents,
         remote=rng.random() < 0.3,
+    )
+    return replace(plan, locks=replace(plan.locks, programs=_draw_programs(plan)))
+
+
+def _draw_programs(plan: Plan) -> Habits:
+    """The programs use the names and lockspaces of the model clients."""
+    drawn = Habits.draw(plan.seed, plan.ring.chaos, TOKEN, plan.names)
+    return replace(
+        drawn,
+        programs=1,
+        spaces=plan.spaces,
+        late=min(drawn.late, TIMING.lease),
+        remote=0.5 * plan.remote,
+        breaking=drawn.breaking / 3,
     )
 
 
@@ -118,7 +133,7 @@ def _draw_ring(seed: int, rng: Random) -> Options:
 
 def _draw_locks(ring: Options, default: SpaceOptions, rng: Random) -> LockOptions:
     drawn = LockOptions.draw(ring.seed, ring.chaos, TOKEN)
-    clients = rng.choice([1, 2, 2])
+    clients = rng.choice([1, 1, 2])
     return replace(
         drawn,
         clients=clients,

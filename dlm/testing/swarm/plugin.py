@@ -15,6 +15,7 @@ from dlm.table.lockspace_options import Options
 from dlm.testing.node_failures import sections
 from dlm.testing.random_clients import LockOptions, RandomClients
 from dlm.testing.reply_rules import EXPECTED
+from dlm.testing.rules import Believed
 from dlm.testing.simulated_clients import Client, Handle, Operation, split_name
 from dlm.testing.swarm.clients import SwarmClients
 from dlm.testing.swarm.operators import Operators
@@ -140,7 +141,7 @@ class SwarmPlugin(LockPlugin):
 
     # -- requests of model clients
 
-    def relied_on(self) -> list[Handle]:
+    def relied_on(self) -> list[Believed]:
         """Return the valid handles of all clients."""
         return self._holders.relied_on()
 
@@ -164,7 +165,7 @@ class SwarmPlugin(LockPlugin):
         elif verb == "lock_all":
             locks = [(split_name(name)[1], mode) for name, mode in more["locks"]]
             more = more | {"space": split_name(handle.name)[0], "locks": locks}
-        if verb in ("lock", "lock_all") and self.plan.threads > 1 and "cache" not in more:
+        if verb in ("lock", "lock_all") and self.plan.threads > 1:
             more = more | {"owner": self._rng.randrange(self.plan.threads), "xid": self._rng.choice([0, 0, 0, 7])}
         return super().ask(verb, handle, mode, noqueue, more, together)
 
@@ -187,7 +188,6 @@ class SwarmPlugin(LockPlugin):
         super().push(node, session, service, kind, data)
 
     def _read_space_lost(self, client: Client, data: dict[str, Any]) -> None:
-        client.cache.leave(data["space"])
         for handle in list(client.handles.values()):
             if split_name(handle.name)[0] == data["space"]:
                 handle.grant_lost = True
@@ -196,7 +196,6 @@ class SwarmPlugin(LockPlugin):
 
     def _give_up(self, handle: Handle) -> None:
         """The handle is lost. Its program releases it a moment later."""
-        self.caching.drop(handle)
         handle.client.drop(handle)
         self.cluster.scheduler.after(1, partial(self.post, handle.client, "unlock", h=handle.h))
 
