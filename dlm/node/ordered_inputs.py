@@ -96,6 +96,8 @@ class OrderedInputs:
             lease.entered_primary(before.primary.id if before.primary else NO_RING, summaries_of(view), now)
         replica.remote.installed(view, replica.me, decision, now)
         lease.installed(replica.host, view, lease.running and replica.me in decision.full, now)
+        if view.primary and not view.quorum.chained:  # nodes that no member knows of may have just given leases
+            lease.wait_for_all(lease.all_over(now), now, "the lock table begins empty, and locks may still be held")
 
     def enter(self, installed: Installed) -> None:
         """The table has reached a regular view."""

@@ -353,7 +353,7 @@ def test_without_a_record_rings_are_numbered_from_the_clock() -> None:
     since_2024 = int(time.time()) - 1_704_067_200
     before = first_ring_seq()
     assert since_2024 <= before
-    config = ClusterConfig("mem", 1, cluster().peers[:1], FAST)
+    config = ClusterConfig(f"new-{time.time_ns()}", 1, cluster().peers[:1], FAST)
     with vsync.Node(config=config, transport=MemoryHub().transport(1), services=()) as node:
         view = wait_for_members(node, 1)
         assert view.primary  # a cluster of one: all are there

@@ -18,7 +18,7 @@ from vsync.quorum.policy import MemberFlags, cluster_id_of, evaluate, policy_fla
 from vsync.ring.outputs import Configuration
 from vsync.ring.state_record import PendingView, StateRecord
 from vsync.service import Service
-from vsync.types import ClusterConfig, RingId, View
+from vsync.types import NO_RING, ClusterConfig, RingId, View
 from vsync.wire.frames import pack
 
 __all__ = ["as_view", "compose", "decode_payload"]
@@ -42,6 +42,8 @@ def compose(
     assert own is not None
     views = [as_view(configuration) for configuration in recovered]
     last_primary, cluster_id, voter_sets = record.last_primary, record.cluster_id, record.voter_sets
+    if record.tells_removal_of(config.node):
+        last_primary = NO_RING  # so it has no vote
     names: tuple[tuple[RingId, bytes], ...] = ((last_primary, node_list.digest),)
     pending = record.new_list
     for before in stored:

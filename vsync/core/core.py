@@ -135,6 +135,9 @@ class Core:
         self._incarnations_left = NEW_INCARNATIONS
         self.bootstrap: frozenset[Member] = frozenset()
         self.override = False
+        self._override_kept = False  # from the last view, through a change of the nodes
+        #: Returns the ring number with which a node without a record would start now.
+        self.ring_clock: Callable[[], int] = lambda: start_seq
         self.vetoed = False  #: corosync forbids a primary view; after the start only ``veto`` changes it
         self.hosted = False  #: corosync carries the frames, so the addresses of nodes are not used
         self.bad_messages = 0
@@ -336,9 +339,12 @@ class Core:
         return self.view is not None and self.view.id == self.engine.ring.id
 
     def apply_node_list(self, node_list: NodeList, keep: bool) -> None:
-        self.override = self.override or keep
+        self._override_kept = self._override_kept or keep
         self.engine.apply_node_list(node_list, self.now)
         self._store_record()
+
+    def skip_ring_numbers(self) -> None:
+        self.engine.skip_ring_numbers(self.ring_clock(), self.now)
 
     def record(self, session: int, rid: int) -> None:
         self._out.append(WriteRecording(session, rid))
@@ -365,7 +371,9 @@ class Core:
         # was in a primary view; and a node that stood still may act on the operator's word long after it was given.
         if forming is not None and forming.ring.member_set <= self.bootstrap:
             said |= MemberFlags.BOOTSTRAP
-        return said | MemberFlags.OVERRIDE if self.override else said
+        if self.override or self._override_kept:
+            said |= MemberFlags.OVERRIDE
+        return said if self._override_kept else said | MemberFlags.BEGINS_ANEW
 
     def _drain(self, now: int) -> None:
         """Hand the engine's outputs on, in order, until nothing more comes of it."""
@@ -464,6 +472,7 @@ class Core:
     def _tell_ring(self, view: View, now: int) -> None:
         """Tell the ring whether the view is primary."""
         self.bootstrap, self.override = frozenset(), False  # the operator's decision applies to this view only
+        self._override_kept = False
         if not view.primary:
             self.engine.non_primary_installed(view.id, now)
             return

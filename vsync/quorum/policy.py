@@ -45,6 +45,9 @@ class MemberFlags(IntFlag):
     UNSURE = 8  #: the stored view is the cluster's first one, and may never have been installed
     NO_STATE = 16  #: policy manual: a service still waits for its state from other members
     VETOED = 64  #: the member's corosync has no quorum, or cannot be asked: the view is not primary
+    #: The member begins with an empty state if the quorum is overridden. Releases up to 0.2.0 do not, and neither
+    #: does a member that only carries an override on through a change of the nodes.
+    BEGINS_ANEW = 128
 
 
 #: What a node is told that is no longer in the node list.
@@ -116,7 +119,7 @@ def _evaluate(entries: Mapping[int, Entry]) -> QuorumResult:
     if every[0].differs:
         return QuorumResult(False, votes, expected, every[0].differs)
     if any(entry.flags & MemberFlags.OVERRIDE for entry in every):
-        return QuorumResult(True, votes, expected, "an operator has overridden the quorum")
+        return QuorumResult(True, votes, expected, "an operator has overridden the quorum", _keeps_state(entries))
     if len({_certain_cluster_id(entry) for entry in every} - {0}) > 1:
         return QuorumResult(False, votes, expected, "nodes of two lineages: one has the disk of another cluster")
     voters = eligible(every)
@@ -138,6 +141,18 @@ def _evaluate(entries: Mapping[int, Entry]) -> QuorumResult:
         have = f"node {new[0]} has" if len(new) == 1 else f"nodes {', '.join(new)} have"
         result = replace(result, why=f"{result.why}; {have} no vote before being in a primary view")
     return result
+
+
+def _keeps_state(entries: Mapping[int, Entry]) -> bool:
+    """True if an overridden view continues from the members' state.
+
+    It does not unless it has the votes anyway, because the absent nodes may have granted the members' locks to
+    others. All members must decide alike, so a single one that would keep its state makes all keep theirs.
+    """
+    if not all(entry.flags & MemberFlags.BEGINS_ANEW for entry in entries.values()):
+        return True
+    by_votes = evaluate({n: replace(e, flags=e.flags & ~int(MemberFlags.OVERRIDE)) for n, e in entries.items()})
+    return by_votes.primary and by_votes.chained
 
 
 def _all_present(entries: Mapping[int, Entry]) -> bool:

@@ -153,6 +153,20 @@ class Engine(EngineState):
             gather.enter(self, Reason.ASKED, now, why=reason)
             self._run(now)
 
+    def skip_ring_numbers(self, clock: int, now: int) -> None:
+        """Take part only in rings whose numbers are ``RING_MARGIN`` above ``clock`` and above all known ones.
+
+        ``clock`` is the number with which a node without a record would start now.
+        """
+        self._at(now)
+        wanted = max(clock, self.ring_seq, self.highest_ring_seq) + admission.RING_MARGIN
+        self.ring_seq = max(self.ring_seq, min(wanted, admission.HIGHEST_LEAP))
+
+    @property
+    def removal_is_news(self) -> bool:
+        """True if this node has heard of its removal, and must form a new ring to give up its vote."""
+        return node_lists.removal_is_news(self)
+
     @property
     def isolated(self) -> bool:
         """True if this node shares no ring with another: none that is installed, being formed or recovered."""
@@ -314,6 +328,7 @@ class Engine(EngineState):
                     gather.on_join(self, sender, join, now)
             elif kind is FrameType.NODE_LIST:
                 node_lists.on_node_list(self, sender, decode_node_list(frame))
+                gather.on_node_list(self, now)
             elif kind is FrameType.PATHS:
                 paths = decode_paths(frame)
                 if admission.acceptable(self, sender, paths.info, 0):

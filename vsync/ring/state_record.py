@@ -50,6 +50,13 @@ class StateRecord:
         """The cluster that this node certainly belongs to, even if it was never in a primary view; or 0."""
         return self.cluster_id or max((view.cluster_id for view in self.pending_views if view.certain), default=0)
 
+    def tells_removal_of(self, node: int) -> bool:
+        """True if the record is what other nodes have told: they went on without this one, which has no vote.
+
+        ``last_primary`` and ``node_list`` are theirs then. The node was not in that view, so it has no voter sets.
+        """
+        return self.node_list is not None and not self.voter_sets and self.node_list.peer(node) is None
+
     @property
     def pending_lease(self) -> int:
         """The longest lease of the pending views, in µs: their members may have given it. 0: none is known."""

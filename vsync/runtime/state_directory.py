@@ -32,7 +32,9 @@ from vsync.clock import boot_us, wall_us
 from vsync.errors import StateDirectoryError
 from vsync.forked import close_in_child
 from vsync.logs import get_logger
+from vsync.ring.state_record import StateRecord
 from vsync.runtime.record_file import Damaged, RecordFile, blank
+from vsync.runtime.ring_note import RingNote
 from vsync.shapes import unpacked
 
 __all__ = ["SLOW_US", "MemoryStorage", "StateDirectory", "Storage", "remembered_leases"]
@@ -54,12 +56,15 @@ class _Torn(StateDirectoryError):
 class MemoryStorage:
     """A ``StateDirectory`` without a disk: for embedded nodes and tests that need nothing after a restart."""
 
-    def __init__(self) -> None:
+    def __init__(self, note: RingNote | None = None) -> None:
         self.incarnation = wall_us()
         self.record: bytes | None = None
+        self._note = note
 
     def write(self, record: bytes) -> None:
         self.record = record
+        if self._note is not None:
+            self._note.write(StateRecord.decode(record).ring_seq)
 
     def former_lease(self, lease: int) -> int:
         """Nothing is known of former incarnations."""

@@ -23,6 +23,7 @@ from vsync.plugins import check_services, load_services
 from vsync.ring.state_record import stored_lease
 from vsync.runtime.loop import Loop
 from vsync.runtime.recordings import Recordings
+from vsync.runtime.ring_note import RingNote
 from vsync.runtime.state_directory import MemoryStorage, StateDirectory, Storage
 from vsync.runtime.vitals import Vitals
 from vsync.service import Service
@@ -70,13 +71,12 @@ class NodeThread:
         services = load_services(settings.config) if settings.services is None else list(settings.services)
         check_services(services)
         with ExitStack() as opened:
-            storage = self._open_storage()
+            storage, start_seq = self._open_storage()
             opened.callback(storage.close)
             transport = self._open_transport(storage.incarnation)
             opened.callback(transport.close)
             room = min(self.config.packet_bytes, transport.packet_bytes)
             self.config = replace(self.config, packet_bytes=room, uid=os.geteuid())
-            start_seq = first_ring_seq() if storage.record is None else 0
             recordings = self._recordings()
             recorder = recordings.recorder if recordings else None
             try:
@@ -88,6 +88,7 @@ class NodeThread:
                 raise StateDirectoryError(
                     f"state directory {settings.state_dir}: the record cannot be used: {e}"
                 ) from e
+            core.ring_clock = first_ring_seq
             core.reload_keys = partial(_reload_keys, settings.transport, transport)
             self._loop = Loop(core, transport, storage, recordings, self._vitals(core, transport))
             opened.callback(self._loop.discard)
@@ -163,10 +164,12 @@ class NodeThread:
         if isinstance(self._settings.transport, TransportConfig):
             check_addresses(config, replace(self._settings.transport, listen=()))  # links may have been added
 
-    def _open_storage(self) -> Storage:
+    def _open_storage(self) -> tuple[Storage, int]:
+        """Return the storage, and where ring numbers begin if it has no record."""
         if self._settings.state_dir is None:
-            return MemoryStorage()
-        return StateDirectory(self._settings.state_dir, self.config.cluster, self.config.node)
+            note = RingNote(self.config)
+            return MemoryStorage(note), note.start_seq()
+        return StateDirectory(self._settings.state_dir, self.config.cluster, self.config.node), first_ring_seq()
 
 
 def _reload_keys(options: Transport | TransportConfig, transport: Transport, force: bool) -> None:

@@ -231,6 +231,9 @@ class NodesService(Service):
     def after_view(self, view: View) -> None:
         """All services have seen a regular view: form the next ring if this one is only a step."""
         self.words.view(view)
+        if self.host.in_view() and self.host.engine.removal_is_news:
+            self.host.reform("this node was removed from the cluster")
+            return
         if not view.primary or not self.host.in_view():
             return
         node_list = self.host.node_list

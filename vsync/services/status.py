@@ -91,7 +91,9 @@ class StatusService(Service):
             raise RequestFailed("invalid", "under policy manual, name the members instead: vsync view says how")
         if not override and (why := self._why_not(view)):
             raise RequestFailed("invalid", why)
-        host.override = host.override or override
+        if override:
+            host.override = True
+            host.skip_ring_numbers()
         if view is not None and not override:
             host.bootstrap = frozenset(view.members)
         who, word = host.sessions[session], "override" if override else "bootstrap"

@@ -98,6 +98,8 @@ class WordCommands:
         who, (word, off) = self._host.sessions[command.session], command.proposal
         what = {"word": word.number, "nodes": list(word.nodes), "off": list(off)}
         self._host.event("word_proposed", **what, uid=who.uid, pid=who.pid, program=who.name)
+        if off:
+            self._host.skip_ring_numbers()
         self._host.reform("an operator: view set")
 
     def view(self, view: View) -> None:

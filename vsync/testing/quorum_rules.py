@@ -31,7 +31,7 @@ __all__ = ["QuorumRules"]
 class _Primary:
     view: View
     knows: RingId  #: the newest primary view that a member has stored
-    anew: bool  #: primary only because all nodes are there: too few of them know the cluster
+    anew: bool  #: primary only by an override, or because all nodes are there: too few of them know the cluster
 
 
 class QuorumRules:
@@ -103,7 +103,7 @@ class QuorumRules:
             text = f"has {said} and primary={view.primary}"
             raise Violation("QUO-Q1", f"view {view.id} of nodes {view.nodes} {text}")
         knows = max(entry.last_primary for entry in view.entries.values())
-        anew = not counted or (all_present and not self._counted_as_stored(view, node_list))
+        anew = _overridden(view) or not counted or (all_present and not self._counted_as_stored(view, node_list))
         return _Primary(view, knows, anew) if view.primary else None
 
     def _counted_as_stored(self, view: View, node_list: NodeList) -> bool:
@@ -141,7 +141,7 @@ class QuorumRules:
     def _count(self, view: View, node_list: NodeList, quorum: QuorumConfig) -> tuple[bool, str]:
         """True if the members that may vote have the votes that it takes."""
         entries = view.entries
-        if any(entries[node].flags & MemberFlags.OVERRIDE for node in view.nodes):
+        if _overridden(view):
             return True, "an operator's word"
         voters = self._voters(view)
         known = [entries[node] for node in voters or view.nodes]
@@ -178,7 +178,8 @@ class QuorumRules:
         for one, other in pairwise(self._chain[max(0, place - 1) : place + 2]):
             earlier, later = self._in_force[one], self._in_force[other]
             names = f"primary {one} {earlier.view.nodes}", f"primary {other} {later.view.nodes}"
-            if not set(earlier.view.nodes) & set(later.view.nodes) and not _vouched(later.view):
+            by_operator = _vouched(later.view) or _overridden(later.view)
+            if not set(earlier.view.nodes) & set(later.view.nodes) and not by_operator:
                 raise Violation("QUO-Q1", f"{names[1]} shares nobody with {names[0]}")
             if later.knows < one and not later.anew:
                 text = f"nobody in {names[1]} knows of {names[0]}: the newest they know is {later.knows}"
@@ -221,6 +222,10 @@ def _check_word(view: View, node_list: NodeList, counted: bool) -> None:
     alone = set(node_list.nodes) <= {*view.nodes, *_vouched(view)}
     if view.primary and not (set(node_list.word.nodes) <= set(view.nodes) and (counted or alone)):
         raise Violation("QUO-Q1", f"view {view.id} of nodes {view.nodes} is primary with {node_list.word}")
+
+
+def _overridden(view: View) -> bool:
+    return any(entry.flags & MemberFlags.OVERRIDE for entry in view.entries.values())
 
 
 def _vouched(view: View) -> set[int]:

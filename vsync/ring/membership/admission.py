@@ -9,10 +9,13 @@ from vsync.types import Member
 from vsync.wire.frames import MAX_RING_SEQ, WITH_PATHS
 from vsync.wire.membership_frames import NodeInfo
 
-__all__ = ["acceptable", "check_ring_seq"]
+__all__ = ["HIGHEST_LEAP", "RING_MARGIN", "acceptable", "check_ring_seq"]
 
 RESERVE = 1 << 24  #: the last ring numbers; no frame makes a node leap into them
 STEP = 1 << 10  #: by which another node may be ahead there
+HIGHEST_LEAP = MAX_RING_SEQ - RESERVE - STEP
+#: Ring numbers that are skipped when an operator vouches for absent nodes, which may have used some of them.
+RING_MARGIN = 3600
 
 
 def check_ring_seq(e: EngineState, sender: Member, ring_seq: int) -> None:

@@ -17,13 +17,16 @@ about a third would keep each other from ever timing out. And a node that leaves
 from __future__ import annotations
 
 from vsync.ring.engine_state import EngineState, Gathering
-from vsync.ring.membership import backoff, commit, connectivity, interrupted, survey
+from vsync.ring.membership import backoff, commit, connectivity, interrupted, node_lists, survey
 from vsync.ring.states import Reason, State, Timer
 from vsync.types import Member
 from vsync.wire.frames import FrameType
 from vsync.wire.membership_frames import Join, MergeDetect, encode_join, encode_merge_detect
 
-__all__ = ["enter", "give_up", "on_consensus_timeout", "on_join", "on_join_interval", "on_peer_gone", "send_leave"]
+__all__ = [
+    "enter", "give_up", "on_consensus_timeout", "on_join", "on_join_interval", "on_node_list", "on_peer_gone",
+    "send_leave",
+]  # fmt: skip
 
 
 #: After these a node may form a ring of its own at once. Otherwise it listens until the consensus timer expires: a
@@ -40,6 +43,7 @@ def enter(e: EngineState, reason: Reason, now: int, **details: object) -> None:
     """Begin to gather, or begin again with what has been learnt so far."""
     interrupted.ring_lost(e)
     e.forming = None
+    node_lists.store_removal(e)
     e.enter(State.GATHER, reason, **details)
     e.gathering.proc.add(e.me)
     _close(e.gathering)
@@ -86,6 +90,12 @@ def give_up(e: EngineState, member: Member, reason: Reason, now: int) -> None:
     e.gathering.failed.add(member)
     e.gathering.heard.add(member)
     enter(e, reason, now, node=member.node)
+
+
+def on_node_list(e: EngineState, now: int) -> None:
+    """Leave the ring if a list has told this node of its removal. A ring that is being formed is left later."""
+    if e.forming is None and node_lists.removal_is_news(e):
+        enter(e, Reason.NODES, now, version=e.peers.newest.version)
 
 
 def send_leave(e: EngineState) -> None:

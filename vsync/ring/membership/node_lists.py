@@ -4,7 +4,8 @@ The list by which votes are counted is stored with the last primary view. It cha
 (``Engine.apply_node_list``) and with each primary view, and travels in the commit token.
 
 A node that introduces itself with an older list is sent the newest one. So a node that was off while the others
-moved finds them again, and one that was removed learns why the others refuse it.
+moved finds them again, and one that was removed learns why the others refuse it. It stores that, and
+has no vote from then on: several removed nodes may be a majority of the list that they knew.
 """
 
 from __future__ import annotations
@@ -14,16 +15,17 @@ from dataclasses import replace
 
 from vsync.errors import FrameError
 from vsync.node_list import NodeList
-from vsync.quorum.policy import known_cluster_id, newest_primary
+from vsync.quorum.policy import REMOVED, known_cluster_id, newest_primary
 from vsync.ring.engine_state import EngineState
 from vsync.ring.outputs import Send, SendOnce
+from vsync.ring.state_record import StateRecord
 from vsync.types import Entry, Member, RingId
 from vsync.wire.frames import FrameType
 from vsync.wire.membership_frames import NodeInfo, NodeListFrame, encode_node_list
 
 __all__ = [
     "apply", "exclude_removed", "learn", "learn_from_entries", "may_not_probe", "named_by", "on_node_list",
-    "refuse_unlisted", "send", "send_if_newer", "send_now_and_then",
+    "refuse_unlisted", "removal_is_news", "send", "send_if_newer", "send_now_and_then", "store_removal",
 ]  # fmt: skip
 
 REMIND = 8  #: MERGE_DETECT frames to absent nodes between two that come with the node list
@@ -77,7 +79,32 @@ def named_by(e: EngineState, node_lists: Iterable[NodeList | None]) -> list[byte
 
 def may_not_probe(e: EngineState) -> bool:
     """True if the other nodes have gone on without this one, and would refuse it."""
-    return e.peers.is_removed and e.ring.alone and e.peers.newest_frame.last_primary > e.record.last_primary
+    overtaken = e.peers.newest_frame.last_primary > e.record.last_primary or e.record.tells_removal_of(e.me.node)
+    return e.peers.is_removed and e.ring.alone and overtaken
+
+
+def removal_is_news(e: EngineState) -> bool:
+    """True if this node may still vote by its record, though a later primary view has a list without it."""
+    later = e.peers.newest_frame.last_primary > e.record.last_primary
+    voted = e.record.last_primary.seq > 0 and not e.record.tells_removal_of(e.me.node)
+    return later and voted and e.peers.is_removed
+
+
+def store_removal(e: EngineState) -> None:
+    """Give up the vote if this node has heard of its removal. No ring is being formed.
+
+    To other nodes, of any release, it looks like one with an empty disk from now on. A recovered view has to be
+    settled first, because its installation writes the record.
+    """
+    if e.recovered or not removal_is_news(e):
+        return
+    node_list, last_primary = e.peers.newest, e.peers.newest_frame.last_primary
+    e.record = StateRecord(e.record.ring_seq, (), last_primary, e.record.cluster_id, node_list=node_list)
+    e.persist(e.record.encode())
+    e.log("removed", remedy=REMOVED.format(node=e.me.node))
+    e.update_peers()
+    e.introduce()
+    exclude_removed(e, node_list)
 
 
 def send_if_newer(e: EngineState, sender: Member, info: NodeInfo) -> None:

@@ -60,6 +60,7 @@ class SimCluster:
         self.scheduler = Scheduler()
         self.trace = Trace(keep_events)
         self.core_factory = core_factory
+        self.skipped_rings = 0  #: ring numbers that operators' commands have skipped
         self.plugins = tuple(plugins)
         self.rules: list[Rule] = []  #: frame faults that wait for their frame
         self.on_rule: Callable[[Rule, SimNode, int, bytes], bool] = lambda rule, node, peer, frame: False

@@ -33,6 +33,6 @@ class FormerCore(Core):
 
     def take_outputs(self) -> list[CoreOutput]:
         """See ``Core.take_outputs``. Raises ``ValueError`` if the cluster has agreed on settings."""
-        if self.node_list.settings is not None:
+        if self.node_list.settings is not None and not self.engine.record.tells_removal_of(self.me.node):
             raise ValueError(f"a former release cannot read {self.node_list}")
         return super().take_outputs()

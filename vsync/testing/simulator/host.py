@@ -10,6 +10,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 from vsync.core.core import Core, WriteRecording
+from vsync.ring.membership.admission import RING_MARGIN
 from vsync.ring.outputs import LogEvent, Persist, Send, SendOnce, Stopped, StoreLease, UpdatePeers
 from vsync.ring.state_record import StateRecord, stored_lease
 from vsync.runtime.state_directory import remembered_leases
@@ -90,7 +91,7 @@ class SimNode:
     def may_be_primary(self) -> bool:
         """True if this node has been in a primary view, or may have been in one."""
         stored = StateRecord.decode(self.disk) if self.disk is not None else StateRecord(0)
-        return bool(stored.last_primary.seq or stored.pending_views)
+        return bool(stored.pending_views or (stored.last_primary.seq and not stored.tells_removal_of(self.id)))
 
     def clock(self, true: int | None = None) -> int:
         """This host's boot-time clock in µs, at true time ``true`` (default: now)."""
@@ -129,6 +130,7 @@ class SimNode:
         config = replace(self.config, former_lease=self._former_lease(stored_lease(self.config, record)))
         factory = FormerCore if self.former else self.cluster.core_factory
         self.core = factory(config, self.incarnation, services, record, start_seq)
+        self.core.ring_clock = self._clock_for_a_leap
         self.phase = self.state  # from here on the notes among the outputs say where the engine is
         self._do(self.core.start)
         self._do(lambda now: self.core.open_session(SESSION, Credentials(1, 0, 0, "sim"), now))
@@ -147,7 +149,13 @@ class SimNode:
 
     def wall_clock(self) -> int:
         """Return where ring ids start without a record, as in production: above all that were used before."""
-        return _START_SEQ + self.cluster.scheduler.now // _TICK
+        return _START_SEQ + self.cluster.scheduler.now // _TICK + self.cluster.skipped_rings
+
+    def _clock_for_a_leap(self) -> int:
+        """Return the wall clock, and put it forward: no disk is lost until the margin has passed."""
+        clock = self.wall_clock()
+        self.cluster.skipped_rings += RING_MARGIN
+        return clock
 
     def crash(self) -> None:
         """Kill the process now (kill -9). The disk stays."""

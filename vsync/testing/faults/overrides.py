@@ -1,0 +1,64 @@
+"""Most machines are gone for good, and an operator goes on with the rest as ``docs/nodes.md`` says.
+
+A minority is cut off while the others go on for a few views. These are switched off, and the operator overrides the
+quorum and removes them. Later they are switched on again one by one, and then lose their way to the members.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from random import Random
+
+from vsync.testing.simulator.cluster import SimCluster
+from vsync.testing.simulator.host import SESSION
+
+__all__ = ["lose_the_majority"]
+
+PATIENCE_S = 60
+FIRST_RID = 1 << 21
+
+
+def lose_the_majority(cluster: SimCluster, rng: Random) -> None:
+    """Play this on a cluster of at least three nodes with one vote each. Its checkers judge."""
+    nodes = sorted(cluster.nodes)
+    rest = set(rng.sample(nodes, rng.randint(1, (len(nodes) - 1) // 2)))
+    gone = [node for node in nodes if node not in rest]
+    desk, lease_s = cluster[rng.choice(sorted(rest))], cluster.options.timing.lease / 1e6
+
+    def until(condition: Callable[[], bool]) -> None:
+        cluster.run_until(condition, PATIENCE_S)
+        cluster.advance(rng.uniform(0, 2 * lease_s))
+
+    def insist(done: Callable[[], bool], service: str, verb: str, **args: object) -> None:
+        """Repeat a command, as it may be lost with its view."""
+        for rid in range(FIRST_RID, FIRST_RID + 100):
+            if done():
+                return
+            cluster.disturbed()
+            desk.request(SESSION, rid, service, verb, args)
+            cluster.advance(lease_s)
+        raise AssertionError(f"{verb} has no effect")
+
+    cluster.partition(rest, set(gone))
+    until(lambda: desk.view is not None and set(desk.view.nodes) == rest)
+    for _ in range(rng.randrange(4)):
+        node = rng.choice(gone)
+        cluster.crash(node)
+        cluster.restart(node)
+        cluster.advance(rng.uniform(0, 3 * lease_s))
+    for node in gone:
+        cluster.crash(node)
+    cluster.heal()
+    insist(lambda: desk.view is not None and desk.view.primary, "node", "bootstrap", override=True)
+    for node in gone:
+        insist(lambda: node not in desk.core.node_list.nodes, "nodes", "remove", node=node)  # noqa: B023
+    for node in gone:
+        cluster.restart(node)
+        until(lambda: cluster[node].core.nodes.status()["outside"])  # noqa: B023
+    cluster.partition(rest, set(gone))
+    for node in rng.sample(gone, rng.randint(0, len(gone))):
+        cluster.crash(node)
+        cluster.restart(node)
+    cluster.advance(5 * lease_s)
+    for node in gone:
+        cluster.crash(node)
