@@ -129,15 +129,15 @@ class GuardProcess:
         signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
         signal.signal(signal.SIGCHLD, lambda number, frame: None)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
-        overdue = False
+        line, overdue = self._line.fileno(), False
         while True:
             self._look_at_children(self._child.pid)
             self._look_at_lease()
             rest = min(self._limit - boot_us(), LOOK_US) / 1e6 if self._limit else None
-            ready = select.select([self._line, woken], [], [], None if rest is None else max(rest, 0))[0]
+            ready = select.select([line, woken], [], [], None if rest is None else max(rest, 0))[0]
             if woken in ready:
                 os.read(woken, MESSAGE_LIMIT)
-            if self._line in ready:
+            if line in ready:
                 if not (message := self._line.recv(MESSAGE_LIMIT)):
                     break
                 self._limit = 0 if overdue else int(message)

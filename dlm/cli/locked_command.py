@@ -73,7 +73,7 @@ class Options:
 class LockedCommand:
     """One command. Make and run it in the main thread, before other threads are started.
 
-    ``connect`` makes the client. When it is called the signals are blocked already.
+    ``connect`` makes the client, not yet open. When it is called the signals are blocked already.
     """
 
     def __init__(self, options: Options, connect: Callable[[], Client]) -> None:
@@ -96,7 +96,9 @@ class LockedCommand:
     def run(self) -> int:
         """Acquire the lock, run the command and release the lock. Return the exit code."""
         try:
-            with self._connect() as locks:
+            locks = self._connect()
+            locks.connection.reads_marks = self._options.on_lost != "kill"  # the guard sees only the lease
+            with locks:
                 code = self._run_with(locks)
         except errors.DLMError as error:
             code = self._not_granted(error)

@@ -49,6 +49,7 @@ class Connection:
         self.dropped = dropped
         self.clock_us: Callable[[], int] = boot_us
         self.confirms_breaks = True  #: else a broken lock stays until its release, or for the rest of the lease
+        self.reads_marks = True  #: else a break of one lock holds back the lease of the whole session
         self.closed = False  #: by the program
         self.session: Session | None = None  #: the latest one; it may have ended
         self.on_state: list[OnState] = []

@@ -94,7 +94,7 @@ class Session:
         close_in_child(self._forked)
         channel.on_push(SERVICE, self._on_push)
         channel.on_close(self._on_close)
-        if channel.shared is not None:
+        if channel.shared is not None and connection.reads_marks:
             self.post("reads_marks", {})
 
     def within(self, space: str, value_limit: int = VALUE_LIMIT) -> Self:

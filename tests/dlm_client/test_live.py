@@ -232,12 +232,14 @@ def test_a_killed_run_has_the_lock_until_its_command_has_ended(cluster: LocalClu
         assert run.stdout is not None
         grandchild = int(run.stdout.readline())
         guard = guard_of(run.pid)
-        os.kill(guard, signal.SIGSTOP)
-        run.kill()
-        run.wait()
-        with pytest.raises(dlm.LockTimeout):
-            locks.acquire("job", timeout=0.5)
-        os.kill(guard, signal.SIGCONT)
+        # The kernel continues a stopped process group when it is orphaned, so the group gets a second member.
+        with subprocess.Popen(["cat"], stdin=subprocess.PIPE, process_group=guard):
+            os.kill(guard, signal.SIGSTOP)
+            run.kill()
+            run.wait()
+            with pytest.raises(dlm.LockTimeout):
+                locks.acquire("job", timeout=0.5)
+            os.kill(guard, signal.SIGCONT)
         with locks.lock("job", timeout=LONG_S):
             assert not alive(grandchild)
 
