@@ -19,6 +19,8 @@ SHORT = {
     "values": "tests/dlm/scenarios/test_values_and_grants.py",
     "members": "tests/dlm/scenarios/test_members.py",
     "relatives": "tests/dlm/scenarios/test_plocks_and_lck.py",
+    "guarantees": "tests/dlm/scenarios/test_guarantees.py",
+    "majority": "tests/dlm/scenarios/test_lost_majority.py",
     **{word: f"tests/dlm/scenarios/test_pitfalls_{word}.py" for word in ("chain", "time", "names", "join")},
 }
 DESIGN = (
@@ -44,7 +46,7 @@ def test_every_case_has_a_line(name):
     assert sorted(rows(name)) == sorted(CASES[name][0])
 
 
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize("name", [*CASES, "guarantees"])
 def test_every_test_that_is_named_exists(name):
     """``file::test``, where … stands for the file named before, or for the rest of a test's name."""
     path, named = ROOT, 0
@@ -55,7 +57,21 @@ def test_every_test_that_is_named_exists(name):
         function = re.escape(test).replace("…", r"\w*")
         assert re.search(rf"(def|class) {function}\b", path.read_text()), f"{text} is not in {path}"
         named += 1
-    assert named >= CASES[name][1]
+    assert named >= (CASES[name][1] if name in CASES else len(statements()))
+
+
+def statements() -> list[str]:
+    """Of docs/guarantees.md: the first cell of each row of a table, and the bold words of each item of a list."""
+    page = (ROOT / "docs/guarantees.md").read_text()
+    cells = re.findall(r"^\| ([^|]+) \|.*\n(?!\|---)", page, re.M)
+    items = re.findall(r"^- (\*\*.+?\*\*|.*)", page, re.M)
+    return [text.strip("*") for text in cells + items]
+
+
+def test_every_guarantee_has_a_test():
+    tests = dict(re.findall(r"^\| ([^|]+) \| ([^|]+) \|\n(?!\|---)", (LISTS / "guarantees.md").read_text(), re.M))
+    assert sorted(tests) == sorted(statements())
+    assert [statement for statement, named in tests.items() if "::test_" not in named] == []
 
 
 def test_a_bug_of_other_lock_managers_has_a_test_or_cannot_occur():
