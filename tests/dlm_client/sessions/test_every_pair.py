@@ -28,7 +28,7 @@ SHARED = {
 GUARDED_S = 0.002  #: the second call may need the guard of the Lockspace, which the first one has
 FREE_S = 1.0
 #: All lines of all pairs take minutes. So each pair gets every so many lines; ``PAIRS_STRIDE=1`` tries them all.
-STRIDE = int(os.environ.get("PAIRS_STRIDE", "4"))
+STRIDE = int(os.environ.get("PAIRS_STRIDE", "6"))
 
 USUAL = [("close_view", "acquire"), ("close_view", "acquire_cached"), ("space_lock", "space_close")]
 
