@@ -85,10 +85,19 @@ class FailureRecovery:
             return
         for failure in list(replica.table.failures.all) if self._leads else ():
             if not failure.affects_any and not replica.table.failures_incomplete:
-                self._clear(failure, failure.needs, "no name is concerned")
-            elif failure.needs & DELAY and now >= self.due(failure):
+                self._clear(failure, failure.needs & ~self._needed_before(failure), "no name is concerned")
+            if failure.needs & DELAY and now >= self.due(failure):
                 self._clear(failure, DELAY, "lock_delay")
         self._tell_watchers()
+
+    def _needed_before(self, failure: Failure) -> int:
+        """What earlier failures of the same node still need for their names. CLEARED would end that, too."""
+        needs = 0
+        for each in self._replica.table.failures.all:
+            same = each.node == failure.node and each.space == failure.space
+            if same and each.position < failure.position and each.affects_any:
+                needs |= each.needs
+        return needs
 
     def next_deadline(self) -> int | None:
         """When ``run`` has something to do."""

@@ -14,7 +14,7 @@ from tests.dlm.fencing import SECOND, FencedBus, refused
 from tests.dlm.test_fencing import HORIZON, anew
 
 
-def done(bus: FencedBus, node: int, verb: str, **args: Any) -> Any:
+def done(bus: FencedBus, node: int, verb: str, /, **args: Any) -> Any:
     rid = bus.call(node, verb, **args)
     bus.run()
     return bus.result(rid)
@@ -110,3 +110,26 @@ def test_a_release_without_force_does_not_cancel_fencing_or_recovery(option: str
     assert not bus.granted(waiting)
     assert done(bus, 1, "space_release", space="web", force=2) == {}
     assert bus[1].table.failures.all == []
+
+
+@pytest.mark.parametrize("options", [{"recovery": True}, {"lock_delay_ms": 60_000}])
+def test_a_second_failure_without_locks_does_not_end_the_wait_for_the_first(options: dict[str, Any]) -> None:
+    bus = FencedBus(section={"lockspace": {"default": options}})
+    held, _ = bus.lock(3, b"R", EX)
+    bus.advance(HORIZON)
+    assert bus.granted(held)
+    for _ in range(2):
+        bus.kill(3)
+        bus.view([1, 2])
+        bus.run()
+        bus.boot(3)
+        bus.view([1, 2, 3])
+        bus.run()
+    rid, _ = bus.lock(2, b"R", EX)
+    bus.advance(2 * HORIZON)
+    assert not bus.granted(rid)
+    if "recovery" in options:
+        done(bus, 1, "recovered", space="default", node=3)
+    bus.advance(62 * SECOND)
+    assert bus.granted(rid)
+    assert not bus[1].table.failures.all
