@@ -128,8 +128,8 @@ class FailureRules:
             self._done(FENCING, lambda lock: lock.node == args.get("node"))
         elif verb == "recovered":
             self._done(RECOVERY, lambda lock: (lock.space, lock.node) == (space, args.get("node")))
-        elif verb == "space_release" and args.get("force"):
-            loosens = _ALL
+        elif verb == "space_release":
+            loosens = _ALL if args.get("force") else DELAY
         elif verb == "space_set":
             loosens = sum(bit for word, bit in _BITS.items() if word in args and args[word] is not True)
         if verb not in _ANSWERED:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from dlm.modes import CR, NL, NONE, is_down, is_middle
+from dlm.modes import CR, CW, NL, NONE, PR, is_down, is_middle
 
 if TYPE_CHECKING:
     from vsync.testing.simulator.host import SimNode
@@ -100,12 +100,13 @@ class Handle:
         """Begin a conversion. The client stops relying now on what it may take away, as others may have that before
         the client reads the reply.
         """
-        if "convdeadlk" in flags:
-            self.mode = NL
-        elif is_down(self.granted, mode):
-            self.mode = mode
-        elif is_middle(self.granted, mode):
-            self.mode = CR
+        results = [mode, *(other for word, other in (("altpr", PR), ("altcw", CW)) if word in flags)]
+        self.mode = NL if "convdeadlk" in flags else self.granted
+        for result in results:
+            if is_down(self.mode, result):
+                self.mode = result
+            elif is_middle(self.mode, result):
+                self.mode = CR
 
     def __str__(self) -> str:
         client = self.client

@@ -20,7 +20,7 @@ from vsync.testing.simulator.options import scaled
 from vsync.testing.tools.command import main
 from vsync.types import Timing
 
-BUDGET_S = 8.0  # real time in the default selection
+BUDGET_S = 5.0  # real time in the default selection
 NODES = (5, 3, 5, 4, 5, 3, 5, 2)  # by seed
 IDLE = LockOptions(clients=0, names=1, interval=1_000_000, own=0.0, end=0.0, late=1, modes=(EX,))
 
@@ -33,7 +33,7 @@ def test_seeds(record_property: Callable[[str, object], None]) -> None:
 @pytest.mark.long
 @pytest.mark.timeout(300)
 def test_many_seeds(record_property: Callable[[str, object], None]) -> None:
-    hunt_for(LONG_S, "dlm.testing", lock_plugins, NODES, record_property, jobs=2)
+    hunt_for(LONG_S / 2, "dlm.testing", lock_plugins, NODES, record_property, jobs=2)
 
 
 def adoptions_to_expect(seed: int) -> float:

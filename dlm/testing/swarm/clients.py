@@ -63,7 +63,7 @@ class SwarmClients(RandomClients):
             super()._lock(client)
 
     def _open(self, client: Client, space: str) -> None:
-        if any(each.verb in ("space_create", "space_open") for each in client.pending.values()):
+        if any(each.verb in ("space_create", "space_open", "space_set") for each in client.pending.values()):
             return
         rng = self._rng
         args: dict[str, Any] = {"no_quorum": "fail"} if rng.random() < 0.1 else {}

@@ -23,6 +23,13 @@ _WORDS = (
     "range", *FLAGS,
 )  # fmt: skip
 _ON_LOCKS = ("lock", "lock", "lock", "lock_all", "convert", "convert", "unlock", "unlock_all", "cancel")
+_MORE: dict[str, dict[str, Any]] = {
+    "space_create": {"permissions": 0o666, "value_limit": 8},
+    "space_set": {"answer": "stable", "recovery": False, "lock_delay_ms": 0},
+    "space_release": {"force": 0},
+    "drain": {"on": None},
+    "purge": {"pid": 101},
+}
 
 
 def draw_request(rng: Random, space: str, name: bytes, wrong: float) -> tuple[str, dict[str, Any]]:
@@ -38,11 +45,12 @@ def draw_request(rng: Random, space: str, name: bytes, wrong: float) -> tuple[st
     elif verb == "unlock_all":
         args["locks"] = [{"h": h, "keep": True}, {"h": h + 1, "valblk": True, "value": b""}]
     elif verb in _ON_LOCKS:
-        args |= {"name": name, "mode": mode, "keep": rng.random() < 0.5}
+        args |= {"name": name, "mode": mode} | rng.choice([{}, {}, {"keep": True}])
         args |= dict.fromkeys(rng.sample(sorted(FLAGS), rng.choice([0, 0, 1, 1, 2])), True)
         args |= rng.choice([{}, {}, {"persistent": True}, {"orphan": True}]) if verb == "lock" else {}
     else:
         args |= {"name": name, "node": rng.randint(1, 4), "session": 1, "fence": 1, "position": rng.randrange(30)}
+        args |= _MORE.get(verb, {})
     if rng.random() < wrong:
         for word in rng.sample([*args, *rng.sample(_WORDS, 3)], rng.randint(1, 2)):
             args[word] = rng.choice(_ODD)

@@ -194,12 +194,13 @@ class Operators:
                 other.restart(False, lambda: True)
 
     def _fence(self, node: SimNode, space: str) -> None:
-        target = self._rng.choice(list(self._cluster.nodes.values()))
+        hosts = list(self._cluster.nodes.values())
+        target = self._rng.choice([host for host in hosts if not host.up] or hosts)
         verb = "fence_check" if target.up else "fence_ack"
         self._ask(node, verb, {"node": target.id}, self._rng.choice([0, 0, 0, _USERS[1]]))
 
     def _damage(self, node: SimNode, space: str) -> None:
-        """A bit flips in the checksum of one table. The members must find that."""
+        """One table gets another checksum. Its node loses its locks if the members compare theirs."""
         self._swarm.damage(node)
 
     # -- requests that only look, and odd ones
@@ -220,6 +221,10 @@ class Operators:
             self._ask(node, verb, args, rng.choice([0, 0, 0, _USERS[1]]))
 
     def _record(self, node: SimNode, space: str) -> None:
+        """Make a whole recording, or behave like a recorder that is confused or killed."""
+        if self._rng.random() < 0.4:
+            self._swarm.recordings.begin(node, self._rng.randint(1, 4 * self._token))
+            return
         session = self._present.get((node.id, 0))
         if session is not None and any(verb.startswith("record") for verb, _ in session.pending.values()):
             if self._rng.random() < 0.5:
@@ -231,7 +236,7 @@ class Operators:
     def _odd(self, node: SimNode, space: str) -> None:
         """Some user sends what comes to mind, and soon goes: its locks must not keep the clients waiting."""
         rng, uid = self._rng, self._rng.choice(_USERS)
-        space = rng.choice([space, space, "u"])
+        space = rng.choice([space, space, space, "u", "u", "*"])
         self._ask(node, "space_create", {"space": space, "permissions": rng.choice([0o600, 0o666])}, uid)
         wrong = rng.choice([0.0, 0.5, 0.9])
         for _ in range(rng.randint(4, 12)):
@@ -239,6 +244,28 @@ class Operators:
             delay = rng.choice([0, rng.randrange(self._token // 3)])
             self._scheduler.after(delay, self._ask_now, node, *request, uid)
         self._scheduler.after(self._token // 2, self._hang_up, node, uid)
+
+    def _orphan(self, node: SimNode, space: str) -> None:
+        """A user leaves a persistent lock behind. Some user adopts, purges or breaks it."""
+        rng, name = self._rng, self._rng.choice([self._name(), b"odd0"])
+        lock = {"space": space, "name": name, "h": rng.randint(5, 99), "mode": rng.randrange(6), "persistent": True}
+        first, second, step = rng.choice(_USERS[1:]), rng.choice(_USERS), self._token // 4
+        for uid in (first, second):
+            self._ask(node, "space_open", {"space": space}, uid)
+        self._ask(node, "lock", lock, first)
+        session = self._present[node.id, first].number if node.up else 0
+        if rng.random() < 0.5:
+            self._scheduler.after(step, self._hang_up, node, first)
+        else:
+            self._scheduler.after(step, self._ask_now, node, "unlock", {"h": lock["h"], "keep": True}, first)
+        verb, args = rng.choice([
+            ("lock", lock | {"orphan": True}),
+            ("purge", {"pid": session}),
+            ("break", lock | {"node": node.id, "session": session, "fence": 0}),
+        ])  # fmt: skip
+        self._scheduler.after(2 * step, self._ask_now, node, verb, args, second)
+        for uid in (first, second):
+            self._scheduler.after(3 * step, self._hang_up, node, uid)
 
     def _ask_now(self, node: SimNode, verb: str, args: dict[str, Any], uid: int) -> None:
         if not self._over:

@@ -21,9 +21,9 @@ TOKEN = TIMING.token
 #: What operators and clients do beside locking. Each is a method of ``Operators`` or ``SwarmClients``.
 ACTS = (
     "release", "force", "tighten", "loosen", "close", "purge", "drain", "look", "record", "stop", "restart",
-    "fence", "odd", "burst", "damage",
+    "fence", "odd", "orphan", "burst", "damage",
 )  # fmt: skip
-_RARE = {"damage": 0.1, "restart": 0.25, "stop": 0.25}
+_RARE = {"damage": 0.1, "restart": 0.1, "stop": 0.25}
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +38,7 @@ class Plan:
     walk: int  #: until a deferred change reaches the names that clients use, as in a large table
     spaces: tuple[str, ...]
     created: SpaceOptions  #: the options with which programs create lockspaces
+    habit: str  #: the option that programs turn on whenever they have opened a lockspace, if any
     acts: tuple[str, ...]
     acting: int  #: mean time between two of them
     stops: float  #: chance that a client is stopped just before it would read of a loss
@@ -62,8 +63,9 @@ def draw_plan(seed: int) -> Plan:
     """Return the plan of a seed."""
     rng = Random(f"swarm/{seed}")
     ring, agents = _draw_ring(seed, rng), rng.random() < 0.4
-    agents = agents or not ring.quorum.excludes
     walk = rng.choice([0, TOKEN // 2, 2 * TOKEN])
+    habit = rng.choice(["", "", "fencing"] if agents else ["", "", "", "", "recovery"])
+    chances = _RARE | {"restart": 0.7} if habit else _RARE  # a habit matters when a table begins empty
     plan = Plan(
         seed=seed,
         ring=ring,
@@ -73,7 +75,8 @@ def draw_plan(seed: int) -> Plan:
         walk=walk,
         spaces=rng.choice([("s",), ("s",), ("default", "s"), ("default", "s", "t"), ("default",)]),
         created=_draw_options(rng, agents),
-        acts=tuple(act for act in ACTS if rng.random() < _RARE.get(act, 0.45)),
+        habit=habit,
+        acts=tuple(act for act in ACTS if rng.random() < chances.get(act, 0.45)),
         acting=TOKEN // rng.choice([1, 3, 8]),
         stops=rng.choice([0.0, 0.3, 0.8]),
         trouble=rng.choice([0.0, 0.2, 0.6]),

@@ -15,11 +15,12 @@ from dlm.table.lockspace_options import Options
 from dlm.testing.node_failures import sections
 from dlm.testing.random_clients import LockOptions, RandomClients
 from dlm.testing.reply_rules import EXPECTED
-from dlm.testing.rules import Believed
+from dlm.testing.rules import Believed, contents_of
 from dlm.testing.simulated_clients import Client, Handle, Operation, split_name
 from dlm.testing.swarm.clients import SwarmClients
 from dlm.testing.swarm.operators import Operators
 from dlm.testing.swarm.plan import Plan
+from dlm.testing.swarm.recordings import Recordings
 from dlm.testing.workload import LockPlugin
 from vsync.service import Service
 from vsync.testing.simulator.cluster import SimCluster
@@ -39,6 +40,7 @@ class SwarmPlugin(LockPlugin):
     """The lock managers, their model clients and the operators in one swarm run."""
 
     model: SwarmClients
+    recordings: Recordings
 
     def __init__(self, plan: Plan) -> None:
         super().__init__(plan.seed, plan.locks)
@@ -53,6 +55,7 @@ class SwarmPlugin(LockPlugin):
         """Start clients and operators."""
         super().begin(cluster)
         self._operators = Operators(self, Random(f"swarm/operators/{self.plan.seed}"))
+        self.recordings = Recordings(cluster, self._tables)
         cluster.trace.subscribe(Noted, self._noted)
 
     def _draw_clients(self, options: LockOptions) -> RandomClients:
@@ -111,11 +114,13 @@ class SwarmPlugin(LockPlugin):
         """Give a reply to the model client or the operator that has asked."""
         super().reply(node, session, rid, ok, data)
         self._operators.reply(session, rid, ok, data)
+        self.recordings.reply(session, ok, data)
 
     def settle(self, cluster: SimCluster) -> None:
         """The faults end, and long work is quick from now on."""
         self._turn, self._walk = min(self._turn, 20), 0
         self._operators.settle()
+        self.recordings.end_all()
         super().settle(cluster)
 
     def patience(self, cluster: SimCluster) -> int:
@@ -124,7 +129,15 @@ class SwarmPlugin(LockPlugin):
 
     def settled(self, cluster: SimCluster) -> str:
         """Return what is still missing."""
-        return self._operators.unsettled() or super().settled(cluster)
+        return self._operators.unsettled() or super().settled(cluster) or self._lock_left()
+
+    def _lock_left(self) -> str:
+        """A lock outlasts its handle while it is broken, or while its session is closed."""
+        for node, locker in self._running():
+            for key in locker.table.names:
+                if (known := contents_of(locker.table, key)) is not None and known.locks:
+                    return f"node {node}: {key!r} has a ghost lock {next(iter(known.locks))}"
+        return ""
 
     # -- faults
 
@@ -147,7 +160,8 @@ class SwarmPlugin(LockPlugin):
 
     def command(self, client: Client, verb: str, space: str, args: dict[str, Any]) -> None:
         """Send a request that is not about one lock."""
-        self.ask(verb, Handle(client, 0, space.encode()), NONE, False, {"space": space, **args})
+        if client.connected:
+            self.ask(verb, Handle(client, 0, space.encode()), NONE, False, {"space": space, **args})
 
     def ask(
         self,
@@ -169,9 +183,16 @@ class SwarmPlugin(LockPlugin):
             more = more | {"owner": self._rng.randrange(self.plan.threads), "xid": self._rng.choice([0, 0, 0, 7])}
         return super().ask(verb, handle, mode, noqueue, more, together)
 
+    def connect(self, node: SimNode) -> Client:
+        """Start a client. One with a habit opens ``default``, too, to follow it."""
+        client = super().connect(node)
+        if self.plan.habit:
+            client.spaces.clear()
+        return client
+
     def end(self, client: Client) -> None:
         """End a client. Nobody relies on an orphan that an operator may remove."""
-        safe = {"purge", "odd"}.isdisjoint(self.plan.acts)
+        safe = {"purge", "odd", "orphan"}.isdisjoint(self.plan.acts)
         for handle in client.handles.values():
             handle.persistent &= safe and split_name(handle.name)[0] == "default"
         super().end(client)
@@ -185,6 +206,8 @@ class SwarmPlugin(LockPlugin):
             self.model.maybe_stop(client, self.plan.stops)
             if kind == "space_lost":
                 self.model.deliver(client, partial(self._read_space_lost, client, data))
+        if kind == "record":
+            self.recordings.push(session, data)
         super().push(node, session, service, kind, data)
 
     def _read_space_lost(self, client: Client, data: dict[str, Any]) -> None:
@@ -201,7 +224,9 @@ class SwarmPlugin(LockPlugin):
 
     def _succeeded(self, client: Client, operation: Operation, data: dict[str, Any]) -> None:
         handle = operation.handle
-        if operation.verb in ("space_create", "space_open"):
+        if operation.verb in ("space_create", "space_open") and self.plan.habit:
+            self.command(client, "space_set", handle.name.decode(), {self.plan.habit: True})
+        elif operation.verb in ("space_create", "space_open", "space_set"):
             client.spaces.add(handle.name.decode())
             self.cluster.scheduler.after(1, self.model.follow_up, client, handle.name.decode())
         if operation.verb == "lock" and handle.grant_lost and not handle.over:

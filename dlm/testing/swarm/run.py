@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import signal
 import time
 import traceback
 from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
 from dlm.testing.swarm.budgets import shrunk
@@ -12,14 +15,14 @@ from dlm.testing.swarm.plan import Plan, draw_plan
 from dlm.testing.swarm.plugin import SwarmPlugin
 from vsync.testing.faults.nemesis import Nemesis
 from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.simulator.run import seldom_collected
 from vsync.testing.violation import Violation
 
-__all__ = ["Outcome", "plugins", "run_plan", "run_seed"]
+__all__ = ["Outcome", "run_plan", "run_seed"]
 
 SECOND = 1_000_000
 MAX_EVENTS = 200_000  #: a run with more is taken for one that spins; the usual one has a thousand
+MAX_CPU_S = 20.0  #: likewise, for a loop within one event
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,13 +39,8 @@ class Outcome:
     trace: str  #: equal runs have equal ones
 
 
-def plugins(plan: Plan) -> tuple[SwarmPlugin, *tuple[Plugin, ...]]:
-    """Return all that takes part in a run. Another kind of client is a plug-in that is given the first one."""
-    return (SwarmPlugin(plan),)
-
-
 def run_seed(seed: int) -> Outcome:
-    """Run a seed. A broken rule or an exception ends the run and is in the outcome."""
+    """Run a seed, in the main thread. A broken rule or an exception ends the run and is in the outcome."""
     return run_plan(draw_plan(seed))
 
 
@@ -50,19 +48,36 @@ def run_plan(plan: Plan) -> Outcome:
     """The same for a plan."""
     began, rule, text = time.process_time(), "", ""
     with seldom_collected(), shrunk(plan.budgets):
-        taking_part = plugins(plan)
-        cluster = SimCluster(options=plan.ring, plugins=taking_part, keep_events=1)
+        swarm = SwarmPlugin(plan)
+        cluster = SimCluster(options=plan.ring, plugins=[swarm], keep_events=1)
         try:
-            _run(cluster)
+            with _watchdog():
+                _run(cluster)
         except Violation as violation:
             rule, text = violation.rule, f"at {cluster.scheduler.now} µs: {violation}"
         except Exception as error:  # noqa: BLE001 - of a client or a rule; a hunt goes on with the next seed
             rule, text = "EXCEPTION", "".join(traceback.format_exception(error)[-4:])
         finally:
-            for plugin in taking_part:
+            for plugin in cluster.plugins:
                 plugin.close()
-    swarm, cpu, events = taking_part[0], time.process_time() - began, cluster.scheduler.steps
-    return Outcome(plan.seed, rule, text, events, swarm.granted, cpu, swarm.sent, cluster.trace.hash)
+    granted = swarm.granted + (swarm.programs.granted if swarm.programs else 0)
+    cpu, events = time.process_time() - began, cluster.scheduler.steps
+    return Outcome(plan.seed, rule, text, events, granted, cpu, swarm.sent, cluster.trace.hash)
+
+
+@contextmanager
+def _watchdog() -> Iterator[None]:
+    def bark(*_: object) -> None:
+        where = "".join(traceback.format_stack()[-6:-1])
+        raise Violation("STUCK", f"the run takes more than {MAX_CPU_S:g} s of CPU, and is here:\n{where}")
+
+    before = signal.signal(signal.SIGVTALRM, bark)
+    signal.setitimer(signal.ITIMER_VIRTUAL, MAX_CPU_S)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+        signal.signal(signal.SIGVTALRM, before)
 
 
 def _run(cluster: SimCluster) -> None:

@@ -1,0 +1,74 @@
+"""The swarm (``python -m dlm.testing.swarm``): it finds nothing, and it has no blind spot."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from importlib import import_module
+
+import pytest
+
+from dlm.arguments import FLAGS
+from dlm.node.lock_requests import VERBS
+from dlm.table.lockspace_options import PLAIN
+from dlm.testing.swarm import coverage
+from dlm.testing.swarm.budgets import TINY, shrunk
+from dlm.testing.swarm.command import PROG, main, spread
+from dlm.testing.swarm.run import Outcome, run_seed
+from tests.seeds import SEEDS, commit_seed
+
+
+def broken(outcomes: list[Outcome]) -> list[str]:
+    return [f"{PROG} --seed {each.seed}: {each.text}" for each in outcomes if each.rule]
+
+
+@pytest.fixture(scope="module")
+def first_seeds() -> list[Outcome]:
+    return [run_seed(seed) for seed in range(1, 31)]
+
+
+def test_the_first_seeds_break_no_rule(first_seeds: list[Outcome]) -> None:
+    assert not broken(first_seeds)
+    assert sum(each.granted for each in first_seeds) > 10 * len(first_seeds)
+
+
+def test_every_verb_flag_and_option_is_sent(first_seeds: list[Outcome]) -> None:
+    sent = sum((each.sent for each in first_seeds), Counter[str]())
+    options = [f"{verb}.{word}" for verb in ("space_create", "space_set") for word in PLAIN.row()]
+    assert not [each for each in (*VERBS, *options) if not sent[each]]
+    assert not [flag for flag in FLAGS if not any(sent[f"{verb}.{flag}"] for verb in ("lock", "convert", "unlock"))]
+
+
+def test_a_seed_repeats_itself(first_seeds: list[Outcome]) -> None:
+    assert run_seed(3).trace == first_seeds[2].trace
+
+
+def test_budgets_are_shrunk_and_restored() -> None:
+    def values() -> list[object]:
+        return [getattr(import_module(module), name) for module, _, name in (key.rpartition(".") for key in TINY)]
+
+    usual, tiny = values(), {key: choices[0] for key, choices in TINY.items()}
+    with shrunk(tiny):
+        assert values() == list(tiny.values())
+    assert values() == usual
+
+
+def test_the_command_shows_the_plan_of_one_seed(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["--seed", "5"]) == 0
+    lines = capsys.readouterr().out.splitlines()
+    assert lines[0] == "seed = 5"
+    assert lines[-1].endswith("no violation")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_seeds_of_this_commit_break_no_rule(record_property: Callable[[str, object], None]) -> None:
+    seeds = range(1_000 + commit_seed(), 1_200 + commit_seed())
+    record_property(SEEDS, f"dlm.testing.swarm: of this commit, {seeds[0]} to {seeds[-1]}")
+    assert not broken(list(spread(run_seed, seeds, 2)))
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_300_seeds_reach_nearly_all_statements() -> None:
+    assert coverage.main(["--jobs", "2"]) == 0
