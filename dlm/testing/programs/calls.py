@@ -1,6 +1,6 @@
-"""The random calls of one task of a program: locks of every kind, conversions, value blocks and lockspaces.
+"""The random calls of one task of a program: locks of every kind, conversions, values, lockspaces, recipes.
 
-CALL  A call raises only what its documentation names, and it ends when the faults have ended.
+CALL  A call raises only what its documentation names.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 from dlm import errors
 from dlm.aio.client import AsyncClient
 from dlm.aio.held import AsyncHandle, AsyncHeld
+from dlm.aio.recipes import AsyncPermit, AsyncTerm
 from dlm.modes import QUECVT_FROM
 from dlm.session.cache_policy import MODES as CACHED
 from dlm.session.flows import Flow
@@ -37,6 +38,7 @@ EXPECTED = (
 )  # fmt: skip
 REFUSALS = ("too_many", "draining")  #: the codes of ``InvalidRequest`` that are no mistake of the caller
 MOST_HELD = 3
+PERMITS = 2
 XIDS = (1, 2)  #: so few that programs meet in them
 
 
@@ -92,7 +94,10 @@ class RandomCalls:
             self._world.met["space closed"] += 1
             await self._spaces.pop(rng.choice(sorted(self._spaces))).close()
         elif not self.held or (len(self.held) < MOST_HELD and self._happens(0.3 * (1 - habits.repeating))):
-            await (self._lock_all() if self._happens(habits.together) else self._lock())
+            if self._happens(habits.recipes):
+                await self._recipe()
+            else:
+                await (self._lock_all() if self._happens(habits.together) else self._lock())
         elif isinstance(held := rng.choice(self.held), AsyncHeld) and self._happens(habits.converting):
             await self._convert(held)
         else:
@@ -224,6 +229,18 @@ class RandomCalls:
         self.held.append(group)
         for held in group:
             self._got(held)
+
+    async def _recipe(self) -> None:
+        """Take a permit or lead. Each is a lock in EX, so the rules for holders and fences judge it."""
+        client, timeout = await self._client(self._space()), self._timeout()
+        got: AsyncPermit | AsyncTerm
+        if self._happens(0.5):
+            got = await self._make("semaphore.acquire()", client.semaphore("s", PERMITS).acquire(timeout))
+        else:
+            got = await self._make("campaign()", client.election("e", str(self.program.pid)).campaign(timeout))
+        self._world.met["permit" if isinstance(got, AsyncPermit) else "term"] += 1
+        self.held.append(got)
+        self.program.got(got.held)
 
     def _got(self, held: LockHandle) -> None:
         self._world.granted += 1

@@ -25,6 +25,7 @@ class Habits:
     converting: float = 0.25  #: chance that a held lock is converted rather than released
     writing: float = 0.0  #: chance that a release writes the value block, which also keeps a lock out of the cache
     together: float = 0.0  #: share of multi-locks
+    recipes: float = 0.0  #: share of permits of a semaphore and of terms of an election
     caching: float = 0.0  #: share of requests with ``cache=True``
     repeating: float = 0.0  #: share of requests that repeat the last one, as a cache needs it
     breaking: float = 0.0  #: chance to break the locks of a name
@@ -53,6 +54,7 @@ class Habits:
             converting=pick([0.1, 0.3, 0.7]),
             writing=pick([0.0, 0.0, 0.3]),
             together=pick([0.0, 0.1, 0.4]),
+            recipes=pick([0.0, 0.0, 0.2]),
             caching=pick([0.0, 0.3, 0.9]),
             repeating=pick([0.0, 0.3, 0.8]),
             breaking=pick([0.0, 0.0, 0.03, 0.2]),
