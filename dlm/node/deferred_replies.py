@@ -21,7 +21,6 @@ from itertools import chain, takewhile
 from dlm.modes import DEMOTED, NONE, is_down
 from dlm.node.handles import Handle
 from dlm.replication.replica import Replica
-from dlm.table.directory import Placement
 from dlm.table.lock import Effect, What
 
 __all__ = [
@@ -75,10 +74,8 @@ def stable_after(replica: Replica, handle: Handle, effect: Effect) -> int:
         return written if written == table.applied else 0  # this very event wrote it
     after = written if effect.value is not None else 0
     if table.spaces.options(handle.key).settles:
-        entry = table.names.get(handle.key)
-        # Of a private name the others know only who owns it: that is enough.
-        own = entry is not None and entry.placement is Placement.PRIVATE
-        after = max(after, entry.epoch if own and entry is not None else table.applied)
+        entry = table.own(handle.key)  # of a private name the others know only who owns it: that is enough
+        after = max(after, table.applied if entry is None else entry.epoch)
     return after
 
 
@@ -87,10 +84,8 @@ def known_here(replica: Replica, key: bytes) -> bool:
     lease, table = replica.lease, replica.table
     if table.spaces.options(key).settles:
         return replica.now >= lease.unknown_holders_until and key not in table.failures.recently_lost
-    entry = table.names.get(key)
-    if entry is None or entry.placement is not Placement.PRIVATE or entry.owner != replica.me:
-        return False
-    return entry.epoch <= lease.agreed_position  # the vanished node knew that this node owns it
+    entry = table.own(key)
+    return entry is not None and entry.epoch <= lease.agreed_position  # the vanished node knew who owns it
 
 
 Waiting = dict[tuple[int, int], Handle]  #: by session and number, oldest first

@@ -22,9 +22,7 @@ _FORMS = {Placement.PRIVATE: "private", Placement.SHARED: "shared", Placement.HA
 
 def look(table: Table, key: bytes) -> tuple[DirectoryEntry | None, Resource | None]:
     """Return the entry of a name unless it is free, and its locks if this node knows them. It stays packed."""
-    entry = table.names.get(key)
-    if entry is not None and entry.change_number != table.change_number:
-        entry = table.find(key)
+    entry = table.peek(key)
     resource = None if entry is None else contents(key, entry)
     return (entry, resource) if resource is None or resource.locks else (None, None)
 

@@ -19,7 +19,6 @@ from dlm.replication.replica import Replica
 from dlm.table import multilock
 from dlm.table.conversions import convert
 from dlm.table.deadlock_breaking import break_private_cycle, mark_in_use
-from dlm.table.directory import Placement
 from dlm.table.effects import Effects, ReviewName
 from dlm.table.lock import Effect, Lock, What
 from dlm.table.messages import LOCK, UNLOCK, Kind
@@ -54,8 +53,7 @@ class OwnedNames:
         transaction and owner.
         """
         replica, key = self._replica, operation[0]
-        names = replica.table.names
-        if key not in names or names[key].owner != replica.me or not self.operate_here(kind, *operation):
+        if replica.table.own(key) is None or not self.operate_here(kind, *operation):
             replica.send(kind, operation, (key,))
 
     def operate_here(
@@ -102,10 +100,11 @@ class OwnedNames:
         left than one operation can need.
         """
         replica = self._replica
-        resource = replica.table.local(key)
-        if resource is None or replica.frozen or replica.installing or key in replica.outbox.under_way:
+        entry = replica.table.own(key)
+        if entry is None or replica.frozen or replica.installing or key in replica.outbox.under_way:
             return None
-        fences = replica.table.names[key].fences
+        resource, fences = entry.resource or replica.table.local(key), entry.fences
+        assert resource is not None
         queued = resource.queued if resource.waiting or resource.converting else 0
         enough = fences is not None and fences.left > queued + 1
         return resource if enough and replica.now < replica.lease.deadline else None
@@ -136,7 +135,7 @@ class OwnedNames:
         does it need fence numbers?
         """
         replica = self._replica
-        entry = replica.table.names.get(key)
+        entry = replica.table.own(key)
         if entry is None or entry.resource is None or entry.fences is None:
             return
         if entry.resource.waiting or entry.resource.converting:
@@ -151,11 +150,10 @@ class OwnedNames:
             lately.used(key)  # last, as it packs names
 
     def look(self, look: ReviewName) -> None:
-        """A multi-lock has changed a private name, or needs it to be shared."""
-        entry = self._replica.table.names.get(look.key)
+        """A multi-lock has changed a private name, or the name has to become shared."""
         if not look.give_up:
             self.note_use(look.key)
-        elif entry is not None and entry.placement is Placement.PRIVATE and entry.owner == self._replica.me:
+        elif (entry := self._replica.table.own(look.key)) is not None:
             self._replica.send(Kind.YIELD, (look.key, entry.epoch), (look.key,))
 
     # -- cached locks ----------------------------------------------------------------------------------------
@@ -198,7 +196,7 @@ class OwnedNames:
             if now - oldest < self.yield_after:
                 self.queued[key] = None  # at the end: the others are next
             else:
-                self._replica.send(Kind.YIELD, (key, self._replica.table.names[key].epoch), (key,))
+                self.look(ReviewName(key, give_up=True))
 
     def _waiting_since(self, key: bytes) -> int | None:
         resource = self._resource(key)
@@ -206,8 +204,8 @@ class OwnedNames:
 
     def _resource(self, key: bytes) -> Resource | None:
         """The contents of a private name, unless they are packed: then it has locks, and no request waits."""
-        entry = self._replica.table.names.get(key)
-        return entry.resource if entry is not None and entry.placement is Placement.PRIVATE else None
+        entry = self._replica.table.own(key)
+        return entry.resource if entry is not None else None
 
     def clear(self) -> None:
         """This node's membership has ended, and with it all that it owned."""

@@ -144,9 +144,9 @@ class Questions:
 
     def _batch(self, keys: list[bytes]) -> list[bytes]:
         """Return the first keys, so many that no other node has to make more than ``BATCH`` rows."""
-        names, counts = self._replica.table.names, Counter[int]()
+        table, counts = self._replica.table, Counter[int]()
         for at, key in enumerate(keys):
-            entry = names.get(key)
+            entry = table.peek(key)
             node = entry.owner if entry is not None and entry.owner in self.others else self._replica.me
             counts[node] += 1
             batches = 1 if node in self.others else min(len(counts), OWN_BATCHES)

@@ -52,7 +52,7 @@ class Selection(NamedTuple):
         if self.contains:
             keys = [key for key in keys if self.contains in key[key.index(0) + 1 :]]
         if self.node:
-            entries = ((key, table.names[key]) for key in keys)
+            entries = ((key, entry) for key in keys if (entry := table.peek(key)) is not None)
             keys = [key for key, entry in entries if entry.placement is not PRIVATE or entry.owner == self.node]
         return keys
 

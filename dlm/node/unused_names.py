@@ -11,7 +11,6 @@ from collections import OrderedDict
 from itertools import islice
 
 from dlm.replication.replica import Replica
-from dlm.table.directory import Placement
 from dlm.table.messages import Kind
 
 __all__ = ["GIVE_BACK_AFTER_US", "UnusedNames"]
@@ -108,10 +107,8 @@ class UnusedNames:
         epochs: dict[bytes, int] = {}
         for key in keys:
             self._forget(key)
-            entry = replica.table.names.get(key)
-            if entry is None or entry.placement is not Placement.PRIVATE:
-                continue
-            if entry.resource is None or entry.resource.locks:  # a packed name has locks, too
+            entry = replica.table.own(key)
+            if entry is None or entry.resource is None or entry.resource.locks:  # a packed name has locks, too
                 continue
             if key in replica.outbox.under_way:
                 self.since[key] = now  # it is in use: look again later

@@ -13,7 +13,6 @@ from dlm.modes import COMPATIBLE, NAMES, NONE
 from dlm.node.listing import Row
 from dlm.node.private_names import OwnedNames
 from dlm.replication.replica import Replica
-from dlm.table.directory import PRIVATE
 from dlm.table.lock import Lock, State
 from dlm.table.messages import split_key
 from dlm.table.resource import Resource
@@ -48,8 +47,8 @@ class Waiters:
 
     def _private(self) -> Iterator[Resource]:
         for key in list(self._owned.queued):
-            entry = self._replica.table.names.get(key)
-            if entry is not None and entry.placement is PRIVATE and entry.resource is not None:
+            entry = self._replica.table.own(key)
+            if entry is not None and entry.resource is not None:
                 yield entry.resource
 
     def status(self, now: int) -> Row:
@@ -68,7 +67,7 @@ class Waiters:
         """Yield the rows of those that still wait. The table must not change in between."""
         holders: dict[tuple[Resource, int], list[Lock]] = {}
         for lock, resource in waiters:
-            entry = self._replica.table.names.get(resource.name)
+            entry = self._replica.table.peek(resource.name)
             present = entry is not None and entry.resource is resource and resource.locks.get(lock.key) is lock
             if present and lock.state is not State.GRANTED:
                 if (resource, lock.asked) not in holders:

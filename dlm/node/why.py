@@ -20,7 +20,6 @@ from dlm.node.lockspace_visibility import hidden_wait, may_see
 from dlm.node.node import LockNode
 from dlm.node.questions import BATCH, Question
 from dlm.table.deadlock_search import blockers
-from dlm.table.directory import Placement
 from dlm.table.history import PLACEMENTS
 from dlm.table.lock import Key, Lock, State
 from dlm.table.messages import split_key
@@ -96,8 +95,8 @@ class _Chain:
         self._granted = _granted(table)
         self._private: dict[Key, list[tuple[Lock, Resource]]] = {}
         for key in private:
-            entry = table.names.get(key)
-            if entry is not None and entry.placement is Placement.PRIVATE and entry.resource is not None:
+            entry = table.own(key)
+            if entry is not None and entry.resource is not None:
                 for lock in (*entry.resource.converting, *entry.resource.waiting):
                     self._private.setdefault(lock.waiter, []).append((lock, entry.resource))
 

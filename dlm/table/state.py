@@ -59,8 +59,8 @@ class TableState:
         self.ignored = 0  #: messages of ended memberships or with a wrong serial number, for status
 
     def find(self, key: bytes) -> DirectoryEntry | None:
-        """Return the entry of a name, with all deferred changes made. Use this for every name that is not private
-        to this node: ``names`` itself may be out of date.
+        """Return the entry of a name, with all deferred changes made. Entries in ``names`` may be out of date, even
+        private ones: their lockspace may have been released. So others read them only through this and ``peek``.
         """
         if key not in self.names:
             return None
@@ -68,6 +68,21 @@ class TableState:
         if entry.packed is not None:
             packing.unpack(self.history, self.recently_used, key, entry)
         return entry if entry.change_number == self.change_number else self.bring_up_to_date(key, entry)
+
+    def peek(self, key: bytes) -> DirectoryEntry | None:
+        """The same as ``find``, but a packed name stays so if it lacks no change."""
+        entry = self.names.get(key)
+        return entry if entry is None or entry.change_number == self.change_number else self.find(key)
+
+    def own(self, key: bytes) -> DirectoryEntry | None:
+        """The same as ``peek`` for a name that is private to this node, else ``None``.
+
+        It does not touch other names, so it may be used in the middle of an event.
+        """
+        entry = self.names.get(key)
+        if entry is None or entry.owner != self.me or entry.placement is not PRIVATE:
+            return None
+        return entry if entry.change_number == self.change_number else self.find(key)
 
     def bring_up_to_date(self, key: bytes, entry: DirectoryEntry, number: int = -1) -> DirectoryEntry | None:
         """Make deferred changes to one name, all or up to a number. Return ``None`` if the name is removed."""
@@ -236,8 +251,8 @@ class TableState:
 
         Before changing them see ``dlm.node.private_names``: a message of this node about the name may be in flight.
         """
-        entry = self.names.get(key)
-        if entry is None or entry.placement is not PRIVATE:
+        entry = self.own(key)
+        if entry is None:
             return None
         if entry.packed is not None:
             packing.unpack(self.history, self.recently_used, key, entry)

@@ -1,0 +1,49 @@
+"""Nothing uses a name that the table has removed, or is about to remove."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+import dlm
+from dlm.modes import EX, PR
+from tests.dlm.bus import Bus
+
+
+def ask(bus, rid):
+    """Return the reply to a request. Messages are delivered, but no node gets spare time."""
+    for _ in range(10):
+        bus.sequence()
+        bus.deliver()
+        bus.settle()
+    return bus.result(rid)
+
+
+@pytest.mark.parametrize("how", [{}, {"cache": "private"}, {"valblk": True}, "together"], ids=str)
+@pytest.mark.parametrize("force", [0, 2])
+def test_a_lock_in_a_lockspace_that_was_made_again_excludes_others(monkeypatch, force, how):
+    bus = Bus()
+    ask(bus, bus.call(1, "space_create", space="jobs"))
+    rid, h = bus.lock(1, b"x", space="jobs")
+    ask(bus, rid)
+    ask(bus, bus.call(1, "unlock", h=h))
+    with monkeypatch.context() as late:
+        late.setattr("dlm.table.state.TableState.apply_some", lambda *_: 0)  # as with very many names
+        assert ask(bus, bus.call(1, "space_release", space="jobs", force=force)) == {}
+        for node in (1, 2):
+            ask(bus, bus.call(node, "space_create", space="jobs"))
+        rid, _ = bus.lock_all(1, b"x", space="jobs") if how == "together" else bus.lock(1, b"x", space="jobs", **how)
+        ask(bus, rid)
+        assert bus.granted(rid)
+    second, _ = bus.lock(2, b"x", space="jobs", noqueue=True)
+    bus.run()
+    assert bus.result(second) == "again"
+
+
+def test_only_the_table_reads_its_entries_without_deferred_changes():
+    root = Path(dlm.__file__).parent
+    files = [*root.glob("node/**/*.py"), *root.glob("replication/*.py")]
+    raw = re.compile(r"(?<!len\()(?<!len\(self\.)(?<! in self\._replica\.)table\.names\b")
+    assert [file.name for file in files if raw.search(file.read_text())] == []
