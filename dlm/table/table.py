@@ -155,8 +155,8 @@ class Table(TableState):
 
     def after_operation(self, key: bytes, node: int) -> None:
         """After an operation of ``node`` on a shared name: the name may be unused now, or become private."""
-        entry = self.names[key]
-        if entry.placement is SHARED and entry.resource is not None:
+        entry = self.names.get(key)  # the review of another name of a multi-lock may have removed it
+        if entry is not None and entry.placement is SHARED and entry.resource is not None:
             self._review_shared(key, entry.resource, node)
 
     def _review_shared(self, key: bytes, resource: Resource, node: int) -> None:

@@ -47,3 +47,16 @@ def test_only_the_table_reads_its_entries_without_deferred_changes():
     files = [*root.glob("node/**/*.py"), *root.glob("replication/*.py")]
     raw = re.compile(r"(?<!len\()(?<!len\(self\.)(?<! in self\._replica\.)table\.names\b")
     assert [file.name for file in files if raw.search(file.read_text())] == []
+
+
+def test_a_refused_multilock_may_name_the_eldest_vacant_name(monkeypatch):
+    monkeypatch.setattr("dlm.table.protocol.VACANT_KEPT", 1)
+    bus = Bus()
+    ask(bus, bus.lock(1, b"z", PR)[0])
+    rid, h = bus.lock_all(2, b"m", (b"z", PR))
+    ask(bus, rid)
+    ask(bus, bus.unlock_all(2, h, 2))
+    rid, _ = bus.lock_all(2, b"a", b"m", (b"z", EX), noqueue=True)
+    bus.run()
+    assert bus.result(rid) == "again"
+    bus.check_at_rest()
