@@ -108,6 +108,7 @@ class StateCopy(DeferredChange):
         self._keys = table.keys.walk()
         self._failures = list(table.failures.all)
         self._saved: ShardedDict[bytes, bytes] = ShardedDict()  #: rows of names that somebody has looked at since
+        self._running = True
         table.deferred.append(self)
 
     def apply_to(self, table: TableState, key: bytes, entry: DirectoryEntry) -> bool:
@@ -127,7 +128,8 @@ class StateCopy(DeferredChange):
     def drop(self) -> None:
         """Stop the copy: nobody needs it any more."""
         self._saved.clear()
-        if self in self._table.deferred:
+        if self._running:  # afterwards the table may be freed at any time
+            self._running = False
             self._table.deferred.remove(self)
 
     def pieces(self) -> Iterator[bytes]:

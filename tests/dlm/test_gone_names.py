@@ -9,6 +9,8 @@ import pytest
 
 import dlm
 from dlm.modes import EX, PR
+from dlm.table.snapshot import StateCopy
+from dlm.table.table import Table
 from tests.dlm.bus import Bus
 
 
@@ -60,3 +62,12 @@ def test_a_refused_multilock_may_name_the_eldest_vacant_name(monkeypatch):
     bus.run()
     assert bus.result(rid) == "again"
     bus.check_at_rest()
+
+
+def test_a_recorder_may_leave_after_the_table_of_its_digest_is_freed():
+    table = Table(1)
+    copy = StateCopy(table)
+    list(copy.pieces())
+    sum(table.dismantle())
+    copy.drop()
+    assert not vars(table)
