@@ -6,7 +6,8 @@ The table decides at once. A grant is told within a lease, and
   it may have been granted something that no other node knows of. Private names that this node owned before that
   need not wait;
 * in a lockspace with ``answer = "stable"`` not before all members have what decided it. So it is known what a
-  vanished node was granted, and only names that it held or owned wait for the horizon;
+  vanished node was granted, and only names that it held or owned wait for the horizon. That holds only if the
+  lockspace had its present options before the node vanished;
 * if a failure concerns the name (``dlm.table.failures``), not before that has all it needs;
 * if it brings a value block, not before all members have the last write to that. The same holds for the reply to an
   operation that wrote one.
@@ -82,7 +83,7 @@ def stable_after(replica: Replica, handle: Handle, effect: Effect) -> int:
 def known_here(replica: Replica, key: bytes) -> bool:
     """True if a vanished node cannot hold this name in secret, so that it need not wait for the horizon."""
     lease, table = replica.lease, replica.table
-    if table.spaces.options(key).settles:
+    if table.spaces.options(key).settles and table.spaces.changed_at(key) <= lease.agreed_position:
         return replica.now >= lease.unknown_holders_until and key not in table.failures.recently_lost
     entry = table.own(key)
     return entry is not None and entry.epoch <= lease.agreed_position  # the vanished node knew who owns it

@@ -28,6 +28,7 @@ def on_create(table: TableState, sender: Membership, body: tuple[Any, ...], out:
     space = Space(name, uid, gid, permissions, value_limit, table.applied, Options(*options))
     out.append(LockspaceReply(sender.node, session, ticket, name, table.spaces.create(space, how)))
     if table.spaces.get(name) is space:
+        table.spaces.note_change(space, table.applied)
         out.extend(table.failures.lockspace_created(space, table.applied, table.now))
 
 
@@ -35,7 +36,9 @@ def on_set(table: TableState, sender: Membership, body: tuple[Any, ...], out: Ef
     name, session, ticket, changes = body
     space = table.spaces.get(name)
     if space is not None:
-        table.spaces.set_options(space, space.options.changed(changes))
+        if (options := space.options.changed(changes)) != space.options:
+            table.spaces.set_options(space, options)
+            table.spaces.note_change(space, table.applied)
         freed = table.failures.relax(name, space.options.needs)
         out.extend([freed] if freed is not None else [])
     out.append(LockspaceReply(sender.node, session, ticket, name, "no_space" if space is None else ""))

@@ -133,6 +133,10 @@ class Spaces:
         self.masters: dict[str, dict[int, int]] = {}
         #: Options that differ from the usual ones, by prefix of the lockspace.
         self.special: dict[bytes, Options] = {}
+        #: By prefix: the position at which a lockspace was created or got its present options. Not replicated: a
+        #: node that gets the table has been in no ring with a member that lacked these changes.
+        self.changed: dict[bytes, int] = {}
+        self.last_change = 0  #: the latest of these
 
     def get(self, name: str) -> Space | None:
         """Return the lockspace of that name."""
@@ -156,6 +160,14 @@ class Spaces:
     def options(self, key: bytes) -> Options:
         """Return the options of the lockspace that this name is in."""
         return self.special.get(key[: key.index(0) + 1], PLAIN) if self.special else PLAIN
+
+    def changed_at(self, key: bytes) -> int:
+        """Return since which position the lockspace of this name is as it is now; 0 if it came with the table."""
+        return self.changed.get(key[: key.index(0) + 1], 0)
+
+    def note_change(self, space: Space, position: int) -> None:
+        """A lockspace was created, or got other options."""
+        self.changed[space.prefix] = self.last_change = position
 
     def set_options(self, space: Space, options: Options) -> None:
         """Change the options of a lockspace."""
@@ -203,6 +215,7 @@ class Spaces:
         self.closing -= space.release is not None
         space.shut = True  # clients that still have it open get no locks there
         self.special.pop(space.prefix, None)
+        self.changed.pop(space.prefix, None)
         del self.by_name[space.name]
 
     def encode(self) -> tuple[Any, ...]:

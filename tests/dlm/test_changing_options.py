@@ -1,0 +1,45 @@
+"""A change of a lockspace gives no second holder, whenever it comes and whoever misses it."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.dlm.bus import LEASE, MS, Bus
+
+
+def done(bus, rid):
+    bus.run()
+    assert isinstance(bus.result(rid), dict), bus.result(rid)
+
+
+def opened(**options):
+    bus = Bus()
+    for node in (1, 3):
+        done(bus, bus.call(node, "space_create", space="jobs", **options))
+    return bus
+
+
+@pytest.mark.parametrize("stricter", [{"answer": "stable"}, {"lock_delay_ms": 30_000}, {"recovery": True}], ids=str)
+@pytest.mark.parametrize("force", [None, 0, 2], ids=["set", "made again", "forced and made again"])
+def test_a_stricter_option_does_not_shorten_the_grace_period(stricter, force):
+    bus = opened()
+    done(bus, bus.lock(3, b"x", space="jobs")[0])
+    bus.kill(3)
+    bus.view([1, 2])
+    if force is not None:
+        done(bus, bus.call(1, "space_release", space="jobs", force=force))
+    done(bus, bus.call(1, "space_set" if force is None else "space_create", space="jobs", **stricter))
+    rid, _ = bus.lock(1, b"x", space="jobs")
+    bus.advance(LEASE - 100 * MS)
+    assert bus.valid_handles()
+    assert not bus.granted(rid)
+    bus.advance(300 * MS)
+    assert bus.granted(rid)
+
+
+def test_options_that_are_set_to_what_they_were_lengthen_no_wait():
+    bus = opened(answer="stable")
+    bus.kill(3)
+    bus.view([1, 2])
+    done(bus, bus.call(1, "space_set", space="jobs", answer="stable"))
+    done(bus, bus.lock(1, b"x", space="jobs")[0])
