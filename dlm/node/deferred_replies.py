@@ -8,6 +8,8 @@ The table decides at once. A grant is told within a lease, and
 * in a lockspace with ``answer = "stable"`` not before all members have what decided it. So it is known what a
   vanished node was granted, and only names that it held or owned wait for the horizon. That holds only if the
   lockspace had its present options before the node vanished;
+* not before all members have the creation of its lockspace and its options: they decide by those how long to wait
+  for this node;
 * if a failure concerns the name (``dlm.table.failures``), not before that has all it needs;
 * if it brings a value block, not before all members have the last write to that. The same holds for the reply to an
   operation that wrote one.
@@ -73,7 +75,7 @@ def stable_after(replica: Replica, handle: Handle, effect: Effect) -> int:
     written = table.history.written.get(handle.key, 0)
     if is_same_or_weaker(handle, effect):
         return written if written == table.applied else 0  # this very event wrote it
-    after = written if effect.value is not None else 0
+    after = max(written if effect.value is not None else 0, table.spaces.changed_at(handle.key))
     if table.spaces.options(handle.key).settles:
         entry = table.own(handle.key)  # of a private name the others know only who owns it: that is enough
         after = max(after, table.applied if entry is None else entry.epoch)

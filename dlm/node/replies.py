@@ -90,6 +90,8 @@ class Replies:
         replica, lease, table = self._replica, self._replica.lease, self._replica.table
         if replica.installing or not replica.open or not lease.grace_until <= replica.now < lease.deadline:
             return False
+        if table.spaces.last_change > replica.replay_log.stable:
+            return False
         return not (table.failures.all or table.history.written or table.spaces.special or replica.remote.waits)
 
     def _outcome_of_part(self, multilock: MultiLock, handle: Handle, effect: Effect) -> None:

@@ -43,3 +43,22 @@ def test_options_that_are_set_to_what_they_were_lengthen_no_wait():
     bus.view([1, 2])
     done(bus, bus.call(1, "space_set", space="jobs", answer="stable"))
     done(bus, bus.lock(1, b"x", space="jobs")[0])
+
+
+@pytest.mark.parametrize("steps", [["space_set"], ["space_release", "space_create"]], ids=str)
+def test_a_node_does_not_grant_by_options_that_only_it_has(steps):
+    bus = opened(answer="stable")
+
+    def unheard(rid):
+        bus.sequence(3)
+        bus.deliver(3)
+        return rid
+
+    for verb in steps:
+        options = {} if verb == "space_release" else {"answer": "delivery"}
+        assert isinstance(bus.result(unheard(bus.call(3, verb, space="jobs", **options))), dict)
+    first = unheard(bus.lock(3, b"x", space="jobs")[0])
+    bus.kill(3)
+    bus.view([1, 2])
+    done(bus, bus.lock(1, b"x", space="jobs")[0])
+    assert not bus.granted(first)
