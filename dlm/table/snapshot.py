@@ -97,7 +97,7 @@ class StateCopy(DeferredChange):
     name before a later change. There can be several copies at a time.
     """
 
-    __slots__ = ("_failures", "_keys", "_saved", "_table", "count", "total")
+    __slots__ = ("_failures", "_keys", "_running", "_saved", "_table", "count", "total")
 
     on_demand = True
 

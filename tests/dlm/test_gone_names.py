@@ -36,7 +36,8 @@ def test_a_lock_in_a_lockspace_that_was_made_again_excludes_others(monkeypatch, 
         assert ask(bus, bus.call(1, "space_release", space="jobs", force=force)) == {}
         for node in (1, 2):
             ask(bus, bus.call(node, "space_create", space="jobs"))
-        rid, _ = bus.lock_all(1, b"x", space="jobs") if how == "together" else bus.lock(1, b"x", space="jobs", **how)
+        together = how == "together"
+        rid, _ = bus.lock_all(1, b"x", space="jobs") if together else bus.lock(1, b"x", space="jobs", **how)
         ask(bus, rid)
         assert bus.granted(rid)
     second, _ = bus.lock(2, b"x", space="jobs", noqueue=True)
