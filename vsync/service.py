@@ -216,6 +216,10 @@ class Service:
     def leaving(self, now: int) -> None:
         """The node is about to leave on purpose: submit what the others must still get. May be called once."""
 
+    def waits_to_leave(self) -> int:
+        """After ``leaving``: until when the service may wait for its clients. The node's patience begins then."""
+        return 0
+
     def has_state(self) -> bool:
         """False while it waits for its state from other members. ``vsync view set`` keeps one that has it."""
         return True

@@ -1,6 +1,6 @@
 """Requests to break a lock, and their way to the holder's node.
 
-Only that node knows the lock's user, and can end the handle (``dlm.node.broken_locks``). So the caller's node sends
+Only that node knows the lock's user, and can end the handle (``dlm.node.taken_locks``). So the caller's node sends
 a BREAK, and the holder's node a BROKEN. Both are like questions: they do not change the table, and older nodes pass
 over them. The table sees an ordinary release later.
 
@@ -16,11 +16,11 @@ from typing import Any
 from dlm.arguments import BadArgument
 from dlm.modes import NONE
 from dlm.node import listing
-from dlm.node.broken_locks import BrokenLocks
 from dlm.node.handles import Sessions
 from dlm.node.idle_locks import IdleLocks
 from dlm.node.operations import Operations
 from dlm.node.orphan_permissions import administers, may_drop
+from dlm.node.taken_locks import TakenLocks
 from dlm.replication.replica import Replica, State
 from dlm.table.directory import Placement
 from dlm.table.history import Held
@@ -55,7 +55,7 @@ class Breaks:
         sessions: Sessions,
         operations: Operations,
         idle: IdleLocks,
-        locks: BrokenLocks,
+        locks: TakenLocks,
         send: Send,
     ) -> None:
         self._locks = locks

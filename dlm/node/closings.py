@@ -95,16 +95,12 @@ class Closings(PacedJobs):
                     self._release(closing, handle)
             self._send(closing)
 
-    def lose_packed(self, prefix: bytes, reason: str) -> list[int]:
-        """The locks of a lockspace, or all, are gone from the table: end the packed handles and the orphans.
-
-        Return the sessions that have not heard of each loss yet.
-        """
+    def lose_packed(self, prefix: bytes, reason: str) -> None:
+        """The locks of a lockspace, or all, are gone from the table: end the packed handles and the orphans."""
         lost = [session.handles.take(prefix, busy=False) for _, session in sorted(self._sessions.items())]
         self.start(self._forget(lost, reason))
         self.start(self._forget([handles.take(prefix, busy=False) for handles in self._open], ""))
         self.start(self._sessions.orphans.forget(prefix))
-        return [handles.session for handles in lost if handles]
 
     def clear(self) -> None:
         """Drop all jobs."""

@@ -10,6 +10,7 @@ The table decides at once. A grant is told within a lease, and
   lockspace had its present options before the node vanished;
 * not before all members have the creation of its lockspace and its options: they decide by those how long to wait
   for this node;
+* after a forced release of its lockspace, not before the former holders know (``dlm.replication.former_holders``);
 * if a failure concerns the name (``dlm.table.failures``), not before that has all it needs;
 * if it brings a value block, not before all members have the last write to that. The same holds for the reply to an
   operation that wrote one.
@@ -27,13 +28,14 @@ from dlm.replication.replica import Replica
 from dlm.table.lock import Effect, What
 
 __all__ = [
-    "FAILURE", "HORIZON", "LEASE", "STABLE", "VIEW", "DeferredReplies", "is_same_or_weaker", "known_here",
-    "stable_after", "why_deferred",
+    "FAILURE", "HORIZON", "LEASE", "RELEASE", "STABLE", "VIEW", "DeferredReplies", "is_same_or_weaker",
+    "known_here", "stable_after", "why_deferred",
 ]  # fmt: skip
 
 VIEW = "view"  #: no primary view, or one that is just being installed
 LEASE = "lease"
 HORIZON = "horizon"
+RELEASE = "release"  #: a forced one, of the lockspace
 STABLE = "stable"
 FAILURE = "failure"
 
@@ -56,8 +58,8 @@ def why_deferred(replica: Replica, handle: Handle, effect: Effect) -> str:
         return LEASE
     if replica.now < replica.lease.grace_until and not known_here(replica, handle.key):
         return HORIZON
-    if replica.remote.waits and replica.remote.may_hold(handle.key):
-        return HORIZON
+    if replica.former_holders.waits and replica.former_holders.may_hold(handle.key):
+        return RELEASE
     return FAILURE if replica.table.failures.affects(handle.key) else ""
 
 
@@ -105,20 +107,21 @@ class DeferredReplies:
         self.unstable: Waiting = {}  #: until all members have what decided it
         self.unstable_since = 0  #: when the first of those, or of ``writes``, came
         self.failed: Waiting = {}  #: for what a failure needs
+        self.released: Waiting = {}  #: for those who held locks when their lockspace was released by force
         #: Releases that have written value blocks: (position of the table, session, request).
         self.writes: deque[tuple[int, int, int]] = deque()
 
     def __len__(self) -> int:
-        return len(self.soon) + len(self.unstable) + len(self.failed)
+        return len(self.soon) + len(self.unstable) + len(self.failed) + len(self.released)
 
     def __iter__(self) -> Iterator[Handle]:
-        return chain(self.soon.values(), self.unstable.values(), self.failed.values())
+        return chain(self.soon.values(), self.unstable.values(), self.failed.values(), self.released.values())
 
     def add(self, handle: Handle, why: str, now: int) -> None:
         """Keep a handle, for this reason."""
         if why == STABLE:
             self._one_more(now)
-        waiting = self.unstable if why == STABLE else self.failed if why == FAILURE else self.soon
+        waiting = {STABLE: self.unstable, FAILURE: self.failed, RELEASE: self.released}.get(why, self.soon)
         waiting[handle.session, handle.h] = handle
 
     def wrote(self, position: int, session: int, rid: int, now: int) -> None:
@@ -132,14 +135,14 @@ class DeferredReplies:
 
     def forget(self, handle: Handle) -> None:
         """The handle has ended."""
-        for waiting in (self.soon, self.unstable, self.failed):
+        for waiting in (self.soon, self.unstable, self.failed, self.released):
             if waiting and waiting.get((handle.session, handle.h)) is handle:
                 del waiting[handle.session, handle.h]
 
     def take_all(self) -> list[Handle]:
         """Take all handles, to look at them again."""
         taken = list(self)
-        for waiting in (self.soon, self.unstable, self.failed):
+        for waiting in (self.soon, self.unstable, self.failed, self.released):
             waiting.clear()
         return taken
 

@@ -186,6 +186,16 @@ class Handles:
             return list(self._objects.values())
         return [each for each in self._objects.values() if each.key.startswith(prefix)]
 
+    def holds(self, prefix: bytes) -> bool:
+        """True if the client may rely on a lock in one lockspace, or in any."""
+        packed = any(each.startswith(prefix) for each in self._packed)
+        return packed or any(each.mode != NONE and not each.ending for each in self.busy(prefix))
+
+    def held(self, prefix: bytes) -> set[int]:
+        """Return the numbers of these locks."""
+        found = {each.h for each in self.busy(prefix) if each.mode != NONE and not each.ending}
+        return found.union(*(packed for each, packed in self._packed.items() if each.startswith(prefix)))
+
     def packed_in(self, prefix: bytes) -> bool:
         """True if a handle in this lockspace is packed."""
         return prefix in self._packed

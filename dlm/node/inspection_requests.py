@@ -59,7 +59,7 @@ def status(service: LockNode) -> dict[str, Any]:
         "refusals": dict(service.replies.refusals),
         **service.waiters.status(service.replica.now),
         "lost": service.replies.lost,
-        "broken": service.broken.count,
+        "broken": service.taken.breaks,
         "draining": service.drain.status(),
         "deferred": len(service.replies.deferred),
         "waiting": waiting.records(service),

@@ -101,7 +101,7 @@ def _plain_lock(service: LockNode, session: int, rid: int, args: Args) -> Handle
     caching = service.idle.may_cache(session, key, False) if cache == "private" else cache or fences != 1
     if caching or key in service.idle.names:
         return None
-    if service.broken.count or caller.left_orphans:
+    if service.taken.used or caller.left_orphans:
         _take_number(service, session, h)
     deadline = service.replica.now + timeout if timeout else 0
     made = Handle(session, h, key, Request(LOCK, rid, mode, VALBLK * valblk, None, False, deadline), xid, owner)
@@ -123,7 +123,7 @@ def _any_lock(service: LockNode, session: int, rid: int, args: Args) -> None:
     request = Request(LOCK, rid, mode, flags, None, fails, arguments.deadline(args, service.replica.now))
     if h in _session(service, session).handles:
         raise BadArgument(f"handle {h} is in use", code="exists")
-    if service.broken.count or service.sessions[session].left_orphans:
+    if service.taken.used or service.sessions[session].left_orphans:
         _take_number(service, session, h)
     uid, size = service.sessions[session].who.uid, lock_size(space, key)
     _check_locking(service, session, 0 if flags & ORPHAN else 1, size)
@@ -140,7 +140,7 @@ def _take_number(service: LockNode, session: int, h: int) -> None:
 
     So a break of that one is finished now. Raises ``BadArgument`` if an orphan has the number.
     """
-    service.broken.released(session, h)
+    service.taken.released(session, h)
     sessions = service.sessions
     if sessions[session].left_orphans and (sessions.orphans.get(session, h) or (session, h) in sessions.dropping):
         raise BadArgument(f"handle {h} is in use by an orphan", code="exists")
@@ -182,7 +182,7 @@ def _lock_all(service: LockNode, session: int, rid: int, args: Args) -> None:
     in_use = _session(service, session).handles
     if any(h + index in in_use for index in range(len(asked))):
         raise BadArgument(f"a handle from {h} on is in use", code="exists")
-    if service.broken.count or service.sessions[session].left_orphans:
+    if service.taken.used or service.sessions[session].left_orphans:
         for index in range(len(asked)):
             _take_number(service, session, h + index)
     keys = [space.prefix + name for name, _ in asked]
@@ -218,8 +218,8 @@ def _convert(service: LockNode, session: int, rid: int, args: Args) -> None:
     value = _value(service, found, args)
     if found is None or (found.mode == NONE and found.request is None):
         raise BadArgument("no such lock", "E8", "unknown")
-    if (session, found.h) in service.broken.unreleased:
-        raise BadArgument("the lock was broken", "E8", "unknown")
+    if (session, found.h) in service.taken.unreleased:
+        raise BadArgument("the lock was taken away", "E8", "unknown")
     if found.request is not None:
         raise BadArgument("an operation on this lock is in progress", "E10", "busy")
     arguments.check_convert(args, found.mode, mode, flags)
@@ -232,8 +232,8 @@ def _unlock(service: LockNode, session: int, rid: int, args: Args) -> None:
     flags = arguments.flags(args)
     if flags:
         arguments.check_unlock(flags)
-    if service.broken.count and not flags & CANCEL:
-        service.broken.released(session, arguments.number(args, "h", 1))
+    if service.taken.used and not flags & CANCEL:
+        service.taken.released(session, arguments.number(args, "h", 1))
     found = _handle(service, session, args)
     value = _value(service, found, args) if "value" in args else None
     if found is None:
@@ -263,8 +263,8 @@ def _unlock_all(service: LockNode, session: int, rid: int, args: Args) -> None:
     for row in rows:
         flags = arguments.flags(row)
         arguments.check_unlock(flags)
-        if service.broken.count:
-            service.broken.released(session, arguments.number(row, "h", 1))
+        if service.taken.used:
+            service.taken.released(session, arguments.number(row, "h", 1))
         found = _handle(service, session, row)
         if found is not None:
             asked[found.h] = found, flags & (VALBLK | IVVALBLK), _value(service, found, row)

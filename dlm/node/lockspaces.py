@@ -14,7 +14,6 @@ from typing import Any
 
 from dlm import arguments
 from dlm.modes import FORCEUNLOCK, IVVALBLK, NONE
-from dlm.node.broken_locks import BrokenLocks
 from dlm.node.handles import Handle, Sessions
 from dlm.node.idle_locks import IdleLocks
 from dlm.node.lockspace_owners import creation
@@ -23,6 +22,7 @@ from dlm.node.operations import Operations
 from dlm.node.orphan_permissions import administers
 from dlm.node.present_rules import all_know_rules
 from dlm.node.replies import Replies
+from dlm.node.taken_locks import TakenLocks
 from dlm.replication.replica import Replica
 from dlm.table.budget import ITEM_COST
 from dlm.table.effects import AskForLocks, LockspaceEnded, LockspaceReply
@@ -77,8 +77,10 @@ class LockspaceAccess:
         replies: Replies,
         operations: Operations,
         idle: IdleLocks,
+        taken: TakenLocks,
         configured: Configured,
     ) -> None:
+        self._taken = taken
         self._idle = idle
         self._configured = configured
         self._replica = replica
@@ -280,18 +282,26 @@ class LockspaceAccess:
     def give_up(self, name: str) -> None:
         """A forced release waits in the backlog. Holders hear of it now, as other nodes may grant their names."""
         self._idle.forbid_uses(Space(name).prefix)
-        for number, session in self._sessions.items():
-            if name in session.spaces and session.handles:
-                self._given_up.setdefault(name, set()).add(number)
-                self._replica.host.push(number, "dlm", "space_lost", {"space": name, "reason": "released"})
+        told = self._tell_holders(name)
+        if told:
+            self._given_up.setdefault(name, set()).update(told)
 
-    def end_given_up(self, broken: BrokenLocks) -> None:
+    def _tell_holders(self, name: str) -> list[int]:
+        """Take all locks in a lockspace from this node's clients. Return the sessions that had some."""
+        prefix = Space(name).prefix
+        holders = self._taken.holders(prefix)
+        for session, numbers in holders.items():
+            self._replica.host.push(session, "dlm", "space_lost", {"space": name, "reason": "released"})
+            self._taken.give_notice(session, prefix, numbers)
+        return list(holders)
+
+    def end_given_up(self) -> None:
         """End the locks that were given up in vain, because the table has refused the forced release."""
         while self._given_up:
             name, numbers = self._given_up.popitem()
-            self._replica.backlog.start(self._break_all(Space(name).prefix, numbers, broken))
+            self._replica.backlog.start(self._break_all(Space(name).prefix, numbers))
 
-    def _break_all(self, prefix: bytes, sessions: set[int], broken: BrokenLocks) -> Iterator[int]:
+    def _break_all(self, prefix: bytes, sessions: set[int]) -> Iterator[int]:
         """A job: cancel requests and break locks. A release would not do: a holder may not have read the push."""
         yield from self._idle.of_lockspace(prefix)
         for number in sorted(sessions & self._sessions.keys()):
@@ -303,8 +313,8 @@ class LockspaceAccess:
                     continue
                 if handle.mode == NONE:
                     self._operations.end_request(handle, "canceled")
-                elif (number, h) not in broken.unreleased:
-                    broken.begin(handle)
+                elif (number, h) not in self._taken.unreleased:
+                    self._taken.begin(handle)
 
     def _ended(self, name: str) -> None:
         """The lockspace is no more: its locks are lost, and waiting requests are refused."""
@@ -312,15 +322,11 @@ class LockspaceAccess:
         self._given_up.pop(name, None)
         self._idle.gone(space.prefix)
         backlog, sessions = self._replica.backlog, self._sessions
-        lost = {"space": name, "reason": "released"}
-        told = dict.fromkeys(self._operations.closings.lose_packed(space.prefix, "released"))
-        for number in told:
-            self._replica.host.push(number, "dlm", "space_lost", lost)
+        self._tell_holders(name)
+        self._operations.closings.lose_packed(space.prefix, "released")
         backlog.start(self._drop_all(sessions.busy(), "no_space", name))
-        for number, session in sessions.items():
-            was_open = session.spaces.pop(name, None) is not None
-            if was_open and backlog.busy and session.handles and number not in told:
-                self._replica.host.push(number, "dlm", "space_lost", lost)  # the job comes to its locks later
+        for session in sessions.values():
+            session.spaces.pop(name, None)
         backlog.then(partial(self._create_configured, name))
 
     def _drop_all(self, handles: Iterable[Handle], code: str, name: str) -> Iterator[int]:

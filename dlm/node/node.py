@@ -12,7 +12,6 @@ from functools import partial
 from dlm.modes import NL
 from dlm.node.answers import Answers
 from dlm.node.breaks import Breaks
-from dlm.node.broken_locks import BrokenLocks
 from dlm.node.drain import Drain
 from dlm.node.failures import FailureRecovery
 from dlm.node.fence_agent_config import agents_of
@@ -23,15 +22,18 @@ from dlm.node.lock_shares import LockShares
 from dlm.node.lockspaces import LockspaceAccess
 from dlm.node.notices import notices
 from dlm.node.operations import Operations
+from dlm.node.present_rules import all_know_rules
 from dlm.node.private_names import OwnedNames
 from dlm.node.purges import Purges
 from dlm.node.questions import Questions
 from dlm.node.recording import Recorders
 from dlm.node.replies import Replies
+from dlm.node.taken_locks import TakenLocks
 from dlm.node.waiters import Waiters
 from dlm.replication.backlog import Delivered, Installed
 from dlm.replication.catch_up import MissedMessages
 from dlm.replication.forecast import Forecast
+from dlm.replication.former_holders import Cause, cause_of
 from dlm.replication.lease import Lease
 from dlm.replication.replica import Replica, State
 from dlm.replication.state_transfer import Donor
@@ -57,7 +59,7 @@ from dlm.table.effects import (
 )
 from dlm.table.lock import Effect
 from dlm.table.lockspace_options import Configured
-from dlm.table.messages import Kind, Message, keys_of
+from dlm.table.messages import Kind, Message, keys_of, prefix_of
 from dlm.table.snapshot import Damage
 from dlm.table.table import Table
 from vsync.service import Host
@@ -71,7 +73,9 @@ _REQUESTS = frozenset({Kind.LOCK, Kind.LOCK_ALL})
 _LONG = frozenset({Kind.GOODBYE, Kind.SPACE_RELEASE, Kind.SPACE_RELEASE_IN_VIEW, Kind.SPACE_ANSWER})
 _EFFECTS_AT_ONCE = 64
 _BREAKS = frozenset({Kind.BREAK, Kind.BROKEN})
-_BESIDE_TABLE = _BREAKS | {Kind.CHUNK, Kind.CATCH_UP, Kind.CHECK, Kind.VOTE, Kind.QUESTION, Kind.ANSWER}
+_BESIDE_TABLE = _BREAKS | {
+    Kind.CHUNK, Kind.CATCH_UP, Kind.CHECK, Kind.VOTE, Kind.QUESTION, Kind.ANSWER, Kind.NO_HOLDERS,
+}  # fmt: skip
 
 
 class LockNode:
@@ -104,10 +108,11 @@ class LockNode:
         self.owned = OwnedNames(self.replica, self.replies)
         self.operations = Operations(self.replica, self.sessions, self.replies, self.owned)
         self.idle = IdleLocks(self.replica, self.sessions, self.replies, self.owned, self.operations)
+        self.taken = TakenLocks(self.replica, self.sessions, self.operations, self.idle, self.lease_ends)
         self.lockspaces = LockspaceAccess(
-            self.replica, self.sessions, self.replies, self.operations, self.idle, self.configured
+            self.replica, self.sessions, self.replies, self.operations, self.idle, self.taken, self.configured
         )
-        self.purges = Purges(self.replica, self.sessions, self.operations)
+        self.purges = Purges(self.replica, self.sessions, self.operations, self.idle, self.taken)
         self.replica.in_background = self._free_table
         self.recovery = FailureRecovery(self.replica)
         self.fencing = Fencing(self.replica, self.agents)
@@ -115,9 +120,8 @@ class LockNode:
         self.waiters = Waiters(self.replica, self.owned)
         answers = Answers(self.replica, self.idle)
         self.questions = Questions(self.replica, self.lockspaces, answers)
-        self.broken = BrokenLocks(self.replica, self.sessions, self.operations, self.idle, self.lease_ends)
         self.breaks = Breaks(
-            self.replica, self.sessions, self.operations, self.idle, self.broken, self.questions.send
+            self.replica, self.sessions, self.operations, self.idle, self.taken, self.questions.send
         )
         self.drain = Drain(self.replica, self.sessions, self.replies, self.operations, self.idle)
 
@@ -151,6 +155,9 @@ class LockNode:
                 self.host.reform("this node's lock table has diverged from the others'")
         elif message.kind in _BREAKS:
             self.breaks.deliver(origin, message)
+        elif message.kind == Kind.NO_HOLDERS:
+            replica.former_holders.no_holders(origin.node, message.body[:4])
+            self._retry_released(replica.now)
         else:
             self.questions.deliver(origin, message)
 
@@ -193,11 +200,18 @@ class LockNode:
             backlog.then(partial(self.outcomes, effects))
         else:
             self.outcomes(effects)  # first, so that holders hear of their loss in this turn
+            confirmed = partial(self._no_holders, cause_of(origin, message))
+            self.taken.after_confirmations(prefix_of(message.body[0]), confirmed)
         backlog.then(self.tidy)
         if self.recorders.open:
             backlog.then(partial(self.recorders.mark, self.table))
         for job in jobs:
             backlog.start(job)
+
+    def _no_holders(self, cause: Cause) -> None:
+        """Tell all members that they need not wait for leases (``dlm.replication.former_holders``)."""
+        if self.last_view is not None and all_know_rules(self.last_view):
+            self.questions.send(Kind.NO_HOLDERS, cause)
 
     def _many_outcomes(self, effects: Effects) -> Iterator[int]:
         """A job: ``outcomes``. It empties the list, as even to free that takes long."""
@@ -266,6 +280,8 @@ class LockNode:
         self.lockspaces.entered(view)
         self.recovery.entered(leads)
         self.fencing.entered(decision, {node: summary.agents for node, (_, summary) in said.items()})
+        if leads and decision.full and said.keys() - decision.full and not replica.former_holders.waits:
+            self._no_holders((0, *view.id, 0))
         if said.keys() - decision.continuing and leads and decision.full:
             replica.donor = Donor(view.id, replica.table, replica.now)
         if replica.complete and replica.state is State.JOINING:
@@ -424,7 +440,7 @@ class LockNode:
             return
         if self.replica.open:
             self.replies.tell_suspended(False)
-        self.lockspaces.end_given_up(self.broken)
+        self.lockspaces.end_given_up()
         self.replica.installing = self._had_lease = False
         self.replies.retry_all()
         self.lockspaces.tell_deferred()
@@ -434,8 +450,8 @@ class LockNode:
         replica, lease = self.replica, self.replica.lease
         had_lease, self._had_lease = self._had_lease, now < lease.deadline
         self._retried = now
-        if replica.remote.waits:
-            replica.remote.run(self.host.stable, now)
+        if replica.former_holders.waits:
+            self._retry_released(now)
         failures = replica.table.failures
         if failures.recently_lost and now >= lease.grace_until:
             failures.forget_lost()
@@ -450,6 +466,11 @@ class LockNode:
             self.replies.retry(self.replies.deferred.soon)
         elif now >= lease.grace_until:
             self.host.hurry()  # they all wait for a lease
+
+    def _retry_released(self, now: int) -> None:
+        """Grants that wait for former holders may be very many, so they are looked at only when a wait ends."""
+        if self.replica.former_holders.run(self.host.stable, now):
+            self.replies.retry(self.replies.deferred.released)
 
     @property
     def waits_for_horizon(self) -> bool:

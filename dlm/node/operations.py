@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from dlm import idle_page
 from dlm.modes import FORCEUNLOCK, IVVALBLK, NONE, NOQUEUE, PERSISTENT, PW, TIMEOUT, VALBLK
 from dlm.node.closings import Closings
 from dlm.node.handles import LOCKS_PER_NAME, Handle, Request, Sessions
@@ -161,14 +160,6 @@ class Operations:
             self._withdraw(handle, TIMEOUT)
 
     # -- locks that end without their client -----------------------------------------------------------------
-
-    def drop(self, handle: Handle, reason: str) -> None:
-        """The lock ends although its client did not ask for that; it hears so."""
-        if handle.cached and (page := self._sessions[handle.session].who.shared) is not None:
-            idle_page.take_back(page, handle.h)
-        if handle.mode != NONE:
-            self._host.push(handle.session, "dlm", "lost", {"h": handle.h, "reason": reason})
-        self.unlock(handle, 0, IVVALBLK, None)
 
     def drop_orphan(self, session: int, h: int) -> bool:
         """A persistent lock that a former session has left goes. False if it has gone already."""

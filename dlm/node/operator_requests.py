@@ -24,7 +24,7 @@ def _break(service: LockNode, session: int, rid: int, args: Args) -> None:
 
 
 def _confirm_break(service: LockNode, session: int, rid: int, args: Args) -> None:
-    service.broken.confirmed(session, arguments.number(args, "h", 1))
+    service.taken.confirmed(session, arguments.number(args, "h", -(1 << 63)))
     service.host.reply(session, rid, {})
 
 

@@ -12,6 +12,7 @@ from functools import partial
 from dlm.node.node import LockNode
 from dlm.replication.backlog import Delivered, HeldBack, Installed
 from dlm.replication.forecast import Forecast
+from dlm.replication.remote_holders import wait_for_remote
 from dlm.replication.surviving_state import decide_view, summaries_of
 from dlm.table.messages import Kind, Message
 from vsync.types import NO_RING, Member, View
@@ -94,7 +95,9 @@ class OrderedInputs:
             lease.left_primary(old, view, departed, applied, now)
         if view.primary:
             lease.entered_primary(before.primary.id if before.primary else NO_RING, summaries_of(view), now)
-        replica.remote.installed(view, replica.me, decision, now)
+        wait_for_remote(lease, view, decision, now)
+        missed = view.primary and replica.me not in decision.full
+        replica.former_holders.installed(view, decision.full if missed else frozenset(), now)
         lease.installed(replica.host, view, lease.running and replica.me in decision.full, now)
         if view.primary and not view.quorum.chained:  # nodes that no member knows of may have just given leases
             lease.wait_for_all(lease.all_over(now), now, "the lock table begins empty, and locks may still be held")

@@ -13,7 +13,7 @@ from vsync.types import View
 
 __all__ = ["RULES_ASIDE", "all_know_rules"]
 
-RULES_ASIDE = 0x800 | TAG  #: in the commit token: this member knows SPACE_SET_IN_VIEW and SPACE_RELEASE_IN_VIEW
+RULES_ASIDE = 0x800 | TAG  #: in the commit token: this member knows the kinds from SPACE_SET_IN_VIEW on
 
 
 def all_know_rules(view: View) -> bool:

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator
+from functools import partial
 
-from dlm.node.handles import Sessions
+from dlm.modes import IVVALBLK, NONE
+from dlm.node.handles import Handle, Sessions
+from dlm.node.idle_locks import AT_ONCE, IdleLocks
 from dlm.node.operations import Operations
 from dlm.node.orphan_permissions import may_drop
+from dlm.node.taken_locks import TakenLocks
 from dlm.replication.replica import Replica
 from dlm.table.budget import ITEM_COST
 from dlm.table.sharded import walk
@@ -22,7 +26,11 @@ OTHERS = (
 class Purges:
     """The purges of one node."""
 
-    def __init__(self, replica: Replica, sessions: Sessions, operations: Operations) -> None:
+    def __init__(
+        self, replica: Replica, sessions: Sessions, operations: Operations, idle: IdleLocks, taken: TakenLocks
+    ) -> None:
+        self._idle = idle
+        self._taken = taken
         self._replica = replica
         self._sessions = sessions
         self._operations = operations
@@ -52,16 +60,26 @@ class Purges:
         if denied and not count and not own:
             self._replica.host.refuse(session, rid, "permission", OTHERS.format(pid), rule="P4")
         elif rid:
-            self._replica.host.reply(session, rid, {"purged": count})
+            self._taken.after_purge(session, partial(self._replica.host.reply, session, rid, {"purged": count}))
 
     def _drop_handles(self, session: int) -> Generator[int, None, int]:
-        """Drop the locks that a client has now. Return how many."""
+        """Take the locks that a client has now. Return how many."""
         handles = self._sessions[session].handles
         numbers = handles.numbers()
         count = len(numbers) - sum(handle.ending for handle in handles.busy())
-        for h in numbers:
-            handle = self._sessions.find(session, h)
-            if handle is not None and not handle.ending:
-                self._operations.drop(handle, "purged")
-            yield ITEM_COST
+        for start in range(0, len(numbers), AT_ONCE):
+            batch = numbers[start : start + AT_ONCE]
+            self._taken.purge(session, [handle for h in batch if (handle := self._holder(session, h))])
+            yield len(batch) * ITEM_COST
         return count
+
+    def _holder(self, session: int, h: int) -> Handle | None:
+        """Return a handle if its client may rely on it. A request without a grant ends at once."""
+        self._idle.take_back((session, h))
+        handle = self._sessions.find(session, h)
+        if handle is None or handle.ending or (session, h) in self._taken.unreleased:
+            return None
+        if handle.mode == NONE:
+            self._operations.unlock(handle, 0, IVVALBLK, None)
+            return None
+        return handle

@@ -92,7 +92,8 @@ class Replies:
             return False
         if table.spaces.last_change > replica.replay_log.stable:
             return False
-        return not (table.failures.all or table.history.written or table.spaces.special or replica.remote.waits)
+        unusual = table.failures.all or table.history.written or table.spaces.special
+        return not (unusual or replica.former_holders.waits)
 
     def _outcome_of_part(self, multilock: MultiLock, handle: Handle, effect: Effect) -> None:
         if effect.what is GRANTED:
@@ -247,7 +248,12 @@ class Replies:
         self._host.refuse(session, rid, "lost", text)
 
     def closed(self, handle: Handle) -> None:
-        """The client has closed the lockspace of the lock: it waits for nothing about it any more."""
+        """The client has closed the lockspace of the lock, which confirms its end: it waits for nothing about it.
+
+        It hears of the end all the same. Libraries up to 0.2.0 miss a lock that another thread takes meanwhile.
+        """
+        if handle.mode != NONE and not handle.ending:
+            self._host.push(handle.session, "dlm", "lost", {"h": handle.h, "reason": "space_closed"})
         self.answer_cancel(handle, self.refuse(handle, "canceled", "the lockspace was closed"))
         if handle.unlock_rid:
             self._host.reply(handle.session, handle.unlock_rid, {})
@@ -271,7 +277,7 @@ class Replies:
         for each in handle.multilock.dissolve() if handle.multilock is not None else (handle,):
             if each.blocking != NONE or self.callbacks.waiting:
                 self.callbacks.forget(each)
-            if self.deferred.soon or self.deferred.unstable or self.deferred.failed:
+            if self.deferred.soon or self.deferred.unstable or self.deferred.failed or self.deferred.released:
                 self.deferred.forget(each)
             self._sessions.remove(each)
 

@@ -22,7 +22,6 @@ import msgpack
 
 from dlm.node import lock_requests
 from dlm.node.breaks import BREAKS_ASIDE
-from dlm.node.broken_locks import BrokenLocks
 from dlm.node.failures import FailureRecovery
 from dlm.node.fence_agent_config import unfenced_peers
 from dlm.node.fencing import Fencing
@@ -37,8 +36,10 @@ from dlm.node.present_rules import RULES_ASIDE
 from dlm.node.private_names import OwnedNames
 from dlm.node.questions import Questions
 from dlm.node.request_timeouts import Timeouts
+from dlm.node.taken_locks import TakenLocks
 from dlm.replication.backlog import Delivered
 from dlm.replication.lease import ASIDE
+from dlm.replication.remote_holders import report
 from dlm.replication.state_transfer import Donor
 from dlm.replication.surviving_state import NOTHING, StateSummary, summary_if_installed
 from dlm.table import budget
@@ -50,8 +51,9 @@ from vsync.types import NO_RING, ClusterConfig, Member, View
 __all__ = ["DlmService"]
 
 MAX_PROGRAM = 64  #: characters of a client's name that are kept with its locks
+_SPACE_RELEASE = Kind.SPACE_RELEASE  # Python 3.11 is slow to look it up
 
-_Timed = Timeouts | OwnedNames | IdleLocks | FailureRecovery | Fencing | Donor | Questions | BrokenLocks
+_Timed = Timeouts | OwnedNames | IdleLocks | FailureRecovery | Fencing | Donor | Questions | TakenLocks
 
 
 class DlmService(LockNode, Service):
@@ -74,6 +76,7 @@ class DlmService(LockNode, Service):
         self.own_leases = self.lease_ends
         self.inputs = OrderedInputs(self)
         self._goodbye_due = False  #: the handles have ended, the goodbye is still to be sent
+        self._holders_until = 0  #: while leaving: the leases of this node's clients would have run until then
 
     def attach(self, host: Host, now: int) -> None:
         """Called once, before anything else."""
@@ -113,7 +116,7 @@ class DlmService(LockNode, Service):
 
     def asides(self, attempts: Sequence[View] = ()) -> dict[int, bytes]:
         """This node's lease, and what it can do, for the same entry. Older releases pass over them."""
-        remote = self.replica.remote.report(self.replica.now) if "remote" in self.config.sections else {}
+        remote = report(self.replica.lease, self.replica.now) if "remote" in self.config.sections else {}
         lease = self.replica.lease.report(attempts, self.replica.now).encode()
         return {ASIDE: lease, BREAKS_ASIDE: b"", RULES_ASIDE: b"", **remote}
 
@@ -130,8 +133,9 @@ class DlmService(LockNode, Service):
         except (ValueError, TypeError, msgpack.exceptions.UnpackException):
             self.host.event("dlm.garbage", origin=origin.node)
             return
-        if self.replica.remote.possible and takes_locks(message):
-            self.replica.remote.released(message.body[0], position, now)
+        if message.kind == _SPACE_RELEASE and takes_locks(message):
+            members = [each.node for each in self.last_view.members] if self.last_view and not installing else []
+            self.replica.former_holders.released(origin, message, position, members, now)
         if installing:
             self.inputs.hold_back(origin, message)
         elif self.last_view is not None and self.last_view.primary:
@@ -174,7 +178,7 @@ class DlmService(LockNode, Service):
     def _close(self, session: int) -> None:
         self.recorders.close(session)
         self.questions.close(session)
-        self.broken.close(session)
+        self.taken.close(session)
         self.idle.of_session(session)
         gone = self.sessions.pop(session, None)
         self.recovery.close(session)
@@ -258,8 +262,8 @@ class DlmService(LockNode, Service):
             self.owned.run(now)
             if self.idle.names or self.idle.in_the_way:
                 self.idle.run(now)
-            if self.broken.unreleased:
-                self.broken.run(now)
+            if self.taken.unreleased:
+                self.taken.run(now)
         if self.questions.waiting:
             self.questions.run()
 
@@ -270,7 +274,7 @@ class DlmService(LockNode, Service):
             (replica.table.deferred and replica.table.pending_up_to)
             or (operations.closings.unfinished and operations.closings)
             or (replica.joiner is not None and replica.joiner.busy)
-            or (self._goodbye_due and replica.open)
+            or (self._goodbye_due and replica.open and self._holders_know())
             or self.recorders.chores
             or replica.backlog.busy
         ):
@@ -278,6 +282,8 @@ class DlmService(LockNode, Service):
         first = None
         if replica.lease.alone or self._retried < replica.lease.grace_until:
             first = replica.lease.next_deadline(self.waits_for_horizon)
+        if self._goodbye_due and replica.open:
+            first = min(self._holders_until, first or self._holders_until)
         timed: tuple[_Timed, ...] = ()
         if operations.timeouts.watching and not replica.installing:
             timed += (operations.timeouts,)
@@ -286,8 +292,8 @@ class DlmService(LockNode, Service):
                 timed += (self.owned,)
             if self.idle.names or self.idle.in_the_way:
                 timed += (self.idle,)
-            if self.broken.unreleased:
-                timed += (self.broken,)
+            if self.taken.unreleased:
+                timed += (self.taken,)
             if replica.table.failures.all:
                 timed += (self.recovery, self.fencing)
         if replica.donor is not None and replica.catch_up_sender is None and not replica.frozen:
@@ -311,19 +317,31 @@ class DlmService(LockNode, Service):
         """End all handles, then say goodbye in the ordered stream.
 
         The goodbye is not sent here but at the next event: the shell writes the sessions' pages after this one, and
-        a handle has ended only when its page says so. The goodbye also waits for the replies to the clients.
+        a handle has ended only when its page says so. The goodbye also waits for the replies to the clients, and
+        for the holders: their work under the locks has to end first (``dlm.node.taken_locks``).
         """
         self._at(now)
         self.leaving_now = True
         self.fencing.leaving()
+        self._holders_until = self.replica.lease.given_until
         self.replica.lease.new_generation()
         self.replica.lease.running = False
         self.replica.backlog.add_input(partial(self.replica.backlog.start, self._leave()))
 
     def _leave(self) -> Iterator[int]:
         yield from self.idle.of_lockspace()  # else the goodbye would mark their value blocks as not valid
+        holders = self.taken.holders()
         yield from self.operations.leave()
+        for session, numbers in holders.items():
+            self.taken.give_notice(session, b"", numbers)
         self._goodbye_due = True
+
+    def _holders_know(self) -> bool:
+        return self.replica.now >= self._holders_until or self.taken.all_confirmed()
+
+    def waits_to_leave(self) -> int:
+        """Return until when the goodbye may have to wait for holders."""
+        return self._holders_until
 
     def has_state(self) -> bool:
         """True if this node has the whole table."""
@@ -341,6 +359,6 @@ class DlmService(LockNode, Service):
         return not self._goodbye_due and not len(self.replica.outbox)
 
     def _say_goodbye(self) -> None:
-        if self.replica.open:
+        if self.replica.open and self._holders_know():
             self._goodbye_due = False
             self.replica.send(Kind.GOODBYE, ())

@@ -34,7 +34,7 @@ def records(service: LockNode, space: str | None = None, key: bytes | None = Non
     waiting = failures.blocking(key) if key is not None else [each for each in failures.all if each.affects_any]
     wanted = [each for each in waiting if space is None or each.space in (space, EVERYWHERE)]
     found = [*_node(service), *_horizon(service, key), *_fencing(service, wanted), *_recovery(service, wanted)]
-    return [*found, *_remote(service, key), *_delay(service, wanted), *_stable(service, key)]
+    return [*found, *_former_holders(service, key), *_delay(service, wanted), *_stable(service, key)]
 
 
 def _node(service: LockNode) -> Iterator[Row]:
@@ -75,12 +75,12 @@ def _horizon(service: LockNode, key: bytes | None) -> Iterator[Row]:
     yield {**row, "nodes": nodes, "node": nodes[0] if len(nodes) == 1 else None}
 
 
-def _remote(service: LockNode, key: bytes | None) -> Iterator[Row]:
-    """The leases of remote clients whose lockspace may have been released."""
-    remote = service.replica.remote
-    if remote.waits and (key is None or remote.may_hold(key)):
-        left = max(0, max(remote.waits.values()) - service.replica.now)
-        text = f"answers in some lockspaces wait for the leases of remote clients: {left / 1e6:.1f} s left"
+def _former_holders(service: LockNode, key: bytes | None) -> Iterator[Row]:
+    """The leases of clients whose lockspace may have been released by force."""
+    former = service.replica.former_holders
+    if former.waits and (key is None or former.may_hold(key)):
+        left = former.left(service.replica.now)
+        text = f"answers in some lockspaces wait for the leases of former holders: {left / 1e6:.1f} s left"
         yield _row("horizon", text, "nothing to do: it ends by itself", None, left)
 
 

@@ -16,9 +16,9 @@ from typing import Any
 
 from dlm.replication.backlog import Backlog
 from dlm.replication.catch_up import CatchUpReceiver, CatchUpSender, MissedMessages, ReplayLog
+from dlm.replication.former_holders import FormerHolders
 from dlm.replication.lease import Lease
 from dlm.replication.outbox import Outbox
-from dlm.replication.remote_holders import RemoteHolders
 from dlm.replication.state_transfer import Donor, Joiner
 from dlm.replication.surviving_state import (
     HeldMessage,
@@ -59,7 +59,7 @@ class Replica:
         self.host = host
         self.me = host.me.node
         self.lease = lease
-        self.remote = RemoteHolders(lease)
+        self.former_holders = FormerHolders(lease)
         self.now = now
         self._state = State.NO_QUORUM
         self.open = False  #: messages may leave and replies may be given

@@ -37,6 +37,7 @@ CATCH_UP, CHECK, VOTE and the kinds from QUESTION to BROKEN have neither, becaus
 | ANSWER | node that asked, its incarnation, ticket, sender's time, ((name, row or nil, times), ..) or deflated |
 | BREAK | ticket, name, (node, session, h), fence, uid or 0 for an operator, who asks (``dlm.node.breaks``) |
 | BROKEN | node that asked, its incarnation, ticket, outcome, nil or (name, lock, what it held, who asked) |
+| NO_HOLDERS | four numbers that name a forced release or a view (``dlm.replication.former_holders``) |
 
 Names in messages are *keys*: the lockspace and the name in one byte string (``key_of``).
 """
@@ -103,6 +104,7 @@ class Kind(IntEnum):
     BROKEN = 30
     SPACE_SET_IN_VIEW = 31
     SPACE_RELEASE_IN_VIEW = 32
+    NO_HOLDERS = 33
 
 
 LOCK, UNLOCK = Kind.LOCK, Kind.UNLOCK  # Python 3.11 is slow to look up a member of an enum
@@ -209,6 +211,7 @@ _BODIES: dict[int, Any] = {
     Kind.END: (int, _are_numbered_names),
     Kind.PUBLISH: (bytes, int, (_is_value, bool, [_LOCK], [_LOCK], [_LOCK])),
     Kind.YIELD: (bytes, int),
+    Kind.NO_HOLDERS: (int, int, int, int, ...),
     Kind.GIVE_BACK: (_are_numbered_names,),
     Kind.REFILL: (bytes, int),
     Kind.CHUNK: (int, int, int, bool, bytes),

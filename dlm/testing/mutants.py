@@ -21,12 +21,12 @@ from typing import Any
 from dlm import idle_page
 from dlm.modes import EX, MODES
 from dlm.node import deferred_replies
-from dlm.node.broken_locks import BrokenLocks
 from dlm.node.fencing import Fencing
 from dlm.node.node import LockNode
 from dlm.node.private_names import OwnedNames
 from dlm.node.replies import Replies
 from dlm.node.service import DlmService
+from dlm.node.taken_locks import TakenLocks
 from dlm.replication import lease, surviving_state
 from dlm.replication.catch_up import ReplayLog
 from dlm.replication.lease import Lease, Leases
@@ -280,7 +280,7 @@ MUTANTS = (
     _mutant("a client uses a cached lock without a word in the idle page", "K11",
         (idle_page.begin_use, "-(now * _USES + use)", "serial"), stress=CALM, plugins=keeping),
     _mutant("a broken lock is released before its holder knows", "K11",
-        (BrokenLocks._release_at, FIRST, "due = self._replica.now"), stress=LONG_CALM, plugins=breaking, seed=3),
+        (TakenLocks._release_at, FIRST, "due = self._replica.now"), stress=LONG_CALM, plugins=breaking, seed=3),
     _mutant("the lease of a broken lock is extended", "K11",
         (DlmService.lease, "session in self.own_leases", "False"), seed=6, stress=LONG_CALM, plugins=breaking),
     _mutant("a broken lock has no mark in the idle page", "K11",

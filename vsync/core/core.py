@@ -256,6 +256,7 @@ class Core:
             self._leave_by = now + LEAVE_PATIENCE
             for service in self.services:
                 service.leaving(now)
+                self._leave_by = max(self._leave_by, service.waits_to_leave() + LEAVE_PATIENCE)
             self._drain(now)
 
     def take_outputs(self) -> list[CoreOutput]:

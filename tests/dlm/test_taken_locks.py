@@ -1,0 +1,154 @@
+"""However a node takes a lock from a client, others get it only when that client cannot rely on it any more."""
+
+from __future__ import annotations
+
+import pytest
+
+from dlm.table.messages import Kind
+from tests.dlm.bus import CLIENT, LEASE, MS, Bus
+
+
+def done(bus, rid):
+    bus.run()
+    assert isinstance(bus.result(rid), dict), bus.result(rid)
+
+
+@pytest.fixture
+def bus():
+    """Session 1 of node 1 holds jobs/x, as handle 1. It reads nothing unless a test says so."""
+    bus = Bus()
+    for node in (1, 2):
+        done(bus, bus.call(node, "space_create", space="jobs"))
+    done(bus, bus.lock(1, b"x", space="jobs")[0])
+    bus.generation = bus[1].service.lease(1)[0]
+    return bus
+
+
+def has_lease(bus):
+    generation, deadline = bus[1].service.lease(1)
+    return generation == bus.generation and deadline > bus.now
+
+
+def force(bus, at=2):
+    done(bus, bus.call(at, "space_release", space="jobs", force=2))
+    done(bus, bus.call(at, "space_create", space="jobs"))
+
+
+def purge(bus):
+    bus.call(1, "purge", pid=CLIENT.pid)
+
+
+def stop(bus):
+    bus[1].service.leaving(bus.now)
+
+
+def confirm(bus):
+    for notice in [data["h"] for _, kind, data in bus[1].pushes if kind == "lost" and data["h"] < 0]:
+        bus.call(1, "confirm_break", h=notice)
+
+
+WAYS = pytest.mark.parametrize("take", [force, purge, stop])
+
+
+def taken(bus, take, at=2):
+    """Take the lock, and return another request for it."""
+    take(bus)
+    bus.run()
+    rid, _ = bus.lock(at, b"x", space="jobs")
+    bus.advance(100 * MS)
+    assert not bus.granted(rid)
+    return rid
+
+
+@WAYS
+def test_a_holder_that_reads_nothing_keeps_the_lock_for_its_lease_and_gets_no_other(bus, take):
+    rid = taken(bus, take)
+    bus.advance(LEASE - 200 * MS)
+    assert not bus.granted(rid)
+    bus.advance(100 * MS)
+    assert not has_lease(bus)
+    bus.advance(200 * MS)
+    assert bus.granted(rid)
+    assert not has_lease(bus)
+
+
+@WAYS
+@pytest.mark.parametrize("word", [confirm, lambda bus: bus.call(1, "unlock", h=1), lambda bus: bus.close(1)],
+                         ids=["confirms", "releases", "ends"])  # fmt: skip
+def test_the_lock_is_free_as_soon_as_its_holder_knows(bus, take, word):
+    rid = taken(bus, take)
+    word(bus)
+    bus.run()
+    assert bus.granted(rid)
+
+
+@pytest.mark.parametrize("take", [force, purge])
+def test_a_holder_that_confirms_late_gets_its_lease_again(bus, take):
+    taken(bus, take)
+    bus.advance(2 * LEASE)
+    confirm(bus)
+    assert has_lease(bus)
+
+
+def test_a_purge_is_answered_when_its_locks_are_released(bus):
+    rid = bus.call(1, "purge", pid=CLIENT.pid)
+    bus.run()
+    assert bus.result(rid) is None
+    confirm(bus)
+    assert bus.result(rid) == {"purged": 1}
+
+
+def test_a_node_that_falls_silent_before_a_forced_release_is_waited_for(bus):
+    bus.kill(1)
+    force(bus)
+    rid, _ = bus.lock(2, b"x", space="jobs")
+    bus.advance(500 * MS)
+    bus.view([2, 3])
+    bus.advance(LEASE - 600 * MS)
+    assert has_lease(bus)
+    assert not bus.granted(rid)
+    bus.advance(LEASE)
+    assert bus.granted(rid)
+
+
+@pytest.mark.parametrize("held", [False, True])
+def test_a_node_that_joins_after_a_forced_release_waits_for_its_holders(bus, held):
+    bus[3].service.leaving(bus.now)
+    bus.run()
+    bus.kill(3)
+    bus.view([1, 2])
+    force(bus)
+    if not held:
+        confirm(bus)
+        bus.run()
+    bus.boot(3)
+    bus.view([1, 2, 3])
+    done(bus, bus.call(3, "space_create", space="jobs"))
+    rid, _ = bus.lock(3, b"x", space="jobs")
+    bus.advance(100 * MS)
+    assert bus.granted(rid) != held
+    bus.advance(LEASE)
+    assert bus.granted(rid)
+
+
+def test_older_members_get_no_word_about_holders(bus):
+    asides = bus[3].service.asides
+    bus[3].service.asides = lambda attempts: {key: value for key, value in asides(attempts).items() if key < 0x800}
+    bus.view([1, 2, 3])
+    rid = taken(bus, force)
+    confirm(bus)
+    assert Kind.NO_HOLDERS not in bus.kinds(1)
+    bus.advance(LEASE)
+    assert bus.granted(rid)
+
+
+def test_many_grants_that_wait_for_former_holders_do_not_keep_the_node_busy(bus):
+    force(bus)
+    rids = [bus.lock(2, b"%d" % number, space="jobs")[0] for number in range(400)]
+    bus.run()
+    bus.tokens()
+    assert not bus[2].service.replica.backlog.busy
+    assert not any(map(bus.granted, rids))
+    confirm(bus)
+    bus.run()
+    assert all(map(bus.granted, rids))
