@@ -54,8 +54,9 @@ class SwarmClients(RandomClients):
         table = self._swarm.lockers[client.node.id].table
         names = [each.name for each in self._swarm.relied_on() if _dropped(table, each)]
         if table.deferred:
-            behind = sorted(key for key, entry in table.names.items() if entry.change_number != table.change_number)
-            names += [join_name(*split_key(key)) for key in behind if key[-2:-1].isalpha()]
+            mine = ((key, entry) for key, entry in table.names.items() if entry.owner in (0, client.node.id))
+            behind = sorted(key for key, entry in mine if entry.change_number != table.change_number)
+            names += [join_name(*split_key(key)) for key in behind if split_key(key)[1].isalnum()]
         names = [name for name in names if split_name(name)[0] in client.spaces]
         if names and self._rng.random() < 0.7:
             self._swarm.lock(client, self._rng.choice(names), EX, self._rng.random() < 0.3, valblk=True)
@@ -81,6 +82,7 @@ class SwarmClients(RandomClients):
         if space in client.spaces:
             client.space = space
             self._lock(client)
+            self._swarm.lock(client, join_name(space, b"new%d" % self._rng.randrange(100)))
         elif space in self._plan.spaces:
             self._open(client, space)
 

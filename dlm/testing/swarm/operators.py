@@ -26,6 +26,7 @@ _LOOKS = (
     "ls", "ls_fresh", "find", "show", "show_fresh", "why", "why", "why", "waits", "waits", "history", "held_at",
     "waiting", "stats", "space_ls", "failures", "recoveries", "recover_watch", "fences",
 )  # fmt: skip
+_AFTER_FAILURE = ("tighten", "tighten", "tighten", "release", "release", "force", "loosen", "look", "fence")
 _MAY_WAIT = frozenset({"lock", "lock_all", "convert"})  # for locks that these sessions never release
 
 
@@ -72,8 +73,8 @@ class Operators:
 
     def members_changed(self, node: SimNode) -> None:
         """A node has lost a member. Its grants wait now, and an operator changes a lockspace or asks why."""
-        acts = [act for act in self._plan.acts if act in ("release", "force", "tighten", "loosen", "look", "fence")]
-        if acts and not self._over and node.up and self._rng.random() < 0.6:
+        acts = [act for act in _AFTER_FAILURE if act in self._plan.acts]
+        if acts and not self._over and node.up:
             getattr(self, "_" + self._rng.choice(acts))(node, self._rng.choice(self._plan.spaces))
 
     # -- sessions
@@ -148,10 +149,10 @@ class Operators:
         self._ask(node, verb, args)
 
     def _release(self, node: SimNode, space: str) -> None:
-        if self._rng.random() < 0.5:  # else it is seldom empty
+        if self._rng.random() < 0.7:  # else it is seldom empty
             for client in [client for client in self._swarm.clients if client.connected and not client.stopped]:
                 self._swarm.model.close(client, space)
-            self._scheduler.after(self._token // 4, self._release_now, node, space)
+            self._scheduler.after(self._token // 8, self._release_now, node, space)
         else:
             self._release_now(node, space)
 
@@ -183,9 +184,21 @@ class Operators:
             self._troubled_until = self._scheduler.now + 3 * self._token
             node.restart(True, lambda: True)
 
+    def _crash(self, node: SimNode, space: str) -> None:
+        """The daemon is killed while its clients rely on their leases. At times again, as soon as it is back."""
+        if self._scheduler.now < self._troubled_until:
+            return
+        self._troubled_until = self._scheduler.now + 3 * self._token
+        if self._rng.random() < 0.3:
+            node.restart(False, lambda: True)
+            self._scheduler.after(self._token // 2, node.restart, False, lambda: True)
+        else:
+            node.crash()
+            self._scheduler.after(3 * self._token, node.start)
+
     def _restart(self, node: SimNode, space: str) -> None:
-        """One node hangs, and all others start again: their table begins empty. Their programs set the options."""
-        if self._scheduler.now < max(self._troubled_until, 2 * self._token):
+        """One node hangs, and all others start again: their table begins empty."""
+        if self._scheduler.now < max(self._troubled_until, self._token):
             return
         self._troubled_until = self._scheduler.now + 8 * self._token
         node.pause()

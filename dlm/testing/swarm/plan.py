@@ -20,10 +20,12 @@ TOKEN = TIMING.token
 
 #: What operators and clients do beside locking. Each is a method of ``Operators`` or ``SwarmClients``.
 ACTS = (
-    "release", "force", "tighten", "loosen", "close", "purge", "drain", "look", "record", "stop", "restart",
-    "fence", "odd", "orphan", "burst", "damage",
+    "release", "force", "tighten", "loosen", "close", "purge", "drain", "look", "record", "stop", "crash",
+    "restart", "fence", "odd", "orphan", "burst", "damage",
 )  # fmt: skip
-_RARE = {"damage": 0.1, "restart": 0.1, "stop": 0.25}
+#: The share of seeds that have an act, if it is not the usual one.
+_SHARES = {"damage": 0.1, "restart": 0.1, "stop": 0.2, "release": 0.5, "tighten": 0.6, "loosen": 0.6, "crash": 0.5}
+_USUAL = 0.35
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,9 +65,9 @@ def draw_plan(seed: int) -> Plan:
     """Return the plan of a seed."""
     rng = Random(f"swarm/{seed}")
     ring, agents = _draw_ring(seed, rng), rng.random() < 0.4
-    walk = rng.choice([0, TOKEN // 2, 2 * TOKEN])
+    walk = rng.choice([0, TOKEN, 2 * TOKEN])
     habit = rng.choice(["", "", "fencing"] if agents else ["", "", "", "", "recovery"])
-    chances = _RARE | {"restart": 0.7} if habit else _RARE  # a habit matters when a table begins empty
+    chances = _SHARES | {"restart": 0.7} if habit else _SHARES  # a habit matters when a table begins empty
     plan = Plan(
         seed=seed,
         ring=ring,
@@ -76,10 +78,10 @@ def draw_plan(seed: int) -> Plan:
         spaces=rng.choice([("s",), ("s",), ("default", "s"), ("default", "s", "t"), ("default",)]),
         created=_draw_options(rng, agents),
         habit=habit,
-        acts=tuple(act for act in ACTS if rng.random() < chances.get(act, 0.45)),
-        acting=TOKEN // rng.choice([1, 3, 8]),
+        acts=tuple(act for act in ACTS if rng.random() < chances.get(act, _USUAL)),
+        acting=TOKEN // rng.choice([2, 4, 8]),
         stops=rng.choice([0.0, 0.3, 0.8]),
-        trouble=rng.choice([0.0, 0.2, 0.6]),
+        trouble=rng.choice([0.0, 0.3, 0.9]),
         handles=rng.choice([1, 3, 6]),
         threads=rng.choice([1, 1, 3]),
         owned=rng.random() < 0.15,
@@ -90,12 +92,13 @@ def draw_plan(seed: int) -> Plan:
 
 
 def _draw_programs(plan: Plan) -> Habits:
-    """The programs use the names and lockspaces of the model clients."""
+    """The programs use the names of the model clients."""
     drawn = Habits.draw(plan.seed, plan.ring.chaos, TOKEN, plan.names)
     return replace(
         drawn,
         programs=1,
-        spaces=plan.spaces,
+        interval=max(drawn.interval, TOKEN // 8),
+        spaces=plan.spaces if plan.seed % 2 else ("default",),  # only a lockspace with few users is ever empty
         late=min(drawn.late, TIMING.lease),
         remote=0.5 * plan.remote,
         breaking=drawn.breaking / 3,
@@ -111,18 +114,18 @@ def _draw_options(rng: Random, agents: bool) -> SpaceOptions:
 
 def _draw_ring(seed: int, rng: Random) -> Options:
     """Few faults of the ring, which has its own seeds: locks need time in which it works."""
-    nodes, hop = rng.choice([2, 3, 3, 3, 3, 3, 4]), TOKEN // rng.choice([25, 40])
+    nodes, hop = rng.choice([2, 2, *[3] * 9, 4]), TOKEN // rng.choice([20, 30])
     kinds = ("crash", "leave", "partition", "one_way", "pause")
     crash, leave, partition, one_way, pause = (rng.choice([0, 1, 2]) for _ in kinds)
     return Options(
         seed=seed,
         nodes=nodes,
-        chaos=TOKEN * rng.choice([4, 6, 8]),
+        chaos=TOKEN * rng.choice([3, 4, 6]),
         timing=replace(TIMING, linger=rng.choice([0, TIMING.linger])),
         links=LinkOptions(hop // 2, hop, rng.choice([0.0, 0.0, 0.01]), cut_in_flight=rng.random() < 0.5),
         drift_ppm=rng.choice([0, 10_000]),
-        fault_interval=TOKEN * rng.choice([2, 5, 100]),
-        evidence=rng.choice([0.0, 1.0, 1.0]),
+        fault_interval=TOKEN * rng.choice([2, 8, 100, 100]),
+        evidence=rng.choice([0.0, 1.0, 1.0, 1.0]),
         packet_bytes=rng.choice([60_000, 60_000, 60_000, 400]),
         send_queue=rng.choice([4_096, 4_096, 4]),
         quorum=QuorumConfig(auto_tie_breaker=nodes % 2 == 0),
@@ -141,7 +144,7 @@ def _draw_locks(ring: Options, default: SpaceOptions, rng: Random) -> LockOption
         drawn,
         clients=clients,
         names=rng.choice([1, 3, 3, 8]),
-        interval=TOKEN * clients // rng.choice([4, 8, 16]),
+        interval=TOKEN * clients // rng.choice([3, 6, 10]),
         end=rng.choice([0.0, 0.005, 0.05]),
         late=rng.choice([0, 0, TOKEN // 10, TIMING.lease]),
         space=default,

@@ -1,0 +1,68 @@
+"""How many seeds of the swarm find a fault when its mend is taken out?
+
+    python -m dlm.testing.swarm.mutants --seeds 1..300 --jobs 2     all of them; 1 if one is not found
+    python -m dlm.testing.swarm.mutants deferred                    those whose name contains a word
+
+No seed is picked for a mutant. A seed counts only if it breaks no rule without the mutant.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections import Counter
+from collections.abc import Sequence
+from functools import partial
+
+from dlm.node.failures import FailureRecovery
+from dlm.node.lockspaces import LockspaceAccess
+from dlm.session import handle
+from dlm.testing.swarm.command import add_seed_options, spread
+from dlm.testing.swarm.run import run_seed
+from vsync.testing.mutants import FIRST, Mutant
+
+__all__ = ["MUTANTS", "broken_rule", "main"]
+
+MUTANTS = (
+    Mutant("a converting handle forgets that it may get another mode", "GRANT-Q2",
+        (handle.certain_mode, FIRST, "flags &= ~(Flag.ALTPR | Flag.ALTCW)")),
+    Mutant("a command that turns fencing on leaves absent nodes alone", "FAILURE",
+        (LockspaceAccess.set_options, "self._view if PLAIN.changed(changes).fencing else None", "None")),
+    Mutant("a release without force cancels fencing and recovery", "FAILURE",
+        (LockspaceAccess._release, "not force and replica.table.failures.keep(name)", "False"),
+        (LockspaceAccess._release, "None if force else self._view", "None")),
+    Mutant("a failure without names clears an earlier one", "FAILURE",
+        (FailureRecovery._needed_before, FIRST, "return 0")),
+)  # fmt: skip
+
+
+def broken_rule(index: int, seed: int) -> str:
+    """Return the rule that this seed breaks because of ``MUTANTS[index]``; else empty."""
+    with MUTANTS[index].alive():
+        rule = run_seed(seed).rule
+    return rule if rule and not run_seed(seed).rule else ""
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Print the rate of each mutant. Return 0 if all were found."""
+    parser = argparse.ArgumentParser(
+        prog="python -m dlm.testing.swarm.mutants", description=__doc__.splitlines()[0]
+    )
+    parser.add_argument("words", nargs="*", metavar="WORD", help="only mutants with such a name")
+    add_seed_options(parser, 300)
+    args = parser.parse_args(argv)
+    chosen = [i for i, mutant in enumerate(MUTANTS) if any(word in mutant.name for word in args.words or [""])]
+    if not chosen:
+        parser.error("no mutant has such a name: " + "; ".join(mutant.name for mutant in MUTANTS))
+    survivors = 0
+    for index in chosen:
+        rules = spread(partial(broken_rule, index), args.seeds, args.jobs)
+        found = {seed: rule for seed, rule in zip(args.seeds, rules, strict=True) if rule}
+        survivors += not found
+        how = f", by {'/'.join(Counter(found.values()))}, first {list(found)[:5]}" if found else ""
+        print(f"{MUTANTS[index].name}: {len(found)} of {len(args.seeds)} seeds{how}", flush=True)
+    return 1 if survivors else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
