@@ -73,7 +73,7 @@ class SwarmClients(RandomClients):
             return
         args |= self._plan.created.row() if "loosen" not in self._plan.acts or rng.random() < 0.6 else {}
         args |= {"exclusive": rng.random() < 0.1, "permissions": rng.choice([0o666, 0o666, 0o600])}
-        self._swarm.command(client, "space_create", space, args | {"value_limit": rng.choice([8, 1024])})
+        self._swarm.command(client, "space_create", space, args | {"value_limit": rng.choice([64, 1024])})
 
     def follow_up(self, client: Client, space: str) -> None:
         """A program goes on at once when a lockspace has changed: it makes it again, or locks in it."""

@@ -24,7 +24,7 @@ _WORDS = (
 )  # fmt: skip
 _ON_LOCKS = ("lock", "lock", "lock", "lock_all", "convert", "convert", "unlock", "unlock_all", "cancel")
 _MORE: dict[str, dict[str, Any]] = {
-    "space_create": {"permissions": 0o666, "value_limit": 8},
+    "space_create": {"permissions": 0o666, "value_limit": 64},
     "space_set": {"answer": "stable", "recovery": False, "lock_delay_ms": 0},
     "space_release": {"force": 0},
     "drain": {"on": None},
