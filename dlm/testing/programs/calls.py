@@ -37,6 +37,7 @@ EXPECTED = (
     errors.LockCancelled, errors.NoSuchSpace, errors.PermissionDenied, errors.SpaceBusy, errors.NotSupported,
 )  # fmt: skip
 REFUSALS = ("too_many", "draining")  #: the codes of ``InvalidRequest`` that are no mistake of the caller
+CAMPAIGN = "campaign()"  #: the value block of a lockspace may be too short for the name of a leader
 MOST_HELD = 3
 PERMITS = 2
 XIDS = (1, 2)  #: so few that programs meet in them
@@ -64,8 +65,10 @@ class RandomCalls:
                 await self._act()
             except EXPECTED as error:
                 self._world.met[type(error).__name__] += 1
+                if isinstance(error, errors.NoSuchSpace):
+                    self._spaces.clear()
             except errors.InvalidRequest as error:
-                if error.code not in REFUSALS:
+                if error.code not in REFUSALS and not (self.call == CAMPAIGN and error.rule == "E7"):
                     raise
             self.call = ""
             if self._world.over or not process.alive:
@@ -90,7 +93,7 @@ class RandomCalls:
             await self._release(held)
         if self._happens(habits.breaking):
             await self._break()
-        elif self._spaces and self._happens(0.05):
+        elif self._spaces and self._happens(0.02):
             self._world.met["space closed"] += 1
             await self._spaces.pop(rng.choice(sorted(self._spaces))).close()
         elif not self.held or (len(self.held) < MOST_HELD and self._happens(0.3 * (1 - habits.repeating))):
@@ -145,6 +148,8 @@ class RandomCalls:
     # -- arguments
 
     def _name(self) -> bytes:
+        if self._happens(self._habits.apart):
+            return b"p0"
         if self._happens(self._habits.own):
             nodes = sorted(self._world.cluster.nodes)
             return b"own%d" % (self._rng.choice(nodes) if self._happens(0.05) else self.program.home.id)
@@ -154,13 +159,19 @@ class RandomCalls:
         return Mode(self._rng.choice(self._habits.modes))
 
     def _space(self) -> str:
-        return self._rng.choice(self._habits.spaces)
+        """Draw a lockspace: mostly the first one, so that the programs meet."""
+        spaces = self._habits.spaces
+        return spaces[0] if self._happens(0.5) else self._rng.choice(spaces)
 
     async def _client(self, space: str) -> AsyncClient:
         if space == "default":
             return self.program.client
-        if space not in self._spaces or self._happens(0.2):  # another task or an operator may have closed it
-            self._spaces[space] = await self._make(f"space({space})", self.program.client.space(space))
+        if space not in self._spaces or self._happens(0.05):  # another task or an operator may have closed it
+            client = self.program.client
+            if self._happens(0.3):
+                for_all = client.create_space(space, permissions=0o666, exclusive=False)
+                await self._make(f"create_space({space})", for_all)
+            self._spaces[space] = await self._make(f"space({space})", client.space(space))
         return self._spaces[space]
 
     def _timeout(self) -> float | None:
@@ -237,7 +248,7 @@ class RandomCalls:
         if self._happens(0.5):
             got = await self._make("semaphore.acquire()", client.semaphore("s", PERMITS).acquire(timeout))
         else:
-            got = await self._make("campaign()", client.election("e", str(self.program.pid)).campaign(timeout))
+            got = await self._make(CAMPAIGN, client.election("e", str(self.program.pid)).campaign(timeout))
         self._world.met["permit" if isinstance(got, AsyncPermit) else "term"] += 1
         self.held.append(got)
         self.program.got(got.held)
@@ -256,10 +267,15 @@ class RandomCalls:
         flags = self._flags(*more, *([] if timeout == 0 else [Flag.CONVDEADLK]))
         if held.converting:  # an interrupted one has no reply yet
             return
+        if self._happens(self._habits.alternatives):
+            new = Mode.EX if self._happens(0.7) else new
+            flags = self._rng.choice([Flag.ALTPR, Flag.ALTCW])
         args: dict[str, Any] = {}
         if old in WRITERS and new <= old and self._happens(2 * self._habits.writing):
             args = {"invalidate": True} if self._happens(0.2) else {"value": self._stamp(held).value}
         fence = held.fence
+        if self._happens(self._habits.stop_at_loss):  # the cluster acts on the conversion before it reads the reply
+            self.program.stop(self._rng.randint(1, self._world.cluster.options.timing.lease // 2))
         await self._make(f"convert({held.name!r})", held.convert(new, timeout, flags=flags, **args))
         self._world.met.update(["converted", *(str(flag.name).lower() for flag in (*flags, *held.outcome))])
         if held.fence > fence and old not in WRITERS and held.value_valid:
@@ -309,7 +325,7 @@ class RandomCalls:
 class _AsNow(Belief):
     """A handle with the mode and the fence that it has at this moment."""
 
-    granted = 0  # type: ignore[assignment]
+    granted = 0
 
     def __init__(self, program: Program, held: LockHandle) -> None:
         super().__init__(program, held)

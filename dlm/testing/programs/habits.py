@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from random import Random
 
-from dlm.modes import EX, MODES, PR, PW
+from dlm.modes import CR, CW, EX, MODES, PR, PW
 
 __all__ = ["Habits"]
 
@@ -21,8 +21,10 @@ class Habits:
     modes: tuple[int, ...] = (EX,)
     spaces: tuple[str, ...] = ("default",)
     own: float = 0.0  #: share of requests for a name that other nodes seldom use
+    apart: float = 0.0  #: share of requests for a name that no model client keeps them waiting for
     flags: float = 0.0  #: chance of each flag, of a time-out, of an interrupt and of a transaction
     converting: float = 0.25  #: chance that a held lock is converted rather than released
+    alternatives: float = 0.0  #: share of conversions that accept PR or CW instead
     writing: float = 0.0  #: chance that a release writes the value block, which also keeps a lock out of the cache
     together: float = 0.0  #: share of multi-locks
     recipes: float = 0.0  #: share of permits of a semaphore and of terms of an election
@@ -31,7 +33,7 @@ class Habits:
     breaking: float = 0.0  #: chance to break the locks of a name
     late: int = 0  #: until a slow program reads a frame, at most; half of the programs are slow
     stop: float = 0.0  #: chance to be stopped, for two leases at most
-    stop_at_loss: float = 0.0  #: chance to be stopped just before it would read of a loss
+    stop_at_loss: float = 0.0  #: chance to be stopped before it reads of a loss or of a conversion
     end: float = 0.0  #: chance to be killed or to close the client
     remote: float = 0.0  #: share of programs on hosts without a node
     cut: float = 0.0  #: chance that the cable of such a program is cut or reset
@@ -47,11 +49,13 @@ class Habits:
             interval=chaos // pick([15, 30, 60]),
             tasks=pick([1, 2]),
             names=pick([1, names]),
-            modes=pick([(EX,), (EX, EX, PR), (EX, PW, PR), MODES, MODES]),
+            modes=pick([(EX,), (EX, EX, PR), (PW, PR, CR), (CW, PR, CR), MODES, MODES]),
             spaces=pick([("default",), ("default", "a", "b")]),
             own=pick([0.0, 0.3, 0.8]),
+            apart=pick([0.0, 0.5, 0.9]),
             flags=pick([0.0, 0.05, 0.2]),
             converting=pick([0.1, 0.3, 0.7]),
+            alternatives=pick([0.0, 0.3, 0.8]),
             writing=pick([0.0, 0.0, 0.3]),
             together=pick([0.0, 0.1, 0.4]),
             recipes=pick([0.0, 0.0, 0.2]),
@@ -64,6 +68,6 @@ class Habits:
             end=pick([0.0, 0.02, 0.1]),
             remote=pick([0.0, 0.0, 0.5]),
             cut=pick([0.0, 0.03, 0.15]),
-            other_users=pick([0.0, 0.0, 0.5]),
+            other_users=pick([0.0, 0.0, 0.3]),
             other_clocks=pick([0.0, 0.0, 0.5]),
         )

@@ -97,9 +97,11 @@ def _draw_programs(plan: Plan) -> Habits:
     return replace(
         drawn,
         programs=1,
-        interval=max(drawn.interval, TOKEN // 8),
+        interval=drawn.interval // 2,
         spaces=plan.spaces if plan.seed % 2 else ("default",),  # only a lockspace with few users is ever empty
-        late=min(drawn.late, TIMING.lease),
+        late=min(drawn.late, TOKEN // 3),
+        stop=drawn.stop / 5,
+        end=drawn.end / 3,
         remote=0.5 * plan.remote,
         breaking=drawn.breaking / 3,
     )
