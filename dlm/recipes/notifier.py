@@ -146,15 +146,17 @@ class _Groups:
             self._send(self.memberships.setdefault(group, Membership()), "join", group, changes=True)
         elif not membership.reply.settled or isinstance(error := membership.reply.error, ConnectionError):
             pass
+        elif getattr(error, "code", "") == "backpressure":  # the request has changed nothing
+            if membership.verb == "join":
+                del self.memberships[group]
+            membership.verb, membership.reply.error = "full" if membership.verb == "send" else "stays", None
+            return True
         elif membership.verb == "leave" or (membership.verb == "join" and error is not None):
             del self.memberships[group]
             for user in users if membership.verb == "join" else ():
                 user.joined.settle(None, error)
                 del self._notifiers[user]
             self.wake()
-        elif getattr(error, "code", "") == "backpressure":
-            membership.verb, membership.reply.error = "full", None
-            return True
         else:
             self._serve(membership, group, users)
         return False

@@ -180,3 +180,30 @@ def test_names_are_short_and_differ() -> None:
     assert len(names) == 12
     assert all(len(name.encode()) <= 128 for name in names)
     assert group_of("default", "barrier", b"x") == "dlm:default:barrier:x"
+
+
+def test_a_join_is_repeated_when_the_node_has_no_room_for_it(groups: Groups, session: Session) -> None:
+    groups.answers = [RequestFailed("backpressure", "full")]
+    opened(session)
+    assert groups.sent == ["join", "join"]
+
+
+def test_a_leave_is_repeated_when_the_node_has_no_room_for_it(groups: Groups, session: Session) -> None:
+    """Else the session stays a member, and the node refuses each later join."""
+    notifier = opened(session)
+    groups.answers = [RequestFailed("backpressure", "full")]
+    notifier.abandon()
+    groups.wait_sent("join", "leave", "leave")
+
+
+def test_a_new_user_keeps_the_membership_whose_leave_was_refused(groups: Groups, session: Session) -> None:
+    first = opened(session)
+    groups.answers = [None]
+    first.abandon()
+    groups.wait_sent("join", "leave")
+    second = Notifier(session, GROUP)
+    second._groups.add(second)
+    groups.pending.pop()(None, RequestFailed("backpressure", "full"))
+    second.notify()
+    groups.wait_sent("join", "leave", "send")
+    assert second.heard is first.heard
