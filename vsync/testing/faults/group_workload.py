@@ -117,7 +117,8 @@ class GroupPlugin(Plugin):
     # -- what they are told -----------------------------------------------------------------
 
     def reply(self, node: SimNode, session: int, rid: int, ok: bool, data: Any) -> None:
-        asked = self._asked.pop((node.id, rid), None) if session > FIRST_SESSION else None
+        ours = session in self._sessions.get(node.id, ())  # other plug-ins use the same request numbers
+        asked = self._asked.pop((node.id, rid), None) if ours else None
         if asked is None or not ok:
             return
         _, verb, group = asked
