@@ -101,11 +101,20 @@ class RandomCalls:
                 await self._recipe()
             else:
                 await (self._lock_all() if self._happens(habits.together) else self._lock())
-        elif isinstance(held := rng.choice(self.held), AsyncHeld) and self._happens(habits.converting):
+        else:
+            await self._use(rng.choice(self.held))
+        self._trouble()
+
+    async def _use(self, held: AsyncHandle) -> None:
+        """Convert or release a lock. One in CR may stay: it makes conversions to EX take their alternative."""
+        if not isinstance(held, AsyncHeld):
+            await self._release(held)
+        elif held.mode is Mode.CR and self._happens(self._habits.alternatives):
+            pass
+        elif self._happens(self._habits.converting * (1 if held.mode in (Mode.PW, Mode.CW) else 0.4)):
             await self._convert(held)
         else:
             await self._release(held)
-        self._trouble()
 
     async def _make(self, what: str, call: Flow[R]) -> R:
         """Make a call that may wait, and interrupt some."""
@@ -268,8 +277,8 @@ class RandomCalls:
         if held.converting:  # an interrupted one has no reply yet
             return
         if self._happens(self._habits.alternatives):
-            new = Mode.EX if self._happens(0.7) else new
-            flags = self._rng.choice([Flag.ALTPR, Flag.ALTCW])
+            new = Mode.EX if old > Mode.CR else new
+            flags = self._rng.choice([Flag.ALTPR, Flag.ALTPR, Flag.ALTCW])
         args: dict[str, Any] = {}
         if old in WRITERS and new <= old and self._happens(2 * self._habits.writing):
             args = {"invalidate": True} if self._happens(0.2) else {"value": self._stamp(held).value}

@@ -2,12 +2,25 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
+from typing import Any
 
 from dlm.modes import CR, CW, EX, MODES, PR, PW
 
 __all__ = ["Habits"]
+
+#: Some seeds do one thing, as independent choices seldom give all that it needs. Here a weak lock is in the way
+#: of a conversion, and a third one waits for its result.
+CONVERTING: dict[str, Any] = {
+    "tasks": 2, "modes": (PW, PR, PR, CR), "apart": 1.0, "flags": 0.0, "together": 0.0, "recipes": 0.0,
+    "converting": 0.9, "alternatives": 0.9, "stop_at_loss": 0.8, "breaking": 0.0,
+}  # fmt: skip
+#: Here a task asks for the same lock again, and nothing keeps that out of the cache.
+CACHING: dict[str, Any] = {
+    "modes": (EX, PR), "apart": 0.0, "own": 0.8, "flags": 0.0, "together": 0.0, "recipes": 0.0, "converting": 0.0,
+    "writing": 0.0, "caching": 0.5, "repeating": 0.9,
+}  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True)
@@ -16,14 +29,14 @@ class Habits:
 
     programs: int  #: per node
     interval: int  #: mean time between two actions of a task
-    tasks: int = 1  #: per program, at most
+    tasks: int = 1  #: per program
     names: int = 3
     modes: tuple[int, ...] = (EX,)
     spaces: tuple[str, ...] = ("default",)
     own: float = 0.0  #: share of requests for a name that other nodes seldom use
     apart: float = 0.0  #: share of requests for a name that no model client keeps them waiting for
     flags: float = 0.0  #: chance of each flag, of a time-out, of an interrupt and of a transaction
-    converting: float = 0.25  #: chance that a held lock is converted rather than released
+    converting: float = 0.25  #: chance that a lock in PW or CW is converted rather than released; others less
     alternatives: float = 0.0  #: share of conversions that accept PR or CW instead
     writing: float = 0.0  #: chance that a release writes the value block, which also keeps a lock out of the cache
     together: float = 0.0  #: share of multi-locks
@@ -44,7 +57,7 @@ class Habits:
     def draw(seed: int, chaos: int, token: int, names: int) -> Habits:
         """Draw the habits of a seed. ``chaos``, ``token``: the duration of the faults and the token timeout."""
         pick = Random(f"programs/habits/{seed}").choice
-        return Habits(
+        drawn = Habits(
             programs=pick([1, 1, 2]),
             interval=chaos // pick([15, 30, 60]),
             tasks=pick([1, 2]),
@@ -71,3 +84,4 @@ class Habits:
             other_users=pick([0.0, 0.0, 0.3]),
             other_clocks=pick([0.0, 0.0, 0.5]),
         )
+        return replace(drawn, **pick([{}, {}, {}, {}, CONVERTING, CACHING]))

@@ -99,7 +99,7 @@ class Programs(Plugin):
             lag=habits.late if chance() < 0.5 else 0,
             other_clock=chance() < habits.other_clocks,
         )
-        for _ in range(self._rng.randint(1, habits.tasks)):
+        for _ in range(habits.tasks):
             self.running[program].append(calls := RandomCalls(program))
             program.process.spawn(calls.run)
 
