@@ -24,11 +24,11 @@ class UnheardNode:
         self._cluster = clients.cluster
         self._interval = interval
         self._rng = rng
-        self.over = False
+        self.over = not interval
         self._later()
 
     def _later(self) -> None:
-        if self._interval and not self.over:
+        if not self.over:
             self._cluster.scheduler.sometime(self._rng, self._interval, self._mute)
 
     def _mute(self) -> None:
@@ -36,15 +36,12 @@ class UnheardNode:
         if not living or self.over:
             self._later()
             return
-        self.mute(self._rng.choice(living), again=True)
-
-    def mute(self, node: SimNode, again: bool = False) -> None:
-        """Cause the fault at this node, now. With ``again`` another one follows."""
+        node = self._rng.choice(living)
         self._cluster.network.drop = lambda src, dst, frame: src == node.id and frame[TYPE_AT] == FrameType.DATA
         moment = self._rng.randint(1, self._cluster.options.timing.token // 2)
-        self._cluster.scheduler.after(moment, self._silence, node, again)
+        self._cluster.scheduler.after(moment, self._silence, node)
 
-    def _silence(self, node: SimNode, again: bool) -> None:
+    def _silence(self, node: SimNode) -> None:
         cluster, rng, token = self._cluster, self._rng, self._cluster.options.timing.token
         cluster.network.drop = None
         if not self.over:
@@ -54,5 +51,4 @@ class UnheardNode:
             else:
                 node.crash()
                 cluster.scheduler.after(rng.randint(1, 3 * token), self._switch_on, node)
-        if again:
-            self._later()
+        self._later()

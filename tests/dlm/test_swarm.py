@@ -14,6 +14,7 @@ from dlm.table.lockspace_options import PLAIN
 from dlm.testing.swarm import coverage
 from dlm.testing.swarm.budgets import TINY, shrunk
 from dlm.testing.swarm.command import PROG, main, spread
+from dlm.testing.swarm.mutants import MUTANTS
 from dlm.testing.swarm.run import Outcome, run_seed
 from tests.seeds import SEEDS, commit_seed
 
@@ -58,6 +59,14 @@ def test_the_command_shows_the_plan_of_one_seed(capsys: pytest.CaptureFixture[st
     lines = capsys.readouterr().out.splitlines()
     assert lines[0] == "seed = 5"
     assert lines[-1].endswith("no violation")
+
+
+def test_mutants_fit_the_source_and_leave_it_whole() -> None:
+    for mutant in MUTANTS:
+        before = [function.__code__ for function, _, _ in mutant.changes]
+        with mutant.alive():
+            assert not {function.__code__ for function, _, _ in mutant.changes} & {*before}
+        assert [function.__code__ for function, _, _ in mutant.changes] == before
 
 
 @pytest.mark.long

@@ -11,6 +11,7 @@ from dlm.table.table import Table
 from dlm.testing.random_clients import RandomClients
 from dlm.testing.rules import Believed
 from dlm.testing.simulated_clients import Client, join_name, split_name
+from vsync.testing.simulator.host import SimNode
 
 if TYPE_CHECKING:
     from dlm.testing.swarm.plugin import SwarmPlugin
@@ -25,6 +26,10 @@ class SwarmClients(RandomClients):
         super().__init__(swarm, swarm.plan.locks, rng)
         self._swarm, self._plan = swarm, swarm.plan
         self.most_handles = swarm.plan.handles
+
+    def started(self, node: SimNode) -> None:
+        """Let the clients of a node connect, not before the start of the plan."""
+        self._scheduler.at(self._plan.start, super().started, node)
 
     def maybe_stop(self, client: Client, chance: float) -> None:
         """Stop a client for up to three leases."""

@@ -14,9 +14,14 @@ from collections import Counter
 from collections.abc import Sequence
 from functools import partial
 
+from dlm.node import deferred_replies
 from dlm.node.failures import FailureRecovery
 from dlm.node.lockspaces import LockspaceAccess
+from dlm.node.replies import Replies
+from dlm.replication.former_holders import FormerHolders
 from dlm.session import handle
+from dlm.table.state import TableState
+from dlm.table.table import Table
 from dlm.testing.swarm.command import add_seed_options, spread
 from dlm.testing.swarm.run import run_seed
 from vsync.testing.mutants import FIRST, Mutant
@@ -24,6 +29,18 @@ from vsync.testing.mutants import FIRST, Mutant
 __all__ = ["MUTANTS", "broken_rule", "main"]
 
 MUTANTS = (
+    Mutant("a private name is used without its deferred changes", "GRANT-Q2",
+        (TableState.own, "entry if entry.change_number == self.change_number else self.find(key)", "entry")),
+    Mutant("stricter options shorten a grace period", "GRANT-Q2",
+        (deferred_replies.known_here, " and table.spaces.changed_at(key) <= lease.agreed_position", "")),
+    Mutant("a forced release waits for no holder", "GRANT-Q2",
+        (FormerHolders.may_hold, FIRST, "return False"),
+        (LockspaceAccess._tell_holders, "self._taken.give_notice(session, prefix, numbers)", "pass")),
+    Mutant("a refused multi-lock reviews a name that has gone", "EVS-E28",
+        (Table.after_operation, "self.names.get(key)", "self.names[key]")),
+    Mutant("a grant goes by options that only its node has", "GRANT-Q2",
+        (deferred_replies.stable_after, "table.spaces.changed_at(handle.key)", "0"),
+        (Replies._nothing_waits, "table.spaces.last_change > replica.replay_log.stable", "False")),
     Mutant("a converting handle forgets that it may get another mode", "GRANT-Q2",
         (handle.certain_mode, FIRST, "flags &= ~(Flag.ALTPR | Flag.ALTCW)")),
     Mutant("a command that turns fencing on leaves absent nodes alone", "FAILURE",

@@ -12,8 +12,10 @@ from typing import TYPE_CHECKING, Any
 from dlm.testing.simulated_clients import Client
 from dlm.testing.swarm.odd_requests import draw_request
 from vsync.service import Credentials
+from vsync.testing.frame_faults import TYPE_AT
 from vsync.testing.simulator.host import SimNode
 from vsync.testing.violation import Violation
+from vsync.wire.frames import FrameType
 
 if TYPE_CHECKING:
     from dlm.testing.swarm.plugin import SwarmPlugin
@@ -21,6 +23,7 @@ if TYPE_CHECKING:
 __all__ = ["Operators"]
 
 FIRST_SESSION = 500_000
+_DATA = FrameType.DATA
 _USERS = (0, 1001, 1002)
 _LOOKS = (
     "ls", "ls_fresh", "find", "show", "show_fresh", "why", "why", "why", "waits", "waits", "history", "held_at",
@@ -55,7 +58,7 @@ class Operators:
         self._troubled_until = 0
         self._over = False
         if self._plan.acts:
-            self._scheduler.after(self._token // 2, self._act)
+            self._scheduler.at(self._plan.start + self._token // 2, self._act)
 
     def _act(self) -> None:
         if self._over:
@@ -67,15 +70,16 @@ class Operators:
             client = rng.choice(clients)
             if act in ("close", "purge", "burst"):
                 getattr(swarm.model, act)(client, space)
-            else:
+            elif act != "tighten" or rng.random() < 0.4:  # it matters most after a failure
                 getattr(self, "_" + act)(client.node, space)
         self._scheduler.sometime(rng, self._plan.acting, self._act)
 
     def members_changed(self, node: SimNode) -> None:
         """A node has lost a member. Its grants wait now, and an operator changes a lockspace or asks why."""
         acts = [act for act in _AFTER_FAILURE if act in self._plan.acts]
-        if acts and not self._over and node.up:
+        if acts and not self._over and node.up and self._scheduler.now > self._plan.start:
             getattr(self, "_" + self._rng.choice(acts))(node, self._rng.choice(self._plan.spaces))
+        self._follow_up(node, "", self._rng.choice(self._plan.spaces))
 
     # -- sessions
 
@@ -119,7 +123,7 @@ class Operators:
 
     def settle(self) -> None:
         """Start nothing new, and end all drains."""
-        self._over = True
+        self._over, self._cluster.network.drop = True, None
         self._scheduler.after(1, self._wind_up)
 
     def _wind_up(self) -> None:
@@ -143,10 +147,29 @@ class Operators:
     def _change(self, node: SimNode, verb: str, args: dict[str, Any]) -> None:
         """Change a lockspace. At times the messages of this node or of another are lost from now on."""
         rng, now = self._rng, self._scheduler.now
-        if now >= self._troubled_until and rng.random() < self._plan.trouble:
+        if now >= self._troubled_until and node.up and rng.random() < self._plan.trouble:
             self._troubled_until = now + 3 * self._token
-            self._swarm.mute(node if rng.random() < 0.6 else rng.choice(list(self._cluster.nodes.values())))
+            victim = node if rng.random() < 0.8 else rng.choice(list(self._cluster.nodes.values()))
+            self._cluster.disturbed()
+            self._cluster.network.drop = lambda src, dst, frame: src == victim.id and frame[TYPE_AT] == _DATA
+            self._scheduler.after(rng.randint(self._token // 4, self._token * 2 // 3), self._fail, victim)
         self._ask(node, verb, args)
+
+    def _fail(self, node: SimNode) -> None:
+        """Cut a node off, or kill it so that the others notice it at once, while its leases still run."""
+        cluster = self._cluster
+        cluster.network.drop = None
+        if self._over:
+            return
+        if self._rng.random() < 0.2:
+            cluster.partition({node.id}, set(cluster.nodes) - {node.id})
+            self._scheduler.after(3 * self._token, cluster.heal)
+            return
+        node.crash()
+        self._scheduler.after(3 * self._token, node.start)
+        for other in cluster.nodes.values():
+            if other.up:
+                other.peer_gone(node.id)
 
     def _release(self, node: SimNode, space: str) -> None:
         if self._rng.random() < 0.7:  # else it is seldom empty
@@ -169,6 +192,8 @@ class Operators:
         self._change(node, "space_set", {"space": space, **self._rng.choice(choices)})
 
     def _loosen(self, node: SimNode, space: str) -> None:
+        strict = [each.name for each in self._swarm.lockers[node.id].table.spaces if each.options.settles]
+        space = self._rng.choice([name for name in self._plan.spaces if name in strict] or [space])
         plain = {"answer": "delivery", "lock_delay_ms": 0, "recovery": False, "fencing": False}
         self._change(node, "space_set", {"space": space, **plain})
 
@@ -193,12 +218,11 @@ class Operators:
             node.restart(False, lambda: True)
             self._scheduler.after(self._token // 2, node.restart, False, lambda: True)
         else:
-            node.crash()
-            self._scheduler.after(3 * self._token, node.start)
+            self._fail(node)
 
     def _restart(self, node: SimNode, space: str) -> None:
         """One node hangs, and all others start again: their table begins empty."""
-        if self._scheduler.now < max(self._troubled_until, self._token):
+        if self._scheduler.now < self._troubled_until:
             return
         self._troubled_until = self._scheduler.now + 8 * self._token
         node.pause()

@@ -17,6 +17,7 @@ __all__ = ["ACTS", "TIMING", "Plan", "draw_plan"]
 #: Few rotations of an idle token and a short lease: a run spends its time on requests, not on waiting.
 TIMING = replace(scaled(0.1), hold=22_000, lease=150_000)
 TOKEN = TIMING.token
+WARM = TOKEN // 3 + TIMING.lease  #: a new cluster grants nothing before
 
 #: What operators and clients do beside locking. Each is a method of ``Operators`` or ``SwarmClients``.
 ACTS = (
@@ -33,7 +34,8 @@ class Plan:
     """One run."""
 
     seed: int
-    ring: Options
+    start: int  #: when clients, operators and faults begin
+    ring: Options  #: its ``chaos`` counts from ``start``
     locks: LockOptions
     budgets: Budgets
     turn: int  #: how long one turn of long work takes
@@ -70,6 +72,7 @@ def draw_plan(seed: int) -> Plan:
     chances = _SHARES | {"restart": 0.7} if habit else _SHARES  # a habit matters when a table begins empty
     plan = Plan(
         seed=seed,
+        start=WARM if rng.random() < 0.9 else 0,
         ring=ring,
         locks=_draw_locks(ring, _draw_options(rng, agents), rng),
         budgets=draw_budgets(Random(f"swarm/budgets/{seed}")),
@@ -97,7 +100,8 @@ def _draw_programs(plan: Plan) -> Habits:
     return replace(
         drawn,
         programs=1,
-        interval=drawn.interval // 2,
+        recipes=drawn.recipes if plan.ring.send_queue > 4 else 0.0,  # a full queue refuses to join a group
+        interval=max(drawn.interval // 2, TOKEN // 12),
         spaces=plan.spaces if plan.seed % 2 else ("default",),  # only a lockspace with few users is ever empty
         late=min(drawn.late, TOKEN // 3),
         stop=drawn.stop / 5,
@@ -122,11 +126,11 @@ def _draw_ring(seed: int, rng: Random) -> Options:
     return Options(
         seed=seed,
         nodes=nodes,
-        chaos=TOKEN * rng.choice([3, 4, 6]),
+        chaos=TOKEN * rng.choice([2, 3, 4]),
         timing=replace(TIMING, linger=rng.choice([0, TIMING.linger])),
         links=LinkOptions(hop // 2, hop, rng.choice([0.0, 0.0, 0.01]), cut_in_flight=rng.random() < 0.5),
         drift_ppm=rng.choice([0, 10_000]),
-        fault_interval=TOKEN * rng.choice([2, 8, 100, 100]),
+        fault_interval=TOKEN * rng.choice([1, 4, 100, 100]),
         evidence=rng.choice([0.0, 1.0, 1.0, 1.0]),
         packet_bytes=rng.choice([60_000, 60_000, 60_000, 400]),
         send_queue=rng.choice([4_096, 4_096, 4]),
@@ -151,6 +155,6 @@ def _draw_locks(ring: Options, default: SpaceOptions, rng: Random) -> LockOption
         late=rng.choice([0, 0, TOKEN // 10, TIMING.lease]),
         space=default,
         sudden=drawn.sudden / 3,
-        unheard=rng.choice([0, 0, 0, ring.chaos]),
+        unheard=0,
         breaking=drawn.breaking / 3,
     )

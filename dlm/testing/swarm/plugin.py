@@ -141,12 +141,6 @@ class SwarmPlugin(LockPlugin):
 
     # -- faults
 
-    def mute(self, node: SimNode) -> None:
-        """Let the messages of this node get lost for a moment, and then let it fail."""
-        if node.up:
-            self.cluster.disturbed()
-            self._unheard_node.mute(node)
-
     def damage(self, node: SimNode) -> None:
         """Change the checksum of one table. TABLE no longer holds in this run."""
         self._tables.damaged = True

@@ -52,7 +52,7 @@ def run_plan(plan: Plan) -> Outcome:
         cluster = SimCluster(options=plan.ring, plugins=[swarm], keep_events=1)
         try:
             with _watchdog():
-                _run(cluster)
+                _run(cluster, plan.start)
         except Violation as violation:
             rule, text = violation.rule, f"at {cluster.scheduler.now} µs: {violation}"
         except Exception as error:  # noqa: BLE001 - of a client or a rule; a hunt goes on with the next seed
@@ -80,12 +80,12 @@ def _watchdog() -> Iterator[None]:
         signal.signal(signal.SIGVTALRM, before)
 
 
-def _run(cluster: SimCluster) -> None:
+def _run(cluster: SimCluster, start: int) -> None:
     options, nemesis = cluster.options, Nemesis(cluster)
     for node in cluster.nodes.values():
         cluster.scheduler.at(0, node.start)
-    cluster.scheduler.after(options.timing.token, nemesis.begin)
-    _advance(cluster, options.chaos)
+    cluster.scheduler.at(start + options.timing.token // 3, nemesis.begin)
+    _advance(cluster, start + options.chaos)
     for plugin in cluster.plugins:
         plugin.settle(cluster)
     nemesis.mend()
