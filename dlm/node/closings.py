@@ -56,19 +56,35 @@ class Closings(PacedJobs):
         """A client is done with a lockspace: its locks there go as if it had gone. Then it gets its reply."""
         owner = self._sessions[session]
         handles = owner.handles.take(space.prefix, busy=True)
-        self._replica.backlog.start(self._refuse_and_close(handles, owner.who, rid))
+        self._replica.backlog.start(self._refuse_and_close(handles, owner, rid))
 
-    def _refuse_and_close(self, handles: Handles, who: Credentials, rid: int) -> Iterator[int]:
+    def awaits_outcome(self, session: int, h: int) -> bool:
+        """True if the table may still say something about a closed handle. A new one would take it for its own."""
+        key, table = self._sessions[session].dropped.get(h), self._replica.table
+        if key is None:
+            return False
+        in_flight = key in self._outbox.under_way or key in table.handovers
+        return in_flight or h in table.own_locks(key).get(session, ())
+
+    def _refuse_and_close(self, handles: Handles, owner: Session, rid: int) -> Iterator[int]:
+        for h in list(owner.dropped):
+            yield ITEM_COST
+            if not self.awaits_outcome(handles.session, h):
+                del owner.dropped[h]
         for handle in handles.busy():
             yield ITEM_COST
+            if handle.request is not None or handle.ending:
+                owner.dropped[handle.h] = handle.key
             if handle.multilock is not None:
                 handle.multilock.dissolve()
             self._replies.closed(handle)
-        self.start(self._close(handles, who, rid))
+        self.start(self._close(handles, owner.who, rid))
 
     def leave_orphan(self, handle: Handle, rid: int) -> None:
         """End the handle of a persistent lock as if its client had gone, and reply to ``rid``."""
         owner = self._sessions[handle.session]
+        if handle.request is not None:
+            owner.dropped[handle.h] = handle.key
         self._replies.answer_cancel(handle, self._replies.refuse(handle, "canceled"))
         self._replies.deferred.forget(handle)
         owner.handles.pop(handle.h)

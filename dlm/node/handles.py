@@ -322,13 +322,14 @@ class HandleCounts:
 class Session:
     """A local client."""
 
-    __slots__ = ("handles", "left_orphans", "reads_marks", "spaces", "who")
+    __slots__ = ("dropped", "handles", "left_orphans", "reads_marks", "spaces", "who")
 
     def __init__(self, number: int, who: Credentials) -> None:
         self.who = who
         self.spaces: dict[str, Space] = {DEFAULT.name: DEFAULT}  #: the lockspaces that it has open
         self.handles = Handles(number)
         self.reads_marks = False  #: it looks for broken locks in the idle page
+        self.dropped: dict[int, bytes] = {}  #: by number: names of closed handles that may still get an outcome
         self.left_orphans = False  #: orphans may have some of its handle numbers
 
 

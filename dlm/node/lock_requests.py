@@ -101,7 +101,7 @@ def _plain_lock(service: LockNode, session: int, rid: int, args: Args) -> Handle
     caching = service.idle.may_cache(session, key, False) if cache == "private" else cache or fences != 1
     if caching or key in service.idle.names:
         return None
-    if service.taken.used or caller.left_orphans:
+    if service.taken.used or caller.left_orphans or caller.dropped:
         _take_number(service, session, h)
     deadline = service.replica.now + timeout if timeout else 0
     made = Handle(session, h, key, Request(LOCK, rid, mode, VALBLK * valblk, None, False, deadline), xid, owner)
@@ -123,7 +123,7 @@ def _any_lock(service: LockNode, session: int, rid: int, args: Args) -> None:
     request = Request(LOCK, rid, mode, flags, None, fails, arguments.deadline(args, service.replica.now))
     if h in _session(service, session).handles:
         raise BadArgument(f"handle {h} is in use", code="exists")
-    if service.taken.used or service.sessions[session].left_orphans:
+    if service.taken.used or service.sessions[session].left_orphans or service.sessions[session].dropped:
         _take_number(service, session, h)
     uid, size = service.sessions[session].who.uid, lock_size(space, key)
     _check_locking(service, session, 0 if flags & ORPHAN else 1, size)
@@ -138,12 +138,15 @@ def _any_lock(service: LockNode, session: int, rid: int, args: Args) -> None:
 def _take_number(service: LockNode, session: int, h: int) -> None:
     """A number without a handle gets a new lock. The end of a former lock with that number must not hit it.
 
-    So a break of that one is finished now. Raises ``BadArgument`` if an orphan has the number.
+    So a break of that one is finished now. Raises ``BadArgument`` if an orphan or a closed handle has the number.
     """
     service.taken.released(session, h)
     sessions = service.sessions
     if sessions[session].left_orphans and (sessions.orphans.get(session, h) or (session, h) in sessions.dropping):
         raise BadArgument(f"handle {h} is in use by an orphan", code="exists")
+    if service.operations.closings.awaits_outcome(session, h):
+        raise BadArgument(f"handle {h} is still being closed: use another number", code="exists")
+    sessions[session].dropped.pop(h, None)
 
 
 def _caches(service: LockNode, session: int, h: int, key: bytes, request: Request, on_purpose: bool) -> bool:
@@ -182,7 +185,7 @@ def _lock_all(service: LockNode, session: int, rid: int, args: Args) -> None:
     in_use = _session(service, session).handles
     if any(h + index in in_use for index in range(len(asked))):
         raise BadArgument(f"a handle from {h} on is in use", code="exists")
-    if service.taken.used or service.sessions[session].left_orphans:
+    if service.taken.used or service.sessions[session].left_orphans or service.sessions[session].dropped:
         for index in range(len(asked)):
             _take_number(service, session, h + index)
     keys = [space.prefix + name for name, _ in asked]

@@ -280,6 +280,20 @@ class TestUsing:
         assert bus.result(read)["value"] == b"v" * MAX_VALUE_LIMIT
         bus.check_at_rest()
 
+    def test_a_new_lock_does_not_get_the_grant_of_a_closed_one_with_its_number(self) -> None:
+        bus = Bus()
+        made(bus, "web", 2, 3)
+        bus.lock(2, b"taken", EX)
+        bus.run()
+        _, h = bus.lock(1, b"free", EX, space="web")
+        bus.call(1, "space_close", space="web")
+        too_soon = bus.call(1, "lock", h=h, name=b"taken", mode=EX)
+        bus.run()
+        assert bus.result(too_soon) == "exists"
+        later = bus.call(1, "lock", h=h, name=b"other", mode=EX)
+        bus.run()
+        assert bus.granted(later)
+
     def test_closing_it_frees_the_locks_of_the_session(self) -> None:
         bus = Bus()
         made(bus, "web", 2, 3)
