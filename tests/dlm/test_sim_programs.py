@@ -26,7 +26,7 @@ from vsync.testing.violation import Violation
 BUSY = Habits(
     programs=2, interval=15_000, tasks=2, modes=MODES, spaces=("default", "a"), own=0.3, flags=0.2, converting=0.5,
     writing=0.2, together=0.2, caching=0.3, repeating=0.3, breaking=0.03, late=10_000, stop=0.02, end=0.05,
-    remote=0.4, cut=0.05, other_users=0.3, other_clocks=0.3, recipes=0.1,
+    remote=0.4, cut=0.05, other_users=0.3, other_clocks=0.3, recipes=0.1, nesting=0.3,
 )  # fmt: skip
 
 

@@ -96,7 +96,7 @@ class RandomCalls:
         elif self._spaces and self._happens(0.02):
             self._world.met["space closed"] += 1
             await self._spaces.pop(rng.choice(sorted(self._spaces))).close()
-        elif not self.held or (len(self.held) < MOST_HELD and self._happens(0.3 * (1 - habits.repeating))):
+        elif not self.held or (len(self.held) < MOST_HELD and self._happens(habits.nesting)):
             if self._happens(habits.recipes):
                 await self._recipe()
             else:
@@ -184,8 +184,11 @@ class RandomCalls:
         return self._spaces[space]
 
     def _timeout(self) -> float | None:
+        """Draw a time-out. A task that holds locks seldom waits long: that would stop all others, too."""
         if self._happens(0.2):
             return 0
+        if self.held and self._happens(0.9):
+            return self._rng.randint(1, 2 * self._habits.interval) / SECOND
         return self._moment() / SECOND if self._happens(0.1 + 2 * self._habits.flags) else None
 
     def _flags(self, *more: Flag) -> Flag:

@@ -14,12 +14,12 @@ __all__ = ["Habits"]
 #: of a conversion, and a third one waits for its result.
 CONVERTING: dict[str, Any] = {
     "tasks": 2, "modes": (PW, PR, PR, CR), "apart": 1.0, "flags": 0.0, "together": 0.0, "recipes": 0.0,
-    "converting": 0.9, "alternatives": 0.9, "stop_at_loss": 0.8, "breaking": 0.0,
+    "converting": 0.9, "alternatives": 0.9, "stop_at_loss": 0.8, "breaking": 0.0, "nesting": 0.0, "repeating": 0.0,
 }  # fmt: skip
 #: Here a task asks for the same lock again, and nothing keeps that out of the cache.
 CACHING: dict[str, Any] = {
     "modes": (EX, PR), "apart": 0.0, "own": 0.8, "flags": 0.0, "together": 0.0, "recipes": 0.0, "converting": 0.0,
-    "writing": 0.0, "caching": 0.5, "repeating": 0.9,
+    "writing": 0.0, "caching": 0.5, "repeating": 0.9, "nesting": 0.0,
 }  # fmt: skip
 
 
@@ -36,6 +36,7 @@ class Habits:
     own: float = 0.0  #: share of requests for a name that other nodes seldom use
     apart: float = 0.0  #: share of requests for a name that no model client keeps them waiting for
     flags: float = 0.0  #: chance of each flag, of a time-out, of an interrupt and of a transaction
+    nesting: float = 0.0  #: chance that a task which holds a lock asks for another one
     converting: float = 0.25  #: chance that a lock in PW or CW is converted rather than released; others less
     alternatives: float = 0.0  #: share of conversions that accept PR or CW instead
     writing: float = 0.0  #: chance that a release writes the value block, which also keeps a lock out of the cache
@@ -67,6 +68,7 @@ class Habits:
             own=pick([0.0, 0.3, 0.8]),
             apart=pick([0.0, 0.5, 0.9]),
             flags=pick([0.0, 0.05, 0.2]),
+            nesting=pick([0.0, 0.1, 0.4]),
             converting=pick([0.1, 0.3, 0.7]),
             alternatives=pick([0.0, 0.3, 0.8]),
             writing=pick([0.0, 0.0, 0.3]),
