@@ -8,7 +8,7 @@ from typing import Any
 
 from dlm.modes import CR, CW, EX, MODES, PR, PW
 
-__all__ = ["Habits"]
+__all__ = ["CACHING", "CONVERTING", "Habits"]
 
 #: Some seeds do one thing, as independent choices seldom give all that it needs. Here a weak lock is in the way
 #: of a conversion, and a third one waits for its result.
@@ -86,4 +86,4 @@ class Habits:
             other_users=pick([0.0, 0.0, 0.3]),
             other_clocks=pick([0.0, 0.0, 0.5]),
         )
-        return replace(drawn, **pick([{}, {}, {}, {}, CONVERTING, CACHING]))
+        return replace(drawn, **pick([{}, {}, {}, CACHING]))

@@ -6,7 +6,7 @@ from dataclasses import dataclass, fields, replace
 from random import Random
 
 from dlm.table.lockspace_options import Options as SpaceOptions
-from dlm.testing.programs.habits import Habits
+from dlm.testing.programs.habits import CACHING, CONVERTING, Habits
 from dlm.testing.random_clients import LockOptions
 from dlm.testing.swarm.budgets import Budgets, draw_budgets
 from vsync.testing.simulator.options import LinkOptions, Options, scaled
@@ -27,6 +27,7 @@ ACTS = (
 #: The share of seeds that have an act, if it is not the usual one.
 _SHARES = {"damage": 0.1, "restart": 0.1, "stop": 0.2, "release": 0.5, "tighten": 0.6, "loosen": 0.6, "crash": 0.5}
 _USUAL = 0.35
+_ALONE = 0.06  #: the share of seeds that have only programs
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +92,21 @@ def draw_plan(seed: int) -> Plan:
         agents=agents,
         remote=rng.random() < 0.3,
     )
-    return replace(plan, locks=replace(plan.locks, programs=_draw_programs(plan)))
+    plan = replace(plan, locks=replace(plan.locks, programs=_draw_programs(plan)))
+    return _programs_alone(plan) if rng.random() < _ALONE else plan
+
+
+def _programs_alone(plan: Plan) -> Plan:
+    """Return a run without faults: conversions and caches need many grants in a row to show a fault."""
+    assert plan.locks.programs is not None
+    focus = CONVERTING if plan.seed % 3 else CACHING
+    programs = replace(plan.locks.programs, **focus, spaces=("default",), interval=TOKEN // 12, late=TOKEN // 10)
+    return replace(
+        plan,
+        ring=replace(plan.ring, chaos=12 * TOKEN, fault_interval=1_000 * TOKEN),
+        locks=replace(plan.locks, clients=0, unheard=0, contended=TOKEN // 20, programs=programs),
+        acts=(),
+    )
 
 
 def _draw_programs(plan: Plan) -> Habits:
@@ -100,7 +115,6 @@ def _draw_programs(plan: Plan) -> Habits:
     return replace(
         drawn,
         programs=1,
-        recipes=drawn.recipes if plan.ring.send_queue > 4 else 0.0,  # a full queue refuses to join a group
         interval=max(drawn.interval // 2, TOKEN // 12),
         spaces=plan.spaces if plan.seed % 2 else ("default",),  # only a lockspace with few users is ever empty
         late=min(drawn.late, TOKEN // 3),
