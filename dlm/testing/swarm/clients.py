@@ -26,6 +26,7 @@ class SwarmClients(RandomClients):
         super().__init__(swarm, swarm.plan.locks, rng)
         self._swarm, self._plan = swarm, swarm.plan
         self.most_handles = swarm.plan.handles
+        self.avoided: set[str] = set()  #: lockspaces that an operator is about to release
 
     def started(self, node: SimNode) -> None:
         """Let the clients of a node connect, not before the start of the plan."""
@@ -69,20 +70,20 @@ class SwarmClients(RandomClients):
             super()._lock(client)
 
     def _open(self, client: Client, space: str) -> None:
-        if any(each.verb in ("space_create", "space_open", "space_set") for each in client.pending.values()):
+        if space in self.avoided or any(each.verb.startswith("space_") for each in client.pending.values()):
             return
         rng = self._rng
         args: dict[str, Any] = {"no_quorum": "fail"} if rng.random() < 0.1 else {}
         if rng.random() < 0.1:
             self._swarm.command(client, "space_open", space, args)
             return
-        args |= self._plan.created.row() if "loosen" not in self._plan.acts or rng.random() < 0.6 else {}
+        args |= self._plan.created.row() if rng.random() < 0.9 else {}
         args |= {"exclusive": rng.random() < 0.1, "permissions": rng.choice([0o666, 0o666, 0o600])}
         self._swarm.command(client, "space_create", space, args | {"value_limit": rng.choice([64, 1024])})
 
     def follow_up(self, client: Client, space: str) -> None:
         """A program goes on at once when a lockspace has changed: it makes it again, or locks in it."""
-        if self.over or not client.connected or client.stopped or self._rng.random() < 0.2:
+        if self.over or not client.connected or client.stopped or self._rng.random() < 0.1:
             return
         if space in client.spaces:
             client.space = space

@@ -18,6 +18,7 @@ from dlm.node import deferred_replies
 from dlm.node.failures import FailureRecovery
 from dlm.node.lockspaces import LockspaceAccess
 from dlm.node.replies import Replies
+from dlm.node.taken_locks import TakenLocks
 from dlm.replication.former_holders import FormerHolders
 from dlm.session import handle
 from dlm.table.state import TableState
@@ -34,8 +35,11 @@ MUTANTS = (
     Mutant("stricter options shorten a grace period", "GRANT-Q2",
         (deferred_replies.known_here, " and table.spaces.changed_at(key) <= lease.agreed_position", "")),
     Mutant("a forced release waits for no holder", "GRANT-Q2",
-        (FormerHolders.may_hold, FIRST, "return False"),
-        (LockspaceAccess._tell_holders, "self._taken.give_notice(session, prefix, numbers)", "pass")),
+        (FormerHolders.released, FIRST, "return")),
+    Mutant("a node that has missed a forced release waits for no holder", "GRANT-Q2",
+        (FormerHolders.installed, "if witnesses:", "if False:")),
+    Mutant("the lease of a holder goes on after a forced release", "GRANT-Q2",
+        (TakenLocks.give_notice, "self._hold_lease(session)", "pass")),
     Mutant("a refused multi-lock reviews a name that has gone", "EVS-E28",
         (Table.after_operation, "self.names.get(key)", "self.names[key]")),
     Mutant("a grant goes by options that only its node has", "GRANT-Q2",

@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from dlm.testing.simulated_clients import Client
 from dlm.testing.swarm.odd_requests import draw_request
 from vsync.service import Credentials
 from vsync.testing.frame_faults import TYPE_AT
@@ -64,7 +63,8 @@ class Operators:
         if self._over:
             return
         rng, swarm = self._rng, self._swarm
-        act, space = rng.choice(self._plan.acts), rng.choice(self._plan.spaces)
+        acts = self._plan.focus if self._plan.focus and rng.random() < 0.5 else self._plan.acts
+        act, space = rng.choice(acts), rng.choice(self._plan.spaces)
         clients = [client for client in swarm.clients if client.connected and not client.stopped]
         if clients:
             client = rng.choice(clients)
@@ -77,6 +77,7 @@ class Operators:
     def members_changed(self, node: SimNode) -> None:
         """A node has lost a member. Its grants wait now, and an operator changes a lockspace or asks why."""
         acts = [act for act in _AFTER_FAILURE if act in self._plan.acts]
+        acts += [act for act in self._plan.focus if act in acts] * 4
         if acts and not self._over and node.up and self._scheduler.now > self._plan.start:
             getattr(self, "_" + self._rng.choice(acts))(node, self._rng.choice(self._plan.spaces))
         self._follow_up(node, "", self._rng.choice(self._plan.spaces))
@@ -115,11 +116,12 @@ class Operators:
             self._scheduler.after(1, self._follow_up, session.node, verb, space)
 
     def _follow_up(self, node: SimNode, verb: str, space: str) -> None:
-        clients: list[Client] = [client for client in self._swarm.clients if client.node is node]
-        for client in clients:
-            if verb == "space_release":
+        model, released = self._swarm.model, verb == "space_release"
+        model.avoided.discard(space)
+        for client in [client for client in self._swarm.clients if released or client.node is node]:
+            if released:
                 client.spaces -= {space} - {"default"}
-            self._swarm.model.follow_up(client, space)
+            model.follow_up(client, space)
 
     def settle(self) -> None:
         """Start nothing new, and end all drains."""
@@ -147,12 +149,13 @@ class Operators:
     def _change(self, node: SimNode, verb: str, args: dict[str, Any]) -> None:
         """Change a lockspace. At times the messages of this node or of another are lost from now on."""
         rng, now = self._rng, self._scheduler.now
-        if now >= self._troubled_until and node.up and rng.random() < self._plan.trouble:
+        trouble = self._plan.trouble / (1 if args.get("answer") == "delivery" else 3)
+        if now >= self._troubled_until and node.up and rng.random() < trouble:
             self._troubled_until = now + 3 * self._token
             victim = node if rng.random() < 0.8 else rng.choice(list(self._cluster.nodes.values()))
             self._cluster.disturbed()
             self._cluster.network.drop = lambda src, dst, frame: src == victim.id and frame[TYPE_AT] == _DATA
-            self._scheduler.after(rng.randint(self._token // 4, self._token * 2 // 3), self._fail, victim)
+            self._scheduler.after(rng.randint(self._token // 8, self._token // 2), self._fail, victim)
         self._ask(node, verb, args)
 
     def _fail(self, node: SimNode) -> None:
@@ -166,25 +169,32 @@ class Operators:
             self._scheduler.after(3 * self._token, cluster.heal)
             return
         node.crash()
-        self._scheduler.after(3 * self._token, node.start)
+        self._scheduler.after(self._rng.randint(1, 3 * self._token), node.start)
         for other in cluster.nodes.values():
             if other.up:
                 other.peer_gone(node.id)
 
     def _release(self, node: SimNode, space: str) -> None:
-        if self._rng.random() < 0.7:  # else it is seldom empty
+        space = self._releasable(space)
+        if space != "default" and self._rng.random() < 0.7:  # else it is seldom empty
+            self._swarm.model.avoided.add(space)
+            self._scheduler.after(self._token // 2, self._swarm.model.avoided.discard, space)
             for client in [client for client in self._swarm.clients if client.connected and not client.stopped]:
                 self._swarm.model.close(client, space)
             self._scheduler.after(self._token // 8, self._release_now, node, space)
         else:
             self._release_now(node, space)
 
+    def _releasable(self, space: str) -> str:
+        return self._plan.spaces[-1] if space == "default" else space
+
     def _release_now(self, node: SimNode, space: str) -> None:
         if not self._over:
             self._change(node, "space_release", {"space": space})
 
     def _force(self, node: SimNode, space: str) -> None:
-        self._change(node, "space_release", {"space": space, "force": self._rng.choice([1, 2, 2])})
+        args = {"space": self._releasable(space), "force": self._rng.choice([1, 2, 2, 2])}
+        self._change(node, "space_release", args)
 
     def _tighten(self, node: SimNode, space: str) -> None:
         choices: list[dict[str, Any]] = [{"answer": "stable"}, {"lock_delay_ms": 50}, {"recovery": True}]
@@ -193,6 +203,8 @@ class Operators:
 
     def _loosen(self, node: SimNode, space: str) -> None:
         strict = [each.name for each in self._swarm.lockers[node.id].table.spaces if each.options.settles]
+        if self._scheduler.now < self._troubled_until and self._rng.random() < 0.8:
+            return  # else the others would seldom keep options that a failed node has changed
         space = self._rng.choice([name for name in self._plan.spaces if name in strict] or [space])
         plain = {"answer": "delivery", "lock_delay_ms": 0, "recovery": False, "fencing": False}
         self._change(node, "space_set", {"space": space, **plain})
@@ -222,7 +234,7 @@ class Operators:
 
     def _restart(self, node: SimNode, space: str) -> None:
         """One node hangs, and all others start again: their table begins empty."""
-        if self._scheduler.now < self._troubled_until:
+        if self._scheduler.now < max(self._troubled_until, self._plan.start + self._token):
             return
         self._troubled_until = self._scheduler.now + 8 * self._token
         node.pause()

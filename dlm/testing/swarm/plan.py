@@ -25,9 +25,14 @@ ACTS = (
     "restart", "fence", "odd", "orphan", "burst", "damage",
 )  # fmt: skip
 #: The share of seeds that have an act, if it is not the usual one.
-_SHARES = {"damage": 0.1, "restart": 0.1, "stop": 0.2, "release": 0.5, "tighten": 0.6, "loosen": 0.6, "crash": 0.5}
-_USUAL = 0.35
 _ALONE = 0.06  #: the share of seeds that have only programs
+_SHARES = {"damage": 0.1, "restart": 0.05, "stop": 0.2, "crash": 0.2, "look": 0.5, "odd": 0.5}
+_USUAL = 0.3
+#: A short run has about ten acts. If all were equally likely, two that matter together would seldom meet.
+_FOCUSES = (
+    (), ("odd", "look"), ("release",), ("force",), ("crash", "tighten"), ("crash", "release"), ("loosen",),
+    ("restart",),
+)  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +50,7 @@ class Plan:
     created: SpaceOptions  #: the options with which programs create lockspaces
     habit: str  #: the option that programs turn on whenever they have opened a lockspace, if any
     acts: tuple[str, ...]
+    focus: tuple[str, ...]  #: those of them that make up half of all, if any
     acting: int  #: mean time between two of them
     stops: float  #: chance that a client is stopped just before it would read of a loss
     trouble: float  #: chance that a node fails just when a lockspace changes
@@ -67,25 +73,26 @@ class Plan:
 def draw_plan(seed: int) -> Plan:
     """Return the plan of a seed."""
     rng = Random(f"swarm/{seed}")
-    ring, agents = _draw_ring(seed, rng), rng.random() < 0.4
-    walk = rng.choice([0, TOKEN, 2 * TOKEN])
-    habit = rng.choice(["", "", "fencing"] if agents else ["", "", "", "", "recovery"])
-    chances = _SHARES | {"restart": 0.7} if habit else _SHARES  # a habit matters when a table begins empty
+    focus = rng.choice(_FOCUSES)
+    agents = "restart" in focus or rng.random() < 0.35
+    habit = "fencing" if "restart" in focus else rng.choice([*[""] * 8, "recovery", "fencing" * agents])
+    ring, walk = _draw_ring(seed, focus, rng), rng.choice([0, TOKEN, 2 * TOKEN, 2 * TOKEN])
     plan = Plan(
         seed=seed,
         start=WARM if rng.random() < 0.9 else 0,
         ring=ring,
-        locks=_draw_locks(ring, _draw_options(rng, agents), rng),
+        locks=_draw_locks(ring, _draw_options(focus, agents, rng), rng),
         budgets=draw_budgets(Random(f"swarm/budgets/{seed}")),
         turn=max(rng.choice([TOKEN // 1000, TOKEN // 100, TOKEN // 20]), walk // 20),
         walk=walk,
-        spaces=rng.choice([("s",), ("s",), ("default", "s"), ("default", "s", "t"), ("default",)]),
-        created=_draw_options(rng, agents),
+        spaces=rng.choice([("s",), ("s",), ("s",), ("default", "s"), ("default", "s", "t"), ("default",)]),
+        created=_draw_options(focus, agents, rng),
         habit=habit,
-        acts=tuple(act for act in ACTS if rng.random() < chances.get(act, _USUAL)),
+        acts=tuple(act for act in ACTS if rng.random() < _SHARES.get(act, _USUAL) or act in focus),
+        focus=focus,
         acting=TOKEN // rng.choice([2, 4, 8]),
-        stops=rng.choice([0.0, 0.3, 0.8]),
-        trouble=rng.choice([0.0, 0.3, 0.9]),
+        stops=rng.choice([0.0, 0.5, 0.9]),
+        trouble=0.9 if "loosen" in focus else rng.choice([0.0, 0.0, 0.5]),
         handles=rng.choice([1, 3, 6]),
         threads=rng.choice([1, 1, 3]),
         owned=rng.random() < 0.15,
@@ -106,6 +113,7 @@ def _programs_alone(plan: Plan) -> Plan:
         ring=replace(plan.ring, chaos=12 * TOKEN, fault_interval=1_000 * TOKEN),
         locks=replace(plan.locks, clients=0, unheard=0, contended=TOKEN // 20, programs=programs),
         acts=(),
+        focus=(),
     )
 
 
@@ -125,22 +133,27 @@ def _draw_programs(plan: Plan) -> Habits:
     )
 
 
-def _draw_options(rng: Random, agents: bool) -> SpaceOptions:
-    if rng.random() < 0.45:
+def _draw_options(focus: tuple[str, ...], agents: bool, rng: Random) -> SpaceOptions:
+    """Options that leave the focus something to change."""
+    if "loosen" in focus:
+        return SpaceOptions(stable=True)
+    if "tighten" in focus or "restart" in focus or rng.random() < 0.3:
         return SpaceOptions()
     delay = rng.choice([0, 0, 2 * TOKEN // 1000])
-    return SpaceOptions(rng.random() < 0.6, delay, agents and rng.random() < 0.6, rng.random() < 0.3)
+    return SpaceOptions(rng.random() < 0.6, delay, agents and rng.random() < 0.6, rng.random() < 0.5)
 
 
-def _draw_ring(seed: int, rng: Random) -> Options:
+def _draw_ring(seed: int, focus: tuple[str, ...], rng: Random) -> Options:
     """Few faults of the ring, which has its own seeds: locks need time in which it works."""
     nodes, hop = rng.choice([2, 2, *[3] * 9, 4]), TOKEN // rng.choice([20, 30])
+    if "loosen" in focus or "tighten" in focus:
+        hop = TOKEN // 45  # the next view must come while leases still run
     kinds = ("crash", "leave", "partition", "one_way", "pause")
     crash, leave, partition, one_way, pause = (rng.choice([0, 1, 2]) for _ in kinds)
     return Options(
         seed=seed,
         nodes=nodes,
-        chaos=TOKEN * rng.choice([2, 3, 4]),
+        chaos=TOKEN * (5 if "restart" in focus else rng.choice([2, 2, 3, 4])),
         timing=replace(TIMING, linger=rng.choice([0, TIMING.linger])),
         links=LinkOptions(hop // 2, hop, rng.choice([0.0, 0.0, 0.01]), cut_in_flight=rng.random() < 0.5),
         drift_ppm=rng.choice([0, 10_000]),
