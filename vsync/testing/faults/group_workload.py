@@ -47,6 +47,8 @@ class GroupPlugin(Plugin):
         self.cluster.scheduler.sometime(self._rng, self._interval, self._act)
 
     def _placed(self, event: Place) -> None:
+        if event.group not in self.rules:
+            return  # it is a group of another plug-in
         if event.view is not None:
             self.rules[event.group].viewed(event.who, event.view)
         else:
