@@ -203,6 +203,10 @@ class FailureRules:
 
     # -- locks
 
+    def withheld(self) -> list[tuple[str, bytes]]:
+        """Return lockspace and name of the locks of failed nodes that wait for fencing or recovery."""
+        return [(lock.space, lock.name) for lock in self._failed if lock.needs & ~DELAY]
+
     def _granted(self, node: int, session: int, request: _Request, mode: int) -> None:
         space, name, key = request.space, _as_bytes(request.args["name"]), (node, session, request.args["h"])
         self._check(node, request, space, name, mode)

@@ -56,11 +56,12 @@ class SwarmClients(RandomClients):
         self._scheduler.sometime(self._rng, self._options.interval, self._act, client)
 
     def _lock(self, client: Client) -> None:
-        """Often ask for a name that lacks a deferred change, or that the table has dropped under a valid handle."""
+        """Often ask for a name that lacks a deferred change, or that must wait for a former holder."""
         table = self._swarm.lockers[client.node.id].table
         names = [each.name for each in self._swarm.relied_on() if _dropped(table, each)]
+        names += [join_name(*each) for each in self._swarm.withheld() if each[1].isalnum()]
         if table.deferred:
-            mine = ((key, entry) for key, entry in table.names.items() if entry.owner in (0, client.node.id))
+            mine = ((key, entry) for key, entry in table.names.items() if entry.owner == client.node.id)
             behind = sorted(key for key, entry in mine if entry.change_number != table.change_number)
             names += [join_name(*split_key(key)) for key in behind if split_key(key)[1].isalnum()]
         names = [name for name in names if split_name(name)[0] in client.spaces]
@@ -117,4 +118,7 @@ class SwarmClients(RandomClients):
 
 
 def _dropped(table: Table, handle: Believed) -> bool:
-    return handle.node not in table.members or key_of(*split_name(handle.name)) not in table.names
+    entry = table.names.get(key_of(*split_name(handle.name)))
+    if entry is None or handle.node not in table.members:
+        return True
+    return bool(table.deferred) and entry.change_number != table.change_number  # it may be about to be

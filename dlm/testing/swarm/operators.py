@@ -55,6 +55,7 @@ class Operators:
         self._sessions: dict[int, _Session] = {}
         self._present: dict[tuple[int, int], _Session] = {}  # by node and user
         self._troubled_until = 0
+        self._released_at = -self._token
         self._over = False
         if self._plan.acts:
             self._scheduler.at(self._plan.start + self._token // 2, self._act)
@@ -117,7 +118,9 @@ class Operators:
 
     def _follow_up(self, node: SimNode, verb: str, space: str) -> None:
         model, released = self._swarm.model, verb == "space_release"
-        model.avoided.discard(space)
+        if released:
+            self._released_at = self._scheduler.now
+            model.avoided.discard(space)
         for client in [client for client in self._swarm.clients if released or client.node is node]:
             if released:
                 client.spaces -= {space} - {"default"}
@@ -176,12 +179,14 @@ class Operators:
 
     def _release(self, node: SimNode, space: str) -> None:
         space = self._releasable(space)
+        if self._scheduler.now < self._released_at + self._token and self._rng.random() < 0.8:
+            return  # a release makes the deferred changes of the last one
         if space != "default" and self._rng.random() < 0.7:  # else it is seldom empty
             self._swarm.model.avoided.add(space)
             self._scheduler.after(self._token // 2, self._swarm.model.avoided.discard, space)
             for client in [client for client in self._swarm.clients if client.connected and not client.stopped]:
                 self._swarm.model.close(client, space)
-            self._scheduler.after(self._token // 8, self._release_now, node, space)
+            self._scheduler.after(self._token // 5, self._release_now, node, space)
         else:
             self._release_now(node, space)
 

@@ -152,6 +152,10 @@ class SwarmPlugin(LockPlugin):
         """Return the valid handles of all clients."""
         return self._holders.relied_on()
 
+    def withheld(self) -> list[tuple[str, bytes]]:
+        """Return lockspace and name of the locks that wait for something after a failure."""
+        return self._failures.withheld()
+
     def command(self, client: Client, verb: str, space: str, args: dict[str, Any]) -> None:
         """Send a request that is not about one lock."""
         if client.connected:
