@@ -226,11 +226,17 @@ class Operators:
             self._troubled_until = self._scheduler.now + 3 * self._token
             node.restart(True, lambda: True)
 
+    def _holder(self, otherwise: SimNode) -> SimNode:
+        """Return a node whose failure matters, because a client of it holds a lock."""
+        holding = [each.node for each in self._swarm.clients for handle in each.handles.values() if handle.held]
+        return self._rng.choice(holding or [otherwise])
+
     def _crash(self, node: SimNode, space: str) -> None:
         """The daemon is killed while its clients rely on their leases. At times again, as soon as it is back."""
         if self._scheduler.now < self._troubled_until:
             return
         self._troubled_until = self._scheduler.now + 3 * self._token
+        node = self._holder(node)
         if self._rng.random() < 0.3:
             node.restart(False, lambda: True)
             self._scheduler.after(self._token // 2, node.restart, False, lambda: True)
@@ -242,7 +248,10 @@ class Operators:
         if self._scheduler.now < max(self._troubled_until, self._plan.start + self._token):
             return
         self._troubled_until = self._scheduler.now + 8 * self._token
+        node = self._holder(node)
         node.pause()
+        for client in self._swarm.clients:
+            client.stopped = client.stopped or client.node is node
         for other in self._cluster.nodes.values():
             if other is not node:
                 other.restart(False, lambda: True)

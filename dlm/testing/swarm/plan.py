@@ -77,6 +77,7 @@ def draw_plan(seed: int) -> Plan:
     agents = "restart" in focus or rng.random() < 0.35
     habit = "fencing" if "restart" in focus else rng.choice([*[""] * 8, "recovery", "fencing" * agents])
     ring, walk = _draw_ring(seed, focus, rng), rng.choice([0, TOKEN, 2 * TOKEN, 2 * TOKEN])
+    others = rng.choice([0.0, 1.0, 1.0]) if focus else 1.5  # how much else happens
     plan = Plan(
         seed=seed,
         start=WARM if rng.random() < 0.9 else 0,
@@ -88,7 +89,7 @@ def draw_plan(seed: int) -> Plan:
         spaces=rng.choice([("s",), ("s",), ("s",), ("default", "s"), ("default", "s", "t"), ("default",)]),
         created=_draw_options(focus, agents, rng),
         habit=habit,
-        acts=tuple(act for act in ACTS if rng.random() < _SHARES.get(act, _USUAL) or act in focus),
+        acts=tuple(act for act in ACTS if rng.random() < others * _SHARES.get(act, _USUAL) or act in focus),
         focus=focus,
         acting=TOKEN // rng.choice([2, 4, 8]),
         stops=rng.choice([0.0, 0.5, 0.9]),
@@ -137,6 +138,8 @@ def _draw_options(focus: tuple[str, ...], agents: bool, rng: Random) -> SpaceOpt
     """Options that leave the focus something to change."""
     if "loosen" in focus:
         return SpaceOptions(stable=True)
+    if "crash" in focus and "release" in focus:
+        return SpaceOptions(fencing=agents, recovery=True)
     if "tighten" in focus or "restart" in focus or rng.random() < 0.3:
         return SpaceOptions()
     delay = rng.choice([0, 0, 2 * TOKEN // 1000])
@@ -148,6 +151,8 @@ def _draw_ring(seed: int, focus: tuple[str, ...], rng: Random) -> Options:
     nodes, hop = rng.choice([2, 2, *[3] * 9, 4]), TOKEN // rng.choice([20, 30])
     if "loosen" in focus or "tighten" in focus:
         hop = TOKEN // 45  # the next view must come while leases still run
+    if "crash" in focus or "restart" in focus:
+        nodes = max(nodes, 3)  # the others must have a quorum
     kinds = ("crash", "leave", "partition", "one_way", "pause")
     crash, leave, partition, one_way, pause = (rng.choice([0, 1, 2]) for _ in kinds)
     return Options(
