@@ -102,6 +102,7 @@ class Node:
         self.alive = True
         self.answers: dict[int, Any] = {}
         self.pushes: list[tuple[int, str, Any]] = []
+        self.notices: list[tuple[int, int]] = []  #: session and number of those that are not confirmed
         self.host = FakeHost(self, bus.config(node), self.me)
         self.service = DlmService(self.host.config)
         self.service.attach(self.host, bus.now)
@@ -120,9 +121,19 @@ class Node:
         self.bus.on_answer(self, session, rid, result)
 
     def pushed(self, session: int, kind: str, data: Any) -> None:
+        if kind == "lost" and data["h"] < 0:
+            self.notices.append((session, data["h"]))
+            return
         self.pushes.append((session, kind, data))
         if kind == "lost":
             self.bus.handles.pop((self.me, session, data["h"]), None)
+
+    def confirm(self) -> None:
+        """The clients confirm their notices, as the library does."""
+        while self.notices:
+            session, number = self.notices.pop(0)
+            if session in self.service.sessions:
+                self.service.request(session, 0, "confirm_break", {"h": number}, self.bus.now)
 
     def deliver_next(self, installing: bool = False) -> None:
         assert self.ring is not None
@@ -146,6 +157,7 @@ class Bus:
         self.now = 1_000_000
         self.size = nodes
         self.submitted = 0
+        self.confirming = True  #: the clients run, and confirm the notices of their losses
         self.seq = 9
         self.rid = 0
         self.h = 0
@@ -233,6 +245,8 @@ class Bus:
 
     def work(self) -> bool:
         """Whose time has come does something. Whether that is anybody."""
+        for node in self.alive() if self.confirming else ():
+            node.confirm()
         due = [node for node in self.alive() if (node.service.next_deadline() or self.now + 1) <= self.now]
         for node in due:
             node.service.fire(self.now)

@@ -20,6 +20,7 @@ def bus():
     for node in (1, 2):
         done(bus, bus.call(node, "space_create", space="jobs"))
     done(bus, bus.lock(1, b"x", space="jobs")[0])
+    bus.confirming = False
     bus.generation = bus[1].service.lease(1)[0]
     return bus
 
@@ -43,8 +44,7 @@ def stop(bus):
 
 
 def confirm(bus):
-    for notice in [data["h"] for _, kind, data in bus[1].pushes if kind == "lost" and data["h"] < 0]:
-        bus.call(1, "confirm_break", h=notice)
+    bus[1].confirm()
 
 
 WAYS = pytest.mark.parametrize("take", [force, purge, stop])
