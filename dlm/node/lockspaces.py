@@ -282,18 +282,19 @@ class LockspaceAccess:
     def give_up(self, name: str) -> None:
         """A forced release waits in the backlog. Holders hear of it now, as other nodes may grant their names."""
         self._idle.forbid_uses(Space(name).prefix)
-        told = self._tell_holders(name)
-        if told:
-            self._given_up.setdefault(name, set()).update(told)
+        users = [number for number, each in self._sessions.items() if name in each.spaces and each.handles]
+        if users:
+            self._given_up.setdefault(name, set()).update(users)
+        self._tell_holders(name, users)
 
-    def _tell_holders(self, name: str) -> list[int]:
-        """Take all locks in a lockspace from this node's clients. Return the sessions that had some."""
+    def _tell_holders(self, name: str, others: Iterable[int] = ()) -> None:
+        """Take all locks in a lockspace from this node's clients. ``others``: sessions that hear of it anyway."""
         prefix = Space(name).prefix
         holders = self._taken.holders(prefix)
-        for session, numbers in holders.items():
+        for session in sorted({*holders, *others}):
             self._replica.host.push(session, "dlm", "space_lost", {"space": name, "reason": "released"})
-            self._taken.give_notice(session, prefix, numbers)
-        return list(holders)
+            if session in holders:
+                self._taken.give_notice(session, prefix, holders[session])
 
     def end_given_up(self) -> None:
         """End the locks that were given up in vain, because the table has refused the forced release."""

@@ -77,7 +77,7 @@ class Purges:
         """Return a handle if its client may rely on it. A request without a grant ends at once."""
         self._idle.take_back((session, h))
         handle = self._sessions.find(session, h)
-        if handle is None or handle.ending or (session, h) in self._taken.unreleased:
+        if handle is None or handle.ending:
             return None
         if handle.mode == NONE:
             self._operations.unlock(handle, 0, IVVALBLK, None)

@@ -167,9 +167,10 @@ def test_p4_a_living_process_is_left_alone_and_may_drop_its_own() -> None:
     bus.run()
     bus[1].service.open(5, CLIENT.__class__(777, 0, 0, "other"), bus.now)
     assert bus.result(bus.call(1, "purge", 5, pid=100)) == "invalid"
-    assert bus.result(bus.call(1, "purge", 1, pid=100)) == {"purged": 1}
+    purge = bus.call(1, "purge", 1, pid=100)
     assert bus[1].pushes == [(1, "lost", {"h": h, "reason": "purged"})]
     bus.run()
+    assert bus.result(purge) == {"purged": 1}
     assert not bus[1].table.names[b"\0R"].resource.locks
 
 

@@ -185,7 +185,7 @@ def test_a_purge_counts_no_idle_lock() -> None:
     (unused, _), (used, _) = idle(bus), idle(bus, b"S")
     assert again(bus, used)
     assert done(bus, bus.call(1, "purge", pid=CLIENT.pid)) == {"purged": 1}
-    assert [data["h"] for _, _, data in bus[1].pushes] == [used]
+    assert [data["h"] for _, kind, data in bus[1].pushes if kind != "resumed"] == [used]
     assert not again(bus, unused)
 
 

@@ -287,6 +287,8 @@ def test_d10_a_goodbye_makes_nobody_wait() -> None:
     assert bus.granted(a)
     bus[1].service.leaving(bus.now)
     assert bus[1].queue == []  # first the pages have to be written
+    assert [kind for _, kind, _ in bus[1].pushes] == ["lost"]
+    bus[1].confirm()
     assert bus[1].service.next_deadline() == bus.now
     assert not bus[1].service.may_leave()
     bus.tokens()
@@ -294,7 +296,6 @@ def test_d10_a_goodbye_makes_nobody_wait() -> None:
     assert not bus[1].service.may_leave()
     bus.run()
     assert bus[1].service.may_leave()
-    assert [kind for _, kind, _ in bus[1].pushes] == ["lost"]
     assert bus.granted(c)  # released by the goodbye itself
     bus.kill(1)
     bus.view([2, 3])

@@ -110,7 +110,7 @@ def test_the_donor_dies_during_the_transfer(small_chunks: None) -> None:
     assert not bus[3].service.replica.complete
     bus.kill(1)
     bus.view([2, 3, 4, 5])
-    assert bus.kinds(2)[0] == Kind.CHUNK
+    assert bus.kinds(2)[:2] == [Kind.NO_HOLDERS, Kind.CHUNK]
     bus.run()
     bus.check_at_rest()
     assert bus[3].service.replica.complete

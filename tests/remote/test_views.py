@@ -5,10 +5,12 @@ from dataclasses import replace
 import pytest
 
 from dlm.node.service import DlmService
+from dlm.table.messages import Kind, Message
 from dlm.testing.workload import LockPlugin
 from tests.dlm.test_sim import IDLE, Stage
 from vsync.testing import SimCluster
 from vsync.testing.simulator.options import scaled
+from vsync.types import NO_RING
 
 
 @pytest.fixture(params=[True, False], ids=["remote", "local only"])
@@ -43,14 +45,24 @@ def test_a_node_that_drops_its_table(remote):
     assert (stage.cluster[3].clock() >= deadline) == remote
 
 
-def test_a_newcomer_may_have_missed_a_forced_release(remote):
+def release_by_force(stage, node):
+    """Let a node begin the wait for former holders. One that is absent never says that it has none."""
+    service = stage.locks.lockers[node]
+    message = Message(Kind.SPACE_RELEASE, NO_RING, 1, ("space", 0, 0, 2))
+    service.replica.former_holders.released(service.host.me, message, 0, [1, 2, 3], service.replica.now)
+
+
+@pytest.mark.parametrize("released", [False, True])
+def test_a_newcomer_may_have_missed_a_forced_release(remote, released):
     stage = Three()
     stage.cluster.crash(2)
     stage.cluster.settle()
+    if released:
+        release_by_force(stage, 1)
     stage.cluster.restart(2)
     stage.until(lambda: stage.locks.lockers[2].replica.open)
-    newcomer, member = (stage.locks.lockers[node].replica.remote for node in (2, 1))
-    assert newcomer.may_hold(b"space\0x") == remote
+    newcomer, member = (stage.locks.lockers[node].replica.former_holders for node in (2, 3))
+    assert newcomer.may_hold(b"space\0x") == released
     assert not newcomer.may_hold(b"\0x")
     assert not member.waits
     stage.cluster.run_until(lambda: not newcomer.waits, 10)
@@ -86,7 +98,7 @@ def test_a_node_that_catches_up_may_find_a_forced_release_among_what_it_has_miss
     stage.cluster.partition({1}, {2}, {3})
     stage.until(lambda: not (one.last_view.primary or two.last_view.primary))
     assert two.table.applied > one.table.applied == before
+    release_by_force(stage, 2)
     stage.cluster.partition({1, 2}, {3})
     stage.until(lambda: one.replica.open and two.replica.open)
-    assert one.replica.remote.may_hold(b"space\0x") == remote
-    assert not two.replica.remote.waits
+    assert one.replica.former_holders.may_hold(b"space\0x")
