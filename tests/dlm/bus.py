@@ -211,6 +211,7 @@ class Bus:
 
     def sequence(self, *nodes: int) -> None:
         """Put everything these nodes have submitted into the order of their ring; nobody delivers yet."""
+        self.confirm()
         for node in nodes or [n.id for n in self.alive()]:
             member = self.nodes[node]
             if member.alive and member.ring is not None:
@@ -243,10 +244,14 @@ class Bus:
         """Whether something is to be sequenced or delivered."""
         return any(n.queue or n.delivered < len(n.ring.log) for n in self.alive() if n.ring)
 
-    def work(self) -> bool:
-        """Whose time has come does something. Whether that is anybody."""
+    def confirm(self) -> None:
+        """The clients read their notices, unless they are stopped."""
         for node in self.alive() if self.confirming else ():
             node.confirm()
+
+    def work(self) -> bool:
+        """Whose time has come does something. Whether that is anybody."""
+        self.confirm()
         due = [node for node in self.alive() if (node.service.next_deadline() or self.now + 1) <= self.now]
         for node in due:
             node.service.fire(self.now)

@@ -33,6 +33,7 @@ class Overtaken(Queued):
             self.sequence()
             self.deliver()
         self.kill(2)
+        self.confirming = False
 
     def force_release(self, refused: bool) -> None:
         """Put a forced release into the order. The table refuses it if another release is being decided."""
