@@ -44,11 +44,12 @@ def adoptions_to_expect(seed: int) -> float:
 
 @pytest.mark.long
 def test_what_is_rare_is_met() -> None:
-    """A rule that no run comes near is not checked."""
+    """A rule that no run comes near is not checked. The programs have a test of their own."""
     missing = {"altmode", "valnotvalid", "orphan", "timeout", "deadlock", "advice", "together", "broken"}
     for seed in sorted(range(1, 301), key=adoptions_to_expect, reverse=True):
-        plugin = LockPlugin(seed)
-        assert run(draw(seed, 3), [plugin]).violation is None
+        ring = draw(seed, 3)
+        plugin = LockPlugin(seed, replace(LockOptions.draw(seed, ring.chaos, ring.timing.token), programs=None))
+        assert run(ring, [plugin]).violation is None
         missing -= set(plugin.met)
         if not missing:
             return
