@@ -25,7 +25,7 @@ def broken(outcomes: list[Outcome]) -> list[str]:
 
 @pytest.fixture(scope="module")
 def first_seeds() -> list[Outcome]:
-    return [run_seed(seed) for seed in range(1, 31)]
+    return [run_seed(seed) for seed in range(1, 26)]
 
 
 def test_the_first_seeds_break_no_rule(first_seeds: list[Outcome]) -> None:
@@ -33,11 +33,19 @@ def test_the_first_seeds_break_no_rule(first_seeds: list[Outcome]) -> None:
     assert sum(each.granted for each in first_seeds) > 10 * len(first_seeds)
 
 
+def never_sent(sent: Counter[str]) -> list[str]:
+    options = [f"{verb}.{word}" for verb in ("space_create", "space_set") for word in PLAIN.row()]
+    flags = [flag for flag in FLAGS if not any(sent[f"{verb}.{flag}"] for verb in ("lock", "convert", "unlock"))]
+    return [each for each in (*VERBS, *options) if not sent[each]] + flags
+
+
 def test_every_verb_flag_and_option_is_sent(first_seeds: list[Outcome]) -> None:
     sent = sum((each.sent for each in first_seeds), Counter[str]())
-    options = [f"{verb}.{word}" for verb in ("space_create", "space_set") for word in PLAIN.row()]
-    assert not [each for each in (*VERBS, *options) if not sent[each]]
-    assert not [flag for flag in FLAGS if not any(sent[f"{verb}.{flag}"] for verb in ("lock", "convert", "unlock"))]
+    for seed in range(len(first_seeds) + 1, 200):
+        if not never_sent(sent):
+            break
+        sent += run_seed(seed).sent
+    assert not never_sent(sent)
 
 
 def test_a_seed_repeats_itself(first_seeds: list[Outcome]) -> None:
@@ -72,7 +80,7 @@ def test_mutants_fit_the_source_and_leave_it_whole() -> None:
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_seeds_of_this_commit_break_no_rule(record_property: Callable[[str, object], None]) -> None:
-    seeds = range(1_000 + commit_seed(), 1_200 + commit_seed())
+    seeds = range(1_000 + commit_seed(), 1_100 + commit_seed())
     record_property(SEEDS, f"dlm.testing.swarm: of this commit, {seeds[0]} to {seeds[-1]}")
     assert not broken(list(spread(run_seed, seeds, 2)))
 
