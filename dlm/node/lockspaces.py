@@ -91,6 +91,7 @@ class LockspaceAccess:
         self._given_up: dict[str, set[int]] = {}  #: by lockspace: sessions that were told ahead of the table
         self._deferred: list[LockspaceReply] = []  #: replies that wait for the view that is being installed
         self._ticket = 0
+        self.leaving = False  #: this node's locks have no handles any more, but they last until its goodbye
         self._view: RingId | None = None  #: the last primary view, unless it has an older member
 
     # -- looked at by every request
@@ -134,6 +135,7 @@ class LockspaceAccess:
         """Free the session's locks in a lockspace as if the session had ended, and forget that it was open."""
         opened = self._sessions[session].spaces
         space = opened.get(name)
+        self._taken.closed_space(session, Space(name).prefix)
         if space is None:
             self._refuse(session, rid, "not_open", name)
             return
@@ -195,7 +197,7 @@ class LockspaceAccess:
         self._refuse(session, rid, code, name)
 
     def _own_locks(self, space: Space) -> bool:
-        return self._has_handles(space.prefix, lambda handle: not handle.ending)
+        return self.leaving or self._has_handles(space.prefix, lambda handle: not handle.ending)
 
     def _has_handles(self, prefix: bytes, counts: Callable[[Handle], bool]) -> bool:
         """True if this node has an orphan in the lockspace, a packed handle, or another one that ``counts``."""
@@ -223,7 +225,7 @@ class LockspaceAccess:
         if isinstance(effect, LockspaceEnded):
             self._ended(effect.space)
         elif isinstance(effect, AskForLocks):
-            if self._replica.me in effect.nodes:
+            if self._replica.me in effect.nodes and not self.leaving:  # else the goodbye is the answer
                 self._operations.closings.start(self._answer(effect))
         elif effect.node == self._replica.me:
             self._deferred.append(effect)

@@ -87,6 +87,7 @@ class LockNode:
         self.agents = agents_of(config)
         self.leaving_now = False  #: no new locks, and soon a goodbye
         self.lease_ends: dict[int, int] = {}  #: by session: its lease is not extended beyond this time
+        self.ahead: dict[int, int] = {}  #: by session with a lease of its own: the generations that it is ahead
         self._noticed: dict[str, str] = {}  #: what the log has been told to correct
         self.last_view: View | None = None  #: the last regular view
         self.overtaken = 0  #: views and forced releases that have come, and that the table has not reached
@@ -104,11 +105,14 @@ class LockNode:
         self.replica = Replica(host, lease, self.config.history, now)
         self.sessions = Sessions()
         self.lock_shares = LockShares(self.sessions, host.config.uid)
-        self.replies = Replies(self.replica, self.sessions)
+        self.replies = Replies(self.replica, self.sessions, self.ahead)
         self.owned = OwnedNames(self.replica, self.replies)
         self.operations = Operations(self.replica, self.sessions, self.replies, self.owned)
         self.idle = IdleLocks(self.replica, self.sessions, self.replies, self.owned, self.operations)
-        self.taken = TakenLocks(self.replica, self.sessions, self.operations, self.idle, self.lease_ends)
+        self.taken = TakenLocks(
+            self.replica, self.sessions, self.operations, self.idle, self.lease_ends, self.ahead
+        )
+        self.replies.before_grant = self.taken.before_grant
         self.lockspaces = LockspaceAccess(
             self.replica, self.sessions, self.replies, self.operations, self.idle, self.taken, self.configured
         )
@@ -209,8 +213,11 @@ class LockNode:
             backlog.start(job)
 
     def _no_holders(self, cause: Cause) -> None:
-        """Tell all members that they need not wait for leases (``dlm.replication.former_holders``)."""
-        if self.last_view is not None and all_know_rules(self.last_view):
+        """Tell all members that they need not wait for leases (``dlm.replication.former_holders``).
+
+        A node that leaves has ended its handles, so it does not know in which lockspaces its holders had locks.
+        """
+        if self.last_view is not None and all_know_rules(self.last_view) and not self.leaving_now:
             self.questions.send(Kind.NO_HOLDERS, cause)
 
     def _many_outcomes(self, effects: Effects) -> Iterator[int]:

@@ -6,7 +6,7 @@ if this node's membership ends, the request can be made again in the next one, a
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from dlm.modes import DEMOTED, NAMES, NONE, NOTIFY, VALNOTVALID
@@ -38,10 +38,12 @@ _TEXTS = {
 class Replies:
     """Turns what the table has decided about locks of this node into replies and pushes."""
 
-    def __init__(self, replica: Replica, sessions: Sessions) -> None:
+    def __init__(self, replica: Replica, sessions: Sessions, ahead: Mapping[int, int]) -> None:
         self._replica = replica
         self._sessions = sessions
         self._host = replica.host
+        self._ahead = ahead
+        self.before_grant: Callable[[int], None] = lambda session: None  #: for a session with a lease of its own
         self.callbacks = BlockingCallbacks(replica.host)
         self.deferred = DeferredReplies()
         self.lost = 0  #: locks that have ended although their clients did not release them
@@ -191,12 +193,16 @@ class Replies:
 
         The handle is valid in this lease generation only, whatever the client finds in its page by now.
         """
+        generation = self._replica.lease.generation
+        if handle.session in self._ahead:
+            self.before_grant(handle.session)
+            generation += self._ahead[handle.session]
         handle.mode, handle.fence = effect.mode, effect.fence
         self.grants += 1
         reply: dict[str, Any] = {
             "fence": effect.fence,
             "mode": effect.mode,
-            "generation": self._replica.lease.generation,
+            "generation": generation,
             "value": effect.value or b"",
             "value_read": effect.value is not None,
             "value_valid": not effect.flags & VALNOTVALID,

@@ -73,7 +73,7 @@ class DlmService(LockNode, Service):
 
     def __init__(self, config: ClusterConfig) -> None:
         super().__init__(config)
-        self.own_leases = self.lease_ends
+        self.own_leases = self.ahead
         self.inputs = OrderedInputs(self)
         self._goodbye_due = False  #: the handles have ended, the goodbye is still to be sent
         self._holders_until = 0  #: while leaving: the leases of this node's clients would have run until then
@@ -206,7 +206,8 @@ class DlmService(LockNode, Service):
         """(generation, deadline µs) for the session's page: its handles are valid before it."""
         lease = self.replica.lease
         if session in self.own_leases:
-            return lease.generation, min(lease.deadline, self.lease_ends[session])
+            end = self.lease_ends.get(session, lease.deadline)
+            return lease.generation + self.ahead[session], min(lease.deadline, end)
         return lease.generation, lease.deadline
 
     def wants_clients(self) -> bool:
@@ -321,7 +322,7 @@ class DlmService(LockNode, Service):
         for the holders: their work under the locks has to end first (``dlm.node.taken_locks``).
         """
         self._at(now)
-        self.leaving_now = True
+        self.leaving_now = self.lockspaces.leaving = True
         self.fencing.leaving()
         self._holders_until = self.replica.lease.given_until
         self.replica.lease.new_generation()

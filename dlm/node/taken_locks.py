@@ -10,6 +10,9 @@ does not extend the lease of that session until the client confirms. That suspen
 A client confirms one loss with ``confirm_break`` or ``unlock``. For many losses it gets a *notice*: the push of a
 break with a negative number, which no lock has. Pushes are read in order, so the confirmation of that number is
 one for all losses before it.
+
+Clients of release 0.1.0 confirm nothing by themselves. So a session whose lease is over, and that has no lock left,
+begins a generation of its own with its next grant. That ends its lost handles for good.
 """
 
 from __future__ import annotations
@@ -46,6 +49,7 @@ class TakenLocks:
         operations: Operations,
         idle: IdleLocks,
         lease_ends: dict[int, int],
+        ahead: dict[int, int],
     ) -> None:
         self._replica = replica
         self._sessions = sessions
@@ -53,6 +57,7 @@ class TakenLocks:
         self._idle = idle
         self.unreleased: dict[Which, tuple[bytes, int]] = {}  #: the name, and when the lock is released
         self._lease_ends = lease_ends
+        self._ahead = ahead
         self.used = False  #: a lock has been taken: until then no request needs to look here
         self.breaks = 0
         self._unmarked: dict[int, set[int]] = {}  #: by session: the unconfirmed handles that keep its lease back
@@ -139,7 +144,17 @@ class TakenLocks:
 
     def _hold_lease(self, session: int) -> int:
         """Stop extending the lease of a session. Return when it ends."""
+        self._ahead.setdefault(session, 0)
         return self._lease_ends.setdefault(session, self._replica.lease.given_until)
+
+    def before_grant(self, session: int) -> None:
+        """Give a session its lease back in a new generation, if that ends only locks that it has lost anyway."""
+        end = self._lease_ends.get(session)
+        if end is not None and self._replica.now >= end and not self._sessions[session].handles.holds(b""):
+            self._ahead[session] += 1
+            self._unmarked.pop(session, None)
+            self._notices.pop(session, None)
+            self._resume(session)
 
     # -- what the client does
 
@@ -169,9 +184,19 @@ class TakenLocks:
             if not by_session.get(session, True):
                 del by_session[session]
         if session in self._lease_ends and session not in self._unmarked and session not in self._notices:
-            del self._lease_ends[session]
-            self._replica.host.push(session, "dlm", "resumed", {})  # with a frame its lease is published
+            self._resume(session)
         self._call_watchers()
+
+    def _resume(self, session: int) -> None:
+        del self._lease_ends[session]
+        if not self._ahead[session]:
+            del self._ahead[session]
+        self._replica.host.push(session, "dlm", "resumed", {})  # with a frame its lease is published
+
+    def closed_space(self, session: int, prefix: bytes) -> None:
+        """The client closes a lockspace, so it has ended all its handles there."""
+        for number in [number for number, each in self._notices.get(session, {}).items() if each.prefix == prefix]:
+            self.confirmed(session, number)
 
     def released(self, session: int, h: int) -> None:
         """The client releases a handle. If that was taken, it ends now and writes no value."""
@@ -184,7 +209,7 @@ class TakenLocks:
         """A client has gone. A taken lock leaves no orphan."""
         for which in [which for which in self.unreleased if which[0] == session]:
             self._release(which)
-        for by_session in (self._marks, self._unmarked, self._notices, self._lease_ends):
+        for by_session in (self._marks, self._unmarked, self._notices, self._lease_ends, self._ahead):
             by_session.pop(session, None)
         self._call_watchers()
 

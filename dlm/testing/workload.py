@@ -210,7 +210,7 @@ class LockPlugin(ClientRequests, Plugin):
         generation, deadline = locker.lease(0)
         step = self.cluster.options.timing.lease // PAGE_STEP
         resumed = any(session not in locker.own_leases for session in page.own)
-        page.own = {session: Page(*locker.lease(session)) for session in locker.lease_ends}
+        page.own = {session: Page(*locker.lease(session)) for session in locker.ahead}
         if generation != page.generation or deadline < page.deadline or deadline >= page.deadline + step:
             ended = generation != page.generation
             lapsed = ended or node.clock() >= page.deadline

@@ -152,3 +152,53 @@ def test_many_grants_that_wait_for_former_holders_do_not_keep_the_node_busy(bus)
     confirm(bus)
     bus.run()
     assert all(map(bus.granted, rids))
+
+
+@pytest.mark.parametrize(("strength", "at"), [(0, 1), (0, 2), (2, 2)])
+def test_a_release_frees_no_lock_of_a_node_that_waits_for_its_holders_to_stop(bus, strength, at):
+    stop(bus)
+    bus.call(at, "space_release", session=2, space="jobs", force=strength)
+    bus.advance(100 * MS)
+    made = bus.call(2, "space_create", space="jobs")
+    bus.advance(100 * MS)
+    rid, _ = bus.lock(2, b"x", space="jobs")
+    bus.advance(100 * MS)
+    assert bus.result(made) is not None
+    assert not bus.granted(rid)
+    bus.advance(LEASE)
+    done(bus, bus.call(2, "space_create", session=2, space="jobs"))
+    later, _ = bus.lock(2, b"y", session=2, space="jobs")
+    bus.run()
+    assert bus.granted(later)
+
+
+def test_the_close_of_a_released_lockspace_confirms_its_losses(bus):
+    rid = taken(bus, force)
+    bus.call(1, "space_close", space="jobs")
+    bus.run()
+    assert bus.granted(rid)
+    bus.advance(2 * LEASE)
+    assert has_lease(bus)
+
+
+@pytest.mark.parametrize("take", [force, purge])
+def test_a_client_that_never_confirms_gets_valid_locks_again_but_not_the_lost_one(bus, take):
+    taken(bus, take)
+    bus.advance(2 * LEASE)
+    rid, _ = bus.lock(1, b"new")
+    done(bus, rid)
+    bus.advance(2 * LEASE)
+    generation, deadline = bus[1].service.lease(1)
+    assert bus.result(rid)["generation"] == generation > bus.generation
+    assert deadline > bus.now
+    assert bus[1].service.lease(2)[0] == bus.generation
+
+
+def test_a_new_grant_does_not_end_the_other_locks_of_a_client_that_confirms_late(bus):
+    done(bus, bus.lock(1, b"other")[0])
+    taken(bus, force)
+    bus.advance(2 * LEASE)
+    done(bus, bus.lock(1, b"new")[0])
+    assert not has_lease(bus)
+    confirm(bus)
+    assert has_lease(bus)
