@@ -439,11 +439,15 @@ class _Conversion(Reply):
     def settle(self, result: Any, error: Exception | None) -> None:
         held, old = self._held(), self._old
         if held is not None and held._conversion is self:
+            said = result if error is None else getattr(error, "more", {})
+            demoted = said.get("flags", 0) & Outcome.DEMOTED
+            mode = Mode(result.get("mode", self._new)) if error is None else Mode.NL if demoted else old
+            written = error is None and old in WRITERS and self._new <= old
+            if not written and (demoted or mode not in WRITERS):
+                held._value_dirty = False  # others may write before this lock can again
             if error is None:
-                held._take(result, written=old in WRITERS and self._new <= old)
-                held._mode = Mode(result.get("mode", self._new))
-            else:
-                held._mode = Mode.NL if getattr(error, "more", {}).get("flags", 0) & Outcome.DEMOTED else old
+                held._take(result, written)
+            held._mode = mode
         self.running = False
         super().settle(result, error)
 

@@ -1,11 +1,12 @@
 """During a conversion a handle claims no more than every possible result allows."""
 
 import asyncio
+from contextlib import nullcontext
 
 import pytest
 
 import dlm
-from dlm import Flag, Lockspace, Mode
+from dlm import Flag, Lockspace, Mode, Outcome
 from vsync.errors import RequestFailed
 
 CASES = pytest.mark.parametrize(
@@ -57,3 +58,39 @@ def test_a_task_does_not_claim_to_write_beside_a_reader(three):
 
     with dlm.Client(three.nodes["b"]) as other, other.acquire("plan", Mode.CR, timeout=20):
         asyncio.run(convert())
+
+
+@pytest.mark.parametrize(
+    ("flags", "answer"),
+    [
+        (Flag.ALTPR, {"mode": Mode.PR, "flags": Outcome.ALTMODE}),
+        (Flag.CONVDEADLK, {"mode": Mode.EX, "flags": Outcome.DEMOTED}),
+        (Flag.CONVDEADLK, RequestFailed("timeout", "not granted", {"flags": Outcome.DEMOTED})),
+    ],
+)
+def test_a_lock_that_the_cluster_lowered_forgets_its_unwritten_value(channel, locks, flags, answer):
+    held = locks.acquire("x", Mode.PW)
+    held.value = b"stale"
+    refused = isinstance(answer, RequestFailed)
+    channel.script["convert"] = lambda args: answer if refused else channel.grant(args) | answer
+    with pytest.raises(dlm.LockTimeout) if refused else nullcontext():
+        held.convert(Mode.EX, flags=flags)
+    channel.script["convert"] = lambda args: channel.grant(args) | {"value": b"newer", "value_read": True}
+    held.convert(Mode.NL if held.mode is Mode.PR else Mode.EX)
+    held.convert(Mode.EX)
+    held.release()
+    assert not [args for verb, args in channel.sent if args.get("value") == b"stale"]
+
+
+def test_an_unwritten_value_does_not_replace_that_of_a_later_writer(three):
+    with dlm.Client(three.nodes["a"]) as one, dlm.Client(three.nodes["b"]) as two:
+        other, held = two.acquire("note", Mode.CR, timeout=20), one.acquire("note", Mode.PW, timeout=20)
+        held.value = b"stale"
+        held.convert(Mode.EX, 20, flags=Flag.ALTPR)
+        held.convert(Mode.NL, 20)
+        other.convert(Mode.EX, 20)
+        other.convert(Mode.NL, 20, value=b"newer")
+        held.convert(Mode.EX, 20)
+        held.release()
+        other.convert(Mode.PR, 20)
+        assert other.value.rstrip(b"\0") == b"newer"
