@@ -12,7 +12,6 @@ import re
 import shlex
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from pathlib import PurePath
 from urllib.parse import quote, quote_plus
 
 from dlm.table.lockspace_options import SECTION
@@ -94,7 +93,7 @@ def _read(table: Section, node: str) -> Agent:
 def _nodename(program: str, node: str, options: Section) -> list[str]:
     """Return the line that names the node, unless the options have their own, or it would mislead the agent."""
     has_plug = not options.values.keys().isdisjoint(("plug", "port"))
-    if "nodename" in options.values or (has_plug and PurePath(program).name in _MISREAD_NODENAME):
+    if "nodename" in options.values or (has_plug and program.rpartition("/")[2] in _MISREAD_NODENAME):
         return []
     return [f"nodename={node}"]
 
