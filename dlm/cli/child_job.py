@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 from collections.abc import Callable, Mapping, Sequence
@@ -82,6 +83,9 @@ class ChildJob:
 
     def collect(self) -> None:
         self._guard.end()
+        with contextlib.suppress(ChildProcessError):  # the guard has left the ended command to this process
+            while os.waitpid(-1, os.WNOHANG)[0]:
+                pass
         if self._terminal.take_back(self._pid):
             kill_group(0, signal.SIGCONT)  # a pager may have asked for the terminal just now
 

@@ -25,6 +25,7 @@ from dlm.cli.guard_process import LocalLease
 from dlm.cli.in_place_job import InPlaceJob
 from dlm.cli.job import OWN_FAILURE, Job, not_started, say
 from dlm.cli.long_wait import explaining
+from dlm.cli.processes import reserve_standard_descriptors
 from dlm.cli.terminal import STOPS
 from dlm.session.replies import LOST_TEXT
 from dlm.types.deadlock import cycle_text
@@ -87,6 +88,7 @@ class LockedCommand:
         self._limit = 0  #: when the guard kills the command of a remote client; 0: never
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # ignored, it would cost the exit code
         try:
+            reserve_standard_descriptors()
             self._job: Job = InPlaceJob(options.command) if options.no_fork else ChildJob(options.command)
         except OSError as error:
             say(f"no second process can be started: {error.strerror}")

@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 from typing import NamedTuple
 
-__all__ = ["Process", "all_processes", "close_all_but", "has_open", "process"]
+__all__ = ["Process", "all_processes", "close_all_but", "has_open", "process", "reserve_standard_descriptors"]
 
 
 class Process(NamedTuple):
@@ -54,3 +54,13 @@ def close_all_but(*kept: int) -> None:
         if each not in kept:
             with contextlib.suppress(OSError):  # the one that listdir used is closed
                 os.close(each)
+
+
+def reserve_standard_descriptors() -> None:
+    """Fill those of 0, 1 and 2 that are closed, so that no socket becomes a command's input or output.
+
+    A command does not inherit what is opened here, so it finds them closed.
+    """
+    while (descriptor := os.open(os.devnull, os.O_RDWR)) <= 2:
+        pass
+    os.close(descriptor)

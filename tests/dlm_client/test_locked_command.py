@@ -98,6 +98,18 @@ def test_the_exit_code_is_known_where_children_came_ignored() -> None:
     assert done.returncode == 7
 
 
+def test_the_command_leaves_no_zombie() -> None:
+    """Process 1 of a container may never reap one, and ``time`` counts only processes that were waited for."""
+    adopter = (
+        "import os, subprocess, sys; from dlm.cli.descendants import adopt_orphans; "
+        "adopt_orphans(); subprocess.run(sys.argv[1:], check=True); os.wait()"
+    )
+    command = [sys.executable, "-c", adopter, sys.executable, str(PROGRAM), "job", "--", "true"]
+    environment = {**os.environ, "PYTHONPATH": str(ROOT)}
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=30, check=False)
+    assert "ChildProcessError" in done.stderr
+
+
 def test_death_by_a_signal_is_128_plus_its_number(runs: Runs) -> None:
     assert runs.run("job", "--", SHELL, "-c", "kill -KILL $$")[0] == 128 + 9
 

@@ -178,6 +178,13 @@ def test_inner_runs_side_by_side_take_turns(cluster, locks, start):
 # -- who keeps the lock
 
 
+@pytest.mark.parametrize("how", ["--close", "--no-fork"])
+def test_a_closed_output_stays_closed_and_is_not_the_connection(cluster, locks, how):
+    script = "test -e /proc/$$/fd/0 || test -e /proc/$$/fd/1 || exit 3"
+    command = ["/bin/sh", "-c", 'exec "$@" <&- >&-', "sh", *RUN, how, "-u", cluster["a"].url, "quiet", "-c", script]
+    assert subprocess.run(command, timeout=LONG_S, check=False).returncode == 3
+
+
 def test_with_close_what_is_left_behind_does_not_keep_the_lock(cluster, locks, start):
     run = start(cluster["a"], "-o", "closed", "-c", "exec 3<&0; cat <&3 & echo $!")
     left = int(run.stdout.readline())
