@@ -177,6 +177,8 @@ class SwarmPlugin(LockPlugin):
         elif verb == "lock_all":
             locks = [(split_name(name)[1], mode) for name, mode in more["locks"]]
             more = more | {"space": split_name(handle.name)[0], "locks": locks}
+        elif verb == "unlock" and handle.operation is not None:
+            more = more | {"forceunlock": True}
         if verb in ("lock", "lock_all") and self.plan.threads > 1:
             more = more | {"owner": self._rng.randrange(self.plan.threads), "xid": self._rng.choice([0, 0, 0, 7])}
         return super().ask(verb, handle, mode, noqueue, more, together)
