@@ -122,7 +122,8 @@ class Node:
     def stop(self, graceful: bool = True) -> None:
         """Leave the ring and end all sessions. Idempotent.
 
-        ``graceful``: tell the other nodes first, which takes milliseconds. After 5 s the node ends without that.
+        ``graceful``: tell the other nodes first, which takes milliseconds, or a lease if a holder of a lock is
+        stopped. After two leases and 5 s the node ends without that.
         """
         if self._own is not None:
             self._own.stop(graceful)

@@ -30,7 +30,7 @@ from vsync.ipc import socket_channel as ipc
 from vsync.ipc.channel import Channel
 from vsync.logs import configure, get_logger
 from vsync.runtime.process_setup import set_up_process
-from vsync.runtime.thread import LEAVE_S, STOP_S, LaunchSettings, NodeThread
+from vsync.runtime.thread import STOP_S, LaunchSettings, NodeThread, leave_limit_s
 from vsync.transport.config import TransportConfig
 
 if TYPE_CHECKING:
@@ -82,8 +82,9 @@ class NodeProcess:
     def stop(self, graceful: bool) -> None:
         if graceful:
             self.leave()
-            if not self.wait(LEAVE_S + STOP_S):
-                _log.error("node_does_not_stop", after_s=LEAVE_S + STOP_S)
+            limit = leave_limit_s(self.config) + STOP_S
+            if not self.wait(limit):
+                _log.error("node_does_not_stop", after_s=limit)
         self._take_end()
         self._process.kill()
         self._process.wait()

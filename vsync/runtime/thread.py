@@ -35,10 +35,15 @@ from vsync.types import ClusterConfig
 if TYPE_CHECKING:
     from vsync.ipc.aio import LoopChannel
 
-__all__ = ["LEAVE_S", "STOP_S", "LaunchSettings", "NodeThread"]
+__all__ = ["LEAVE_S", "STOP_S", "LaunchSettings", "NodeThread", "leave_limit_s"]
 
-LEAVE_S = 5.0  #: how long ``stop`` waits for a graceful leave
+LEAVE_S = 5.0  #: how long ``stop`` waits for a graceful leave, beside the time for holders
 STOP_S = 3.0
+
+
+def leave_limit_s(config: ClusterConfig) -> float:
+    """Return how long a graceful leave may take. It may wait a lease for remote holders, and one for local ones."""
+    return LEAVE_S + 2 * config.timing.lease / 1e6
 
 _log = get_logger("vsync.node")
 
@@ -90,6 +95,7 @@ class NodeThread:
                 ) from e
             core.ring_clock = first_ring_seq
             core.reload_keys = partial(_reload_keys, settings.transport, transport)
+            self._core = core
             self._loop = Loop(core, transport, storage, recordings, self._vitals(core, transport))
             opened.callback(self._loop.discard)
             if settings.socket is not None:
@@ -113,9 +119,10 @@ class NodeThread:
         """Leave the ring, if ``graceful``, and end."""
         if graceful and self._thread.is_alive():
             self.leave()
-            self._thread.join(LEAVE_S)
+            limit = leave_limit_s(self._core.config)
+            self._thread.join(limit)
             if self._thread.is_alive():
-                _log.warning("leave_cut_short", after_s=LEAVE_S)
+                _log.warning("leave_cut_short", after_s=limit)
         self._loop.stop()
         self._thread.join(STOP_S)
         if self._thread.is_alive():

@@ -1,0 +1,24 @@
+"""The orderly stop of a node in this process, whose holders take their time."""
+
+from __future__ import annotations
+
+import dlm
+import vsync
+from dlm.plugin import service
+from tests.vsync.support import ALONE
+from vsync.transport.memory import MemoryHub
+
+
+def test_a_stop_ends_with_the_goodbye_although_it_waits_for_a_whole_lease(monkeypatch):
+    """Without the goodbye the node counts as failed, and may be fenced."""
+    monkeypatch.setattr("vsync.runtime.thread.LEAVE_S", 0.2)
+    locker = service(ALONE)
+    with (
+        vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[locker]) as node,
+        dlm.connect(node) as locks,
+    ):
+        locks.connection.confirms_breaks = False
+        held = locks.acquire("x", timeout=30)
+        node.stop()
+        assert not held.valid
+        assert locker.table.members[1].said_goodbye
