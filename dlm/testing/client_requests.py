@@ -25,6 +25,7 @@ class ClientRequests:
         self.lockers: dict[int, DlmService] = {}  #: by node: the lock manager of its present process
         self.clients: list[Client] = []
         self.orphans: list[Handle] = []  #: persistent locks of clients that have ended
+        self.left: list[Handle] = []  #: the same, also if they may be gone; until somebody tries to adopt one
         self.met: Counter[str] = Counter()  #: how often rare things happened, by name: tests see that they do
         self._rng = rng
         self._late = 0  #: µs until a slow client reads its socket, at most
@@ -55,6 +56,8 @@ class ClientRequests:
         """End the client process: its handles first, then its socket. Persistent locks become orphans."""
         client.alive = False
         for handle in client.handles.values():
+            if handle.persistent and handle.held:
+                self.left.append(handle)
             stays = client.node.id not in self._purged and (client.session, handle.h) not in self._broken
             if handle.persistent and handle.held and stays and handle.name not in self._taken:
                 self.orphans.append(handle)

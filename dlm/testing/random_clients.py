@@ -168,9 +168,10 @@ class RandomClients:
         more: dict[str, Any] = {"no_quorum": "fail"} if rng.random() < 0.2 else {}
         mode, noqueue = rng.choice(options.modes), rng.random() < 0.2
         more |= self._flags(ANYWHERE if mode != NL or noqueue else (*ANYWHERE, "expedite"))
-        orphans = [handle for handle in self._clients.orphans if handle.client.node is client.node]
+        orphans = [handle for handle in self._clients.left if handle.client.node is client.node]
         if orphans and rng.random() < 0.3:
             orphan = rng.choice(orphans)
+            self._clients.left = [other for other in self._clients.left if other is not orphan]
             name, mode, more["orphan"] = orphan.name, orphan.mode, True
             more.pop("expedite", None)
         self._clients.lock(client, name, mode, noqueue, **more)
