@@ -178,7 +178,10 @@ class DlmService(LockNode, Service):
     def _close(self, session: int) -> None:
         self.recorders.close(session)
         self.questions.close(session)
-        self.taken.close(session)
+        self.replica.backlog.start(self.taken.close(session))
+        self.replica.backlog.then(partial(self._close_handles, session))
+
+    def _close_handles(self, session: int) -> None:
         self.idle.of_session(session)
         gone = self.sessions.pop(session, None)
         self.recovery.close(session)

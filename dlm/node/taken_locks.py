@@ -17,7 +17,7 @@ begins a generation of its own with its next grant. That ends its lost handles f
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from heapq import heappop, heappush
 
@@ -27,6 +27,7 @@ from dlm.node.handles import Handle, Sessions
 from dlm.node.idle_locks import AT_ONCE, IdleLocks, Which
 from dlm.node.operations import Operations
 from dlm.replication.replica import Replica
+from dlm.table.budget import ITEM_COST
 
 __all__ = ["TakenLocks"]
 
@@ -205,10 +206,11 @@ class TakenLocks:
         if (session, h) in self.unreleased:
             self._release((session, h))
 
-    def close(self, session: int) -> None:
-        """A client has gone. A taken lock leaves no orphan."""
+    def close(self, session: int) -> Iterator[int]:
+        """A job: a client has gone. A taken lock leaves no orphan. After a purge there may be very many."""
         for which in [which for which in self.unreleased if which[0] == session]:
             self._release(which)
+            yield ITEM_COST
         for by_session in (self._marks, self._unmarked, self._notices, self._lease_ends, self._ahead):
             by_session.pop(session, None)
         self._call_watchers()

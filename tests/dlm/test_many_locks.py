@@ -103,6 +103,13 @@ def own_purge(bus: Crowded) -> None:
     all_lost(bus)
 
 
+def end_during_own_purge(bus: Crowded) -> None:
+    bus.confirming = False
+    bus.call(1, "purge", pid=CLIENT.pid)
+    bus.run()
+    session_end(bus)
+
+
 def release(bus: Crowded) -> None:
     assert [bus.ask(node, "space_release") for node in (1, 2)] == ["space_busy"] * 2
     bus.close(1)
@@ -138,6 +145,7 @@ def all_lost(bus: Crowded) -> None:
 @pytest.mark.parametrize(
     ("work", "shared"),
     [(work, False) for work in (listing, session_end, space_close, purge, release, eviction, leaving)]
+    + [(end_during_own_purge, False)]
     + [(work, True) for work in (session_end, purge, own_purge, forced_release)],
 )
 def test_it_is_linear_and_done_in_portions(work: Any, shared: bool, monkeypatch: pytest.MonkeyPatch) -> None:
