@@ -6,6 +6,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 from dlm.modes import EX
+from dlm.table import protocol
 from dlm.table.messages import key_of, split_key
 from dlm.table.table import Table
 from dlm.testing.random_clients import RandomClients
@@ -58,6 +59,8 @@ class SwarmClients(RandomClients):
     def _lock(self, client: Client) -> None:
         """Often ask for a name that lacks a deferred change, or that must wait for a former holder."""
         table = self._swarm.lockers[client.node.id].table
+        if len(table.vacant) >= protocol.VACANT_KEPT and self._rng.random() < 0.5:
+            self._try_with_eldest(client, table)
         names = [each.name for each in self._swarm.relied_on() if _dropped(table, each)]
         names += [join_name(*each) for each in self._swarm.withheld() if each[1].isalnum()]
         if table.deferred:
@@ -69,6 +72,15 @@ class SwarmClients(RandomClients):
             self._swarm.lock(client, self._rng.choice(names), EX, self._rng.random() < 0.3, valblk=True)
         else:
             super()._lock(client)
+
+    def _try_with_eldest(self, client: Client, table: Table) -> None:
+        """The table is about to forget a vacant name. Try a multi-lock with it, a new name and a held one."""
+        space, eldest = split_key(next(iter(table.vacant)))
+        held = [each.name for each in self._swarm.relied_on() if split_name(each.name)[0] == space]
+        if held and space in client.spaces and eldest.isalnum():
+            fresh = join_name(space, b"a%d" % self._rng.randrange(100))
+            names = {fresh, join_name(space, eldest), self._rng.choice(held)}
+            self._swarm.lock_all(client, [(name, EX) for name in names], True)
 
     def _open(self, client: Client, space: str) -> None:
         if space in self.avoided or any(each.verb.startswith("space_") for each in client.pending.values()):
