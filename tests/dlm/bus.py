@@ -489,7 +489,8 @@ class Bus:
         return found
 
     def node_of(self, member: Member) -> Node:
-        return self.past.get(member) or self.nodes[member.node]
+        present = self.nodes[member.node]
+        return present if present.me == member else self.past.get(member) or present
 
     @property
     def past(self) -> dict[Member, Node]:

@@ -385,7 +385,7 @@ class TestRelease:
         assert bus.result(bus.lock(1, b"x", EX, session=2, space="web")[0]) == "closing"
         bus.run()
         assert bus.result(rid) == {}
-        assert bus.submitted == before + 1
+        assert bus.submitted == before + 1 + 3 * force  # after force each member sends NO_HOLDERS
 
     def test_not_even_when_the_release_by_another_node_has_failed(self) -> None:
         bus = Bus()
