@@ -110,6 +110,7 @@ def forced_release_meanwhile(bus: Queued) -> None:
 def goodbye_with_a_view(bus: Queued) -> None:
     bus[2].service.leaving(bus.now)
     while not bus[2].queue:
+        bus.confirm()
         bus[2].service.fire(bus.now)
     bus.sequence()
     bus.deliver(3)
