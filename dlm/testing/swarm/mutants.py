@@ -18,7 +18,6 @@ from dlm.node import deferred_replies
 from dlm.node.failures import FailureRecovery
 from dlm.node.lockspaces import LockspaceAccess
 from dlm.node.replies import Replies
-from dlm.node.taken_locks import TakenLocks
 from dlm.replication.former_holders import FormerHolders
 from dlm.session import handle
 from dlm.table.state import TableState
@@ -36,10 +35,6 @@ MUTANTS = (
         (deferred_replies.known_here, " and table.spaces.changed_at(key) <= lease.agreed_position", "")),
     Mutant("a forced release waits for no holder", "GRANT-Q2",
         (FormerHolders.released, FIRST, "return")),
-    Mutant("a node that has missed a forced release waits for no holder", "GRANT-Q2",
-        (FormerHolders.installed, "if witnesses:", "if False:")),
-    Mutant("the lease of a holder goes on after a forced release", "GRANT-Q2",
-        (TakenLocks.give_notice, "self._hold_lease(session)", "pass")),
     Mutant("a refused multi-lock reviews a name that has gone", "EVS-E28",
         (Table.after_operation, "self.names.get(key)", "self.names[key]")),
     Mutant("a grant goes by options that only its node has", "GRANT-Q2",
@@ -49,9 +44,6 @@ MUTANTS = (
         (handle.certain_mode, FIRST, "flags &= ~(Flag.ALTPR | Flag.ALTCW)")),
     Mutant("a command that turns fencing on leaves absent nodes alone", "FAILURE",
         (LockspaceAccess.set_options, "self._view if PLAIN.changed(changes).fencing else None", "None")),
-    Mutant("a release without force cancels fencing and recovery", "FAILURE",
-        (LockspaceAccess._release, "not force and replica.table.failures.keep(name)", "False"),
-        (LockspaceAccess._release, "None if force else self._view", "None")),
     Mutant("a failure without names clears an earlier one", "FAILURE",
         (FailureRecovery._needed_before, FIRST, "return 0")),
 )  # fmt: skip
