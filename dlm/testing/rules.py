@@ -187,13 +187,13 @@ def watch_queues(node: int, locker: DlmService) -> None:
         table, view = locker.table, installed.view
         before = _places(table)
         free = _loose(table) | _asked(installed.held) if before else set()
-        lives = {node: member.ring for node, member in table.members.items()}
+        lives = {each: member.ring for each, member in table.members.items()}
         backlog = locker.replica.backlog
 
         def check() -> None:
             del backlog._continue
             if before and view.primary and locker.table is table:
-                going_on = {node for node, member in table.members.items() if lives.get(node) == member.ring}
+                going_on = {each for each, member in table.members.items() if lives.get(each) == member.ring}
                 _check_queues(node, before, free, going_on, table)
 
         with _refusals(free):
