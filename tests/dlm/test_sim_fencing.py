@@ -64,9 +64,9 @@ class Power(LockPlugin):
                 client.alive = False
                 for handle in client.handles.values():
                     handle.over = True
-        for believed in self._holders._believed.values():
-            for handle in believed:
-                handle.over = handle.over or handle.client.node is node
+        self._holders.switched_off(node)
+        if self.programs is not None:
+            self.programs.switched_off(node)
 
     def reply(self, node: SimNode, session: int, rid: int, ok: bool, data: Any) -> None:
         if session == OPERATOR:
