@@ -44,7 +44,7 @@ def test_the_stored_word_stays_in_force(release: Path, today: Package) -> None:
     with Cluster(release, part="manual") as cluster:
 
         def word(at: str = "x") -> dict[str, object]:
-            return json.loads(today.run("vsync", "view", "--json", "-u", cluster.url(at)).stdout)
+            return json.loads(today.run("vsync", "view", "--json", "-u", cluster.url(at)).stdout or "{}")
 
         for name in "xy":
             cluster.start(name, today)
@@ -52,6 +52,6 @@ def test_the_stored_word_stays_in_force(release: Path, today: Package) -> None:
         with dlm.connect(cluster.url("y")) as locks, locks.lock("x", timeout=LIMIT_S) as held:
             assert held.valid
         cluster.start("z", today)
-        until(lambda: cluster.status("z") and word("z")["word"] == 2, "z has the word")
+        until(lambda: word("z").get("word") == 2, "z has the word")
         cluster.together("xy")  # z is a member for one round only
         assert word().items() >= {"word": 2, "named": ["x", "y"], "not_named": ["z"], "primary": True}.items()
