@@ -8,6 +8,7 @@ import msgpack
 import pytest
 
 from dlm.node.breaks import BREAKS_ASIDE
+from dlm.node.present_rules import RULES_ASIDE
 from dlm.replication.lease import ASIDE, SILENT, Lease, LeaseReport, Leases, leases_of, stretched
 from dlm.replication.surviving_state import StateSummary
 from dlm.table.messages import TAG
@@ -162,6 +163,6 @@ def test_earlier_releases_read_the_entry_and_pass_over_the_lease() -> None:
     read = earlier_decode_payload(raw)
     assert read == decode_payload(raw)
     assert read[0] == 1
-    assert set(read[1]) == {TAG, ASIDE, BREAKS_ASIDE}
+    assert set(read[1]) == {TAG, ASIDE, BREAKS_ASIDE, RULES_ASIDE}
     assert read[1][TAG] == node.announce()
     assert len(msgpack.unpackb(read[1][TAG])) == 11

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+import dlm
 from tests.released import surface
 
 
@@ -37,7 +39,8 @@ def test_every_command_and_flag_is_there(before: dict[str, Any]) -> None:
 
 
 def test_every_logger_has_its_name(before: dict[str, Any]) -> None:
-    assert before["loggers"].keys() <= surface.loggers().keys()
+    driver = (Path(dlm.__file__).parent / "tooz_driver" / "backend.py").read_text()  # its import needs tooz
+    assert before["loggers"].keys() <= {*surface.loggers(), *re.findall(r'getLogger\("(.+?)"\)', driver)}
 
 
 @pytest.mark.parametrize("second_key", ["next_key", "previous_key"])  # a file may have only one of them
