@@ -114,7 +114,7 @@ class LeasePages(Target):
     inputs, errors, msgpack_at = 40_000, (LeasePageError,), None
 
     def prepare(self):
-        lease_page._TRIES = 2  # nobody writes meanwhile
+        lease_page._TRIES, lease_page._PAUSES = 2, 0  # nobody writes meanwhile
         self.path = self.file("page")
         self.valid, old = _lease_page(self.path)
         self.seeds = [self.valid[:56], old[:56]]

@@ -102,6 +102,15 @@ def operate_across_releases(cluster: Cluster, upgraded: str, old: Package, today
         assert done.returncode == 0, done.stderr
 
 
+def misreads(release: Path, worker: Worker, upgraded: str) -> bool:
+    """True if both the library and the daemon of a worker are of 0.1.0.
+
+    That library sees no lease while that daemon waits for a CPU in the middle of writing one. A lease that really
+    runs out shows at the other worker of the same node.
+    """
+    return release == FIRST and worker.name.startswith("old") and worker.node > upgraded
+
+
 @pytest.mark.alone  # a disk that others keep busy may delay a view change beyond the lease
 @pytest.mark.timeout(400)
 def test_a_rolling_upgrade_costs_only_the_clients_of_the_node_that_restarts(
@@ -126,7 +135,10 @@ def test_a_rolling_upgrade_costs_only_the_clients_of_the_node_that_restarts(
                 operate_across_releases(fresh, upgraded, old, today)
             all_take_turns(workers)
             for worker in workers:
-                assert (len(worker.said("loses")) > losses[worker.name]) == (worker.node == upgraded), worker.name
+                lost = worker.said("loses")[losses[worker.name] :]
+                if worker.node != upgraded and misreads(release, worker, upgraded):
+                    lost = [each for each in lost if not each[0].startswith("LockSuspended")]
+                assert bool(lost) == (worker.node == upgraded), (worker.name, lost)
             for node in NAMES:
                 there = set(NAMES) - {upgraded}  # a node's own end with it
                 until(lambda node=node, there=there: orphans(fresh, node) == there, f"orphans of {there} at {node}")

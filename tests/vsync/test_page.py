@@ -7,6 +7,7 @@ import stat
 import struct
 import threading
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -37,6 +38,28 @@ def test_a_writer_stopped_in_the_middle_means_nothing_is_valid(tmp_path: Path) -
     reader = LeasePageReader(tmp_path / "p")
     put(page, lease_page._VERSION, 5)  # in release 0.1.0 it is odd while a write goes on
     assert reader.read() == (0, 0)
+    page.close()
+    reader.close()
+
+
+def test_a_writer_that_waits_for_a_cpu_in_the_middle_suspends_no_lock(tmp_path, monkeypatch):
+    page = LeasePage(tmp_path / "p")
+    page.write(3, 99)
+    reader = LeasePageReader(tmp_path / "p")
+    put(page, lease_page._VERSION, 5)
+    monkeypatch.setattr(lease_page, "time", SimpleNamespace(sleep=lambda _: page.write(3, 100)))  # it gets the CPU
+    assert reader.read() == (3, 100)
+    page.close()
+    reader.close()
+
+
+def test_a_reader_waits_only_once_for_a_writer_that_is_stopped(tmp_path, monkeypatch):
+    page, pauses = LeasePage(tmp_path / "p"), []
+    reader = LeasePageReader(tmp_path / "p")
+    put(page, lease_page._VERSION, 3)
+    monkeypatch.setattr(lease_page, "time", SimpleNamespace(sleep=pauses.append))
+    assert (reader.read(), len(pauses)) == ((0, 0), lease_page._PAUSES)
+    assert (reader.read(), len(pauses)) == ((0, 0), lease_page._PAUSES)
     page.close()
     reader.close()
 

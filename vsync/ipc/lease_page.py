@@ -20,6 +20,7 @@ import contextlib
 import mmap
 import os
 import struct
+import time
 from pathlib import Path
 
 from vsync.clock import boot_us, clock_id
@@ -32,7 +33,8 @@ _SIZE = mmap.PAGESIZE
 _MAGIC_AT, _VERSION, _GENERATION, _DEADLINE, _CHECK, _WRITTEN, _CLOCK = range(7)
 _PAIR = struct.Struct("=5Q")  #: from the version on
 _MASK = (1 << 64) - 1
-_TRIES = 1000  # a write takes about a microsecond; a writer that was stopped in the middle must not hang readers
+_TRIES = 1000  #: without a pause, as a write takes about a microsecond
+_PAUSES, _PAUSE_S = 200, 0.001  #: then for a writer that waits for a CPU; one that is stopped must not hang readers
 
 
 class LeasePageError(VsyncError, OSError):
@@ -121,6 +123,7 @@ class LeasePageReader:
             raise LeasePageError(f"{os.fspath(path)} is not a lease page: bad magic")
         self._lease = lease
         self._last = -1, (0, 0)  #: the version that was read last, and what it says
+        self._given_up = -1  #: the version of a write that has not ended in time
         made = self._words[_WRITTEN]
         same_id = self._words[_CLOCK] == clock_id() != 0
         if shift is None:
@@ -130,13 +133,18 @@ class LeasePageReader:
     def read(self) -> tuple[int, int]:
         """Return (generation, deadline by the clock of this process).
 
-        (0, 0) if no whole pair can be read, so that nothing counts as valid. Raises ``LeasePageError`` if the
-        clock does not go with the daemon's any more.
+        It waits a moment for a write to end, but only once for each. It returns (0, 0) if no whole pair can be
+        read, so that nothing counts as valid. Raises ``LeasePageError`` if the clock does not go with the daemon's
+        any more.
         """
         words, last = self._words, self._last
         if words[_VERSION] == last[0]:
             return last[1]
-        for _ in range(_TRIES):
+        for tried in range(_TRIES + _PAUSES):
+            if tried >= _TRIES:
+                if words[_VERSION] == self._given_up:
+                    break
+                time.sleep(_PAUSE_S)
             version = words[_VERSION]
             if version & 1:  # a daemon of release 0.1.0 is writing
                 continue
@@ -145,6 +153,7 @@ class LeasePageReader:
                 self._compare(deadline)
                 last = self._last = version, (generation, deadline + self.shift)
                 return last[1]
+        self._given_up = version
         return 0, 0
 
     def _compare(self, deadline: int) -> None:
