@@ -161,9 +161,6 @@ class Handles:
         """The handle with this number, if there is one."""
         return self._objects[h] if h in self._objects else self._opened(h)
 
-    def __getitem__(self, h: int) -> Handle:
-        return self.get(h) or self._objects[h]
-
     def pop(self, h: int) -> bool:
         """The handle has ended. True if there was one."""
         if h not in self._objects and self._opened(h) is None:
@@ -290,9 +287,6 @@ class HandleCounts:
         self.total = 0
         self.size = 0  #: the sum of ``Handle.size``
         self.size_by_user = defaultdict[int, int](int)
-
-    def __len__(self) -> int:
-        return self.total
 
     def add(self, handle: Handle) -> None:
         """One more."""

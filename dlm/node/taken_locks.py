@@ -4,6 +4,9 @@ That is a break, a purge, the forced release of a lockspace, or the node's order
 a lock any more when others get it. So the node pushes the loss, and frees the lock only when the client has
 confirmed that, has ended, or has no lease left.
 
+A client that closes a lockspace has ended its handles there before it asks. So that request is its confirmation
+(``closed_space``), and its next request already finds those locks free.
+
 A later lease must not make the handle valid again. So the node marks a broken lock in the idle page. Otherwise it
 does not extend the lease of that session until the client confirms. That suspends the session's other locks.
 

@@ -8,7 +8,7 @@ small steps, when there is time.
 Names that nobody looks at may change in any order, and at different times at each member. The table is still the
 same, because
 
-* nothing is granted there. If somebody waits in a name, the change is made at once (``remove_members``); if
+* nothing is granted there. If somebody waits in a name, the change is made at once (``removing_members``); if
   somebody begins to wait later, ``find`` has made it before;
 * so no fencing token is used, no effect comes out, and no cycle of waits is closed or opened;
 * these events are not part of the rolling checksum or of the shared history: they have a list of their own;

@@ -1,6 +1,6 @@
 """What grants wait for after a node failure: node fencing, recovery by an application, or a delay.
 
-The locks of a dead node are dropped by ``Table.remove_members`` in ``table.py``.
+The locks of a dead node are dropped by ``Table.removing_members`` in ``table.py``.
 
 A *failure* is a membership that ended without a goodbye, for one lockspace whose options demand something first:
 that the node is fenced, that an application has recovered, or a delay. It *affects* the names in which the node

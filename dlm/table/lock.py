@@ -7,7 +7,7 @@ from enum import IntEnum
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from dlm.modes import NONE, NOTIFY, PERSISTENT, VALNOTVALID
+from dlm.modes import NONE, NOTIFY, PERSISTENT
 
 if TYPE_CHECKING:
     from dlm.table.messages import Op
@@ -78,11 +78,6 @@ class Effect(NamedTuple):
     was: Key | None = None
     cycle: tuple[Step, ...] = ()
     fences: int = 1
-
-    @property
-    def valid(self) -> bool:
-        """False if the operation concerns a value block that is not valid."""
-        return not self.flags & VALNOTVALID
 
 
 _EffectFields = tuple[What, Key, str, int, int, bytes | None, int, Key | None, tuple[Step, ...], int]

@@ -1,6 +1,6 @@
 """The membership of a node in the lock table.
 
-The locks of a member that has died or left are dropped by ``Table.remove_members`` in ``table.py``.
+The locks of a member that has died or left are dropped by ``Table.removing_members`` in ``table.py``.
 """
 
 from __future__ import annotations

@@ -241,11 +241,6 @@ class TableState:
         """True if names that a failure affects may not have been looked at yet."""
         return any(change.lost for change in self.deferred)
 
-    def apply_all(self) -> None:
-        """Make all deferred changes now. That costs time and changes no result."""
-        while self.pending_up_to:
-            self.apply_some(1 << 62)
-
     def local(self, key: bytes) -> Resource | None:
         """Return the locks of a name that is private to this node, else ``None``.
 

@@ -11,7 +11,7 @@ it has decided as a list of effects: outcomes for the clients of locks, and work
   master's message with the locks is delivered.
 * After 8 operations in a row of one node on a shared name that only this node uses, it becomes private to it
   again.
-* The locks of a node that has died or left are dropped, and those who wait get them (``remove_members``).
+* The locks of a node that has died or left are dropped, and those who wait get them (``removing_members``).
 """
 
 from __future__ import annotations
@@ -310,12 +310,8 @@ class Table(TableState):
 
     # -- views (called by dlm.replication.surviving_state) ------------------------------------------------------
 
-    def remove_members(self, members: list[Membership], out: Effects) -> None:
-        """Remove these members at this position: others get what they held."""
-        sum(self.removing_members(members, out))
-
     def removing_members(self, members: list[Membership], out: Effects) -> Iterator[int]:
-        """The same as a job. Nothing else may use the table until it is done."""
+        """A job: remove these members; others get what they held. Nothing else may use the table meanwhile."""
         yield from self._remove_members(members, out)
         yield from nodes_gone(self, [member.node for member in members], out)
 

@@ -25,6 +25,12 @@ FLAGS = (0, 0, 0, VALBLK, VALBLK, NOQUEUE, NOTIFY, PERSISTENT, NOORDER, HEADQUE)
 Event = tuple[Member, Message] | View
 
 
+def apply_all(table: Table) -> None:
+    """Make all deferred changes now. That costs time and changes no result."""
+    while table.pending_up_to:
+        table.apply_some(1 << 62)
+
+
 class Order:
     """What is ordered next, and what the nodes have to say when something has been delivered."""
 

@@ -162,7 +162,7 @@ def test_a_handle_resumes_with_its_fence_only_when_its_node_has_caught_up() -> N
     assert bus[1].service.replica.state.value == "running"
     assert bus.now < bus[1].service.replica.lease.deadline
     assert bus[1].service.replica.lease.generation == generation
-    assert bus[1].service.sessions[1].handles[ha].fence == fence
+    assert bus[1].service.sessions[1].handles.get(ha).fence == fence
     bus.check_at_rest()
 
 
@@ -286,7 +286,7 @@ def test_k7_who_installs_a_view_on_the_way_catches_up_with_those_who_were_in_it(
     assert bus[1].service.replica.state.value == "running"
     assert "lost" not in pushed(bus, 1)
     assert keepers[1] in bus[1].service.sessions[1].handles
-    assert bus[1].service.sessions[1].handles[ha].fence == old
+    assert bus[1].service.sessions[1].handles.get(ha).fence == old
     bus.check_at_rest()
 
 

@@ -451,5 +451,5 @@ def test_a_joiner_purges_in_the_same_order() -> None:
     name.resource.lock(Lock((2, 1, 2), NL), [])
     new = Table.decode(3, old.encode(), 0)
     for table in (old, new):
-        table.remove_members([Membership(2, 1, NO_RING)], [])
+        sum(table.removing_members([Membership(2, 1, NO_RING)], []))
     assert old.encode() == new.encode()

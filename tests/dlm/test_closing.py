@@ -146,7 +146,7 @@ def test_the_life_ends_meanwhile() -> None:
     bus.view([1, 2, 3])
     bus.run()
     assert not bus[1].service.operations.closings
-    assert not bus[1].service.sessions.counts
+    assert not bus[1].service.sessions.counts.total
     assert locks_of(bus[2].table, 1) == 0
     bus.check_at_rest()
 

@@ -42,7 +42,7 @@ def test_what_has_gone_makes_room(found: HandleCounts) -> None:
     assert found.has_room(handle(b"a", 10), 10, lambda: known)
     while known:
         found.remove(known.pop())
-    assert not found
+    assert not found.total
 
 
 def test_who_is_being_closed_counts_until_it_has_gone(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -85,9 +85,9 @@ def test_a_number_may_be_used_again() -> None:
     found = folded(granted(1), granted(2))
     found.pop(1)
     found.add(granted(1, b"\0new"))
-    assert found[1].key == b"\0new"
+    assert found.get(1).key == b"\0new"
     found.pack()
-    assert found[1].key == b"\0new"
+    assert found.get(1).key == b"\0new"
 
 
 def test_a_client_does_with_them_what_it_did(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -109,5 +109,5 @@ def test_a_client_does_with_them_what_it_did(monkeypatch: pytest.MonkeyPatch) ->
     bus.close(1)
     bus.run()
     assert not left
-    assert not service.sessions.counts
+    assert not service.sessions.counts.total
     assert all(len(name.resource.locks) <= 1 for name in bus[2].table.names.values() if name.resource)

@@ -207,7 +207,7 @@ def test_the_checksum_does_not_depend_on_how_a_table_was_got() -> None:
     copy = Table.decode(1, table.encode(), bus.now)
     for each in (table, copy):
         each.begin_epoch(each.ring._replace(seq=each.ring.seq + 4))
-        each.remove_members([each.members.pop(node) for node in (2, 3)], [])
+        sum(each.removing_members([each.members.pop(node) for node in (2, 3)], []))
     assert table.digest() == copy.digest()
 
 

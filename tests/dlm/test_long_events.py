@@ -19,7 +19,7 @@ from dlm.table.lockspace_options import PLAIN
 from dlm.table.lockspaces import CREATE
 from dlm.table.messages import Kind, Message
 from dlm.table.resource import Resource
-from tests.dlm.ordered import Order
+from tests.dlm.ordered import Order, apply_all
 from tests.dlm.test_graph import Names
 from tests.dlm.test_many_locks import Crowded
 from tests.dlm.test_many_waiters import Queued
@@ -155,7 +155,7 @@ def test_a_release_during_a_clean_up(monkeypatch: pytest.MonkeyPatch) -> None:
         bus[3].service.replica.backlog.portion = PORTION
         bus.kill(1)
         bus.view([2, 3])
-        bus[2].table.apply_all()
+        apply_all(bus[2].table)
         rid = bus.call(2, "space_release", space="s")
         for name in "deliver", "fire":
             setattr(bus[3].service, name, partial(bus.turn, getattr(bus[3].service, name)))

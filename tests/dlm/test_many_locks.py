@@ -81,12 +81,12 @@ def listing(bus: Crowded) -> None:
 def session_end(bus: Crowded) -> None:
     bus.close(1)
     bus.run()
-    assert not bus[1].service.sessions.counts
+    assert not bus[1].service.sessions.counts.total
 
 
 def space_close(bus: Crowded) -> None:
     assert bus.ask(1, "space_close") == {}
-    assert not bus[1].service.sessions.counts
+    assert not bus[1].service.sessions.counts.total
 
 
 def purge(bus: Crowded) -> None:
@@ -138,7 +138,7 @@ def leaving(bus: Crowded) -> None:
 
 def all_lost(bus: Crowded) -> None:
     assert sum(kind == "lost" for _, kind, _ in bus[1].pushes) == bus.count
-    assert not bus[1].service.sessions.counts
+    assert not bus[1].service.sessions.counts.total
 
 
 @pytest.mark.long

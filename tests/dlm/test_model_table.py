@@ -23,6 +23,7 @@ from dlm.table.messages import TAG, Kind, Message
 from dlm.table.resource import Effect, Lock
 from dlm.table.table import Effects, Membership, SendContents, Table
 from tests.dlm.model import MODES, Model, Who
+from tests.dlm.ordered import apply_all
 from tests.dlm.test_model import BITS, WORDS, lawful, plain, state
 from vsync.types import Entry, Member, QuorumResult, RingId, View
 
@@ -316,7 +317,7 @@ class World:
             said = [each for effects in done.values() for each in effects]
             assert self.seen(None, effects) == said, view
         self.tables[dead] = Table.decode(dead, self.tables[going_on[0]].encode(), 0)
-        self.tables[1].apply_all()
+        apply_all(self.tables[1])
         self.walk = self.tables[2]._apply_to_all(self.tables[2].change_number)
         self.digests.append(self.tables[1].encode())
 

@@ -280,7 +280,7 @@ def test_too_many_of_one_name(monkeypatch: pytest.MonkeyPatch) -> None:
     assert [bus.result(rid) for rid in rids] == [None] * 7 + ["too_many"]
     bus.close(1)
     bus.call(1, "unlock", 2, h=h)
-    assert not bus[1].service.sessions.counts
+    assert not bus[1].service.sessions.counts.total
     assert bus.granted(bus.lock_all(1, A, B, session=2)[0])
 
 

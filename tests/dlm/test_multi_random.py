@@ -61,4 +61,4 @@ def test_multi_random(nodes: int, seed: int) -> None:
             assert name.resource is None or not name.resource.locks
         assert not len(node.service.replica.outbox)
         assert not node.service.replica.outbox.under_way
-        assert not node.service.sessions.counts
+        assert not node.service.sessions.counts.total

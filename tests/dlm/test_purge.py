@@ -19,7 +19,7 @@ from dlm.table.resource import What
 from dlm.table.table import Effects, Table
 from tests.dlm import ordered
 from tests.dlm.bus import LEASE, Bus
-from tests.dlm.ordered import NODES, Order, keys_in
+from tests.dlm.ordered import NODES, Order, apply_all, keys_in
 
 
 class Pair:
@@ -42,7 +42,7 @@ class Pair:
         for node in sorted(on):
             one, other = self.now[node], self.later[node]
             out = ordered.apply(one, event, on)
-            one.apply_all()
+            apply_all(one)
             assert plain(ordered.apply(other, event, on)) == plain(out), (node, event)
             one.invariants()
             other.invariants()
@@ -86,7 +86,7 @@ def test_it_makes_no_difference_when_it_is_done(seed: int) -> None:
         pair.step()
     assert pair.put_off > 20
     for table in pair.later.values():
-        table.apply_all()
+        apply_all(table)
         assert not table.deferred
     for node in NODES:
         assert pair.later[node].names.keys() == pair.now[node].names.keys()
@@ -127,7 +127,7 @@ class Scene:
         """A view in which they are not, and then one with new lives of theirs."""
         out: Effects = []
         self.table.begin_epoch(self.table.ring._replace(seq=self.table.ring.seq + 4))
-        self.table.remove_members([self.table.members.pop(node) for node in nodes], out)
+        sum(self.table.removing_members([self.table.members.pop(node) for node in nodes], out))
         for node in nodes:
             self.order.lives[node] += 1
             self.order.serials[node] = 0
@@ -222,7 +222,7 @@ class TestLater:
     def test_names_that_do_not_change_are_cheap(self) -> None:
         scene = self.crowd()
         scene.die(3)
-        scene.table.apply_all()
+        apply_all(scene.table)
         scene.die(3)
         left = scene.table.apply_some(1000 * ITEM_COST)
         assert not scene.table.deferred
@@ -256,7 +256,7 @@ class TestLater:
         assert name is not None
         assert name.resource is not None
         assert sorted(name.resource.locks_per_node) == [1, 3]
-        scene.table.apply_all()
+        apply_all(scene.table)
         assert len(scene.table.names) == 1
         scene.table.invariants()
 
@@ -265,7 +265,7 @@ class TestLater:
         scene.die(3)
         scene.table.apply_some(50)
         scene.die(1)
-        scene.table.apply_all()
+        apply_all(scene.table)
         assert [
             key for key, name in scene.table.names.items() if name.resource and 1 in name.resource.locks_per_node
         ] == []
@@ -275,7 +275,7 @@ class TestLater:
         scene = Scene()
         scene.lock(3, A)
         scene.send(3, Kind.GOODBYE)
-        scene.table.apply_all()
+        apply_all(scene.table)
         assert A not in scene.table.names
         event = scene.order.view([3])
         ordered.apply(scene.table, event, frozenset({1, 2}))
@@ -293,7 +293,7 @@ class TestPast:
         gone = scene.table.applied
         for _ in range(5):
             scene.lock(1, C, NL)
-        scene.table.apply_all()
+        apply_all(scene.table)
         for key, form in ((A, "private"), (B, "shared")):
             assert held_at(scene.table, key, held).placement == form
             assert held_at(scene.table, key, gone).placement == "free"
@@ -310,7 +310,7 @@ class TestPast:
         gone = scene.table.applied
         scene.table.history.resize(100)
         scene.table.history.late = type(scene.table.history.late)(maxlen=3)
-        scene.table.apply_all()
+        apply_all(scene.table)
         assert scene.table.history.since == gone > held
         with pytest.raises(ValueError, match="known here"):
             held_at(scene.table, A, held)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from dlm import modes
-from dlm.modes import NAMES
+from dlm.modes import NAMES, VALNOTVALID
 from dlm.table.conversions import convert
 from dlm.table.invariants import check_resource
 from dlm.table.resource import Context, Effect, Lock, Resource, What
@@ -60,7 +60,7 @@ class Script:
     def _text(self, effect: Effect) -> str:
         who = chr(effect.key[0])
         if effect.what is What.GRANTED:
-            self.told[who] = effect.value, effect.valid
+            self.told[who] = effect.value, not effect.flags & VALNOTVALID
             return f"{who}:ok@{NAMES[effect.mode]}{_said(effect)}"
         if effect.what is What.BLOCKING:
             return f"{who}:bast({NAMES[effect.mode]})"

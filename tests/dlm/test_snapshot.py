@@ -10,7 +10,7 @@ import pytest
 from dlm.table.messages import Kind, key_of
 from dlm.table.snapshot import Damage, StateCopy, StateReader
 from dlm.table.table import Table
-from tests.dlm.ordered import NODES
+from tests.dlm.ordered import NODES, apply_all
 from tests.dlm.test_purge import A, B, C, Pair, Scene
 
 
@@ -136,14 +136,14 @@ class TestCopy:
         scene.die(3)
         copy = StateCopy(scene.table)
         assert scene.table.pending_up_to
-        scene.table.apply_all()
+        apply_all(scene.table)
         assert not scene.table.pending_up_to
         assert not copy._saved
         scene.die(2)
         assert not scene.table.pending_up_to  # behind the copy
         list(copy.pieces())
         assert scene.table.pending_up_to
-        scene.table.apply_all()
+        apply_all(scene.table)
         assert not scene.table.deferred
 
 
