@@ -105,7 +105,7 @@ def test_a_client_does_with_them_what_it_did(monkeypatch: pytest.MonkeyPatch) ->
     bus.call(1, "unlock", h=locks[1])
     bus.run()
     left = service.sessions[1].handles
-    assert [left[h].key for h in left.numbers()] == [key_of("default", names[n]) for n in (0, 2, 3)]
+    assert [left.get(h).key for h in left.numbers()] == [key_of("default", names[n]) for n in (0, 2, 3)]
     bus.close(1)
     bus.run()
     assert not left
