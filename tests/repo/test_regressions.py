@@ -1,6 +1,7 @@
 """The lists in tests/regressions: every test they name exists, every numbered case has a line and a test."""
 
 import re
+import zlib
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,7 @@ from dlm.testing.mutants import MUTANTS
 
 ROOT = Path(__file__).parents[2]
 LISTS = ROOT / "tests/regressions"
+GUARANTEES = (ROOT / "docs/guarantees.md").read_text()
 #: Short names of files; each list says which of them it uses.
 SHORT = {
     "tokens": "tests/vsync/scenarios/test_corosync_tokens.py",
@@ -20,6 +22,7 @@ SHORT = {
     "members": "tests/dlm/scenarios/test_members.py",
     "relatives": "tests/dlm/scenarios/test_plocks_and_lck.py",
     "guarantees": "tests/dlm/scenarios/test_guarantees.py",
+    "clients": "tests/dlm_client/test_guaranteed_locks.py",
     "majority": "tests/dlm/scenarios/test_lost_majority.py",
     **{word: f"tests/dlm/scenarios/test_pitfalls_{word}.py" for word in ("chain", "time", "names", "join")},
 }
@@ -57,21 +60,45 @@ def test_every_test_that_is_named_exists(name):
         function = re.escape(test).replace("…", r"\w*")
         assert re.search(rf"(def|class) {function}\b", path.read_text()), f"{text} is not in {path}"
         named += 1
-    assert named >= (CASES[name][1] if name in CASES else len(statements()))
+    assert named >= (CASES[name][1] if name in CASES else len(statements(GUARANTEES)))
 
 
-def statements() -> list[str]:
-    """Of docs/guarantees.md: the first cell of each row of a table, and the bold words of each item of a list."""
-    page = (ROOT / "docs/guarantees.md").read_text()
-    cells = re.findall(r"^\| ([^|]+) \|.*\n(?!\|---)", page, re.M)
-    items = re.findall(r"^- (\*\*.+?\*\*|.*)", page, re.M)
-    return [text.strip("*") for text in cells + items]
+def statements(page: str) -> list[tuple[str, str]]:
+    """The name and the checksum of each row, item and paragraph. Only headings and heads of tables are left out.
+
+    The name is the first cell, the bold words or the first five words. Links and line breaks do not count.
+    """
+    page = re.sub(r"\[([^]]*)\]\([^)]*\)", r"\1", page)
+    page = re.sub(r"^#.*|^\|.*\n\|---.*", "", page, flags=re.M)
+    found = []
+    for block in re.split(r"\n\n|\n(?=\||- )", page):
+        if words := block.split():
+            text = " ".join(words)
+            begin = re.match(r"\| ([^|]+) \||- \*\*(.+?)\*\*", text)
+            name = (begin[1] or begin[2]).strip("*") if begin else " ".join(words[:5]) + " …"
+            found.append((name, f"{zlib.crc32(text.encode()):08x}"))
+    return found
 
 
-def test_every_guarantee_has_a_test():
-    tests = dict(re.findall(r"^\| ([^|]+) \| ([^|]+) \|\n(?!\|---)", (LISTS / "guarantees.md").read_text(), re.M))
-    assert sorted(tests) == sorted(statements())
-    assert [statement for statement, named in tests.items() if "::test_" not in named] == []
+def test_every_statement_of_the_guarantees_has_a_test():
+    text = (LISTS / "guarantees.md").read_text()
+    lines = re.findall(r"^\| ([^|]+) \| (\w+) \| ([^|]+) \|\n(?!\|---)", text, re.M)
+    assert [(name, checksum) for name, checksum, _ in lines] == statements(GUARANTEES), (
+        "docs/guarantees.md has changed: see that tests check the new text, then write them and the new checksum "
+        "into tests/regressions/guarantees.md"
+    )
+    assert [name for name, _, tests in lines if "::test_" not in tests] == []
+
+
+def test_no_word_of_the_guarantees_can_change_unnoticed():
+    page = "# Title\n\nOne two\nthree.\n\n| | holds |\n|---|---|\n| **Row** | cell |\n\n"
+    page += "- **Item** goes\n  on.\n- Plain\n"
+    before = statements(page)
+    assert [name for name, _ in before] == ["One two three. …", "Row", "Item", "- Plain …"]
+    for word in ("three", "cell", "on.", "Plain"):
+        assert statements(page.replace(word, f"not {word}")) != before
+    assert len(statements(f"{page}\nA new paragraph.\n")) == len(before) + 1
+    assert statements(page.replace("two\nthree", "[two](two.md) three")) == before
 
 
 def test_a_bug_of_other_lock_managers_has_a_test_or_cannot_occur():
