@@ -326,6 +326,9 @@ class LockspaceAccess:
         self._idle.gone(space.prefix)
         backlog, sessions = self._replica.backlog, self._sessions
         self._tell_holders(name)
+        if space.prefix in sessions.orphans.by_space:  # one that is on its way would stay in a new lockspace
+            for session, h in self._replica.outbox.lock_requests(space.prefix):
+                self._operations.drop_orphan(session, h)
         self._operations.closings.lose_packed(space.prefix, "released")
         backlog.start(self._drop_all(sessions.busy(), "no_space", name))
         for session in sessions.values():
@@ -359,6 +362,8 @@ class LockspaceAccess:
         if handle.key in replica.outbox.under_way:
             flags = FORCEUNLOCK | IVVALBLK
             replica.send(Kind.UNLOCK, (handle.key, handle.session, handle.h, 0, flags, None), (handle.key,))
+            if handle.session in self._sessions:  # a new handle with its number would take the outcomes for its own
+                self._sessions[handle.session].dropped[handle.h] = handle.key
 
     # -- lives
 

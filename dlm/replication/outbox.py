@@ -78,6 +78,11 @@ class Outbox:
         entries = self._entries if key in self.under_way else ()
         return [message.body for message, _, keys in entries if message.kind == kind and key in keys]
 
+    def lock_requests(self, prefix: bytes) -> list[tuple[int, int]]:
+        """Return session and handle of the requests for single locks in a lockspace that are not applied yet."""
+        bodies = (message.body for message, _, _ in self._entries if message.kind == Kind.LOCK)
+        return [(body[1], body[2]) for body in bodies if body[0].startswith(prefix)]
+
     def rewind(self) -> None:
         """At a primary view: submit all messages again that are not applied."""
         self.unsent = len(self._entries)

@@ -611,6 +611,46 @@ class TestRelease:
         assert bus.granted(fresh)
         bus.check_at_rest()
 
+    @pytest.mark.parametrize("end", ["session", "space_close"])
+    def test_an_orphan_on_its_way_does_not_stay_in_a_new_space_of_the_same_name(self, end: str) -> None:
+        bus = Bus()
+        made(bus, "web", 2)
+        bus.lock(2, b"x", EX, space="web", persistent=True)
+        bus.close(2) if end == "session" else bus.call(2, "space_close", space="web")
+        bus.call(1, "space_release", space="web", force=2)
+        bus.sequence(1)
+        bus.deliver(1)
+        bus.call(1, "space_create", space="web", exclusive=True)
+        bus.sequence(1)
+        bus.run()
+        fresh, _ = bus.lock(1, b"x", EX, space="web")
+        bus.run()
+        assert bus.granted(fresh)
+        assert not bus[2].service.sessions.orphans
+        assert not bus[2].service.sessions.dropping
+        bus.check_at_rest()
+
+    def test_a_new_lock_does_not_get_the_grant_of_one_with_its_number_whose_space_has_gone(self) -> None:
+        bus = Bus()
+        made(bus, "web", 2)
+        bus.lock(3, b"taken", EX)
+        bus.run()
+        lost, h = bus.lock(2, b"free", EX, space="web")
+        bus.call(1, "space_release", space="web", force=2)
+        bus.sequence(1)
+        bus.deliver(1)
+        bus.call(1, "space_create", space="web", exclusive=True)
+        bus.sequence(1)
+        bus.deliver()
+        assert bus.result(lost) == "no_space"
+        too_soon = bus.call(2, "lock", h=h, name=b"taken", mode=EX)
+        bus.run()
+        bus.advance(2 * LEASE)
+        assert bus.result(too_soon) == "exists"
+        later = bus.call(2, "lock", h=h, name=b"other", mode=EX)
+        bus.run()
+        assert bus.granted(later)
+
     def test_orphans_are_locks(self) -> None:
         bus = Bus()
         made(bus, "web")
