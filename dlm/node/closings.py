@@ -56,11 +56,18 @@ class Closings(PacedJobs):
         """A client is done with a lockspace: its locks there go as if it had gone. Then it gets its reply."""
         owner = self._sessions[session]
         handles = owner.handles.take(space.prefix, busy=True)
+        if handles:
+            owner.closing.append(handles)
         self._replica.backlog.start(self._refuse_and_close(handles, owner, rid))
 
     def awaits_outcome(self, session: int, h: int) -> bool:
         """True if the table may still say something about a closed handle. A new one would take it for its own."""
-        key, table = self._sessions[session].dropped.get(h), self._replica.table
+        owner = self._sessions[session]
+        key, table = owner.dropped.get(h), self._replica.table
+        if owner.closing:
+            owner.closing = [handles for handles in owner.closing if handles]
+            if any(h in handles for handles in owner.closing):
+                return True
         if key is None:
             return False
         in_flight = key in self._outbox.under_way or key in table.handovers
@@ -165,6 +172,8 @@ class Closings(PacedJobs):
             self._sessions.orphans.add(handle.session, handle.h, orphan)
         if not self._owned.operate_here(Kind.END, handle.key, handle.session, handle.h, 0, 0, None):
             closing.unsent.append((handle.key, handle.h))
+            if handle.session in self._sessions and not handle.persistent:  # an orphan keeps its number anyway
+                self._sessions[handle.session].dropped[handle.h] = handle.key
 
     def _send(self, closing: _Closing) -> None:
         locks, closing.unsent = tuple(closing.unsent), []

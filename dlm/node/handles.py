@@ -316,7 +316,7 @@ class HandleCounts:
 class Session:
     """A local client."""
 
-    __slots__ = ("dropped", "handles", "left_orphans", "reads_marks", "spaces", "who")
+    __slots__ = ("closing", "dropped", "handles", "left_orphans", "reads_marks", "spaces", "who")
 
     def __init__(self, number: int, who: Credentials) -> None:
         self.who = who
@@ -324,6 +324,7 @@ class Session:
         self.handles = Handles(number)
         self.reads_marks = False  #: it looks for broken locks in the idle page
         self.dropped: dict[int, bytes] = {}  #: by number: names of closed handles that may still get an outcome
+        self.closing: list[Handles] = []  #: of lockspaces that it has closed: those that are not released yet
         self.left_orphans = False  #: orphans may have some of its handle numbers
 
 

@@ -101,7 +101,7 @@ def _plain_lock(service: LockNode, session: int, rid: int, args: Args) -> Handle
     caching = service.idle.may_cache(session, key, False) if cache == "private" else cache or fences != 1
     if caching or key in service.idle.names:
         return None
-    if service.taken.used or caller.left_orphans or caller.dropped:
+    if service.taken.used or caller.left_orphans or caller.dropped or caller.closing:
         _take_number(service, session, h)
     deadline = service.replica.now + timeout if timeout else 0
     made = Handle(session, h, key, Request(LOCK, rid, mode, VALBLK * valblk, None, False, deadline), xid, owner)
@@ -121,9 +121,10 @@ def _any_lock(service: LockNode, session: int, rid: int, args: Args) -> None:
     arguments.value(args, space.value_limit)  # accepted for symmetry: a new lock reads the block
     owner = arguments.number(args, "xid", 0, 0), arguments.number(args, "owner", 0, 0)
     request = Request(LOCK, rid, mode, flags, None, fails, arguments.deadline(args, service.replica.now))
-    if h in _session(service, session).handles:
+    caller = _session(service, session)
+    if h in caller.handles:
         raise BadArgument(f"handle {h} is in use", code="exists")
-    if service.taken.used or service.sessions[session].left_orphans or service.sessions[session].dropped:
+    if service.taken.used or caller.left_orphans or caller.dropped or caller.closing:
         _take_number(service, session, h)
     uid, size = service.sessions[session].who.uid, lock_size(space, key)
     _check_locking(service, session, 0 if flags & ORPHAN else 1, size)
@@ -182,10 +183,10 @@ def _lock_all(service: LockNode, session: int, rid: int, args: Args) -> None:
     arguments.check_together(flags)
     owner = arguments.number(args, "xid", 0, 0), arguments.number(args, "owner", 0, 0)
     fails, deadline = arguments.fails(args), arguments.deadline(args, service.replica.now)
-    in_use = _session(service, session).handles
-    if any(h + index in in_use for index in range(len(asked))):
+    caller = _session(service, session)
+    if any(h + index in caller.handles for index in range(len(asked))):
         raise BadArgument(f"a handle from {h} on is in use", code="exists")
-    if service.taken.used or service.sessions[session].left_orphans or service.sessions[session].dropped:
+    if service.taken.used or caller.left_orphans or caller.dropped or caller.closing:
         for index in range(len(asked)):
             _take_number(service, session, h + index)
     keys = [space.prefix + name for name, _ in asked]

@@ -82,6 +82,9 @@ class Replies:
         """A persistent request that ends without a grant, after its session, leaves no orphan."""
         if what is GONE:
             self._sessions.dropping.discard((session, h))
+            dropped = self._sessions[session].dropped if session in self._sessions else {}
+            if h in dropped and dropped[h] not in self._replica.outbox.under_way:
+                del dropped[h]
         orphans = self._sessions.orphans
         orphan = orphans.get(session, h) if what in (GONE, What.REFUSED, What.CANCELED) else None
         if orphan and (what is GONE or h not in self._replica.table.own_locks(orphan.key).get(session, ())):

@@ -217,3 +217,18 @@ def test_sorted_keys_are_a_sorted_set_and_a_walk_shows_one_moment(monkeypatch: p
         if step % 50 == 0:
             walks.append((keys.walk(), sorted(model)))
     assert all(list(walk) == then for walk, then in walks)
+
+
+def test_a_number_is_refused_until_the_close_of_its_lockspace_has_come_to_it() -> None:
+    bus = Crowded(2 * WINDOW + 200, shared=True)
+    session = bus[1].service.sessions[1]
+    numbers = session.handles.numbers()
+    bus.call(1, "space_close", space="s")
+    waiting = [h for h in numbers if h in session.closing[0]]
+    assert bus.result(bus.call(1, "lock", h=waiting[0], name=b"x", mode=EX)) == "exists"
+    bus.run()
+    assert not session.dropped
+    again = bus.call(1, "lock", h=waiting[0], name=b"x", mode=EX)
+    bus.run()
+    assert bus.granted(again)
+    assert not session.closing

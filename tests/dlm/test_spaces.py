@@ -294,6 +294,25 @@ class TestUsing:
         bus.run()
         assert bus.granted(later)
 
+    @pytest.mark.parametrize("name", [b"other", b"shared"])
+    def test_a_new_lock_does_not_end_with_a_closed_one_that_had_its_number(self, name: bytes) -> None:
+        bus = Bus()
+        made(bus, "web", 2)
+        bus.lock(2, b"shared", NL, space="web")
+        bus.run()
+        _, h = bus.lock(1, b"shared", EX, space="web")
+        bus.run()
+        bus.handles.clear()  # the client ends them first
+        bus.call(1, "space_close", space="web")
+        bus.call(1, "space_open", space="web")
+        too_soon = bus.call(1, "lock", h=h, name=name, mode=EX, space="web")
+        bus.run()
+        assert bus.result(too_soon) == "exists"
+        assert not bus[1].service.sessions[1].dropped
+        later = bus.call(1, "lock", h=h, name=name, mode=EX, space="web")
+        bus.run()
+        assert bus.granted(later)
+
     def test_closing_it_frees_the_locks_of_the_session(self) -> None:
         bus = Bus()
         made(bus, "web", 2, 3)
