@@ -262,8 +262,10 @@ def _refusals(refused: set[Key]) -> Iterator[None]:
         inner(table, resource, lock, cycle, out)
 
     deadlock.refuse_request = refuse  # type: ignore[attr-defined]
-    yield
-    deadlock.refuse_request = inner  # type: ignore[attr-defined]
+    try:
+        yield
+    finally:
+        deadlock.refuse_request = inner  # type: ignore[attr-defined]
 
 
 def _asked(held: HeldBack) -> set[Key]:

@@ -10,7 +10,9 @@ import pytest
 
 from dlm.arguments import FLAGS
 from dlm.node.lock_requests import VERBS
+from dlm.session.janitor import do
 from dlm.table.lockspace_options import PLAIN
+from dlm.testing.programs.plugin import Programs
 from dlm.testing.swarm import coverage
 from dlm.testing.swarm.budgets import TINY, shrunk
 from dlm.testing.swarm.command import PROG, main, spread
@@ -48,8 +50,27 @@ def test_every_verb_flag_and_option_is_sent(first_seeds: list[Outcome]) -> None:
     assert not never_sent(sent)
 
 
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_every_verb_flag_and_option_succeeds() -> None:
+    """The odd requests name a new verb or flag by themselves, but the node may refuse all of them."""
+    served = Counter[str]()
+    for seed in range(1, 601):
+        if not never_sent(served):
+            break
+        served += run_seed(seed).served
+    assert not never_sent(served)
+
+
 def test_a_seed_repeats_itself(first_seeds: list[Outcome]) -> None:
     assert run_seed(3).trace == first_seeds[2].trace
+
+
+def test_an_exception_that_the_library_only_logs_ends_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Programs, "started", lambda self, node: do(lambda: 1 / 0))
+    outcome = run_seed(1)
+    assert outcome.rule == "CALL"
+    assert "ZeroDivisionError" in outcome.text
 
 
 def test_budgets_are_shrunk_and_restored() -> None:

@@ -95,6 +95,7 @@ class RandomCalls:
             await self._break()
         elif self._spaces and self._happens(0.02):
             self._world.met["space closed"] += 1
+            self.call = "close() of a lockspace"
             await self._spaces.pop(rng.choice(sorted(self._spaces))).close()
         elif not self.held or (len(self.held) < MOST_HELD and self._happens(habits.nesting)):
             if self._happens(habits.recipes):

@@ -28,16 +28,31 @@ class SwarmClients(RandomClients):
         self._swarm, self._plan = swarm, swarm.plan
         self.most_handles = swarm.plan.handles
         self.avoided: set[str] = set()  #: lockspaces that an operator is about to release
+        self._stopped_until = 0  # when the last stop ends that is served in full
 
     def started(self, node: SimNode) -> None:
         """Let the clients of a node connect, not before the start of the plan."""
         self._scheduler.at(self._plan.start, super().started, node)
 
-    def maybe_stop(self, client: Client, chance: float) -> None:
-        """Stop a client for up to three leases."""
+    def newcomer(self, node: SimNode, delay: int) -> None:
+        """Let one more client connect soon: the present ones may all be stopped by then."""
+        self._scheduler.after(delay, self._appear, node, node.incarnation)
+
+    def maybe_stop(self, client: Client, chance: float, in_full: bool = False) -> None:
+        """Stop a client for up to three leases. ``in_full``: the end of the faults does not cut that short."""
         if not self.over and not client.stopped and self._rng.random() < chance:
             client.stopped = True
-            self._scheduler.after(self._rng.randint(1, 3 * self._plan.ring.timing.lease), self._go_on, client)
+            until = self._scheduler.now + self._rng.randint(1, 3 * self._plan.ring.timing.lease)
+            self._scheduler.at(until, self._go_on, client)
+            if in_full:
+                self._stopped_until = max(self._stopped_until, until)
+
+    def drain(self) -> None:
+        """Release all locks, but let long stops end first: most runs are over before a lease is."""
+        if self._scheduler.now < self._stopped_until:
+            self._scheduler.at(self._stopped_until, self.drain)
+        else:
+            super().drain()
 
     def _go_on(self, client: Client) -> None:
         client.stopped = False

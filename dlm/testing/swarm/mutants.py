@@ -18,6 +18,7 @@ from dlm.node import deferred_replies
 from dlm.node.failures import FailureRecovery
 from dlm.node.lockspaces import LockspaceAccess
 from dlm.node.replies import Replies
+from dlm.node.taken_locks import TakenLocks
 from dlm.replication.former_holders import FormerHolders
 from dlm.session import handle
 from dlm.table.state import TableState
@@ -35,6 +36,10 @@ MUTANTS = (
         (deferred_replies.known_here, " and table.spaces.changed_at(key) <= lease.agreed_position", "")),
     Mutant("a forced release waits for no holder", "GRANT-Q2",
         (FormerHolders.released, FIRST, "return")),
+    Mutant("a holder that has not confirmed a forced release keeps its lease", "GRANT-Q2",
+        (TakenLocks.give_notice, "self._hold_lease(session)", "pass")),
+    Mutant("a node that has missed a forced release waits for no holder", "GRANT-Q2",
+        (FormerHolders.installed, "if witnesses:", "if False:")),
     Mutant("a refused multi-lock reviews a name that has gone", "EVS-E28",
         (Table.after_operation, "self.names.get(key)", "self.names[key]")),
     Mutant("a grant goes by options that only its node has", "GRANT-Q2",

@@ -48,6 +48,8 @@ def draw_request(rng: Random, space: str, name: bytes, wrong: float) -> tuple[st
         args |= {"name": name, "mode": mode} | rng.choice([{}, {}, {"keep": True}])
         args |= dict.fromkeys(rng.sample(sorted(FLAGS), rng.choice([0, 0, 1, 1, 2])), True)
         args |= rng.choice([{}, {}, {"persistent": True}, {"orphan": True}]) if verb == "lock" else {}
+        if verb == "cancel" and h % 2:
+            verb, args = "unlock", {"h": h, "cancel": True}  # its other spelling
     else:
         args |= {"name": name, "node": rng.randint(1, 4), "session": 1, "fence": 1, "position": rng.randrange(30)}
         args |= _MORE.get(verb, {})

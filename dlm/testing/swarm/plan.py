@@ -24,8 +24,9 @@ ACTS = (
     "release", "force", "tighten", "loosen", "close", "purge", "drain", "look", "record", "stop", "crash",
     "restart", "fence", "odd", "orphan", "burst", "damage",
 )  # fmt: skip
+_PROGRAMS_ALONE = 0.06  #: the share of seeds that have only programs
+_TAKE_OVER = 0.6  #: the share of seeds with the focus "force" that get the act "take_over" instead
 #: The share of seeds that have an act, if it is not the usual one.
-_ALONE = 0.06  #: the share of seeds that have only programs
 _SHARES = {"damage": 0.1, "restart": 0.05, "stop": 0.2, "crash": 0.2, "look": 0.5, "odd": 0.5}
 _USUAL = 0.3
 #: A short run has about ten acts. If all were equally likely, two that matter together would seldom meet.
@@ -101,7 +102,17 @@ def draw_plan(seed: int) -> Plan:
         remote=rng.random() < 0.3,
     )
     plan = replace(plan, locks=replace(plan.locks, programs=_draw_programs(plan)))
-    return _programs_alone(plan) if rng.random() < _ALONE else plan
+    if rng.random() < _PROGRAMS_ALONE:
+        return _programs_alone(plan)
+    return _taking_over(plan) if "force" in focus and rng.random() < _TAKE_OVER else plan
+
+
+def _taking_over(plan: Plan) -> Plan:
+    """Return a run in which little but the lease of a stopped holder keeps others from its locks."""
+    ring = replace(plan.ring, nodes=3, quorum=QuorumConfig(), evidence=1.0)
+    ring = replace(ring, chaos=5 * TOKEN, fault_interval=1_000 * TOKEN)
+    acts = ("take_over", *(act for act in plan.acts if act in ("look", "record", "burst", "tighten")))
+    return replace(plan, ring=ring, spaces=("s",), stops=0.9, acts=acts, focus=("take_over",))
 
 
 def _programs_alone(plan: Plan) -> Plan:

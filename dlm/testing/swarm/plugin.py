@@ -31,9 +31,7 @@ from vsync.types import ClusterConfig
 
 __all__ = ["SwarmPlugin"]
 
-#: Of locks, because of tiny limits and of what operators do.
-_REFUSALS = frozenset({"no_space", "closing", "draining", "permission", "too_many"})
-_COMPARED_EVERY = 8
+_COMPARED_EVERY = 8  #: positions from one comparison of the tables to the next
 
 
 class SwarmPlugin(LockPlugin):
@@ -45,7 +43,9 @@ class SwarmPlugin(LockPlugin):
     def __init__(self, plan: Plan) -> None:
         super().__init__(plan.seed, plan.locks)
         self.plan = plan
-        self.sent: Counter[str] = Counter()  #: verbs, and ``verb.argument`` for those that were given and not false
+        self.sent: Counter[str] = Counter()  #: verbs, and ``verb.argument`` for those given and not false
+        self.served: Counter[str] = Counter()  #: the same, of the requests that were not refused
+        self._words: dict[tuple[int, int], list[str]] = {}  # by session and request: what its success adds to that
         self._turn, self._walk = plan.turn, plan.walk
         self._compared_every = _COMPARED_EVERY
 
@@ -108,12 +108,20 @@ class SwarmPlugin(LockPlugin):
     ) -> None:
         """Count what clients of any kind send."""
         super().asked(node, session, rid, service, verb, args)
-        self.sent.update([verb, *(f"{verb}.{word}" for word, given in args.items() if given)])
+        words = [verb, *(f"{verb}.{word}" for word, given in args.items() if given)]
+        self.sent.update(words)
+        if rid:
+            self._words[session, rid] = words
+        else:
+            self.served.update(words)  # it gets no reply
 
     def reply(self, node: SimNode, session: int, rid: int, ok: bool, data: Any) -> None:
         """Give a reply to the model client or the operator that has asked."""
+        words = self._words.pop((session, rid), ())
+        if ok:
+            self.served.update(words)
         super().reply(node, session, rid, ok, data)
-        self._operators.reply(session, rid, ok, data)
+        self._operators.reply(session, rid, ok)
         self.recordings.reply(session, ok, data)
 
     def settle(self, cluster: SimCluster) -> None:
@@ -203,7 +211,7 @@ class SwarmPlugin(LockPlugin):
         """Put a push into a client's socket. Some clients are stopped before they can read of a loss."""
         client = self._by_session.get((node.id, node.incarnation, session))
         if client is not None and client.alive and kind in ("lost", "space_lost"):
-            self.model.maybe_stop(client, self.plan.stops)
+            self.model.maybe_stop(client, self.plan.stops, in_full=kind == "space_lost")
             if kind == "space_lost":
                 self.model.deliver(client, partial(self._read_space_lost, client, data))
         if kind == "record":
@@ -235,14 +243,20 @@ class SwarmPlugin(LockPlugin):
 
     def _failed(self, client: Client, operation: Operation, data: dict[str, Any]) -> None:
         verb, code = operation.verb, data["code"]
-        if code in ("unknown_verb", "internal"):
+        if code == "unknown_verb" or not self._may_refuse(code):
             raise Violation("ANSWER", f"{verb} failed with {code!r} ({data['message']})")
         if verb not in EXPECTED or verb == "purge":
             return
-        if verb in ("lock", "lock_all") and code in _REFUSALS:
+        if verb in ("lock", "lock_all") and code in ("no_space", "closing", "draining", "permission", "too_many"):
             if code == "no_space":
                 client.spaces -= {split_name(operation.handle.name)[0]} - {"default"}
-            data = data | {"code": "lost"}
+            data = data | {"code": "lost"}  # the base class knows no refusals; this code ends the handle, too
         elif verb == "convert" and code in ("lost", "unknown", "draining"):  # only a push ends a handle
-            data = data | {"code": "no_quorum"}
+            data = data | {"code": "no_quorum"}  # the code with which the base class keeps it
         super()._failed(client, operation, data)
+
+    def _may_refuse(self, code: str) -> bool:
+        """False for a refusal that nothing in this run explains."""
+        if code == "draining":
+            return "drain" in self.sent
+        return code != "too_many" or bool(self.plan.budgets)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import signal
 import time
 import traceback
@@ -35,7 +36,8 @@ class Outcome:
     events: int
     granted: int
     cpu: float
-    sent: Counter[str]  #: see ``SwarmPlugin.sent``
+    sent: Counter[str]  #: see ``SwarmPlugin``
+    served: Counter[str]  #: likewise
     trace: str  #: equal runs have equal ones
 
 
@@ -51,7 +53,7 @@ def run_plan(plan: Plan) -> Outcome:
         swarm = SwarmPlugin(plan)
         cluster = SimCluster(options=plan.ring, plugins=[swarm], keep_events=1)
         try:
-            with _watchdog():
+            with _watchdog(), _no_logged_errors():
                 _run(cluster, plan.start)
         except Violation as violation:
             rule, text = violation.rule, f"at {cluster.scheduler.now} µs: {violation}"
@@ -62,7 +64,23 @@ def run_plan(plan: Plan) -> Outcome:
                 plugin.close()
     granted = swarm.granted + (swarm.programs.granted if swarm.programs else 0)
     cpu, events = time.process_time() - began, cluster.scheduler.steps
-    return Outcome(plan.seed, rule, text, events, granted, cpu, swarm.sent, cluster.trace.hash)
+    return Outcome(plan.seed, rule, text, events, granted, cpu, swarm.sent, swarm.served, cluster.trace.hash)
+
+
+class _Raising(logging.Handler):
+    def emit(self, record: logging.LogRecord) -> None:
+        raise Violation("CALL", f"the client library has logged an error: {self.format(record)}")
+
+
+@contextmanager
+def _no_logged_errors() -> Iterator[None]:
+    """CALL. The client library only logs an exception in a clean-up or a callback; here it raises ``Violation``."""
+    log, handler = logging.getLogger("dlm"), _Raising(logging.ERROR)
+    log.addHandler(handler)
+    try:
+        yield
+    finally:
+        log.removeHandler(handler)
 
 
 @contextmanager
