@@ -327,8 +327,8 @@ class LockspaceAccess:
         backlog, sessions = self._replica.backlog, self._sessions
         self._tell_holders(name)
         if space.prefix in sessions.orphans.by_space:  # one that is on its way would stay in a new lockspace
-            for session, h in self._replica.outbox.lock_requests(space.prefix):
-                self._operations.drop_orphan(session, h)
+            for which in self._replica.outbox.lock_requests(space.prefix):
+                self._operations.drop_orphan(*which)
         self._operations.closings.lose_packed(space.prefix, "released")
         backlog.start(self._drop_all(sessions.busy(), "no_space", name))
         for session in sessions.values():
