@@ -186,6 +186,8 @@ class Stage:
         """Compare the handles with the node and with the second client. Then release all; no lock may stay."""
         with contextlib.suppress(dlm.NotConnected):
             self.client.spaces()  # the node has read all requests
+        with contextlib.suppress(dlm.NoSuchSpace):
+            self.other.ls(fresh=True)  # it is ordered behind a release for which a closed client waits no more
         other = self.other.space(self.space_name)
         there = {info.name: [each.mode for each in (*info.holders, *info.converting)] for info in other.ls()}
         found = []
