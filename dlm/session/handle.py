@@ -249,8 +249,9 @@ class LockHandle(AnyHandle):
         try:
             conversion.begin()
             args |= self._block_for(self._mode, new, value, invalidate)
-            if self.entry is not None:
-                session.cache.locks.drop(self.entry, self.user)
+            if (entry := self.entry) is not None:
+                session.cache.locks.drop(entry, self.user)
+            self._require_unreleased("E8")  # another thread may have given the cached lock to its next use
             self._mode = certain_mode(self._mode, new, flags)
             conversion.send(args)
             await session.outcome(conversion, self.name, deadline)

@@ -30,7 +30,10 @@ FREE_S = 1.0
 #: All lines of all pairs take minutes. So each pair gets every so many lines; ``PAIRS_STRIDE=1`` tries them all.
 STRIDE = int(os.environ.get("PAIRS_STRIDE", "6"))
 
-USUAL = [("close_view", "acquire"), ("close_view", "acquire_cached"), ("space_lock", "space_close")]
+USUAL = [
+    ("close_view", "acquire"), ("close_view", "acquire_cached"), ("space_lock", "space_close"),
+    ("convert_cached", "release_cached"),
+]  # fmt: skip
 
 
 @pytest.fixture(scope="module")
@@ -95,10 +98,27 @@ def test_every_public_method_is_in_a_call_or_left_out_for_a_reason():
 
 
 @pytest.mark.parametrize(("first", "second"), USUAL)
-def test_a_close_and_a_request_leave_handles_and_node_in_agreement(stages, first, second):
+def test_an_end_and_a_request_leave_handles_and_node_in_agreement(stages, first, second):
     places = places_of(stages, first)
     assert len(places) > 10
     assert [fault for place in places for fault in faults_of(stages, first, second, place)] == []
+
+
+def test_a_conversion_does_not_reach_the_next_use_of_its_cached_lock(stages, monkeypatch):
+    stage = stages()
+    block_for = stage.used._block_for
+
+    def overtaken(*args):
+        stage.used.release()
+        stage.keep(stage.view.acquire("used", cache=True))
+        return block_for(*args)
+
+    monkeypatch.setattr(stage.used, "_block_for", overtaken)
+    with pytest.raises(dlm.NotHeld):
+        stage.used.convert(dlm.Mode.NL)
+    assert stage.handles[-1].valid
+    assert stage.faults() == []
+    stage.end()
 
 
 @pytest.mark.long
