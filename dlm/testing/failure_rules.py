@@ -219,6 +219,8 @@ class FailureRules:
         for lock in self._failed:
             if lock.name != name or lock.space != space or COMPATIBLE[lock.mode][mode]:
                 continue
+            if lock.node == node and not lock.back:
+                continue  # it has not heard of its failure, and decides about its private names within its lease
             assert lock.failed_at is not None
             needs = lock.needs & request.demanded & self._demands(node, space)[0] if lock.forgotten else lock.needs
             if self._cluster.scheduler.now >= lock.failed_at + lock.delay * _DRIFT:

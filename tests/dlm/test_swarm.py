@@ -9,9 +9,11 @@ from importlib import import_module
 import pytest
 
 from dlm.arguments import FLAGS
+from dlm.modes import EX
 from dlm.node.lock_requests import VERBS
 from dlm.session.janitor import do
-from dlm.table.lockspace_options import PLAIN
+from dlm.table.lockspace_options import PLAIN, Options
+from dlm.testing.failure_rules import FailureRules
 from dlm.testing.programs.plugin import Programs
 from dlm.testing.swarm import coverage
 from dlm.testing.swarm.budgets import TINY, shrunk
@@ -19,6 +21,8 @@ from dlm.testing.swarm.command import PROG, main, spread
 from dlm.testing.swarm.mutants import MUTANTS
 from dlm.testing.swarm.run import Outcome, run_seed
 from tests.seeds import SEEDS, commit_seed
+from vsync.testing.simulator.cluster import SimCluster
+from vsync.testing.violation import Violation
 
 
 def broken(outcomes: list[Outcome]) -> list[str]:
@@ -60,6 +64,20 @@ def test_every_verb_flag_and_option_succeeds() -> None:
             break
         served += run_seed(seed).served
     assert not never_sent(served)
+
+
+def test_a_node_that_has_not_heard_of_its_failure_may_convert_its_own_lock() -> None:
+    rules = FailureRules(SimCluster(1), Options(lock_delay_ms=1000))
+    rules.asked(3, 1, 1, "lock", {"h": 1, "name": b"x"})
+    rules.answered(3, 1, 1, True, {"mode": EX})
+    (lock,) = rules._held.values()
+    rules._failed, lock.failed_at = [lock], 0
+    rules.asked(3, 1, 2, "convert", {"h": 1})
+    rules.answered(3, 1, 2, True, {"mode": EX})
+    lock.back = True
+    rules.asked(3, 2, 1, "lock", {"h": 1, "name": b"x"})
+    with pytest.raises(Violation, match="lock_delay"):
+        rules.answered(3, 2, 1, True, {"mode": EX})
 
 
 def test_a_seed_repeats_itself(first_seeds: list[Outcome]) -> None:
