@@ -66,7 +66,7 @@ class Host(Protocol):
         """The time at which this node sent the token that it has just accepted again.
 
         The token has been at every member since, so a lease may count from then. ``None`` outside an operational
-        ring.
+        ring. It is an earlier time while messages that were stable then are not delivered yet.
         """
 
     @property

@@ -81,6 +81,7 @@ class OrderedInputs:
         if node.replica.installing:  # else the table has decided already
             for message in filter(takes_locks, counted):
                 node.lockspaces.give_up(message.body[0])
+        node.replica.lease.renew(node.host, node.replica.now)  # not for the holders of these: others count already
         if backlog.busy and not node.replica.lease.running:
             node.fencing.frozen()
             node.replies.tell_suspended(True)
@@ -98,7 +99,7 @@ class OrderedInputs:
         wait_for_remote(lease, view, decision, now)
         missed = view.primary and replica.me not in decision.full
         replica.former_holders.installed(view, decision.full if missed else frozenset(), now)
-        lease.installed(replica.host, view, lease.running and replica.me in decision.full, now)
+        lease.installed(view, lease.running and replica.me in decision.full, now)
         if view.primary and not view.quorum.chained:  # nodes that no member knows of may have just given leases
             lease.wait_for_all(lease.all_over(now), now, "the lock table begins empty, and locks may still be held")
 

@@ -246,8 +246,11 @@ class Lease:
             self.unknown_holders_until = max(self.unknown_holders_until, until)
         self.grace_until = max(self.grace_until, until)
 
-    def installed(self, host: Host, view: View, current: bool, now: int) -> None:
-        """A regular view was installed; ``current``: it is primary and this node's membership continues."""
+    def installed(self, view: View, current: bool, now: int) -> None:
+        """A regular view was installed; ``current``: it is primary and this node's membership continues.
+
+        It extends nothing: call ``renew`` when the last messages of the old ring have taken their locks.
+        """
         self._forming = False
         self._last_token = self.entered = now
         self.alone = len(view.members) == 1
@@ -266,7 +269,6 @@ class Lease:
         self.running = view.primary and current
         if not self.running:
             self.deadline = 0  # at once, not when the lease would have expired
-        self.renew(host, now)
 
     def admitted(self, host: Host, current: bool, now: int) -> None:
         """The node has caught up in a primary view; ``current``: its handles may be valid again."""

@@ -27,7 +27,8 @@ def host(basis: int | None, token: int) -> Any:
 
 def running(now: int = 100) -> Lease:
     lease = Lease(L)
-    lease.installed(host(now, now), view(OLD, A, B, C), True, now)
+    lease.installed(view(OLD, A, B, C), True, now)
+    lease.renew(host(now, now), now)
     return lease
 
 
@@ -48,7 +49,8 @@ def test_no_lease_without_a_primary_view_or_a_life() -> None:
     for primary, current in ((False, True), (True, False)):
         lease = running()
         assert lease.deadline > 200
-        lease.installed(host(300, 300), view(NEW, A, primary=primary), current, 300)
+        lease.installed(view(NEW, A, primary=primary), current, 300)
+        lease.renew(host(300, 300), 300)
         assert lease.deadline == 0
         lease.on_token(host(400, 400), 400)
         assert lease.deadline <= 400
@@ -56,7 +58,8 @@ def test_no_lease_without_a_primary_view_or_a_life() -> None:
 
 def test_a_ring_of_one_needs_nobody() -> None:
     lease = Lease(L)
-    lease.installed(host(None, 0), view(OLD, A), True, 1_000)
+    lease.installed(view(OLD, A), True, 1_000)
+    lease.renew(host(None, 0), 1_000)
     assert lease.deadline == 1_000 + L
     due = lease.next_deadline(False)
     assert due is not None

@@ -32,7 +32,8 @@ def view(seq: int, words: dict[Member, LeaseReport | None], old: RingId = OLD, p
 
 def in_ring(lease: int, present: View, now: int) -> Lease:
     clock = Lease(lease, LEAST)
-    clock.installed(host(now, now), present, True, now)
+    clock.installed(present, True, now)
+    clock.renew(host(now, now), now)
     return clock
 
 
@@ -59,7 +60,8 @@ class TestWhatIsGivenOut:
 
     def test_a_longer_lease_shrinks_when_a_shorter_one_joins(self) -> None:
         clock = in_ring(LONG, view(20, {C: LeaseReport(LONG, LONG)}), 100)
-        clock.installed(host(150, 200), view(21, ONE_LONG), True, 200)
+        clock.installed(view(21, ONE_LONG), True, 200)
+        clock.renew(host(150, 200), 200)
         assert clock.deadline == 200 + SHORT
 
 

@@ -111,6 +111,24 @@ def test_a_node_that_falls_silent_before_a_forced_release_is_waited_for(bus):
     assert bus.granted(rid)
 
 
+def test_a_view_that_brings_a_forced_release_gives_its_holders_no_new_lease(bus):
+    """Node 1 has received the release, so node 2 waits from then on. But it delivers it only with the view."""
+    bus.call(2, "space_release", space="jobs", force=2)
+    bus.sequence()
+    bus.deliver(2, 3)
+    _, before = bus[1].service.lease(1)
+    bus.now += 500 * MS
+    enter = bus[1].service.view
+
+    def with_a_token_of_the_recovery(view, now):
+        bus[1].host.lease_basis = now
+        enter(view, now)
+
+    bus[1].service.view = with_a_token_of_the_recovery
+    bus.view([1, 2, 3])
+    assert bus[1].service.lease(1) == (bus.generation, before)
+
+
 @pytest.mark.parametrize("held", [False, True])
 def test_a_node_that_joins_after_a_forced_release_waits_for_its_holders(bus, held):
     bus[3].service.leaving(bus.now)

@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any
 
 from vsync.core.commit_entry import as_view, compose, decode_payload
+from vsync.core.delivery_lag import DeliveryLag
 from vsync.core.flight_recorder import RecordedEngine, Recorder
 from vsync.core.under_way import UnderWay
 from vsync.core.view_event import view_fields
@@ -128,6 +129,7 @@ class Core:
         self._asking: int | None = None  # the session whose request is being handled
         self._announcing = False  # the engine is calling the services, so they must not call it
         self._tokens = 0
+        self._lag = DeliveryLag()
         self._leave_by: int | None = None
         self._waiting = True  # not in a primary view since the start (wait_for_all)
         self._outdated: Outdated | None = None  # what the frame that is being handled has said
@@ -276,7 +278,8 @@ class Core:
 
     @property
     def lease_basis(self) -> int | None:
-        return self.engine.lease_basis if self.engine.state is OPERATIONAL else None
+        basis, ring = self.engine.lease_basis if self.engine.state is OPERATIONAL else None, self.engine.ring
+        return basis if basis is None or ring.delivered >= ring.stable else self._lag.basis(ring, basis)
 
     @property
     def last_token(self) -> int:
