@@ -12,6 +12,7 @@ The snapshot is written down a few names at a time while the table goes on (``dl
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
@@ -44,6 +45,15 @@ class Tape:
         self.whole = False  #: there is no more
 
 
+@dataclass(slots=True)
+class _End:
+    """Where a table went no further. Its recorder may ask for the end before it has heard of that."""
+
+    position: int
+    digest: str = ""  #: once it is computed
+    asked: list[int] = field(default_factory=list)
+
+
 class Recorders:
     """The recorders of one node: sessions that are told of all that is applied to the table.
 
@@ -55,10 +65,12 @@ class Recorders:
         self._replica = replica
         self._sessions = sessions
         self.open: dict[int, Tape] = {}  #: by session
+        self._ends: dict[int, _End] = {}  #: by session
 
     def begin(self, session: int) -> dict[str, Any]:
         """Record for this session from now on. Returns the head; the table is read with ``piece``."""
         host, table = self._replica.host, self._replica.table
+        self._ends.pop(session, None)
         tape = self.open[session] = Tape(table)
         self.chores.add(self._copy(session, tape))
         return {
@@ -105,6 +117,7 @@ class Recorders:
 
     def close(self, session: int) -> None:
         """The session has gone, or has enough."""
+        self._ends.pop(session, None)
         tape = self.open.pop(session, None)
         if tape is None:
             return
@@ -114,6 +127,10 @@ class Recorders:
 
     def end(self, session: int, rid: int) -> None:
         """The session has enough; it is answered with the position and the digest of the table there."""
+        if ended := self._ends.get(session):
+            ended.asked.append(rid)
+            self._tell_end(session, ended)
+            return
         self.close(session)
         position = self._replica.table.applied
 
@@ -168,10 +185,17 @@ class Recorders:
         position = self._replica.table.applied
         for session in list(self.open):
             self.close(session)
-            self.chores.add(self._digest(session, partial(self._ended, session, position, reason)))
+            end = self._ends[session] = _End(position)
+            self.chores.add(self._digest(session, partial(self._ended, session, end, reason)))
 
-    def _ended(self, session: int, position: int, reason: str, digest: str) -> None:
-        self._replica.host.push(session, "dlm", "record", ("end", position, digest, reason))
+    def _ended(self, session: int, end: _End, reason: str, digest: str) -> None:
+        end.digest = digest
+        self._replica.host.push(session, "dlm", "record", ("end", end.position, digest, reason))
+        self._tell_end(session, end)
+
+    def _tell_end(self, session: int, end: _End) -> None:
+        while end.digest and end.asked:
+            self._replica.host.reply(session, end.asked.pop(), {"position": end.position, "digest": end.digest})
 
     def _push(self, *row: Any) -> None:
         for session in self.open:

@@ -17,14 +17,13 @@ __all__ = ["FormerService"]
 class FormerLease(Lease):
     """Its lease."""
 
-    def installed(self, host: Host, view: View, current: bool, now: int) -> None:
+    def installed(self, view: View, current: bool, now: int) -> None:
         self._forming = False
         self._last_token = self.entered = now
         self.alone = len(view.members) == 1
         self.running = view.primary and current
         if not self.running:
             self.deadline = 0
-        self.renew(host, now)
 
     def _wait(self, until: int, applied: int, now: int, gone: tuple[int, ...], why: str = "") -> None:
         super()._wait(min(until, now + stretched(self._lease)), applied, now, gone, why)

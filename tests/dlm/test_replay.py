@@ -188,6 +188,19 @@ def test_it_ends_with_the_life() -> None:
     assert "new life" in replayed(recorder.file()).ended
 
 
+@pytest.mark.parametrize("heard", [False, True])
+def test_a_recorder_that_stops_as_the_life_ends_gets_the_end_of_its_own_table(heard: bool) -> None:
+    bus = Bus()
+    bus.lock(2, mode=NL)
+    bus.run()
+    recorder = Recorder(bus, 3)
+    position, digest = bus[3].table.applied, bus[3].table.digest()
+    bus[3].service._drop_copy("diverged")
+    if heard:
+        bus.work()
+    assert recorder.answer("record_end") == {"position": position, "digest": digest}
+
+
 class TestPace:
     """The table at the beginning, and the digest at the end, are made a few names at a time."""
 
