@@ -161,6 +161,9 @@ class Closings(PacedJobs):
     def _release(self, closing: _Closing, handle: Handle) -> None:
         """Release one lock. A reply that it still waits for is dropped."""
         self._sessions.counts.remove(handle)
+        if handle.multilock is not None and handle.outcome is not None:
+            for part in handle.multilock.handles:  # their one reply must not be given before their turn
+                part.outcome = None
         handle.outcome = None
         self._replies.callbacks.forget(handle)
         if self._outbox.ring != closing.membership or not handle.sent or handle.ending:

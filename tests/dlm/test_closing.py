@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from dlm.modes import EX, NL, PR
+from dlm.table import budget
 from dlm.table.budget import ITEM_COST, UNLIMITED, BackgroundJobs
 from dlm.table.messages import Kind
 from dlm.table.table import Table
@@ -194,3 +195,27 @@ def test_a_node_that_leaves_has_nothing_left_to_close() -> None:
     bus.run()
     assert bus[1].service.may_leave()
     assert locks_of(bus[2].table, 1) == 0
+
+
+def test_a_deferred_multilock_is_not_answered_while_its_session_is_being_closed(monkeypatch) -> None:
+    """The close has come to its first part only."""
+    bus = Bus()
+    bus.lock(1, b"a", NL, session=2)  # so it is known to be free, and only the second part waits
+    bus.run()
+    bus.kill(3)
+    bus.view([1, 2])
+    rid, _ = bus.lock_all(1, b"a", b"b")
+    bus.run()
+    assert bus.result(rid) is None  # it waits for the leases of node 3
+    service = bus[1].service
+    monkeypatch.setattr(budget, "TURN_BUDGET", 1)
+    bus.close(1)
+    assert service.sessions.counts.total == 2
+    monkeypatch.undo()
+    bus.now += 2 * LEASE
+    bus.tokens()
+    bus.advance(LEASE)
+    assert bus.result(rid) is None
+    again, _ = bus.lock_all(2, b"a", b"b")
+    bus.run()
+    assert bus.granted(again)
