@@ -3,8 +3,9 @@
 FAILURE   If a node fails while its client holds a lock, no client gets an incompatible one before the node is
           fenced, an application has recovered and the lock delay is over, as far as the lockspace demands these.
 
-The rule keeps its own record. It sees requests, replies, views and fence agents, and never the failures or the
-options in a table: a failure that the product forgets must not be forgotten here. In doubt it demands nothing.
+The rule keeps its own record. It sees requests, replies, views, fence agents and whether a node keeps its table.
+It never sees the failures or the options in a table: a failure that the product forgets must not be forgotten here.
+In doubt it demands nothing.
 """
 
 from __future__ import annotations
@@ -14,8 +15,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from dlm.modes import COMPATIBLE, NL
-from dlm.replication.surviving_state import decide_view
 from dlm.table.lockspace_options import DELAY, FENCING, RECOVERY, Options, words
+from dlm.testing.table_watch import Entered
 from vsync.testing.violation import Violation
 from vsync.types import RingId, View
 
@@ -44,6 +45,7 @@ class _Lock:
     failed_at: int | None = None  #: true time of the first primary view that has dropped it
     forgotten: bool = False  #: a table has begun empty since, so only a lockspace that demands fencing protects it
     back: bool = False  #: its node has begun anew
+    in_doubt_since: int | None = None  #: its node is in a primary view, and has not shown yet if it keeps its table
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,17 +71,19 @@ class FailureRules:
         self._names: dict[tuple[int, int, int], tuple[str, bytes]] = {}  # by node, session and handle
         self._held: dict[tuple[int, int, int], _Lock] = {}  # likewise
         self._failed: list[_Lock] = []
-        self._views: set[RingId] = set()
+        self._views: dict[RingId, int] = {}  # by primary view: true time of its first installation
+        self._empty_starts: set[RingId] = set()
 
     # -- nodes
 
     def watch(self, node: int, locker: DlmService) -> None:
         """See the views and the orderly stop of a lock manager that starts."""
         view, leaving = locker.view, locker.leaving
+        self._begins_anew(node)
 
         def see_view(installed: View, now: int) -> None:
-            if installed.primary and not installed.transitional:
-                self._primary(node, installed)
+            if installed.primary and not installed.transitional and installed.id not in self._views:
+                self._primary(installed)
             view(installed, now)
 
         def see_leaving(now: int) -> None:
@@ -88,24 +92,50 @@ class FailureRules:
 
         locker.view, locker.leaving = see_view, see_leaving  # type: ignore[method-assign,assignment]
 
-    def _primary(self, node: int, view: View) -> None:
-        continuing = decide_view(view).continuing
-        if node not in continuing:
-            self._known = {key: known for key, known in self._known.items() if key[0] != node}
-        if view.id in self._views:
-            return
-        self._views.add(view.id)
-        # A node continues after all if the view that dropped it never came into force.
-        self._failed = [lock for lock in self._failed if lock.back or lock.node not in continuing]
+    def _primary(self, view: View) -> None:
+        """The first node has installed this view. Absent nodes have failed; whether the others have is in doubt."""
+        now = self._views[view.id] = self._cluster.scheduler.now
         for key, lock in list(self._held.items()):
-            if lock.node not in continuing:
-                lock.failed_at = self._cluster.scheduler.now
-                self._failed.append(self._held.pop(key))
+            if lock.node not in view.nodes or lock.back:
+                self._fail(key, now)
+            elif lock.in_doubt_since is None:
+                lock.in_doubt_since = now
         for lock in self._failed:
-            if not continuing:
+            present = lock.node in view.nodes
+            lock.in_doubt_since = now if present and not lock.back else None
+            if present:
+                lock.needs &= ~FENCING
+
+    def entered(self, seen: Entered) -> None:
+        """A node has shown whether its locks go on."""
+        node = seen.node
+        if seen.kept is not None:  # so a view that has dropped it never came into force
+            self._failed = [lock for lock in self._failed if lock.back or lock.node != node]
+        else:
+            self._known = {key: known for key, known in self._known.items() if key[0] != node}
+            for key in [key for key in self._held if key[0] == node]:
+                self._fail(key, self._views[seen.view])
+            self._begins_anew(node)
+            self._done(FENCING, lambda lock: lock.node == node)
+        first = seen.empty and seen.view not in self._empty_starts
+        for lock in (*self._held.values(), *self._failed):
+            if lock.node == node:
+                lock.in_doubt_since = None
+            if first or (seen.empty and lock.node == node):
                 lock.needs, lock.forgotten = lock.needs & FENCING, True
-            if lock.node in view.nodes:
-                lock.needs, lock.back = lock.needs & ~FENCING, True
+        if first:
+            self._empty_starts.add(seen.view)
+
+    def _fail(self, key: tuple[int, int, int], now: int) -> None:
+        lock = self._held.pop(key)
+        self._failed.append(lock)
+        lock.failed_at = now
+        if lock.in_doubt_since is not None:  # it may have failed then, and been back in the same view
+            lock.failed_at, lock.needs, lock.in_doubt_since = lock.in_doubt_since, lock.needs & ~FENCING, None
+
+    def _begins_anew(self, node: int) -> None:
+        for lock in (*self._held.values(), *self._failed):
+            lock.back = lock.back or lock.node == node
 
     def agent_succeeds(self, stdin: bytes) -> None:
         """A fence agent with this input will report success."""
@@ -218,6 +248,8 @@ class FailureRules:
     def _check(self, node: int, request: _Request, space: str, name: bytes, mode: int) -> None:
         for lock in self._failed:
             if lock.name != name or lock.space != space or COMPATIBLE[lock.mode][mode]:
+                continue
+            if lock.in_doubt_since is not None and not lock.back:
                 continue
             if lock.node == node and not lock.back:
                 continue  # it has not heard of its failure, and decides about its private names within its lease

@@ -19,7 +19,7 @@ from dlm.table.messages import key_of
 from dlm.testing.linear import fence_text
 from dlm.testing.rules import contents_of
 from dlm.testing.simulated_clients import Client, Handle, split_name
-from vsync.quorum.policy import evaluate, newest_primary
+from vsync.quorum.policy import MemberFlags
 from vsync.testing.violation import Violation
 from vsync.types import NO_RING, RingId, View
 
@@ -85,8 +85,10 @@ def watch_freezes(node: int, locker: DlmService) -> None:
 def _check_new_membership(node: int, last: RingId, view: View) -> None:
     """The node has not kept its locks since ``last``, its previous primary view. Raises ``Violation``."""
     entries = view.entries.values()
-    newest = max(newest_primary(entries), max(entry.last_primary for entry in entries))
-    if newest <= last and evaluate(view.entries).chained:
+    cluster = view.entries[node].cluster_id
+    strangers = any(entry.last_primary == NO_RING or entry.cluster_id != cluster for entry in entries)
+    unknown = strangers or any(entry.flags & MemberFlags.OVERRIDE for entry in entries)  # what came in between
+    if max(entry.last_primary for entry in entries) <= last and (view.quorum.chained or not unknown):
         text = f"begins a new life in {view.id}, although no primary view has intervened since {last}"
         raise Violation("FREEZE", f"node {node} {text}")
 

@@ -22,7 +22,6 @@ from typing import TYPE_CHECKING, Protocol
 
 from dlm.modes import COMPATIBLE, MODES, NAMES, NOORDER, NOQUEUE, PW
 from dlm.replication.backlog import HeldBack, Installed
-from dlm.replication.surviving_state import decide_view, summaries_of
 from dlm.table import deadlock_breaking as deadlock
 from dlm.table import multilock
 from dlm.table.lock import Key, Lock, LockEffects, State, Step
@@ -33,6 +32,7 @@ from dlm.table.resource import Resource
 from dlm.table.state import TableState
 from dlm.testing.linear import fence_text
 from dlm.testing.simulated_clients import Handle, Operation, split_name
+from dlm.testing.table_watch import Entered
 from vsync.testing.violation import Violation
 from vsync.types import RingId, View
 
@@ -307,14 +307,20 @@ class ChainRules:
 
     def in_force(self, view: View) -> None:
         """A node has installed this primary view. Raises ``Violation``."""
-        states = [summary.ring for _, summary in summaries_of(view).values() if summary.complete]
-        if decide_view(view).continuing:
-            self._went_on_with[view.id] = max(states)
         insort(self._views, view.id)
+        self._check()
+
+    def entered(self, seen: Entered) -> None:
+        """A node has shown with which state it goes on. Raises ``Violation``."""
+        if seen.kept is not None:
+            self._went_on_with[seen.view] = min(seen.kept, self._went_on_with.get(seen.view, seen.kept))
+            self._check()
+
+    def _check(self) -> None:
         for later, state in self._went_on_with.items():
-            between = bisect_right(self._views, state)
-            if self._views[between] < later:
-                text = f"goes on with the state of {state}, after {self._views[between]}"
+            between = self._views[bisect_right(self._views, state) : bisect_right(self._views, later)]
+            if between and between[0] < later == between[-1]:
+                text = f"goes on with the state of {state}, after {between[0]}"
                 raise Violation("CHAIN-K8", f"primary view {later} {text}")
 
 

@@ -28,6 +28,7 @@ from dlm.testing.random_clients import LockOptions, RandomClients
 from dlm.testing.reply_rules import OUTCOMES, check_failure, check_outcome
 from dlm.testing.rules import ChainRules, TableRules, check_multilocks, contents_of, watch_queues
 from dlm.testing.simulated_clients import Client, Handle, Operation, Page
+from dlm.testing.table_watch import watch_table
 from dlm.testing.unheard_node import UnheardNode
 from vsync.service import Service, Spawn
 from vsync.testing.simulator.cluster import SimCluster
@@ -106,6 +107,7 @@ class LockPlugin(ClientRequests, Plugin):
         watch_queues(config.node, locker)
         watch_freezes(config.node, locker)
         self._failures.watch(config.node, locker)
+        watch_table(config.node, locker, self._chain.entered, self._failures.entered)
         self._pages[config.node] = Page()
         return (locker,)
 

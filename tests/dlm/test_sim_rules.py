@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from dlm.modes import CR, CW, EX, NL, PR, PW
-from dlm.replication.surviving_state import StateSummary
-from dlm.table.messages import TAG
 from dlm.table.resource import Resource
 from dlm.testing.rules import ChainRules, FenceRules, HolderRules, TableRules, ValueRules, watch_queues
 from dlm.testing.simulated_clients import Client, Handle, Page
+from dlm.testing.table_watch import Entered
 from tests.dlm.bus import Bus
 from vsync.testing.violation import Violation
-from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
+from vsync.types import NO_RING, Member, QuorumResult, RingId, View
 
 
 class World:
@@ -271,50 +269,40 @@ class TestQueues:
             bus.view([1, 2, 4, 5])
 
 
-def primary(seq: int, *states: int, complete: bool = True) -> View:
-    """A primary view whose members bring states of the views with these numbers."""
-    entries = {
-        node: Entry(
-            Member(node, 1),
-            NO_RING,
-            1,
-            {TAG: StateSummary(RingId(state, 1), 7, complete).encode()},
-        )
-        for node, state in enumerate(states, start=1)
-    }
-    members = tuple(entry.member for entry in entries.values())
-    return View(RingId(seq, 1), members, (), (), QuorumResult(True), False, "test", entries)
+def enter(rules: ChainRules, seq: int, state: int | None) -> None:
+    """A primary view comes into force, and a node goes on there with the state of another one, or with none."""
+    rules.in_force(View(RingId(seq, 1), (Member(1, 1),), (), (), QuorumResult(True), False, "test", {}))
+    rules.entered(Entered(1, RingId(seq, 1), RingId(state, 1) if state else None, state is None))
 
 
 class TestChain:
     def test_each_goes_on_with_the_last(self) -> None:
         rules = ChainRules()
-        for view in (primary(1, 0, 0, complete=False), primary(2, 1, 1), primary(5, 2, 1), primary(9, 5)):
-            rules.in_force(view)
+        for seq, state in ((1, None), (2, 1), (5, 2), (9, 5)):
+            enter(rules, seq, state)
 
     def test_an_old_state_comes_back(self) -> None:
         rules = ChainRules()
-        rules.in_force(primary(2, 1, 1))
-        rules.in_force(primary(5, 2, 2))
+        enter(rules, 2, 1)
+        enter(rules, 5, 2)
         with pytest.raises(Violation, match=r"CHAIN-K8.* 1.7 goes on with the state of 1.2, after 1.5"):
-            rules.in_force(primary(7, 2, 1))
+            enter(rules, 7, 2)
+
+    def test_one_member_alone_goes_on_with_an_old_state(self) -> None:
+        rules = ChainRules()
+        enter(rules, 5, 2)
+        enter(rules, 7, 5)
+        with pytest.raises(Violation, match="CHAIN-K8"):
+            rules.entered(Entered(2, RingId(7, 1), RingId(2, 1), False))
 
     def test_a_view_that_is_installed_late(self) -> None:
         """C3: others have gone on without it already."""
         rules = ChainRules()
-        rules.in_force(primary(7, 2, 1))
+        enter(rules, 7, 2)
         with pytest.raises(Violation, match="CHAIN-K8"):
-            rules.in_force(primary(5, 2, 2))
+            enter(rules, 5, 2)
 
     def test_an_empty_start_brings_nothing_back(self) -> None:
         rules = ChainRules()
-        rules.in_force(primary(5, 2, 2))
-        rules.in_force(primary(7, 0, 0, complete=False))
-
-    def test_nobody_goes_on_with_an_overtaken_state(self) -> None:
-        """A mark says that there was a newer view: so the state of 2 is dropped, and that is no finding."""
-        rules = ChainRules()
-        rules.in_force(primary(5, 2, 2))
-        view = primary(7, 2, 2)
-        entries = {n: replace(entry, last_primary=RingId(5, 1), cluster_id=1) for n, entry in view.entries.items()}
-        rules.in_force(replace(view, entries=entries))
+        enter(rules, 5, 2)
+        enter(rules, 7, None)

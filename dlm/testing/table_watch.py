@@ -1,0 +1,43 @@
+"""What a node does with its lock table at a primary view, as an onlooker sees it.
+
+Rules that must know whose locks go on do not repeat the node's decision, and do not call it. They look whether the
+node still has the same table afterwards.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, NamedTuple
+
+from dlm.replication.backlog import Installed
+from vsync.types import RingId
+
+if TYPE_CHECKING:
+    from dlm.node.service import DlmService
+
+__all__ = ["Entered", "watch_table"]
+
+
+class Entered(NamedTuple):
+    """A node has entered a primary view."""
+
+    node: int
+    view: RingId
+    kept: RingId | None  #: the last view of the table that it has kept; ``None`` if it has dropped its table
+    empty: bool  #: it has begun an empty table, and waits for no other
+
+
+def watch_table(node: int, locker: DlmService, *onlookers: Callable[[Entered], None]) -> None:
+    """Tell the onlookers of every primary view that this lock manager enters."""
+    inner = locker.inputs.enter
+
+    def enter(installed: Installed) -> None:
+        table, last_view = locker.table, locker.table.ring
+        inner(installed)
+        if installed.view.primary:
+            kept = last_view if locker.table is table else None
+            seen = Entered(node, installed.view.id, kept, kept is None and locker.replica.complete)
+            for onlooker in onlookers:
+                onlooker(seen)
+
+    locker.inputs.enter = enter  # type: ignore[method-assign]
