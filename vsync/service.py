@@ -85,7 +85,7 @@ class Host(Protocol):
 
         ``urgent``: send it before all that waits here, so that it can be this node's first message in a new ring.
         ``safe``: deliver it only when all members are known to have it.
-        Raises ``Backpressure`` when the send queue is full, ``MessageTooLarge`` over ``MAX_MESSAGE``.
+        Raises ``Backpressure`` when the send queue is full, ``MessageTooLarge`` over ``MAX_PAYLOAD``.
         """
 
     def reply(self, session: int, rid: int, result: Any) -> None:

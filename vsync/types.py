@@ -18,11 +18,12 @@ from vsync.settings import POLICIES, QuorumConfig, Settings
 from vsync.timing import Timing
 
 __all__ = [
-    "INDEX_BITS", "MAX_MESSAGE", "NO_RING", "POLICIES", "ClusterConfig", "Entry", "Member", "Peer", "QuorumConfig",
-    "QuorumResult", "RingId", "Timing", "View", "VoterSet", "VoterSets", "position",
+    "INDEX_BITS", "MAX_MESSAGE", "MAX_PAYLOAD", "NO_RING", "POLICIES", "ClusterConfig", "Entry", "Member", "Peer",
+    "QuorumConfig", "QuorumResult", "RingId", "Timing", "View", "VoterSet", "VoterSets", "position",
 ]  # fmt: skip
 
-MAX_MESSAGE = 1 << 20  #: bytes; the largest payload ``submit`` accepts
+MAX_MESSAGE = 1 << 20  #: bytes; the largest message of a program
+MAX_PAYLOAD = MAX_MESSAGE + (1 << 14)  #: the largest that ``submit`` accepts: with what a service adds to it
 INDEX_BITS = 16  #: so a packet holds at most 65,536 messages
 
 

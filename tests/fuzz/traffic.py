@@ -68,6 +68,8 @@ REQUESTS = [
     *(("group", verb, {"group": "g", "watch": 1}) for verb in ("watch", "unwatch", "accepted")),
     ("group", "send", {"group": "g", "data": b"d", "order": "safe", "wait": True}),
     ("group", "sends", {"group": "g", "batch": packb([b"a", b"b"]), "order": "agreed"}),
+    ("group", "claim", {"group": "g", "ring": "1.1", "epoch": [1, 1, 1], "force": False, "data": b"d"}),
+    ("group", "flush", {}),
     ("group", "leave", {"group": "g"}),
     *(("node", verb, {}) for verb in ("status", "members", "groups", "watch", "record")),
     *(("nodes", verb, {}) for verb in ("ls", "settings", "remove_link", "word")),

@@ -10,7 +10,7 @@ import pytest
 from vsync.errors import Backpressure, RequestFailed
 from vsync.service import Credentials
 from vsync.services.groups import TAG, GroupService
-from vsync.services.groups.messages import encode
+from vsync.services.groups.messages import ASIDE, encode
 from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
 
 
@@ -31,9 +31,11 @@ class Bus:
             self.seq += 1
             ring = RingId(self.seq, min(component))
             members = tuple(self.ports[n].me for n in sorted(component))
-            entries = {m.node: Entry(m, self.rings[m.node], 1, {}, len(self.ports)) for m in members}
+            entries = {m.node: Entry(m, self.rings[m.node], 1, {ASIDE: b""}, len(self.ports)) for m in members}
             for n in sorted(component):
-                port = self.ports[n]
+                port, old = self.ports[n], self.rings[n]
+                along = tuple(m for m in members if m.node == n or self.rings[m.node] == old != NO_RING)
+                port.service.view(View(ring, along, (), (), QuorumResult(True), True, "test", entries), 0)
                 port.view = View(ring, members, (), (), QuorumResult(True), False, "test", entries)
                 port.service.view(port.view, 0)
             self.rings.update(dict.fromkeys(component, ring))

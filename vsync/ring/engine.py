@@ -38,7 +38,7 @@ from vsync.ring.states import (
     State,
     Timer,
 )
-from vsync.types import MAX_MESSAGE, Member, RingId, VoterSet, VoterSets
+from vsync.types import MAX_PAYLOAD, Member, RingId, VoterSet, VoterSets
 from vsync.wire.frames import (
     DATA,
     HEADER_SIZE,
@@ -114,12 +114,12 @@ class Engine(EngineState):
         ``safe`` message is delivered only when every member is known to have it.
 
         Raises ``Backpressure`` if ``config.send_queue`` messages wait already, ``MessageTooLarge`` above
-        ``MAX_MESSAGE`` bytes.
+        ``MAX_PAYLOAD`` bytes.
         """
         self._at(now)
         size = len(payload)
-        if size > MAX_MESSAGE:
-            raise MessageTooLarge(f"message of {size} bytes; the limit is {MAX_MESSAGE}")
+        if size > MAX_PAYLOAD:
+            raise MessageTooLarge(f"message of {size} bytes; the limit is {MAX_PAYLOAD}")
         entry = (SAFE if safe else 0, payload)
         if urgent:
             self.queue.appendleft(entry)

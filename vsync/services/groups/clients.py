@@ -8,15 +8,40 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from typing import Any, NamedTuple
 
 from vsync.errors import Backpressure, RequestFailed
 from vsync.limits import GROUPS, WATCHES, Shares
 from vsync.service import Credentials, Host
 from vsync.services.groups.access import Access
-from vsync.services.groups.messages import ACCESS, DATA, DOWN, HEAD, JOIN, LEAVE, LIST, encode, encode_rows, pack
+from vsync.services.groups.messages import (
+    ACCESS,
+    DATA,
+    DOWN,
+    HEAD,
+    JOIN,
+    LEAVE,
+    LIST,
+    RECORDS,
+    SEND,
+    encode,
+    encode_rows,
+    pack,
+)
 from vsync.types import MAX_MESSAGE
 
-__all__ = ["Client", "Clients", "Membership", "Watch"]
+__all__ = ["Client", "Clients", "Membership", "WaitingSend", "Watch"]
+
+RECORDS_AT_ONCE = 100  #: rows in one message: each may name all nodes
+
+
+class WaitingSend(NamedTuple):
+    """A request that is answered when its message is delivered."""
+
+    session: int
+    rid: int
+    safe: bool = False
+    primary: bool = False  #: its sender has taken its view for primary
 
 
 @dataclass(slots=True)
@@ -63,9 +88,10 @@ class Clients:
     def __init__(self, host: Host, owner: int) -> None:
         self._host = host
         self.by_session: dict[int, Client] = {}
-        self.unsent: deque[bytes] = (
-            deque()
-        )  #: messages that cannot be refused, as a request can: they wait for room
+        #: Messages that cannot be refused, as a request can: they wait for room. Each with whether it is SAFE.
+        self.unsent: deque[tuple[bytes, bool]] = deque()
+        self.sends: dict[int, WaitingSend] = {}  #: by the number in their message
+        self._last_send = 0
         self.joining_data: dict[str, int] = {}  #: by group: bytes of data that are not in the table yet
         self._bytes, self._watches = Shares(GROUPS, owner), Shares(WATCHES, owner)
         self._size = HEAD
@@ -106,8 +132,7 @@ class Clients:
         """Let a member leave that has not asked for it."""
         if membership.leave is None:
             membership.leave = 0
-            self.unsent.append(encode(LEAVE, group, membership.session, None))
-            self.send_unsent()
+            self.send_soon(encode(LEAVE, group, membership.session, None))
 
     def left(self, session: int, group: str) -> Membership | None:
         """The LEAVE of a local session has been delivered."""
@@ -121,8 +146,7 @@ class Clients:
         self._watches.add(client.who.uid, -sum(map(len, client.watches.values())))
         client.open, client.watches = False, {}
         if client.memberships:
-            self.unsent.append(encode(DOWN, "", client.session, None))
-            self.send_unsent()
+            self.send_soon(encode(DOWN, "", client.session, None))
         else:
             del self.by_session[client.session]
 
@@ -146,17 +170,41 @@ class Clients:
             if not client.watches[group]:
                 del client.watches[group]
 
-    def send_list(self) -> None:
+    def send(self, group: str, data: bytes, send: WaitingSend) -> None:
+        """Submit a SEND whose request waits for its delivery. Raises ``Backpressure``, ``MessageTooLarge``."""
+        self._last_send += 1
+        self._host.submit(encode(SEND, group, send.session, (self._last_send, data)), safe=send.safe)
+        self.sends[self._last_send] = send
+
+    def flush(self, session: int, rid: int) -> None:
+        """Reply when all nodes of the ring have what was submitted so far."""
+        self._last_send += 1
+        self.sends[self._last_send] = WaitingSend(session, rid)
+        self.send_soon(encode(SEND, "", session, (self._last_send, b"")), safe=True)
+
+    def send_list(self, heading: str) -> None:
         """Tell the members from other rings of the local processes, ahead of all that waits."""
         every = [each for _, client in sorted(self.by_session.items()) for each in client.memberships.values()]
-        self._announce((LIST,), [each for each in every if each.listed], urgent=True)
+        rows = [each.rows[LIST] for each in every if each.listed]
+        self._host.submit(encode_rows(LIST, rows, heading), urgent=True, safe=True)
         self._announce((DATA, ACCESS), every, urgent=True)  # they go ahead of the list
+
+    def send_records(self, ring: str, rows: Sequence[Any]) -> None:
+        """Put the records of ``Epochs`` ahead of the list."""
+        for first in range(0, len(rows), RECORDS_AT_ONCE):
+            self._host.submit(encode(RECORDS, ring, 0, rows[first : first + RECORDS_AT_ONCE]), urgent=True)
+
+    def send_soon(self, message: bytes, safe: bool = False) -> None:
+        """Submit a message now, or when there is room."""
+        self.unsent.append((message, safe))
+        self.send_unsent()
 
     def send_unsent(self) -> None:
         """Submit what there is room for."""
         while self.unsent:
+            message, safe = self.unsent[0]
             try:
-                self._host.submit(self.unsent[0])
+                self._host.submit(message, safe=safe)
             except Backpressure:
                 return
             self.unsent.popleft()

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from vsync.services.groups.access import Access
 from vsync.services.groups.clients import Membership, Watch
 
-__all__ = ["Group", "Key", "Process"]
+__all__ = ["Group", "Key", "Process", "Ring"]
 
 Key = tuple[int, int]  #: node and session. A view removes the processes of an incarnation before the next one comes
+#: What a pushed view says besides its members: ``id`` of the ring, ``primary``, ``transitional``, its own id as
+#: ``place``, and in the first view of a ring ``parts``.
+Ring = Mapping[str, Any]
 
 
 class Process(NamedTuple):
@@ -38,6 +42,8 @@ class Group:
 
     name: str
     members: dict[Key, Process] = field(default_factory=dict)
+    lost: dict[Key, Process] = field(default_factory=dict)  #: by a transitional view; their messages may follow it
+    ring: Ring = field(default_factory=dict)  #: of its last view
     local: dict[int, Membership] = field(default_factory=dict)  #: by session: those that were admitted
     watches: dict[tuple[int, int], Watch] = field(default_factory=dict)  #: by session and number
     carried: dict[Access, int] = field(default_factory=dict)  #: how many members carry these permissions

@@ -1,7 +1,10 @@
 """The ordered messages of process groups: the tag, then msgpack of (kind, group, session, more).
 
 The data and the permissions of members travel in DATA and ACCESS messages just before the JOIN or LIST that they
-belong to. A node of an older release skips those, and still sees the same members at the same places.
+belong to. A node of an older release skips those, and still sees the same members at the same places. It also
+skips RECORDS, CLAIM and GOODBYE, which are sent only if a group replicates a state (``epochs``).
+
+A SEND without a group is for no process: its node wants to know when it is delivered.
 """
 
 from __future__ import annotations
@@ -12,8 +15,11 @@ from typing import Any
 
 import msgpack
 
+from vsync.shapes import COUNT, fits
+
 TAG = 2
-JOIN, LEAVE, SEND, DOWN, LIST, BATCH, DATA, ACCESS = range(8)
+ASIDE = 0x100 | TAG  #: in the commit token: this member sends a LIST with a heading at every merge
+JOIN, LEAVE, SEND, DOWN, LIST, BATCH, DATA, ACCESS, RECORDS, CLAIM, GOODBYE = range(11)
 HEAD = 16  #: the most bytes of a message besides its rows
 
 _TAG = bytes((TAG,))
@@ -22,6 +28,11 @@ _ROWS = {
     LIST: (str, int, str, int),  # group, session, name, pid
     DATA: (int, str, bytes),  # session, group, data
     ACCESS: (int, str, int, int, int),  # session, group, uid, gid, permissions
+}
+EPOCH = (COUNT, COUNT, COUNT)
+_SHAPES = {
+    RECORDS: [(str, EPOCH, [COUNT], [COUNT])],  # group, epoch, nodes that may have keepers, own keepers
+    CLAIM: (str, EPOCH, bool, bytes),  # ring, epoch, force, data
 }
 
 
@@ -36,9 +47,9 @@ def encode(kind: int, group: str, session: int, more: Any) -> bytes:
     return _TAG + pack(kind, group, session, more)
 
 
-def encode_rows(kind: int, rows: Sequence[bytes]) -> bytes:
+def encode_rows(kind: int, rows: Sequence[bytes], heading: str = "") -> bytes:
     """Return a LIST, DATA or ACCESS of rows that are packed already."""
-    head = encode(kind, "", 0, None)[:-1]  # the array takes the place of None
+    head = encode(kind, heading, 0, None)[:-1]  # the array takes the place of None
     return b"".join((head, msgpack.Packer().pack_array_header(len(rows)), *rows))
 
 
@@ -47,14 +58,16 @@ def decode(payload: bytes) -> tuple[int, str, int, Any] | None:
     try:
         kind, group, session, more = msgpack.unpackb(payload[1:], use_list=False)
         if kind == BATCH:
-            fits = type(more) is bytes
+            good = type(more) is bytes
         elif kind in _ONE:
-            fits = tuple(map(type, more)) == _ONE[kind]
+            good = tuple(map(type, more)) == _ONE[kind]
+        elif kind in _SHAPES:
+            good = fits(more, _SHAPES[kind])
         else:
-            fits = kind in (LEAVE, DOWN) or _rows_fit(more, _ROWS[kind])
+            good = kind in (LEAVE, DOWN, GOODBYE) or _rows_fit(more, _ROWS[kind])
     except Exception:  # noqa: BLE001 - whatever a peer's bytes do to the decoder
         return None
-    return (kind, group, session, more) if fits and (type(group), type(session)) == (str, int) else None
+    return (kind, group, session, more) if good and (type(group), type(session)) == (str, int) else None
 
 
 def _rows_fit(rows: Any, shape: tuple[type, ...]) -> bool:

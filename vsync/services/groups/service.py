@@ -1,35 +1,34 @@
-"""The service ``group``: it turns ordered messages, views and requests (``docs/ipc.md``) into jobs for groups."""
+"""The service ``group``: it takes the requests of sessions (``docs/ipc.md``), and hands the rest to ``stream``."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from itertools import chain
 from typing import Any
 
 from vsync.errors import Backpressure, MessageTooLarge, RequestFailed
 from vsync.service import Credentials, Host, Service
 from vsync.services.groups.access import READ, USE, Access, Rules
 from vsync.services.groups.backlog import Backlog
-from vsync.services.groups.clients import Client, Clients, Membership, Watch
-from vsync.services.groups.group import Group, Process
+from vsync.services.groups.clients import Client, Clients, Membership, WaitingSend, Watch
+from vsync.services.groups.group import Group
 from vsync.services.groups.listing import OnListed, collect
 from vsync.services.groups.messages import (
-    ACCESS,
+    ASIDE,
     BATCH,
-    DATA,
-    DOWN,
-    JOIN,
+    CLAIM,
+    EPOCH,
+    GOODBYE,
     LEAVE,
-    LIST,
     SEND,
     TAG,
     decode,
     encode,
     is_batch,
 )
-from vsync.services.groups.table import Ring, Table
+from vsync.services.groups.stream import Stream
+from vsync.services.groups.table import Table
+from vsync.shapes import fits
 from vsync.types import MAX_MESSAGE, Member, View
 
 __all__ = ["DATA_LIMIT", "GROUP_DATA_LIMIT", "GroupService"]
@@ -38,27 +37,10 @@ NAME_LIMIT = 128  #: bytes of a group's name, as in CPG
 DATA_LIMIT = 1024  #: bytes of one member's data
 GROUP_DATA_LIMIT = 1 << 18  #: of all members of a group: a view must fit into one push, also after a merge
 BEHIND = 64  #: jobs that wait for one group, from which on batches of local members wait, too
+BATCH_HEAD = 6  #: bytes that packing adds to a message alone in its batch
 MAX_LISTINGS = 256  #: that wait, of one user
 
 Args = Mapping[str, Any]
-
-
-@dataclass(slots=True)
-class _Node:
-    """What a member of the ring has said, as of the last delivered message."""
-
-    sessions: dict[int, dict[str, None]] = field(default_factory=dict)  #: the groups of each
-    #: The rows of its last DATA and ACCESS, by session and group. The whole is replaced, as jobs keep it.
-    announced: Mapping[int, Mapping[Any, Any]] = field(default_factory=lambda: {DATA: {}, ACCESS: {}})
-
-    def groups(self) -> Iterable[str]:
-        return chain.from_iterable(self.sessions.values())
-
-    def leave(self, session: int, group: str) -> None:
-        groups = self.sessions.get(session, {})
-        groups.pop(group, None)
-        if not groups:
-            self.sessions.pop(session, None)
 
 
 class GroupService(Service):
@@ -77,16 +59,14 @@ class GroupService(Service):
         self._owner = owner
         self._rules = Rules(configured or {}, owner)
         self._services = {f"{service.name}:": service for service in services}
-        self._nodes: dict[Member, _Node] = {}
-        self._ring: Ring = {}
         self._now = 0  #: of the request that is being handled
-        self._sends: dict[int, tuple[int, int]] = {}  #: sends that wait for their delivery: (session, rid)
-        self._next_send = 0
+        self._has_sent = self._leaving = False
         self._parked: dict[tuple[int, str], tuple[int, bytes, bool]] = {}  #: batches that wait for room: rid, safe
         self._verbs: dict[str, Callable[[Client, int, str, Args], None]] = {
             "join": self._request_join, "join_with": self._request_join, "join_owned": self._request_join,
             "leave": self._request_leave, "send": self._request_send, "sends": self._request_sends,
             "accepted": self._request_accepted, "watch": self._request_watch, "unwatch": self._request_unwatch,
+            "claim": self._request_claim,
         }  # fmt: skip
 
     def attach(self, host: Host, now: int) -> None:
@@ -94,6 +74,7 @@ class GroupService(Service):
         self.host = host
         self.clients = Clients(host, self._owner)
         self.table = Table(host, self.clients, self._rules)
+        self.stream = Stream(host, self.clients, self.table, self.backlog)
 
     # ------------------------------------------------------------ the ordered stream
 
@@ -102,73 +83,24 @@ class GroupService(Service):
         message = decode(payload)
         if message is None:  # it makes no sense at any member, and all skip it
             self.host.event("group.garbage", origin=origin.node)
-            return
-        kind, group, session, more = message
-        if kind not in (BATCH, SEND):
-            self._change_members(origin, message, now)
-            return
-        body = {"group": group, "seq": f"{self._ring.get('id')}:{position}"}
-        if kind == BATCH:
-            push, number, body["batch"] = "messages", 0, more
         else:
-            push, (number, body["data"]) = "message", more
-        waits = self._sends.pop(number, None) if number and origin == self.host.me else None
-        job = partial(self.table.hand_out, (origin.node, session), push, body, len(payload), waits)
-        self.backlog.add(group, job, now, len(payload))
-
-    def _change_members(self, origin: Member, message: tuple[int, str, int, Any], now: int) -> None:
-        kind, group, session, more = message
-        node, own, key = self._nodes.setdefault(origin, _Node()), origin == self.host.me, (origin.node, session)
-        if kind == JOIN:
-            node.sessions.setdefault(session, {})[group] = None
-            if local := self.clients.membership(session, group) if own else None:
-                local.listed = True
-            process = _process(origin, node.announced, group, session, *more)
-            self.backlog.add(group, partial(self.table.join, self._ring, process, local), now)
-        elif kind == LEAVE:
-            node.leave(session, group)
-            local = self.clients.left(session, group) if own else None
-            self.backlog.add(group, partial(self.table.leave, self._ring, key, "leave", local), now)
-        elif kind == DOWN:
-            if own:
-                self.clients.down(session)
-            job = partial(self.table.leave, self._ring, key, "procdown", None)
-            self.backlog.sweep(node.sessions.pop(session, ()), job, now)
-        elif kind == LIST:
-            self._apply_list(origin, node, more, now)
-        else:
-            node.announced = {**node.announced, kind: {row[:2]: row for row in more}}
-
-    def _apply_list(self, origin: Member, node: _Node, rows: Iterable[Any], now: int) -> None:
-        ring, announced, before = self._ring, node.announced, node.groups()
-        listed: dict[str, list[Any]] = {}
-        node.sessions = {}
-        for row in rows:
-            listed.setdefault(row[0], []).append(row)
-            node.sessions.setdefault(row[1], {})[row[0]] = None
-
-        def job(group: str) -> Iterator[int]:
-            processes = [_process(origin, announced, *row) for row in listed.pop(group, ())]
-            return self.table.replace(ring, origin.node, processes, group)
-
-        self.backlog.sweep(dict.fromkeys(chain(listed, before)), job, now)
+            self.stream.deliver(origin, position, message, now)
 
     def view(self, view: View, now: int) -> None:
-        """Remove the processes of members that are gone, and list the local ones for members from other rings."""
-        if view.transitional:
-            return
-        if len({entry.old_ring for entry in view.entries.values()}) > 1:
-            self.clients.send_list()
-        self._ring = {"id": str(view.id), "primary": view.primary}
-        gone = {member.node: self._nodes.pop(member) for member in list(self._nodes) if member not in view.members}
-        # Clients with few groups come first: they shall not wait for one with many.
-        local = sorted((of for c in self.clients.by_session.values() for of in (c.memberships, c.watches)), key=len)
-        groups = dict.fromkeys(chain(*local, *(node.groups() for node in gone.values())))
-        self.backlog.sweep(groups, partial(self.table.new_ring, self._ring, set(gone)), now)
+        """Give the groups a view."""
+        self.stream.view(view, now)
 
-    def rename(self, me: Member) -> None:
-        """This node is alone and has taken another incarnation. Its processes stay in their groups."""
-        self._nodes = {me if old.node == me.node else old: node for old, node in self._nodes.items()}
+    def asides(self, attempts: Sequence[View] = ()) -> Mapping[int, bytes]:
+        """Say that the others may wait for this node's list."""
+        return {ASIDE: b""}
+
+    def leaving(self, now: int) -> None:
+        """The others are to get what was sent here, and to know that this node's copies of states end."""
+        self._leaving = True
+        if self.stream.epochs.has_keepers(self.host.me.node):
+            self.clients.send_soon(encode(GOODBYE, "", 0, None))
+        if self._has_sent:
+            self.clients.flush(0, 0)
 
     # ------------------------------------------------------------ local sessions
 
@@ -187,17 +119,20 @@ class GroupService(Service):
             self.backlog.sweep(watches, partial(self.table.unwatch, session, watches, 0), now)
 
     def request(self, session: int, rid: int, verb: str, args: Args, now: int) -> None:
-        """Carry out ``ls`` or one of ``_verbs``."""
+        """Carry out ``ls``, ``flush`` or one of ``_verbs``."""
         self._now = now
         if verb == "ls":
             self._request_ls(session, rid, args)
+            return
+        if verb == "flush":
+            self._request_flush(session, rid)
             return
         group = args.get("group")
         if not isinstance(group, str) or not 0 < len(group.encode()) <= NAME_LIMIT:
             raise RequestFailed("invalid", f"a group name is 1..{NAME_LIMIT} bytes of text")
         handler = self._verbs.get(verb)
         if handler is None:
-            raise RequestFailed("unknown_verb", f"groups know ls, {', '.join(self._verbs)}, not {verb!r}")
+            raise RequestFailed("unknown_verb", f"groups know ls, flush, {', '.join(self._verbs)}, not {verb!r}")
         if client := self.clients.by_session.get(session):
             handler(client, rid, group, args)
 
@@ -240,7 +175,7 @@ class GroupService(Service):
             raise RequestFailed("denied", f"user {client.who.uid} may not watch the group {group!r}")
         self.clients.watch(client, group, number)
         watch = Watch(client.session, client.who, bool(args.get("changes")), number)
-        self.backlog.add(group, partial(self.table.watch, self._ring, watch, rid), self._now)
+        self.backlog.add(group, partial(self.table.watch, self.stream.ring, watch, rid), self._now)
 
     def _request_unwatch(self, client: Client, rid: int, group: str, args: Args) -> None:
         number = args.get("watch")
@@ -264,12 +199,14 @@ class GroupService(Service):
         safe = _safe(client, group, args)
         if (session, group) in self._parked:
             raise Backpressure("earlier messages of this session wait for the token")
-        wait = bool(args.get("wait"))
-        self._next_send += 1
-        self.host.submit(encode(SEND, group, session, (self._next_send if wait else 0, data)), safe=safe)
-        if wait:
-            self._sends[self._next_send] = (session, rid)
+        if len(data) > MAX_MESSAGE:
+            raise MessageTooLarge(f"message of {len(data)} bytes; the limit is {MAX_MESSAGE}")
+        self._has_sent = True
+        if args.get("wait"):
+            primary = bool(args.get("primary") or self.table.get(group).ring.get("primary"))
+            self.clients.send(group, data, WaitingSend(session, rid, safe, primary))
         else:
+            self.host.submit(encode(SEND, group, session, (0, data)), safe=safe)
             self.host.reply(session, rid, {})
 
     def _request_sends(self, client: Client, rid: int, group: str, args: Args) -> None:
@@ -282,9 +219,9 @@ class GroupService(Service):
         safe = _safe(client, group, args)
         if (session, group) in self._parked:
             raise Backpressure("send the next batch when the last one is accepted")
-        payload = encode(BATCH, group, session, batch)
-        if len(payload) > MAX_MESSAGE:
-            raise MessageTooLarge(f"message of {len(payload)} bytes; the limit is {MAX_MESSAGE}")
+        if len(batch) > MAX_MESSAGE + BATCH_HEAD:
+            raise MessageTooLarge(f"message of {len(batch) - BATCH_HEAD} bytes; the limit is {MAX_MESSAGE}")
+        payload, self._has_sent = encode(BATCH, group, session, batch), True
         if self._behind(group) or not self._submit(session, rid, payload, safe):
             self._parked[session, group] = rid, payload, safe
 
@@ -292,6 +229,24 @@ class GroupService(Service):
         """For a client that was interrupted, and does not know whether it has sent a batch."""
         if (client.session, group) in self._parked:
             raise Backpressure("a batch of this session waits for the token")
+        self.host.reply(client.session, rid, {})
+
+    def _request_flush(self, session: int, rid: int) -> None:
+        if self.clients.unsent:
+            raise Backpressure("earlier messages wait for the token")
+        self.clients.flush(session, rid)
+
+    def _request_claim(self, client: Client, rid: int, group: str, args: Args) -> None:
+        """For a member that replicates a state. The result comes as a push, in the stream of the group."""
+        _admitted(client, group)
+        ring, epoch, data = args.get("ring"), args.get("epoch"), args.get("data")
+        if not fits((ring, epoch, data), (str, EPOCH, bytes)) or len(args["ring"]) + len(args["data"]) > DATA_LIMIT:
+            raise RequestFailed("invalid", f"a claim has a ring, an epoch of three numbers and {DATA_LIMIT} bytes")
+        if not self._leaving:  # else the others take its copy for ended
+            self._has_sent = True
+            self.host.submit(
+                encode(CLAIM, group, client.session, (ring, epoch, bool(args.get("force")), data)), safe=True
+            )
         self.host.reply(client.session, rid, {})
 
     # ------------------------------------------------------------ listings
@@ -343,8 +298,8 @@ class GroupService(Service):
             self._send_parked()
 
     def may_leave(self) -> bool:
-        """The members get all that has been delivered."""
-        return not self.backlog.queues
+        """The members get all that has been delivered, and the other nodes all that was sent."""
+        return not self.backlog.queues and not any(send.session == 0 for send in self.clients.sends.values())
 
     def token(self, now: int) -> None:
         """There may be room in the send queue."""
@@ -371,13 +326,6 @@ class GroupService(Service):
             return False
         self.host.reply(session, rid, {})
         return True
-
-
-def _process(
-    origin: Member, announced: Mapping[int, Any], group: str, session: int, name: str, pid: int
-) -> Process:
-    data, access = announced[DATA].get((session, group)), announced[ACCESS].get((session, group))
-    return Process(origin.node, session, name, pid, data and data[2], access and Access(*access[2:]))
 
 
 def _admitted(client: Client, group: str) -> Membership:

@@ -1,26 +1,24 @@
 """The groups, and the jobs that change one of them and tell its local sessions.
 
 Each job takes the name of the group last, and yields its units of work (``backlog``). Only jobs change a group, so
-one that is interrupted finds it as it was. ``ring`` is the view of the cluster in which the job was added.
+one that is interrupted finds it as it was. ``ring`` is what the view says that the job gives the group.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from vsync.service import Host
 from vsync.services.groups.access import READ, USE, Rules
 from vsync.services.groups.clients import Clients, Membership, Watch
-from vsync.services.groups.group import Group, Key, Process
+from vsync.services.groups.group import Group, Key, Process, Ring
 
-__all__ = ["ROWS_PER_UNIT", "Ring", "Table"]
+__all__ = ["ROWS_PER_UNIT", "Table"]
 
 ROWS_PER_UNIT = 8  #: members that are looked at or sent
 BYTES_PER_UNIT = 8192
 STEP = 32  #: units of pushes after which a job may be interrupted
-
-Ring = Mapping[str, Any]
 
 
 class Table:
@@ -37,20 +35,20 @@ class Table:
         return self.groups.get(name) or Group(name)
 
     def hand_out(
-        self, key: Key, kind: str, body: dict[str, Any], size: int, waits: tuple[int, int] | None, name: str
+        self, key: Key, kind: str, body: dict[str, Any], size: int, answer: Callable[[], None] | None, name: str
     ) -> Iterator[int]:
-        """Push messages to the local members, if the sender is a member. Then reply to the send that waits."""
+        """Push messages to the local members, if they know the sender. Then answer the send that waits."""
         group, units = self.groups.get(name), 0
-        if group and group.local and (sender := group.members.get(key)):
-            body["sender"] = sender.describe()
+        if group and group.local and (sender := group.members.get(key) or group.lost.get(key)):
+            body["sender"] = sender.describe() if key in group.members else sender.in_view()
             for session in group.local:
                 self._host.push(session, "group", kind, body)
                 units += 1 + size // BYTES_PER_UNIT
                 if units >= STEP:
                     yield units
                     units = 0
-        if waits:
-            self._host.reply(*waits, {})
+        if answer:
+            answer()
         yield units
 
     def join(self, ring: Ring, process: Process, local: Membership | None, name: str) -> Iterator[int]:
@@ -84,27 +82,32 @@ class Table:
         elif local and local.leave:
             self._host.reply(local.session, local.leave, {})
 
-    def new_ring(self, ring: Ring, gone: Container[int], name: str) -> Iterator[int]:
-        """Remove the processes of nodes that are gone. The sessions get a view even if there are none."""
+    def keep_only(self, ring: Ring, nodes: Container[int], name: str) -> Iterator[int]:
+        """Give a transitional view: the processes of all other nodes leave."""
         if group := self.groups.get(name):
-            yield from self._remove(ring, group, [key for key in group.members if key[0] in gone], "nodedown")
-            self._tidy(group)
+            lost = {key: process for key, process in group.members.items() if key[0] not in nodes}
+            group.lost.update(lost)
+            yield from self._remove(ring, group, list(lost), "nodedown")
             yield len(group.members) // ROWS_PER_UNIT
 
-    def replace(self, ring: Ring, node: int, processes: Iterable[Process], name: str) -> Iterator[int]:
-        """These are the processes of a node, as its LIST says."""
+    def replace(
+        self, ring: Ring, nodes: Container[int], processes: Iterable[Process], always: bool, name: str
+    ) -> Iterator[int]:
+        """These nodes have these processes, as their lists say. ``always``: give a view even if nothing changes."""
         group = self.groups[name] = self.get(name)
         there = {process[:2]: process for process in processes}
-        if gone := [key for key in group.members if key[0] == node and key not in there]:
-            yield from self._remove(ring, group, gone, "procdown")
-        # A session may have left and joined with other data while only its own node knew of a division.
-        changed = sorted(process for key, process in there.items() if group.members.get(key) != process)
-        new = [process for process in changed if process[:2] not in group.members]
-        for process in changed:
+        gone = [
+            group.remove(key)
+            for key in sorted(key for key in group.members if key[0] in nodes and key not in there)
+        ]
+        new = sorted(process for key, process in there.items() if key not in group.members)
+        for process in new:
             group.add(process)
+        if always:
+            group.lost.clear()
         yield from self._enforce(ring, group)
-        if changed:
-            yield from self._push_view(ring, group, "nodeup", new, (), whole=() if new == changed else None)
+        if always or gone or new:
+            yield from self._push_view(ring, group, "nodeup", new, gone, left_by="procdown")
         self._tidy(group)
         yield len(there) + len(group.members) // ROWS_PER_UNIT
 
@@ -116,7 +119,9 @@ class Table:
             self._host.refuse(watch.session, rid, "denied", why)
             return
         self.groups[name], group.watches[watch.session, watch.number] = group, watch
-        view = _with_members(_change(ring, name, "", (), ()), group)
+        if not group.ring and ring:
+            group.ring = {**ring, "place": f"{ring['place']}:empty"}
+        view = _with_members(_change(group.ring, name, (), ()), group)
         self._host.push(watch.session, "group", "watched", {**view, "watch": watch.number})
         self._host.reply(watch.session, rid, {})
         yield _units(view, group)
@@ -132,7 +137,7 @@ class Table:
             self._host.reply(session, rid, {})
 
     def _tidy(self, group: Group) -> None:
-        if not group.members and not group.watches:
+        if not group.members and not group.watches and not group.lost:
             self.groups.pop(group.name, None)
 
     def _remove(self, ring: Ring, group: Group, keys: list[Key], reason: str) -> Iterator[int]:
@@ -158,22 +163,25 @@ class Table:
                 del group.local[session]
                 local.admitted = False
                 self._clients.expel(name, local)
-                last = _change(ring, name, "leave", (), [group.members[self._host.me.node, session]])
+                own = {**ring, "place": f"{ring['place']}:denied", "parts": []}
+                last = _change(own, name, (), _rows([group.members[self._host.me.node, session]], "leave"))
                 push(session, "group", "view", {**last, "members": []})
                 push(session, "group", "denied", {"group": name, "message": why})
             yield 1
 
     def _push_view(
         self, ring: Ring, group: Group, reason: str, joined: Sequence[Process], left: Sequence[Process],
-        whole: Container[int] | None = (),
+        whole: Container[int] = (), left_by: str = "",
     ) -> Iterator[int]:  # fmt: skip
-        """``whole``: the sessions for which the change alone would not do; ``None`` stands for all."""
+        """``whole``: the sessions for which the change alone would not do. ``left_by``: if it is another reason."""
+        group.ring = ring
         receivers: list[Watch | Membership] = [*group.watches.values(), *group.local.values()]
         if not receivers:
             return
-        change, full, units = _change(ring, group.name, reason, joined, left), None, 1
+        change = _change(ring, group.name, _rows(joined, reason), _rows(left, left_by or reason))
+        full, units = None, 1
         for receiver in receivers:
-            if receiver.changes and whole is not None and receiver.session not in whole:
+            if receiver.changes and receiver.session not in whole:
                 view = change
             else:
                 view = full = full or _with_members(change, group)
@@ -188,15 +196,12 @@ class Table:
         yield units
 
 
-def _change(
-    ring: Ring, name: str, reason: str, joined: Iterable[Process], left: Iterable[Process]
-) -> dict[str, Any]:
-    return {
-        "group": name,
-        "view": ring,
-        "joined": [{**process.in_view(), "reason": reason} for process in joined],
-        "left": [{**process.in_view(), "reason": reason} for process in left],
-    }
+def _rows(processes: Iterable[Process], reason: str) -> list[dict[str, Any]]:
+    return [{**process.in_view(), "reason": reason} for process in processes]
+
+
+def _change(ring: Ring, name: str, joined: Sequence[Any], left: Sequence[Any]) -> dict[str, Any]:
+    return {"group": name, "view": ring, "joined": list(joined), "left": list(left)}
 
 
 def _with_members(change: dict[str, Any], group: Group) -> dict[str, Any]:

@@ -1,0 +1,83 @@
+"""A merge: the nodes of a new ring list their processes, and all other messages of groups wait until they have.
+
+A LIST is the first message of its node in the ring, and SAFE. So if one node has all lists before the ring breaks,
+all nodes get them. Its *heading* says for which ring it is, and with which nodes its processes have stayed
+together.
+
+A node of release 0.2.0 sends a list without a heading, and none if it never had a process. So in a ring with such a
+node the merge ends with a second round, before which that node has had the token.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from vsync.services.groups.epochs import Knowledge
+from vsync.services.groups.messages import ASIDE
+from vsync.services.groups.roster import Listed
+from vsync.shapes import COUNT, PAIR, fits
+from vsync.types import RingId, View
+
+__all__ = ["Heading", "Merge", "Part"]
+
+_HEADING = (str, (str, bool, [COUNT]), (PAIR, PAIR, [COUNT], [(PAIR, PAIR)]), ...)
+
+
+class Part(NamedTuple):
+    """Nodes whose processes have had the same views up to a regular one."""
+
+    ring: str  #: of their last regular view
+    primary: bool  #: their last view was primary
+    nodes: tuple[int, ...]
+
+
+class Heading(NamedTuple):
+    """What a node says with its list. It stands where other messages have their group, which 0.2.0 passes over."""
+
+    ring: str
+    part: Part
+    knowledge: Knowledge
+
+    def encode(self) -> str:
+        """Return it as JSON."""
+        return json.dumps(self, default=sorted, separators=(",", ":"))
+
+    @classmethod
+    def decode(cls, text: str) -> Heading | None:
+        """Reverse ``encode``. Return ``None`` if the list has no heading."""
+        try:
+            row = json.loads(text)
+        except (ValueError, RecursionError):
+            return None
+        if not fits(row, _HEADING):
+            return None
+        ring, (last, primary, nodes), (as_of, unknown, unheard, voids), *_ = row
+        pairs = tuple((RingId(*void), RingId(*before)) for void, before in voids)
+        knowledge = Knowledge(RingId(*as_of), RingId(*unknown), frozenset(unheard), pairs)
+        return cls(ring, Part(last, primary, tuple(nodes)), knowledge)
+
+
+class Merge:
+    """What has been delivered in a ring whose regular view the groups do not have yet."""
+
+    def __init__(self, view: View) -> None:
+        self.view = view
+        self.ended: View | None = None  #: the transitional view behind it, if the ring has broken already
+        self.former = {node for node, entry in view.entries.items() if ASIDE not in entry.announcements}
+        self.missing = set(view.nodes) - self.former  #: nodes whose list is to come
+        self.listed: dict[int, dict[str, list[Listed]]] = {}  #: by node and group
+        self.headings: dict[int, Heading] = {}
+        self.records: dict[int, list[Any]] = {}  #: by node: the rows of its ``Epochs``
+        self.held: list[tuple[int, Callable[[int], None]]] = []  #: the node of each message, and what it does
+
+    def parts(self) -> list[Part]:
+        """Return the parts that come together, by their lowest nodes."""
+        parts = {heading.part.nodes: heading.part for _, heading in sorted(self.headings.items())}
+        others: dict[RingId, list[int]] = {}
+        for node in sorted(self.former.difference(*parts)):
+            others.setdefault(self.view.entries[node].old_ring, []).append(node)
+        for ring, nodes in others.items():
+            parts[tuple(nodes)] = Part(str(ring) if ring.seq else "", False, tuple(nodes))
+        return [part for _, part in sorted(parts.items())]

@@ -1,0 +1,257 @@
+"""The ordered messages and views of the ring, turned into jobs for groups: extended virtual synchrony for programs.
+
+Each change of the ring gives every group two views:
+
+* The *transitional* one, at the place that the ring gives it. The processes of all nodes that do not come along
+  leave there, also those of a node that is in the next ring again.
+* The *regular* one. If its nodes come from different rings, it waits for the end of the ``Merge``.
+
+If the ring breaks during a merge, its regular view is left out. The processes stay in their transitional view, and
+get the held messages of those who were in it. The next ring merges again.
+
+Rosters and ``Clients`` are changed when a message is delivered; groups and ``Epochs`` when it is no longer held.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
+from itertools import chain
+from typing import Any
+
+from vsync.quorum.counted_node_list import node_list_of
+from vsync.service import Host
+from vsync.services.groups.backlog import Backlog
+from vsync.services.groups.clients import Clients, Membership, WaitingSend
+from vsync.services.groups.epochs import Epoch, Epochs
+from vsync.services.groups.group import Key, Ring
+from vsync.services.groups.merge import Heading, Merge, Part
+from vsync.services.groups.messages import BATCH, CLAIM, DOWN, GOODBYE, JOIN, LEAVE, LIST, RECORDS, SEND, encode
+from vsync.services.groups.roster import Listed, Roster
+from vsync.services.groups.table import Table
+from vsync.types import Member, View
+
+__all__ = ["Stream"]
+
+_NOT_SAFE = (
+    "the message was delivered here, but this node has been cut off: the members that it has lost may never get it"
+)
+
+
+class Stream:
+    """Where the groups of this node are in the agreed order."""
+
+    def __init__(self, host: Host, clients: Clients, table: Table, backlog: Backlog) -> None:
+        self.ring: Ring = {}  #: of the last view that the groups were given
+        self.epochs = Epochs()
+        self.merge: Merge | None = None
+        self._host, self._clients, self._table, self._backlog = host, clients, table, backlog
+        self._view: View | None = None  #: the regular view in which messages are ordered
+        self._ordered_in = ""  #: its id
+        self._came_along: frozenset[int] = frozenset()  #: the nodes of the last transitional view of the ring
+        self._together = frozenset({host.me.node})  #: those whose processes have had the same views as ours
+        self._rosters: dict[int, Roster] = {}
+
+    # ------------------------------------------------------------ messages
+
+    def deliver(self, origin: Member, position: int, message: tuple[int, str, int, Any], now: int) -> None:
+        """Take one ordered message."""
+        kind, group, session, more = message
+        if kind not in (BATCH, SEND):
+            self._change(origin, position, message, now)
+            return
+        body: dict[str, Any] = {"group": group, "seq": f"{self._ordered_in}:{position}"}
+        if kind == BATCH:
+            push, number, body["batch"] = "messages", 0, more
+            size = len(more)
+        else:
+            push, (number, body["data"]) = "message", more
+            size = len(more[1])
+        waits = self._clients.sends.pop(number, None) if number and origin == self._host.me else None
+        if self.merge is None:
+            self._hand_out((origin.node, session), push, body, size, waits, now)
+        elif not group and body.get("data") == self._ordered_in.encode() and not self.merge.missing:
+            self._end_merge(self.merge, now)  # its second round
+        else:
+            self._do(origin, partial(self._hand_out, (origin.node, session), push, body, size, waits), now)
+
+    def _hand_out(
+        self, key: Key, push: str, body: dict[str, Any], size: int, waits: WaitingSend | None, now: int
+    ) -> None:
+        answer = None if waits is None else self._answer(waits)
+        self._backlog.add(body["group"], partial(self._table.hand_out, key, push, body, size, answer), now, size)
+
+    def _answer(self, send: WaitingSend) -> Callable[[], None]:
+        """A SAFE message is confirmed unless it is delivered in a minority that its sender has not reckoned with.
+        """
+        if send.safe and not self.ring["primary"] and (send.primary or self.ring["transitional"]):
+            return partial(self._host.refuse, send.session, send.rid, "not_safe", _NOT_SAFE)
+        return partial(self._host.reply, send.session, send.rid, {})
+
+    def _change(self, origin: Member, position: int, message: tuple[int, str, int, Any], now: int) -> None:
+        kind, group, session, more = message
+        own, key = origin == self._host.me, (origin.node, session)
+        roster = self._rosters.get(origin.node) or self._rosters.setdefault(origin.node, Roster(origin.node))
+        if kind == JOIN:
+            if local := self._clients.membership(session, group) if own else None:
+                local.listed = True
+            self._do(origin, partial(self._join, position, group, roster.join(group, session, *more), local), now)
+        elif kind == LEAVE:
+            roster.leave(group, session)
+            local = self._clients.left(session, group) if own else None
+            self._do(origin, partial(self._leave, position, key, group, local), now)
+        elif kind == DOWN:
+            if own:
+                self._clients.down(session)
+            self._do(origin, partial(self._down, position, key, roster.down(session)), now)
+        elif kind == CLAIM:
+            self._do(origin, partial(self._claim, position, key, group, more), now)
+        elif kind == GOODBYE:
+            self._do(origin, lambda _: self.epochs.node_ends(origin.node), now)
+        elif kind == LIST:
+            self._list(origin.node, position, Heading.decode(group), more, now)
+        elif kind != RECORDS:
+            roster.announce(kind, more)
+        elif self.merge is not None and group == self._ordered_in and origin.node in self.merge.missing:
+            self.merge.records.setdefault(origin.node, []).extend(more)
+
+    def _do(self, origin: Member, act: Callable[[int], None], now: int) -> None:
+        if self.merge is None:
+            act(now)
+        else:
+            self.merge.held.append((origin.node, act))
+
+    def _at(self, position: int) -> Ring:
+        """Return what a view says that begins with the message at this position."""
+        ring = self.ring
+        place = f"{ring['place']}:{position}"
+        return {"id": ring["id"], "primary": ring["primary"], "transitional": ring["transitional"], "place": place}
+
+    def _join(self, position: int, group: str, listed: Listed, local: Membership | None, now: int) -> None:
+        ring, process = self._at(position), listed.process(group)
+        self._backlog.add(group, partial(self._table.join, ring, process, local), now)
+        if listed.node not in self._together:  # its node is lost already, but its messages may follow
+            gone = partial(self._table.keep_only, {**ring, "place": f"{ring['place']}-"}, self._together)
+            self._backlog.add(group, gone, now)
+
+    def _leave(self, position: int, key: Key, group: str, local: Membership | None, now: int) -> None:
+        self.epochs.ended(key, (group,))
+        self._backlog.add(group, partial(self._table.leave, self._at(position), key, "leave", local), now)
+
+    def _down(self, position: int, key: Key, groups: Iterable[str], now: int) -> None:
+        self.epochs.ended(key, groups)
+        self._backlog.sweep(groups, partial(self._table.leave, self._at(position), key, "procdown", None), now)
+
+    def _claim(self, position: int, key: Key, group: str, claim: tuple[Any, ...], now: int) -> None:
+        """A claim counts only in the primary ring that it was made for."""
+        ring, held, force, data = claim
+        if self._view is not None and self._view.primary and ring == self._ordered_in == self.ring["id"]:
+            accepted, epoch = self.epochs.claim(group, key, Epoch(*held), force, Epoch(*self._view.id, position))
+            body = {"group": group, "accepted": accepted, "epoch": list(epoch), "data": data}
+            self._hand_out(key, "claim", body, len(data), None, now)
+
+    # ------------------------------------------------------------ views
+
+    def view(self, view: View, now: int) -> None:
+        """Take a transitional or a regular view of the ring."""
+        if view.transitional:
+            self._came_along = frozenset(view.nodes)
+            if self.merge is not None:
+                self.merge.ended = view  # the last lists may still follow
+            elif self.ring:
+                self._transitional(view, now)
+            return
+        unfinished = self.merge
+        if unfinished is not None:
+            self.epochs.abandon(unfinished.view)
+            self._release(unfinished, now)
+        self._view, self._ordered_in = view, str(view.id)
+        self._rosters = {node: roster for node, roster in self._rosters.items() if node in self._came_along}
+        self.epochs.keep_only(self._together)
+        part = Part(self.ring.get("id", ""), self.ring.get("primary", False), tuple(sorted(self._together)))
+        if unfinished is not None or len({entry.old_ring for entry in view.entries.values()}) > 1:
+            self._begin_merge(view, part)
+        else:
+            self._regular(view, [part], (), {}, now)
+
+    def _transitional(self, view: View, now: int) -> None:
+        """It is primary if the quorum has never left the nodes that stay together."""
+        nodes = self._together = self._together.intersection(view.nodes)
+        votes = sum(view.entries[node].votes for node in nodes)
+        enough = view.primary and (len(nodes) == len(view.entries) or 2 * votes > view.quorum.expected)
+        self.ring = {
+            "id": self.ring.get("id", self._ordered_in), "primary": self.ring.get("primary", False) and enough,
+            "transitional": True, "place": f"{self._ordered_in}-{view.id}-{min(nodes)}",
+        }  # fmt: skip
+        self._backlog.sweep(self._groups(), partial(self._table.keep_only, self.ring, nodes), now)
+
+    def _regular(
+        self, view: View, parts: Iterable[Part], nodes: Iterable[int], listed: Mapping[int, Any], now: int
+    ) -> None:
+        """Give all groups a regular view, in which these ``nodes`` have the ``listed`` processes."""
+        if view.primary:
+            node_list = node_list_of(view.entries)
+            self.epochs.enter_primary(view, node_list.nodes if node_list else view.nodes)
+        self._together = frozenset(view.nodes)
+        self.ring = {
+            "id": str(view.id), "primary": view.primary, "transitional": False, "place": str(view.id),
+            "parts": [{"ring": part.ring, "primary": part.primary, "nodes": list(part.nodes)} for part in parts],
+        }  # fmt: skip
+        self._replace(self.ring, frozenset(nodes), listed, True, now)
+
+    def _replace(
+        self, ring: Ring, nodes: frozenset[int], listed: Mapping[int, Any], always: bool, now: int
+    ) -> None:
+        def job(group: str) -> Iterator[int]:
+            processes = [each.process(group) for of_node in listed.values() for each in of_node.pop(group, ())]
+            return self._table.replace(ring, nodes, processes, always, group)
+
+        self._backlog.sweep(self._groups(*listed.values()), job, now)
+
+    def _groups(self, *more: Iterable[str]) -> Iterable[str]:
+        """Return all groups. Those of clients with few groups come first: they shall not wait for one with many."""
+        clients = self._clients.by_session.values()
+        local = sorted((of for client in clients for of in (client.memberships, client.watches)), key=len)
+        return dict.fromkeys(chain(*local, self._table.groups, self._backlog.queues, *more))
+
+    # ------------------------------------------------------------ merges
+
+    def _begin_merge(self, view: View, part: Part) -> None:
+        merge = self.merge = Merge(view)
+        merge.listed = {node: roster.by_group() for node, roster in self._rosters.items() if node in merge.former}
+        heading = Heading(self._ordered_in, part, self.epochs.knowledge)
+        self._clients.send_list(heading.encode())
+        self._clients.send_records(heading.ring, self.epochs.rows(self._host.me.node))
+
+    def _list(self, node: int, position: int, heading: Heading | None, rows: Iterable[Any], now: int) -> None:
+        merge, roster = self.merge, self._rosters[node]
+        if heading is not None and (merge is None or heading.ring != self._ordered_in):
+            return  # it has waited since an earlier ring
+        roster.replace(rows)
+        if merge is None:  # of an older release, and late
+            if node in self._together:
+                self._replace(self._at(position), frozenset({node}), {node: roster.by_group()}, False, now)
+            return
+        merge.listed[node] = roster.by_group()
+        if heading is not None and node in merge.missing:
+            merge.headings[node] = heading
+            merge.missing.remove(node)
+            if not merge.missing and not merge.former:
+                self._end_merge(merge, now)
+            elif not merge.missing and merge.ended is None:
+                self._host.submit(encode(SEND, "", 0, (0, self._ordered_in.encode())), urgent=True, safe=True)
+
+    def _end_merge(self, merge: Merge, now: int) -> None:
+        said = {node: (heading.knowledge, merge.records.get(node, ())) for node, heading in merge.headings.items()}
+        self.epochs.merge(said, merge.view.nodes)
+        self._regular(merge.view, merge.parts(), merge.view.nodes, merge.listed, now)
+        self._release(merge, now)
+
+    def _release(self, merge: Merge, now: int) -> None:
+        """Hand on the held messages of those that the groups know."""
+        self.merge, known = None, self._together
+        if merge.ended is not None:
+            self._transitional(merge.ended, now)
+        for node, act in merge.held:
+            if node in known:
+                act(now)
