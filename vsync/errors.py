@@ -7,7 +7,8 @@ from typing import Any
 
 __all__ = [
     "Backpressure", "ConfigError", "ForkedProcess", "FrameError", "MessageTooLarge", "NotConnected", "NotMember",
-    "ProtocolError", "RecordingError", "RequestFailed", "StateDirectoryError", "TransportError", "VsyncError",
+    "NotSafe", "ProtocolError", "RecordingError", "RequestFailed", "ResultLost", "StateDirectoryError", "StateLost",
+    "TransportError", "VsyncError",
 ]  # fmt: skip
 
 
@@ -37,6 +38,19 @@ class ForkedProcess(NotConnected):
 
 class NotMember(VsyncError):
     """The process is not a member of the group it wants to use."""
+
+
+class NotSafe(VsyncError):
+    """A SAFE message was delivered here after this node was cut off. The other members may or may not have it."""
+
+
+class StateLost(VsyncError):
+    """Confirmed writes of a replicated state may be missing. A write that raises it may or may not have been done.
+    """
+
+
+class ResultLost(VsyncError):
+    """A write was done while this member was cut off, but what it returned has not come along with the state."""
 
 
 class MessageTooLarge(VsyncError, ValueError):

@@ -21,7 +21,7 @@ from tests.fuzz.network_targets import ordered_messages
 from tests.fuzz.target import Target
 from tests.fuzz.traffic import ROOT, SECOND, USER, Cluster
 from vsync import url
-from vsync.client.events import Message, View, messages_of
+from vsync.client.events import Claim, Message, View, messages_of
 from vsync.core.core import Push, Reply
 from vsync.errors import NotConnected, ProtocolError
 from vsync.ipc import lease_page, socket_channel
@@ -248,6 +248,8 @@ class GroupMessages(Target):
         Membership().on_push(kind, data)
         if kind == "view":
             View.from_dict({"members": [], **data})
+        elif kind == "claim":
+            Claim.from_dict(data)
         elif kind != "denied":
             found = messages_of(data) if kind == "messages" else [Message.from_dict(data)]
             assert all(type(message.data) is bytes for message in found)

@@ -283,7 +283,7 @@ def test_three_nodes_in_memory_share_one_ordered_group(caplog: pytest.LogCapture
         assert streams[0] == streams[1] == streams[2]
         assert {e.data for e in streams[0] if isinstance(e, vsync.Message)} == {b"%d" % n for n in range(20)}
         with pytest.raises(MessageTooLarge):
-            groups[0].send(b"x" * (1 << 20))
+            groups[0].send(b"x" * ((1 << 20) + 1))
         groups[0].send(b"last", wait=True, timeout=20)
         nodes[2].stop()
         assert wait_for_members(nodes[0], 2).left[0].name == "c"

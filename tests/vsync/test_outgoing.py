@@ -80,7 +80,7 @@ def test_a_batch_is_bounded(wire: Wire) -> None:
 
 def test_too_large_is_said_at_once(wire: Wire) -> None:
     with pytest.raises(MessageTooLarge, match=str(MAX_MESSAGE)):
-        wire.send(bytes(MAX_MESSAGE))
+        wire.send(bytes(MAX_MESSAGE + 1))
     assert wire.batches == []
 
 

@@ -7,17 +7,19 @@ objects may be used from several threads. ``vsync.client.events`` has what is re
 from __future__ import annotations
 
 import contextlib
-import itertools
 import os
 import threading
+import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from queue import SimpleQueue
 from typing import Any, Literal, Self
 
 from vsync.client.events import ClusterView
 from vsync.client.group import Group
+from vsync.client.session_groups import FINISH_S, SessionGroups, explained
 from vsync.client.watch import GroupWatch
-from vsync.errors import NotConnected, RequestFailed
+from vsync.errors import ForkedProcess, NotConnected, RequestFailed, VsyncError
+from vsync.forked import close_in_child
 from vsync.ipc.channel import Channel
 from vsync.ipc.socket_channel import connect as connect_channel
 
@@ -36,12 +38,6 @@ def connect(url: str | os.PathLike[str] | None = None, name: str | None = None) 
     return Client(connect_channel(url, name))
 
 
-def _bytes(data: bytes | str) -> bytes:
-    if not isinstance(data, bytes | bytearray | memoryview | str):
-        raise TypeError(f"a member's data is bytes or text, not {type(data).__name__}")
-    return data.encode() if isinstance(data, str) else bytes(data)
-
-
 def _view_args(nodes: _Nodes, off: _Nodes, after: int | None, timeout: float) -> dict[str, Any]:
     if isinstance(nodes, str | bytes) or isinstance(off, str | bytes):
         raise TypeError("nodes and off are lists of names or ids, as in ['a', 'b']")
@@ -56,16 +52,15 @@ class Client:
     def __init__(self, channel: Channel, *, owned: bool = False) -> None:
         """``owned``: the session belongs to the one group that is joined or watched with it, and ends with it."""
         self.channel = channel
-        self._owned = owned
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()  # a signal handler may close the session
         self._watching = False
         self._last_view: ClusterView | None = None
         self._watchers: list[SimpleQueue[ClusterView | NotConnected]] = []
-        self._groups: dict[str, Group] = {}
-        self._group_watches: dict[int, GroupWatch] = {}
-        self._numbers = itertools.count(1)
+        self._over: str | None = None  #: why the session has ended
+        self._forked = False
+        self._groups = SessionGroups(channel, self.close) if owned else SessionGroups(channel)
         channel.on_push("node", self._on_node)
-        channel.on_push("group", self._on_group, quick=True)
+        close_in_child(self._on_fork)
         channel.on_close(self._on_close)
 
     @property
@@ -224,7 +219,10 @@ class Client:
         The iterator raises ``NotConnected`` when the session ends.
         """
         queue: SimpleQueue[ClusterView | NotConnected] = SimpleQueue()
+        self._check_fork()
         with self._lock:
+            if self._over is not None:
+                raise NotConnected(self._over)
             first = not self._watching
             self._watching = True
             self._watchers.append(queue)
@@ -245,17 +243,11 @@ class Client:
         Raises ``NotConnected``, and ``RequestFailed`` with code ``exists`` if this session is a member already:
         open another session for a second membership. Other codes are ``denied`` and ``too_many``.
         """
-        joined = Group(self.channel, group, self.forget)
+        joined = self._groups.new_group(Group, group)
         try:
-            if self._groups.setdefault(group, joined) is not joined:
-                raise RequestFailed("exists", f"this session is a member of {group!r} already")
-            args = {"group": group, "changes": True, "data": None if data is None else _bytes(data)}
-            if permissions is not None:  # verbs of their own, as an older daemon would pass over the argument
-                self._call_newer("join_owned", {**args, "permissions": permissions})
-            else:
-                self._call_newer("join" if data is None else "join_with", args)
+            self._call_group(*self._groups.join(joined, data, permissions))
         except BaseException:
-            self.forget(joined)
+            self._groups.forget(joined)
             raise
         return joined
 
@@ -264,46 +256,47 @@ class Client:
 
         Its members do not notice that. Raises ``NotConnected``, ``RequestFailed``.
         """
-        number = next(self._numbers)
-        watch = GroupWatch(group, lambda: self._unwatch(group, number))
+        watch, request = self._groups.watch(GroupWatch, group)
         try:
-            self._group_watches[number] = watch
-            self._call_newer("watch", {"group": group, "watch": number, "changes": True})
+            self._call_group(*request)
         except BaseException:
             watch.close()
             raise
         return watch
 
     def close(self) -> None:
-        """End the session: groups are left, iterators raise ``NotConnected``. Idempotent."""
-        self.channel.close()
+        """End the session: groups are left, iterators raise ``NotConnected``. Idempotent.
+
+        Messages that were sent go to the node first. If that fails, and no call has raised it yet, the session ends
+        and this one raises ``NotConnected``.
+        """
+        try:
+            self.finish_sending()
+        finally:
+            self.channel.close()
+
+    def finish_sending(self) -> bool:
+        """Wait until the node has what was sent, and raise as ``close``. Return whether anything was sent."""
+        limit = time.monotonic() + FINISH_S
+        buffers = [group.send_buffer for group in self._groups.groups.copy().values()]
+        for buffer in buffers:
+            buffer.finish(max(limit - time.monotonic(), 0))
+        return any(buffer.used for buffer in buffers)
 
     def forget(self, group: Group) -> None:
         """A group was left, or could not be joined. A session that was made for it ends, too."""
-        if self._groups.get(group.name) is group:
-            self._groups.pop(group.name, None)
-        if self._owned:
-            self.close()
+        self._groups.forget(group)
 
-    def _unwatch(self, group: str, number: int) -> None:
-        if self._owned:
-            self.close()
-        elif self._group_watches.pop(number, None):
-            with contextlib.suppress(NotConnected):
-                self.channel.post("group", "unwatch", {"group": group, "watch": number})
-
-    def _call_newer(self, verb: str, args: Mapping[str, Any]) -> None:
+    def _call_group(self, verb: str, args: Mapping[str, Any]) -> None:
         try:
             self.channel.call("group", verb, args)
         except RequestFailed as error:
-            if error.code != "unknown_verb":
-                raise
-            what = "no permissions of groups" if verb == "join_owned" else "neither watchers nor data"
-            raise RequestFailed(error.code, f"this vsyncd knows {what}: upgrade it") from None
+            raise explained(error, verb) from None
 
     def _iterate(self, queue: SimpleQueue[ClusterView | NotConnected]) -> Iterator[ClusterView]:
         try:
             while True:
+                self._check_fork()
                 item = queue.get()
                 if isinstance(item, NotConnected):
                     raise item
@@ -321,25 +314,22 @@ class Client:
                 for queue in self._watchers:
                     queue.put(view)
 
-    def _on_group(self, kind: str, data: Mapping[str, Any]) -> None:
-        if "watch" in data:
-            if watch := self._group_watches.get(data["watch"]):
-                watch.on_push(kind, data)
-        elif group := self._groups.get(data.get("group", "")):
-            group.on_push(kind, data)
-
     def _on_close(self, reason: str) -> None:
         with self._lock:
-            groups: list[Group | GroupWatch] = [*self._groups.values(), *self._group_watches.values()]
-            self._groups.clear()
-            watchers = list(self._watchers)
-        for queue in watchers:
-            queue.put(NotConnected(reason))
-        for group in groups:
-            group.on_close(reason)
+            self._over = reason
+            for queue in self._watchers:
+                queue.put(NotConnected(reason))
+
+    def _on_fork(self) -> None:
+        self._forked, self._lock = True, threading.RLock()  # a thread of the parent may have held it
+
+    def _check_fork(self) -> None:
+        if self._forked:
+            raise ForkedProcess(f"these views are for the process that connected; connect again in {os.getpid()}")
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.close()
+    def __exit__(self, kind: object = None, *_: object) -> None:
+        with contextlib.suppress(*([VsyncError] if kind else [])):
+            self.close()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Self
 
@@ -10,7 +10,7 @@ import msgpack
 
 from vsync.errors import ProtocolError
 
-__all__ = ["ClusterView", "Message", "NodeLife", "Process", "View", "messages_of"]
+__all__ = ["Claim", "ClusterView", "Message", "NodeLife", "Part", "Process", "View", "messages_of"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,10 +83,28 @@ class Process:
 
 
 @dataclass(frozen=True, slots=True)
+class Part:
+    """Members that come into a view together: they have had the same views and messages.
+
+    ``ring`` and ``primary`` are those of their last view.
+    """
+
+    members: tuple[Process, ...]
+    ring: str
+    primary: bool
+
+
+@dataclass(frozen=True, slots=True)
 class View:
     """The members of a group from here on in its stream.
 
-    ``primary`` says whether the ring view that it belongs to is primary; ``ring`` is the id of that view.
+    ``joined`` and ``left`` are the difference to the view before it in this stream. All else is equal at all who
+    get a view with this ``id``. ``ring`` is the id of the cluster's view. ``primary``: this part of the cluster has
+    the quorum.
+
+    Each change of the cluster gives two views. The ``transitional`` one has the members that stay together; last
+    messages of the others may follow it. The next regular one names the ``parts`` that its members come from.
+    A daemon of release 0.2.0 gives no ``id``, no transitional view and no ``parts``.
     """
 
     group: str
@@ -95,23 +113,37 @@ class View:
     left: tuple[Process, ...]
     primary: bool
     ring: str
+    id: str = ""
+    transitional: bool = False
+    parts: tuple[Part, ...] = ()
 
     @classmethod
-    def from_dict(cls, data: Mapping[str, Any]) -> Self:
-        """Read what a daemon sends."""
+    def from_dict(cls, data: Mapping[str, Any], members: tuple[Process, ...] | None = None) -> Self:
+        """Read what a daemon sends. ``members``: in place of those that it has named."""
 
         def processes(key: str) -> tuple[Process, ...]:
             return tuple(Process.from_dict(p) for p in data[key])
 
         ring = data.get("view") or {}
+        members = processes("members") if members is None else members
         return cls(
             group=data["group"],
-            members=processes("members"),
+            members=members,
             joined=processes("joined"),
             left=processes("left"),
             primary=bool(ring.get("primary", False)),
             ring=str(ring.get("id", "")),
+            id=str(ring.get("place", "")),
+            transitional=bool(ring.get("transitional", False)),
+            parts=tuple(_parts(ring.get("parts", ()), members)),
         )
+
+
+def _parts(rows: Iterable[Mapping[str, Any]], members: tuple[Process, ...]) -> Iterator[Part]:
+    """A daemon names the nodes of each part."""
+    for row in rows:
+        if own := tuple(member for member in members if member.node in row["nodes"]):
+            yield Part(own, row["ring"], row["primary"])
 
 
 class Message(NamedTuple):
@@ -130,6 +162,21 @@ class Message(NamedTuple):
     def from_dict(cls, data: Mapping[str, Any]) -> Message:
         """Read what a daemon sends."""
         return cls(data["group"], Process.from_dict(data["sender"]), data["seq"], data["data"])
+
+
+class Claim(NamedTuple):
+    """For replicas: a member has claimed to go on with its copy. ``epoch`` is the newest one after that."""
+
+    sender: Process
+    accepted: bool
+    epoch: tuple[int, int, int]
+    data: bytes
+
+    @classmethod
+    def from_dict(cls, data: Mapping[str, Any]) -> Claim:
+        """Read what a daemon sends."""
+        seq, rep, position = data["epoch"]
+        return cls(Process.from_dict(data["sender"]), data["accepted"], (seq, rep, position), data["data"])
 
 
 def messages_of(data: Mapping[str, Any]) -> Iterator[Message]:

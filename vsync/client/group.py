@@ -6,53 +6,32 @@ Members that see the same two views one after the other have delivered the same 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator, Mapping
-from queue import SimpleQueue
-from typing import Any, Literal, Self
+from typing import Self
 
-from vsync.client.events import Message, View, messages_of
-from vsync.client.send_buffer import KINDS, SendBuffer
-from vsync.client.view_changes import ViewChange
-from vsync.errors import NotConnected, NotMember, RequestFailed, VsyncError
-from vsync.ipc.channel import Channel, OnReply
+from vsync.client.events import Message, View
+from vsync.client.inbox import Ended
+from vsync.client.membership import Membership, Order, checked_message, translated
+from vsync.errors import RequestFailed, VsyncError
 from vsync.timeouts import seconds_to_wait
 
 __all__ = ["Group"]
 
 
-class Group:
-    """Membership in a named group, and its ordered stream.
+class Group(Membership):
+    """Membership in a named group, and its ordered stream. ``me`` is this member, ``view`` the last view read.
 
     Iterate over it in one thread: ``for event in group`` returns ``View`` and ``Message``. The loop ends after
     ``leave``, and raises ``NotConnected`` when the session ends. It raises ``RequestFailed`` with code ``denied``
     if the group has got permissions that exclude this user. Events are kept without a limit until they are read.
     """
 
-    def __init__(self, channel: Channel, name: str, left: Callable[[Group], None]) -> None:
-        """For ``Client``, which joins it and is told when it was ``left``."""
-        self.name = name
-        self.view: View | None = None  #: the last one that was read
-        self._channel = channel
-        self._left = left
-        self._events: SimpleQueue[ViewChange | Message | Iterator[Message] | VsyncError | None] = SimpleQueue()
-        self._batch: Iterator[Message] = iter(())  #: messages that came together and have not been read yet
-        self._over: VsyncError | None = None
-        self._last: ViewChange | None = None
-        self._data: dict[tuple[int, int], bytes] = {}  #: of the members by node and session; only views bring it
-        self._send_buffer = SendBuffer(self._transmit, len(name.encode()))
-
     def send(
-        self,
-        data: bytes,
-        *,
-        order: Literal["agreed", "safe"] = "agreed",
-        wait: bool = False,
-        timeout: float | None = None,
+        self, data: bytes, *, order: Order = "agreed", wait: bool = False, timeout: float | None = None
     ) -> None:
         """Multicast ``data`` to all members, this one included, in agreed order.
 
-        ``order="safe"``: no member delivers it before all nodes have it. That takes about one more turn of the
-        ring. ``timeout`` in seconds.
+        ``order="safe"``: a member delivers it only when all members of its view will. That takes about one more
+        turn of the ring. ``timeout`` in seconds.
 
         The call returns when the message is on its way to the node, and waits if very much is. With ``wait`` it
         returns when the message has been delivered here. A message on its way may still be lost with this program
@@ -60,69 +39,50 @@ class Group:
 
         Raises ``MessageTooLarge``, ``Backpressure`` (no room within ``timeout`` seconds, or, with ``wait``, at the
         node: try again), ``NotMember``, ``NotConnected``, ``TimeoutError``. The cause may be an earlier message.
+        A safe send with ``wait`` raises ``NotSafe`` if this node was cut off meanwhile.
         """
+        data = checked_message(data, order)
         if timeout is not None:
             timeout = seconds_to_wait(timeout)
         if not wait:
-            self._send_buffer.add(bytes(data), order, timeout)
+            self.send_buffer.add(data, order, timeout)
             return
-        self._send_buffer.flush(timeout)
-        args = {"group": self.name, "data": bytes(data), "wait": wait, "order": order}
+        self.send_buffer.check_size(data)
+        self.send_buffer.flush(timeout)
         try:
-            self._channel.call("group", "send", args, timeout)
-        except RequestFailed as e:
-            if e.code in KINDS:
-                raise KINDS[e.code](e.message) from None
-            raise
+            self._channel.call("group", "send", self._send_args(data, order), timeout)
+        except RequestFailed as error:
+            raise translated(error) from None
+
+    def receive(self, timeout: float | None = None) -> View | Message:
+        """Return the next event. Raises ``TimeoutError`` after ``timeout`` seconds, and loses nothing by that.
+
+        Raises ``NotMember`` behind the last event of a group that was left; otherwise as the iteration does.
+        """
+        return self._receive(timeout)
 
     def leave(self) -> None:
-        """Leave the group. The stream ends with the view without this member. Idempotent."""
-        with contextlib.suppress(VsyncError):
-            self._send_buffer.flush()
-        self._send_buffer.end(NotMember(f"this session has left {self.name!r}"))
+        """Leave the group, after all that was sent. The stream ends with the view without this member. Idempotent.
+
+        Raises the error that has kept messages from the node, unless another call has raised it.
+        """
+        try:
+            self.send_buffer.finish(None)
+        except VsyncError:
+            self._leave()
+            raise
+        self._leave()
+
+    def _leave(self) -> None:
+        if self._is_left:
+            return
+        self._stop_sending()
         try:
             self._channel.call("group", "leave", {"group": self.name})
-        except RequestFailed as e:
-            if e.code != "not_member":
-                raise
-        except NotConnected:
-            return
-        self._events.put(None)
-        self._left(self)
-
-    def on_push(self, kind: str, data: Mapping[str, Any]) -> None:
-        """For ``Client``: an event of this group."""
-        if self._data and (sender := data.get("sender")):
-            data = {**data, "sender": {**sender, "data": self._data.get((sender["node"], sender["session"]))}}
-        if kind == "view":
-            self._on_view(data)
-        elif kind == "messages":
-            self._events.put(messages_of(data))
-        elif kind == "message":
-            self._events.put(Message.from_dict(data))
-        elif kind == "denied":
-            self._send_buffer.end(NotMember(data["message"]))
-            self._events.put(RequestFailed("denied", data["message"]))
-
-    def _on_view(self, data: Mapping[str, Any]) -> None:
-        if "members" in data:
-            self._data = {}
-        for process in data["left"]:
-            self._data.pop((process["node"], process["session"]), None)
-        for process in data.get("members", data["joined"]):
-            if "data" in process:
-                self._data[process["node"], process["session"]] = process["data"]
-        self._last = ViewChange(data, self._last)
-        self._events.put(self._last)
-
-    def _transmit(self, batch: bytes, order: str, on_reply: OnReply) -> None:
-        verb = "sends" if batch else "accepted"
-        self._channel.request("group", verb, {"group": self.name, "batch": batch, "order": order}, on_reply)
-
-    def on_close(self, reason: str) -> None:
-        """For ``Client``: the session is over."""
-        self._send_buffer.end(NotConnected(reason))
-        self._events.put(NotConnected(reason))
+        except VsyncError as error:
+            self._has_left(error)
+        else:
+            self._has_left(None)
 
     def __iter__(self) -> Self:
         return self
@@ -130,25 +90,16 @@ class Group:
     def __next__(self) -> View | Message:
         for message in self._batch:
             return message
-        if self._over is not None:
-            raise self._over
-        event = self._events.get()
-        if event is None:
-            self._events.put(None)  # for the next call
-            raise StopIteration
-        if isinstance(event, VsyncError):
-            self._over = event
-            raise event
-        if isinstance(event, Message):
-            return event
-        if isinstance(event, ViewChange):
-            self.view = event.view()
-            return self.view
-        self._batch = event
-        return next(event)
+        try:
+            while not isinstance(event := self.take(None), Message | View):
+                pass
+        except Ended:
+            raise StopIteration from None
+        return event
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.leave()
+    def __exit__(self, kind: object = None, *_: object) -> None:
+        with contextlib.suppress(*([VsyncError] if kind else [])):
+            self.leave()

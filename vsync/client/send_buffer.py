@@ -17,7 +17,7 @@ from functools import partial
 
 import msgpack
 
-from vsync.errors import Backpressure, MessageTooLarge, NotConnected, NotMember, RequestFailed, VsyncError
+from vsync.errors import Backpressure, MessageTooLarge, NotConnected, NotMember, NotSafe, RequestFailed, VsyncError
 from vsync.ipc.channel import OnReply
 from vsync.ipc.reply import Signal, wait_until
 from vsync.types import MAX_MESSAGE
@@ -26,11 +26,10 @@ __all__ = ["KINDS", "SendBuffer"]
 
 BATCH = 48_000  #: bytes of messages in one request: less than a packet, unless one alone is larger
 MOST = 4096  #: messages in one request
-HEAD = 40  #: the most that is added to a message alone in its batch
 ROOM = 1 << 20  #: bytes that may wait
 
 KINDS: dict[str, type[VsyncError]] = {
-    "too_large": MessageTooLarge, "backpressure": Backpressure, "not_member": NotMember,
+    "too_large": MessageTooLarge, "backpressure": Backpressure, "not_member": NotMember, "not_safe": NotSafe,
 }  # fmt: skip
 
 
@@ -44,13 +43,14 @@ class _Turn:
 class SendBuffer:
     """What one member sends, in order. Any thread and any signal handler may use it."""
 
-    def __init__(self, transmit: Callable[[bytes, str, OnReply], None], head: int = 0) -> None:
+    def __init__(self, transmit: Callable[[bytes, str, OnReply], None]) -> None:
         """``transmit`` sends a request with a batch (msgpack, a list of bytes) and its order. With ``b""`` it asks
-        whether the node has accepted all batches. ``head``: bytes that are added to a batch.
+        whether the node has accepted all batches.
         """
-        self._limit = MAX_MESSAGE - HEAD - head
+        self.used = False  #: a message has been added
+        self.dropped = False  #: messages may not have reached the node, and no call has raised that yet
         self._transmit = transmit
-        self._changed = Signal()
+        self.changed = Signal()
         self._waiting: deque[tuple[bytes, str, int]] = deque()  #: each message with its order, and ``_added`` then
         self._added = self._taken = 0  #: bytes that were put into ``_waiting``, and taken from it
         self._turn: dict[None, _Turn] = {}  #: at most one: ``setdefault`` tests and takes it in one step
@@ -62,14 +62,18 @@ class SendBuffer:
         Raises ``MessageTooLarge``, ``Backpressure`` if there is no room within ``timeout`` seconds, and the error
         of an earlier message that was not accepted (``NotMember``, ``NotConnected``).
         """
-        size = len(data)
-        if size > self._limit:
-            raise MessageTooLarge(f"message of {size} bytes; with its head the limit is {MAX_MESSAGE}")
-        if (self._failed or self._added - self._taken >= ROOM) and not self._wait(self._has_room, timeout):
+        if len(data) > MAX_MESSAGE:
+            self.check_size(data)
+        if (self._failed or self._added - self._taken >= ROOM) and not self._wait(self.has_room, timeout):
             raise Backpressure(f"{len(self._waiting)} messages wait for the node")
+        self.put(data, order)
+
+    def put(self, data: bytes, order: str) -> None:
+        """As ``add``, for a caller that limits its messages itself. It neither waits nor raises."""
+        self.used = True
         try:
             if self._waiting or self._turn or not self._send_alone(data, order):
-                self._added += size
+                self._added += len(data)
                 self._waiting.append((data, order, self._added))
                 self._resume()
         except BaseException:
@@ -78,14 +82,36 @@ class SendBuffer:
 
     def flush(self, timeout: float | None = None) -> None:
         """Return when all messages have been accepted. Raises as ``add``."""
-        if not self._wait(lambda: not self._waiting and not self._turn, timeout):
+        if not self._wait(self.is_idle, timeout):
             raise TimeoutError("the node has not accepted what was sent before")
+
+    def finish(self, timeout: float | None) -> None:
+        """As ``flush``, at the end: it raises only if messages may be lost, and no other call has said so."""
+        if not self._settled(self.is_idle, timeout):
+            self.end(NotConnected("the session has ended before the node took all messages; some may be lost"))
+        if self.dropped:
+            self._raise_failure()
+
+    def has_room(self) -> bool:
+        """True if ``add`` would not wait."""
+        return self._added - self._taken < ROOM or not self._waiting
+
+    def is_idle(self) -> bool:
+        """True if ``flush`` would not wait."""
+        return bool(self._failed) or not (self._waiting or self._turn)
+
+    @staticmethod
+    def check_size(data: bytes) -> None:
+        """Raises ``MessageTooLarge``."""
+        if len(data) > MAX_MESSAGE:
+            raise MessageTooLarge(f"message of {len(data)} bytes; the limit is {MAX_MESSAGE}")
 
     def end(self, error: Exception) -> None:
         """Send nothing any more. From now on ``add`` raises this error."""
+        self.dropped = self.dropped or not self.is_idle()
         self._failed = self._failed or error
         self._waiting = deque()
-        self._changed.notify()
+        self.changed.notify()
 
     # -- threads of the program
 
@@ -110,18 +136,22 @@ class SendBuffer:
             if turn:
                 turn.interrupted = False
 
-    def _has_room(self) -> bool:
-        return self._added - self._taken < ROOM or not self._waiting
-
     def _wait(self, ready: Callable[[], bool], timeout: float | None) -> bool:
+        in_time = self._settled(ready, timeout)
+        self._raise_failure()
+        return in_time
+
+    def _raise_failure(self) -> None:
+        if self._failed:
+            self.dropped = False
+            raise type(self._failed)(str(self._failed))
+
+    def _settled(self, ready: Callable[[], bool], timeout: float | None) -> bool:
         if not self._failed and not ready():
             if (turn := self._turn.get(None)) and turn.caller == threading.get_ident():
                 turn.interrupted = True  # this is a signal handler, and that request cannot go on before it ends
             self._resume()
-            if not wait_until(lambda: self._failed or ready(), timeout, self._changed):
-                return False
-        if self._failed:
-            raise type(self._failed)(str(self._failed))
+            return wait_until(lambda: self._failed or ready(), timeout, self.changed)
         return True
 
     def _send(self, batch: bytes, order: str, on_reply: OnReply) -> None:
@@ -153,7 +183,7 @@ class SendBuffer:
         waiting, turn = self._waiting, _Turn()
         if waiting and not self._failed and self._turn.setdefault(None, turn) is turn:
             self._send(*self._take(waiting), partial(self._accepted, turn))
-        self._changed.notify()
+        self.changed.notify()
 
     def _take(self, waiting: deque[tuple[bytes, str, int]]) -> tuple[bytes, str]:
         """Return the next batch and its order."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Mapping
-from dataclasses import replace
 from operator import attrgetter
 from typing import Any
 
@@ -29,16 +28,16 @@ class ViewChange:
         """Return the whole view. Earlier ones may be unread, if a signal handler has interrupted their reader."""
         if self._view is None:
             before = self._before
-            view = View.from_dict({"members": (), **self._data})
-            self._view = view if before is None else replace(view, members=_changed(before.view().members, view))
+            members = None if before is None else _changed(before.view().members, self._data)
+            self._view = View.from_dict(self._data, members)
         self._before = None
         return self._view
 
 
-def _changed(before: tuple[Process, ...], change: View) -> tuple[Process, ...]:
+def _changed(before: tuple[Process, ...], change: Mapping[str, Any]) -> tuple[Process, ...]:
     members = list(before)
-    for process in change.left:
+    for process in map(Process.from_dict, change["left"]):
         del members[bisect_left(members, _ORDER(process), key=_ORDER)]
-    for process in change.joined:
-        insort(members, replace(process, reason=""), key=_ORDER)
+    for row in change["joined"]:
+        insort(members, Process.from_dict({**row, "reason": ""}), key=_ORDER)
     return tuple(members)

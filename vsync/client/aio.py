@@ -1,0 +1,247 @@
+"""Process groups for asyncio: the calls of ``Client``, ``Group`` and ``GroupWatch`` as coroutines, without a
+thread.
+
+All objects belong to the event loop in which the client was opened. Any call may be cancelled.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Callable, Mapping
+from typing import Any, Protocol, Self, cast
+
+from vsync.client.events import Message, View
+from vsync.client.inbox import Ended, Inbox
+from vsync.client.membership import Membership, Order, checked_message, translated
+from vsync.client.session_groups import FINISH_S, SessionGroups, explained
+from vsync.client.watch import Watching
+from vsync.errors import Backpressure, NotConnected, VsyncError
+from vsync.ipc.aio import LoopChannel, connect
+from vsync.ipc.channel import Channel
+from vsync.ipc.reply import Reply, Signal
+from vsync.timeouts import seconds_to_wait
+
+__all__ = ["AsyncClient", "AsyncGroup", "AsyncGroupWatch", "until"]
+
+
+class _Embedded(Protocol):
+    async def async_channel(self, name: str = ...) -> LoopChannel: ...
+
+
+async def until(ready: Callable[[], object], timeout: float | None, signal: Signal) -> bool:
+    """Wait until ``ready()``, which is checked after each signal. Return ``False`` after ``timeout`` seconds."""
+    if ready():
+        return True
+    changed = asyncio.Event()
+    signal.listeners.add(changed.set)
+    try:
+        async with asyncio.timeout(timeout):
+            while not ready():
+                await changed.wait()
+                changed.clear()
+    except TimeoutError:
+        return bool(ready())
+    finally:
+        signal.listeners.discard(changed.set)
+    return True
+
+
+def _ask(channel: Channel, verb: str, args: Mapping[str, Any]) -> Reply:
+    reply = Reply()
+    channel.request("group", verb, args, reply.settle)
+    return reply
+
+
+class _AsyncInbox(Inbox):
+    async def _next_event(self, timeout: float | None) -> View | Message:
+        try:
+            async with asyncio.timeout(seconds_to_wait(timeout)):
+                while not isinstance(event := self.take(0), Message | View):
+                    await until(self.has_events, None, self.arrived)
+        except TimeoutError:
+            raise self._timed_out(timeout) from None
+        return event
+
+    async def _iterate(self) -> View | Message:
+        for message in self._batch:
+            return message
+        try:
+            return await self._next_event(None)
+        except Ended:
+            raise StopAsyncIteration from None
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __aenter__(self) -> Self:
+        return self
+
+
+class AsyncGroup(_AsyncInbox, Membership):
+    """As ``Group``: ``async for event in group``, and ``async with`` leaves it."""
+
+    async def send(
+        self, data: bytes, *, order: Order = "agreed", wait: bool = False, timeout: float | None = None
+    ) -> None:
+        """As ``Group.send``. If it is cancelled, the message goes whole or not at all."""
+        buffer, data, seconds = self.send_buffer, checked_message(data, order), seconds_to_wait(timeout)
+        buffer.check_size(data)
+        if not wait:
+            if not await until(buffer.has_room, seconds, buffer.changed):
+                raise Backpressure("earlier messages wait for the node")
+            buffer.add(data, order, 0)
+            return
+        await until(buffer.is_idle, seconds, buffer.changed)
+        buffer.flush(0)
+        reply = _ask(self._channel, "send", self._send_args(data, order))
+        if not await until(reply.done, seconds, reply):
+            raise TimeoutError(f"the node has not answered within {seconds:g} s")
+        if reply.error is not None:
+            raise translated(reply.error)
+
+    async def receive(self, timeout: float | None = None) -> View | Message:
+        """As ``Group.receive``. No event is lost if it is cancelled."""
+        return await self._next_event(timeout)
+
+    async def leave(self) -> None:
+        """As ``Group.leave``. If it is cancelled, the group is left all the same."""
+        left = self.start_leaving()
+        await until(left.done, None, left)
+        if left.error is not None:
+            raise left.error
+        self.send_buffer.finish(0)
+
+    def start_leaving(self) -> Reply:
+        """Leave when all messages have been accepted. Return the reply that tells of it."""
+        buffer, left = self.send_buffer, Reply()
+
+        def answered(_: object, error: Exception | None) -> None:
+            try:
+                self._has_left(error)
+                left.settle(None, None)
+            except VsyncError as refusal:
+                left.settle(None, refusal)
+
+        def leave_if_idle() -> None:
+            if buffer.is_idle() and leave_if_idle in buffer.changed.listeners:
+                buffer.changed.listeners.discard(leave_if_idle)
+                self._stop_sending()
+                self._channel.request("group", "leave", {"group": self.name}, answered)
+
+        if self._is_left:
+            left.settle(None, None)
+        else:
+            buffer.changed.listeners.add(leave_if_idle)
+            leave_if_idle()
+        return left
+
+    async def __anext__(self) -> View | Message:
+        return await self._iterate()
+
+    async def __aexit__(self, kind: object, *_: object) -> None:
+        with contextlib.suppress(*([VsyncError] if kind else [])):
+            await self.leave()
+
+
+class AsyncGroupWatch(_AsyncInbox, Watching):
+    """As ``GroupWatch``: ``async for view in watch``, and ``async with`` closes it."""
+
+    async def receive(self, timeout: float | None = None) -> View:
+        """As ``GroupWatch.receive``."""
+        return cast(View, await self._next_event(timeout))
+
+    async def __anext__(self) -> View:
+        return cast(View, await self._iterate())
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+
+class AsyncClient:
+    """A session for groups: ``async with vsync.AsyncClient() as client``.
+
+    ``node``: the URL of a daemon as for ``vsync.connect``, or an embedded ``Node``. ``name``: what operators see.
+    """
+
+    def __init__(self, node: str | os.PathLike[str] | _Embedded | None = None, name: str | None = None) -> None:
+        self._node, self._name = node, name
+        self._session: tuple[LoopChannel, SessionGroups] | None = None
+
+    async def open(self) -> Self:
+        """Connect, as ``async with`` does. Raises ``NotConnected``."""
+        if self._session is not None:
+            raise VsyncError("an AsyncClient can be opened once; make another one")
+        if self._node is None or isinstance(self._node, str | os.PathLike):
+            channel: LoopChannel = await connect(self._node, self._name)
+        else:
+            channel = await self._node.async_channel(self._name or "embedded")
+        self._session = channel, SessionGroups(channel)
+        return self
+
+    async def join(
+        self, group: str, data: bytes | str | None = None, *, permissions: int | None = None
+    ) -> AsyncGroup:
+        """As ``Client.join``. If it is cancelled, the program leaves the group again."""
+        channel, groups = self._opened()
+        joined = groups.new_group(AsyncGroup, group)
+        try:
+            verb, args = groups.join(joined, data, permissions)
+            reply = _ask(channel, verb, args)
+        except BaseException:
+            groups.forget(joined)
+            raise
+        try:
+            await until(reply.done, None, reply)
+        except BaseException:
+            reply.then(lambda: groups.forget(joined) if reply.error else joined.start_leaving())
+            raise
+        if reply.error is not None:
+            groups.forget(joined)
+            raise explained(reply.error, verb)
+        return joined
+
+    async def watch(self, group: str) -> AsyncGroupWatch:
+        """As ``Client.watch``."""
+        channel, groups = self._opened()
+        watch, (verb, args) = groups.watch(AsyncGroupWatch, group)
+        try:
+            reply = _ask(channel, verb, args)
+            await until(reply.done, None, reply)
+            if reply.error is not None:
+                raise explained(reply.error, verb)
+        except BaseException:
+            watch.close()
+            raise
+        return watch
+
+    async def close(self) -> None:
+        """As ``Client.close``."""
+        if self._session is None:
+            return
+        channel, groups = self._session
+        buffers = [group.send_buffer for group in groups.groups.values()]
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(FINISH_S):
+                    for buffer in buffers:
+                        await until(buffer.is_idle, None, buffer.changed)
+            for buffer in buffers:
+                buffer.finish(0)
+        finally:
+            channel.close()
+
+    def _opened(self) -> tuple[LoopChannel, SessionGroups]:
+        if self._session is None:
+            raise NotConnected("the client is not open: use it in `async with`, or await its open()")
+        if self._session[0].loop is not asyncio.get_running_loop():
+            raise NotConnected("the client belongs to another event loop; open one for each loop")
+        return self._session
+
+    async def __aenter__(self) -> Self:
+        return await self.open()
+
+    async def __aexit__(self, kind: object, *_: object) -> None:
+        with contextlib.suppress(*([VsyncError] if kind else [])):
+            await self.close()

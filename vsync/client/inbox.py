@@ -1,0 +1,105 @@
+"""The events of a group or a watch that have come and are not read yet. Threads and event loops read them alike."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping
+from queue import Empty, SimpleQueue
+from typing import Any
+
+from vsync.client.events import Claim, Message, View
+from vsync.client.view_changes import ViewChange
+from vsync.errors import NotConnected, NotMember, RequestFailed, VsyncError
+from vsync.ipc.reply import Signal
+from vsync.timeouts import seconds_to_wait
+
+__all__ = ["Ended", "Inbox"]
+
+
+class Ended(NotMember):
+    """The program itself has ended the stream, and has read all of it. A loop over the stream ends quietly."""
+
+
+class Inbox:
+    """Keeps events without a limit. One thread or task reads them."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.view: View | None = None  #: the last one that was read
+        self.arrived = Signal()
+        self._events: SimpleQueue[ViewChange | Message | Claim | Iterator[Message] | VsyncError | None] = (
+            SimpleQueue()
+        )
+        self._batch: Iterator[Message] = iter(())  #: messages that came together and have not been read yet
+        self._last: ViewChange | None = None
+        self._over: VsyncError | None = None
+
+    def on_push(self, kind: str, data: Mapping[str, Any]) -> None:
+        """For the session: a view, or the end of the permission."""
+        if kind == "denied":
+            self._put(RequestFailed("denied", data["message"]))
+        elif kind in ("view", "watched"):
+            self._last = ViewChange(data, self._last)
+            self._put(self._last)
+
+    def on_close(self, reason: str) -> None:
+        """For the session: it is over."""
+        self._put(NotConnected(reason))
+
+    def on_fork(self, error: VsyncError) -> None:
+        """For the session: this is a forked child, where no event will come. Unread ones are the parent's."""
+        self._batch, self._over = iter(()), error
+
+    def has_events(self) -> bool:
+        """True if ``take`` would not wait, unless messages of a batch are all that is left."""
+        return not self._events.empty() or self._over is not None
+
+    def wake(self) -> None:
+        """Let ``take`` return soon, with or without an event."""
+        if self._events.empty():
+            self._put(None)
+
+    def take(self, timeout: float | None) -> View | Message | Claim | None:
+        """Return the next event; ``None`` after ``timeout`` seconds or ``wake``. Raises what has ended the stream.
+        """
+        for message in self._batch:
+            return message
+        if self._over is not None:
+            raise self._over
+        try:
+            event = self._events.get(timeout != 0, timeout)
+        except Empty:
+            return None
+        if event is None or isinstance(event, Message | Claim):
+            return event
+        if isinstance(event, ViewChange):
+            self.view = event.view()
+            return self.view
+        if isinstance(event, VsyncError):
+            self._over = event
+            self._events.put(event)  # another thread may wait, too
+            self._end_was_read()
+            raise event
+        self._batch = event
+        return next(event, None)
+
+    def _receive(self, timeout: float | None) -> View | Message:
+        """Wait for an event that is meant for programs."""
+        seconds = seconds_to_wait(timeout)
+        limit = None if seconds is None else time.monotonic() + seconds
+        while not isinstance(event := self.take(seconds), Message | View):
+            seconds = None if limit is None else max(limit - time.monotonic(), 0)
+            if seconds == 0 and self._events.empty():
+                raise self._timed_out(timeout)
+        return event
+
+    def _timed_out(self, timeout: float | None) -> TimeoutError:
+        return TimeoutError(f"no event has come in the group {self.name!r} within {timeout} s")
+
+    def _put(self, event: ViewChange | Message | Claim | Iterator[Message] | VsyncError | None) -> None:
+        self._events.put(event)
+        if self.arrived.listeners:
+            self.arrived.notify()
+
+    def _end_was_read(self) -> None:
+        """The program is about to get the error that has ended the stream."""

@@ -1,0 +1,116 @@
+"""A session's membership in a group, without a call that waits. ``Group`` and ``AsyncGroup`` add those."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Literal
+
+from vsync.client.events import Claim, Message, Process, messages_of
+from vsync.client.inbox import Ended, Inbox
+from vsync.client.send_buffer import KINDS, SendBuffer
+from vsync.errors import NotConnected, NotMember, RequestFailed, VsyncError
+from vsync.ipc.channel import Channel, OnReply
+
+__all__ = ["Membership", "Order", "checked_message", "translated"]
+
+Order = Literal["agreed", "safe"]
+
+
+class Membership(Inbox):
+    """What has come in a group, and what is on its way there."""
+
+    me: Process  #: this member, as it stands in ``View.members`` and ``Message.sender``
+
+    def __init__(self, channel: Channel, name: str, left: Callable[[Membership], None]) -> None:
+        """For the session, which joins it and is told when it was ``left``."""
+        super().__init__(name)
+        self.send_buffer = SendBuffer(self._transmit)
+        self._channel = channel
+        self._left = left
+        self._is_left = False  #: the session may have joined the same name again
+        self._data: dict[tuple[int, int], bytes] = {}  #: of the members by node and session; only views bring it
+
+    def on_push(self, kind: str, data: Mapping[str, Any]) -> None:
+        """For the session: an event of this group."""
+        if self._data and (sender := data.get("sender")) and "data" not in sender:
+            data = {**data, "sender": {**sender, "data": self._data.get((sender["node"], sender["session"]))}}
+        if kind == "messages":
+            self._put(messages_of(data))
+        elif kind == "message":
+            self._put(Message.from_dict(data))
+        elif kind == "claim":
+            self._put(Claim.from_dict(data))
+        else:
+            if kind == "view":
+                self._note_members(data)
+            elif kind == "denied":
+                self.send_buffer.end(NotMember(data["message"]))
+            super().on_push(kind, data)
+
+    def on_close(self, reason: str) -> None:
+        """For the session: it is over."""
+        self.send_buffer.end(NotConnected(reason))
+        super().on_close(reason)
+
+    def on_fork(self, error: VsyncError) -> None:
+        """For the session: what is on its way is the parent's."""
+        self.send_buffer = SendBuffer(self._transmit)
+        self.send_buffer.end(error)
+        super().on_fork(error)
+
+    def claim(self, ring: str, epoch: tuple[int, int, int], force: bool, data: bytes) -> None:
+        """For replicas: claim to go on. If the node has room for it, the result comes as an event."""
+        args = {"group": self.name, "ring": ring, "epoch": list(epoch), "force": force, "data": data}
+        self._channel.post("group", "claim", args)
+
+    def _note_members(self, view: Mapping[str, Any]) -> None:
+        if self._last is None and view["joined"]:
+            self.me = Process.from_dict({**view["joined"][0], "reason": ""})
+        if "members" in view:
+            self._data = {}
+        for process in view["left"]:
+            self._data.pop((process["node"], process["session"]), None)
+        for process in view.get("members", view["joined"]):
+            if "data" in process:
+                self._data[process["node"], process["session"]] = process["data"]
+
+    def _transmit(self, batch: bytes, order: str, on_reply: OnReply) -> None:
+        verb = "sends" if batch else "accepted"
+        self._channel.request("group", verb, {"group": self.name, "batch": batch, "order": order}, on_reply)
+
+    def _send_args(self, data: bytes, order: str) -> dict[str, Any]:
+        """Return the arguments of a send that waits."""
+        primary = self.view is not None and self.view.primary
+        return {"group": self.name, "data": data, "wait": True, "order": order, "primary": primary}
+
+    def _stop_sending(self) -> None:
+        self.send_buffer.end(NotMember(f"this session has left {self.name!r}"))
+
+    def _has_left(self, error: Exception | None) -> None:
+        """The reply to ``leave`` has come."""
+        if isinstance(error, NotConnected):
+            return
+        if error is not None and getattr(error, "code", "") != "not_member":
+            raise error
+        self._is_left = True
+        self._put(Ended(f"this session has left {self.name!r}"))
+        self._left(self)
+
+    def _end_was_read(self) -> None:
+        self.send_buffer.dropped = False
+
+
+def checked_message(data: bytes, order: str) -> bytes:
+    """Return a message as ``bytes``. Raises ``TypeError``, and ``RequestFailed`` for an unknown order."""
+    if order != "agreed" and order != "safe":
+        raise RequestFailed("invalid", f"order is 'agreed' or 'safe', not {order!r}")
+    if type(data) is bytes:
+        return data
+    if isinstance(data, str | int) or data is None:
+        raise TypeError(f"a message is bytes, not {type(data).__name__}: encode it first")
+    return bytes(data)
+
+
+def translated(error: Exception) -> Exception:
+    """Return the exception for programs that belongs to a refused send."""
+    return KINDS[error.code](error.message) if isinstance(error, RequestFailed) and error.code in KINDS else error

@@ -1,0 +1,104 @@
+"""The groups and watches of one session: the requests that begin them, and which push is for which."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+from collections.abc import Callable, Mapping
+from typing import Any, TypeVar
+
+from vsync.client.inbox import Inbox
+from vsync.client.membership import Membership
+from vsync.client.watch import Watching
+from vsync.errors import ForkedProcess, NotConnected, RequestFailed
+from vsync.forked import close_in_child
+from vsync.ipc.channel import Channel
+
+__all__ = ["FINISH_S", "Request", "SessionGroups", "explained"]
+
+FINISH_S = 10.0  #: how long the end of a session waits for the node to take what was sent
+
+M = TypeVar("M", bound=Membership)
+W = TypeVar("W", bound=Watching)
+Request = tuple[str, dict[str, Any]]  #: verb and arguments
+
+
+class SessionGroups:
+    """``ended`` is called when one of them is left or closed, or could not begin."""
+
+    def __init__(self, channel: Channel, ended: Callable[[], None] = lambda: None) -> None:
+        self.groups: dict[str, Membership] = {}
+        self._watches: dict[int, Watching] = {}
+        self._channel = channel
+        self._ended = ended
+        self._over: str | None = None  #: why the session has ended
+        self._numbers = itertools.count(1)
+        channel.on_push("group", self._on_push, quick=True)
+        channel.on_close(self._on_close)
+        close_in_child(self._on_fork)
+
+    def new_group(self, kind: type[M], name: str) -> M:
+        """Return a group that is not joined yet."""
+        return kind(self._channel, name, self.forget)
+
+    def join(self, group: Membership, data: bytes | str | None, permissions: int | None) -> Request:
+        """Expect the events of a group, and return the request that joins it. ``forget`` it if anything fails."""
+        if self._over is not None:
+            raise NotConnected(self._over)
+        if self.groups.setdefault(group.name, group) is not group:
+            raise RequestFailed("exists", f"this session is a member of {group.name!r} already")
+        args = {"group": group.name, "changes": True, "data": None if data is None else _bytes(data)}
+        if permissions is not None:  # verbs of their own, as an older daemon would pass over the argument
+            return "join_owned", {**args, "permissions": permissions}
+        return "join" if data is None else "join_with", args
+
+    def forget(self, group: Membership) -> None:
+        """A group was left, or could not be joined."""
+        if self.groups.get(group.name) is group:
+            self.groups.pop(group.name, None)
+        self._ended()
+
+    def watch(self, kind: type[W], name: str) -> tuple[W, Request]:
+        """Return a watch, and the request that begins it. Close it if that fails."""
+        number = next(self._numbers)
+        watch = self._watches[number] = kind(name, lambda: self._unwatch(name, number))
+        return watch, ("watch", {"group": name, "watch": number, "changes": True})
+
+    def _unwatch(self, name: str, number: int) -> None:
+        if self._watches.pop(number, None):
+            with contextlib.suppress(NotConnected):
+                self._channel.post("group", "unwatch", {"group": name, "watch": number})
+        self._ended()
+
+    def _on_push(self, kind: str, data: Mapping[str, Any]) -> None:
+        inbox = self._watches.get(data["watch"]) if "watch" in data else self.groups.get(data.get("group", ""))
+        if inbox is not None:
+            inbox.on_push(kind, data)
+
+    def _all(self) -> list[Inbox]:
+        return [*self.groups.copy().values(), *self._watches.copy().values()]
+
+    def _on_close(self, reason: str) -> None:
+        self._over = reason
+        for inbox in self._all():
+            inbox.on_close(reason)
+
+    def _on_fork(self) -> None:
+        text = f"this group belongs to the process that joined it; connect again in process {os.getpid()}"
+        for inbox in self._all():
+            inbox.on_fork(ForkedProcess(text))
+
+
+def explained(error: Exception, verb: str) -> Exception:
+    """Return the error of a request that begins a group or a watch; with the remedy if the daemon is too old."""
+    if isinstance(error, RequestFailed) and error.code == "unknown_verb":
+        what = "no permissions of groups" if verb == "join_owned" else "neither watchers nor data"
+        return RequestFailed(error.code, f"this vsyncd knows {what}: upgrade it")
+    return error
+
+
+def _bytes(data: bytes | str) -> bytes:
+    if not isinstance(data, bytes | bytearray | memoryview | str):
+        raise TypeError(f"a member's data is bytes or text, not {type(data).__name__}")
+    return data.encode() if isinstance(data, str) else bytes(data)
