@@ -64,12 +64,27 @@ _PROCESSORS: list[Any] = [
 ]
 
 
+class _Logger(structlog.stdlib.BoundLogger):
+    """A handler or a filter of the program that raises costs one line of the log, and not the node."""
+
+    def _proxy_to_logger(
+        self, method_name: str, event: str | None = None, *event_args: str, **event_kw: Any
+    ) -> Any:
+        try:
+            return super()._proxy_to_logger(method_name, event, *event_args, **event_kw)
+        except Exception as error:  # noqa: BLE001 - the program's code may raise anything
+            with contextlib.suppress(Exception):
+                sys.stderr.write(
+                    one_line(f"vsync: a log handler has raised {error!r} for the event {event}") + "\n"
+                )
+
+
 def get_logger(name: str) -> Any:
     """Return a structlog logger (``log.info("view_installed", ring="1.7b1")``) over ``logging.getLogger(name)``."""
     return structlog.wrap_logger(
         logging.getLogger(name),
         processors=_PROCESSORS,
-        wrapper_class=structlog.stdlib.BoundLogger,
+        wrapper_class=_Logger,
         context_class=dict,
     )
 

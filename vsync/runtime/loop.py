@@ -198,7 +198,8 @@ class Loop:
             self._carry_out()
             while self.stopped is None:
                 self._turn()
-        except Exception as e:  # noqa: BLE001 - every session and the log get it
+        except BaseException as raised:  # noqa: BLE001 - every session and the log get it
+            e = raised if isinstance(raised, Exception) else VsyncError(f"a log handler has raised {raised!r}")
             self.failure = e
             self.stopped = f"the node failed: {e}"
             # An expected failure, such as a full disk, explains itself. Anything else is a bug and needs its
@@ -206,7 +207,8 @@ class Loop:
             _log.critical("node_failed", error=str(e), exc_info=not isinstance(e, VsyncError))
             if self._recordings is not None and not isinstance(e, VsyncError):
                 self._recordings.write(f"crash: {e!r}")
-        self._shut()
+        finally:
+            self._shut()
 
     def _turn(self) -> None:
         self.counters["turns"] += 1
@@ -374,14 +376,13 @@ class Loop:
             session.lease(0, 0)
         for session in adopted:
             session.end(code, self.stopped)
-        if self._vitals is not None:
-            self._vitals.close(self.stopped if self.failure or self.stopped == LEFT else None)
-        if self._server is not None:
-            self._server.close(code, self.stopped)
-        self._transport.close()
-        self._subprocesses.close()
-        self._storage.close()
-        self.discard()
+        with contextlib.ExitStack() as closing:  # the last one first, and each even if another one raises
+            for close in (self.discard, self._storage.close, self._subprocesses.close, self._transport.close):
+                closing.callback(close)
+            if self._server is not None:
+                closing.callback(self._server.close, code, self.stopped)
+            if self._vitals is not None:
+                self._vitals.close(self.stopped if self.failure or self.stopped == LEFT else None)
         _log.info("node_stopped", reason=self.stopped)
 
     # ------------------------------------------------------------ sessions (SessionHost)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
-import threading
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING, Any, Self
 from vsync.client.client import Client
 from vsync.client.events import ClusterView
 from vsync.client.group import Group
+from vsync.client.session_groups import FINISH_S
 from vsync.client.watch import GroupWatch
 from vsync.config.file import load
-from vsync.errors import ConfigError, ForkedProcess, NotConnected, VsyncError
+from vsync.errors import ConfigError, ForkedProcess, NotConnected, RequestFailed, VsyncError
 from vsync.ipc.channel import Channel
 from vsync.runtime.process import NodeProcess
 from vsync.runtime.thread import LaunchSettings, NodeThread
@@ -84,9 +85,9 @@ class Node:
         )
         self._how = NodeProcess if process else NodeThread
         self._running: NodeThread | NodeProcess | None = None
-        self._client: Client | None = None
-        self._client_lock = threading.Lock()
-        self._pid = os.getpid()
+        self._client: dict[None, Client] = {}  #: at most one. No mutex guards it, as a signal handler may use it
+        self._joined: dict[Client, None] = {}  #: the open sessions of ``join``
+        self._pid = os.getpid()  #: of the process that has started it
 
     @property
     def name(self) -> str:
@@ -110,6 +111,7 @@ class Node:
         """
         if self._running is not None:
             raise VsyncError("a Node can be started once; make another one")
+        self._pid = os.getpid()
         self._running = self._how(self._settings)
         self.config = self._running.config
         return self
@@ -123,10 +125,28 @@ class Node:
         """Leave the ring and end all sessions. Idempotent.
 
         ``graceful``: tell the other nodes first, which takes milliseconds, or a lease if a holder of a lock is
-        stopped. After two leases and 5 s the node ends without that.
+        stopped. After two leases and 5 s the node ends without that. Messages that were sent to groups go to the
+        other nodes first; if that fails, the node ends and this raises ``NotConnected``.
         """
-        if self._own is not None:
-            self._own.stop(graceful)
+        if (running := self._own) is None:
+            return
+        try:
+            if graceful and not running.is_calling():
+                self._finish_sending()
+        finally:
+            running.stop(graceful)
+
+    def _finish_sending(self) -> None:
+        senders = [client for client in self._joined.copy() if client.finish_sending()]
+        try:
+            for client in senders[:1]:
+                client.channel.call("group", "flush", {}, FINISH_S)
+        except (TimeoutError, RequestFailed):
+            raise NotConnected(
+                "the node has stopped before the others had all messages; some may be lost"
+            ) from None
+        except NotConnected:
+            pass  # another thread has left that group, or stopped the node
 
     def record(self, reason: str) -> None:
         """Write what the flight recorder has into the state directory. The log names the file."""
@@ -165,11 +185,17 @@ class Node:
 
     def join(self, group: str, data: bytes | str | None = None, *, permissions: int | None = None) -> Group:
         """Join a named group as ``Client.join`` does, in a session of its own. Raises ``NotConnected``."""
-        return Client(self.channel(), owned=True).join(group, data, permissions=permissions)
+        client = Client(self.channel(), owned=True)
+        self._joined[client] = None
+        client.channel.on_close(lambda _: self._forget(client))
+        return client.join(group, data, permissions=permissions)
 
     def watch(self, group: str) -> GroupWatch:
         """Watch a named group as ``Client.watch`` does, in a session of its own. Raises ``NotConnected``."""
         return Client(self.channel(), owned=True).watch(group)
+
+    def _forget(self, client: Client) -> None:
+        self._joined.pop(client, None)
 
     @property
     def _own(self) -> NodeThread | NodeProcess | None:
@@ -177,23 +203,26 @@ class Node:
         return self._running if os.getpid() == self._pid else None
 
     def _started(self) -> NodeThread | NodeProcess:
-        if os.getpid() != self._pid:
-            raise ForkedProcess(f"this node runs in process {self._pid}; start another one in the child")
         if self._running is None:
             raise NotConnected("the node has not been started")
+        if os.getpid() != self._pid:
+            raise ForkedProcess(f"this node runs in process {self._pid}; start another one in the child")
         return self._running
 
     def _own_client(self) -> Client:
-        with self._client_lock:
-            if self._client is None:
-                self._client = Client(self.channel("node"))
-            return self._client
+        self._started()
+        if not self._client:
+            new = Client(self.channel("node"))
+            if self._client.setdefault(None, new) is not new:
+                new.close()
+        return self._client[None]
 
     def __enter__(self) -> Self:
         return self.start()
 
-    def __exit__(self, *_: object) -> None:
-        self.stop()
+    def __exit__(self, kind: object = None, *_: object) -> None:
+        with contextlib.suppress(*([VsyncError] if kind else [])):
+            self.stop()
 
 
 def post_to_ring(node: Node, call: Callable[[], None]) -> None:

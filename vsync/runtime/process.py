@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, Any
 from vsync.errors import ConfigError, VsyncError
 from vsync.ipc import socket_channel as ipc
 from vsync.ipc.channel import Channel
+from vsync.ipc.reply import Reply, wait_until
 from vsync.logs import configure, get_logger
 from vsync.runtime.process_setup import set_up_process
 from vsync.runtime.thread import STOP_S, LaunchSettings, NodeThread, leave_limit_s
@@ -48,12 +49,16 @@ _log = get_logger("vsync.node")
 class NodeProcess:
     """Has the methods of ``NodeThread``, and raises the same; also ``ConfigError`` for what cannot be in another
     process.
+
+    One thread waits for the child, and all others for that thread: ``Popen.wait`` holds a mutex, for which a signal
+    handler that stops the node would wait for ever.
     """
 
     def __init__(self, settings: LaunchSettings) -> None:
         _check(settings)
-        self._lock = threading.Lock()
-        self._end: Exception | None = None
+        self._lock = threading.RLock()  # for ``_control``
+        self._ended = Reply()  # with the failure
+        self._killed = False
         self._folder = Path(tempfile.mkdtemp(prefix="vsync-node-"))
         socket = settings.socket or self._folder / "node.sock"
         self._url = f"unix://{socket.absolute()}"
@@ -67,14 +72,13 @@ class NodeProcess:
             failed.callback(self._process.wait)
             failed.callback(self._process.kill)
             self.config = self._started(settings)
+            threading.Thread(target=self._await_end, name="vsync-child", daemon=True).start()
             failed.pop_all()
 
     @property
     def failure(self) -> Exception | None:
         """The last message of the child, or how its process ended."""
-        if self._process.poll() is not None:
-            self._take_end()
-        return self._end
+        return self._ended.error
 
     def leave(self) -> None:
         self._order("leave")
@@ -85,21 +89,20 @@ class NodeProcess:
             limit = leave_limit_s(self.config) + STOP_S
             if not self.wait(limit):
                 _log.error("node_does_not_stop", after_s=limit)
-        self._take_end()
-        self._process.kill()
-        self._process.wait()
+        if not self._ended.settled:
+            self._killed = True
+            self._process.kill()
+            self.wait(None)
         self._clean()
+
+    def is_calling(self) -> bool:
+        return False
 
     def record(self, reason: str) -> None:
         self._order("record", reason)
 
     def wait(self, timeout: float | None) -> bool:
-        try:
-            self._process.wait(timeout)
-        except subprocess.TimeoutExpired:
-            return False
-        self._take_end()
-        return True
+        return wait_until(self._ended.done, timeout, self._ended)
 
     def channel(self, name: str) -> Channel:
         return ipc.connect(self._url, name)
@@ -127,20 +130,20 @@ class NodeProcess:
             raise answer
         return answer
 
-    def _take_end(self) -> None:
-        """Read the last message of the child, if it has ended. Without one it has failed.
+    def _await_end(self) -> None:
+        """Wait for the child, and read its last message. Without one it has failed.
 
         Its exit code says less: in a program that ignores SIGCHLD it is always 0.
         """
+        told: list[Exception | None] = []
+        with contextlib.suppress(EOFError, OSError):
+            told.append(self._control.recv())
+        code = self._process.wait()
+        how = f"with {code}" if code else "without a message"
+        failure = None if self._killed else VsyncError(f"the process of the node has ended {how}")
+        self._ended.settle(None, told[0] if told else failure)
         with self._lock:
-            if self._control.closed or (code := self._process.poll()) is None:
-                return
-            how = f"with {code}" if code else "without a message"
-            told: Exception | None = VsyncError(f"the process of the node has ended {how}")
-            with contextlib.suppress(EOFError, OSError):
-                told = self._control.recv()
             self._control.close()
-            self._end = told
 
     def _clean(self) -> None:
         with self._lock:

@@ -18,6 +18,7 @@ from vsync.core.flight_recorder import Recorder
 from vsync.errors import ConfigError, RequestFailed, StateDirectoryError, TransportError
 from vsync.ipc.channel import Channel
 from vsync.ipc.local import LocalChannel
+from vsync.ipc.reply import Reply, wait_until
 from vsync.logs import get_logger
 from vsync.plugins import check_services, load_services
 from vsync.ring.state_record import stored_lease
@@ -44,6 +45,7 @@ STOP_S = 3.0
 def leave_limit_s(config: ClusterConfig) -> float:
     """Return how long a graceful leave may take. It may wait a lease for remote holders, and one for local ones."""
     return LEAVE_S + 2 * config.timing.lease / 1e6
+
 
 _log = get_logger("vsync.node")
 
@@ -103,7 +105,8 @@ class NodeThread:
             opened.pop_all()  # from now on the loop closes them
         name = self.config.name(self.config.node)
         _log.info("node_started", node=name, id=self.config.node, cluster=self.config.cluster)
-        self._thread = threading.Thread(target=self._loop.run, name=f"vsync-{name}", daemon=True)
+        self._ended = Reply()  # ``Thread.join`` takes a thread for ended if a signal handler raises in it
+        self._thread = threading.Thread(target=self._run, name=f"vsync-{name}", daemon=True)
         self._thread.start()
 
     @property
@@ -116,17 +119,21 @@ class NodeThread:
         self._loop.leave()
 
     def stop(self, graceful: bool) -> None:
-        """Leave the ring, if ``graceful``, and end."""
-        if graceful and self._thread.is_alive():
+        """Leave the ring, if ``graceful``, and end. The node's own thread cannot wait for that."""
+        if self.is_calling():
+            (self._loop.leave if graceful else self._loop.stop)()
+            return
+        if graceful:
             self.leave()
-            limit = leave_limit_s(self._core.config)
-            self._thread.join(limit)
-            if self._thread.is_alive():
+            if not self.wait(limit := leave_limit_s(self._core.config)):
                 _log.warning("leave_cut_short", after_s=limit)
         self._loop.stop()
-        self._thread.join(STOP_S)
-        if self._thread.is_alive():
+        if not self.wait(STOP_S):
             _log.error("node_does_not_stop", after_s=STOP_S)
+
+    def is_calling(self) -> bool:
+        """True in the node's own thread, where the program's log handlers run."""
+        return threading.get_ident() == self._thread.ident
 
     def record(self, reason: str) -> None:
         """Write what the flight recorder has into a file."""
@@ -138,8 +145,10 @@ class NodeThread:
 
     def wait(self, timeout: float | None) -> bool:
         """Wait for the end. Return false if it has not come in time."""
-        self._thread.join(timeout)
-        return not self._thread.is_alive()
+        if not wait_until(self._ended.done, timeout, self._ended):
+            return False
+        self._thread.join(STOP_S)
+        return True
 
     def channel(self, name: str) -> Channel:
         """Open a session. Raises ``NotConnected`` if the node does not run any more."""
@@ -150,6 +159,12 @@ class NodeThread:
         from vsync.ipc.aio import connect_local
 
         return await connect_local(self._loop, name)
+
+    def _run(self) -> None:
+        try:
+            self._loop.run()
+        finally:
+            self._ended.settle(None, None)
 
     def _recordings(self) -> Recordings | None:
         if self._settings.state_dir is None or not self._settings.recorder_bytes:
