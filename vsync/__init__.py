@@ -22,17 +22,26 @@ from vsync.errors import (
     MessageTooLarge,
     NotConnected,
     NotMember,
+    NotSafe,
     RequestFailed,
+    ResultLost,
     StateDirectoryError,
+    StateLost,
     TransportError,
     VsyncError,
 )
 
 if TYPE_CHECKING:
+    from vsync.client.aio import AsyncClient, AsyncGroup, AsyncGroupWatch
     from vsync.client.client import Client, connect
-    from vsync.client.events import ClusterView, Message, NodeLife, Process, View
+    from vsync.client.events import ClusterView, Message, NodeLife, Part, Process, View
     from vsync.client.group import Group
     from vsync.client.watch import GroupWatch
+    from vsync.replication.aio import AsyncReplica
+    from vsync.replication.async_dictionary import AsyncReplicatedDict
+    from vsync.replication.dictionary import ReplicatedDict
+    from vsync.replication.entries import MISSING
+    from vsync.replication.replica import Replica
     from vsync.runtime.node import Node
     from vsync.transport.cluster_key import ClusterKey, load_key
     from vsync.transport.config import TransportConfig
@@ -41,24 +50,34 @@ if TYPE_CHECKING:
 __version__ = "0.2.0"
 
 __all__ = [
+    "MISSING", "AsyncClient", "AsyncGroup", "AsyncGroupWatch", "AsyncReplica", "AsyncReplicatedDict",
     "Backpressure", "Client", "ClusterConfig", "ClusterKey", "ClusterView", "ConfigError", "ForkedProcess", "Group",
-    "GroupWatch", "Message", "MessageTooLarge", "Node", "NodeLife", "NotConnected", "NotMember", "Peer", "Process",
-    "RequestFailed", "StateDirectoryError", "Timing", "TransportConfig", "TransportError", "View", "VsyncError",
-    "connect", "load_key",
+    "GroupWatch", "Message", "MessageTooLarge", "Node", "NodeLife", "NotConnected", "NotMember", "NotSafe", "Part",
+    "Peer", "Process", "Replica", "ReplicatedDict", "RequestFailed", "ResultLost", "StateDirectoryError",
+    "StateLost", "Timing", "TransportConfig", "TransportError", "View", "VsyncError", "connect", "load_key",
 ]  # fmt: skip
 
 _HOME = {
+    "AsyncClient": "vsync.client.aio",
+    "AsyncGroup": "vsync.client.aio",
+    "AsyncGroupWatch": "vsync.client.aio",
+    "AsyncReplica": "vsync.replication.aio",
+    "AsyncReplicatedDict": "vsync.replication.async_dictionary",
     "Client": "vsync.client.client",
     "ClusterConfig": "vsync.types",
     "ClusterKey": "vsync.transport.cluster_key",
     "ClusterView": "vsync.client.events",
     "Group": "vsync.client.group",
     "GroupWatch": "vsync.client.watch",
+    "MISSING": "vsync.replication.entries",
     "Message": "vsync.client.events",
     "Node": "vsync.runtime.node",
     "NodeLife": "vsync.client.events",
+    "Part": "vsync.client.events",
     "Peer": "vsync.types",
     "Process": "vsync.client.events",
+    "Replica": "vsync.replication.replica",
+    "ReplicatedDict": "vsync.replication.dictionary",
     "Timing": "vsync.timing",
     "TransportConfig": "vsync.transport.config",
     "View": "vsync.client.events",

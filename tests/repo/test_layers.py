@@ -15,7 +15,7 @@ ROOT = Path(__file__).parents[2]
 BASE = "base"
 VSYNC = (
     BASE, "health",
-    "wire", "quorum", "ring", "services", "core", "transport", "config", "ipc", "client", "runtime",
+    "wire", "quorum", "ring", "services", "core", "transport", "config", "ipc", "client", "replication", "runtime",
     "config_check", "daemon",
     "metrics", "web", "testing", "bench", "demo", "install", "report", "cli",
 )  # fmt: skip

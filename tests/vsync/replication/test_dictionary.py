@@ -1,0 +1,254 @@
+"""``ReplicatedDict`` and ``Replica`` for threads and asyncio, on embedded nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import threading
+
+import pytest
+
+import vsync
+from tests.vsync.memory_nodes import WAIT, Nodes
+from tests.vsync.support import until
+from vsync import MISSING, ReplicatedDict
+from vsync.runtime.node import post_to_ring
+
+_names = (f"dictionary {number}" for number in itertools.count())
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    with Nodes(tmp_path_factory.mktemp("nodes")) as running:
+        yield running
+
+
+@pytest.fixture
+def name():
+    return next(_names)
+
+
+def test_members_see_the_writes_of_each_other(nodes, name):
+    with ReplicatedDict(nodes[1], name) as one, ReplicatedDict(nodes[2], name) as two:
+        one.set("k", {"a": [1, 2.5, None], 3: b"x"})
+        assert two.get("k") == two.peek("k") == {"a": [1, 2.5, None], 3: b"x"}
+        two.get("k")["a"].clear()
+        assert one.compare_and_set("k", {3: b"x", "a": [1, 2.5, None]}, None)
+        assert not two.compare_and_set("k", MISSING, 1)
+        assert two.get("k", "absent") is None
+        assert two.compare_and_set("k", None, MISSING)
+        assert one.compare_and_set(7, MISSING, "new")
+        assert (two.delete(7), two.delete(7), one.copy()) == (True, False, {})
+        assert one.generation == two.generation != ""
+
+
+def test_threads_of_all_members_count_exactly(nodes, name):
+    def count(shared):
+        for _ in range(20):
+            while not shared.compare_and_set("n", old := shared.get("n"), old + 1):
+                pass
+
+    with ReplicatedDict(nodes[1], name) as one, ReplicatedDict(nodes[2], name) as two:
+        one.set("n", 0)
+        threads = [threading.Thread(target=count, args=(shared,)) for shared in (one, one, two)]
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+        assert two.get("n") == 60
+
+
+def test_the_callback_hears_of_writes_and_of_a_loaded_state(nodes, name):
+    changes = []
+    with ReplicatedDict(nodes[1], name) as one:
+        one.set("before", 1)
+        with ReplicatedDict(nodes[2], name, on_change=lambda *change: changes.append(change)) as two:
+            two.set("before", 1)
+            one.set("before", 2)
+            one.delete("before")
+            two.copy()
+    assert changes == [("before", MISSING, 1), ("before", 1, 2), ("before", 2, MISSING)]
+
+
+def test_a_callback_that_raises_or_waits_for_itself_harms_no_copy(nodes, name, monkeypatch):
+    reported = []
+    monkeypatch.setattr(threading, "excepthook", lambda details: reported.append(details.exc_value))
+    with ReplicatedDict(nodes[1], name, on_change=lambda key, old, new: shared.get(key)) as shared:
+        shared.set("k", 1)
+        assert shared.copy() == {"k": 1}
+    assert ["use submit()" in str(error) for error in reported] == [True]
+
+
+def test_submitted_writes_keep_their_order_and_are_done_before_the_end(nodes, name):
+    with ReplicatedDict(nodes[2], name) as two:
+        two.copy()
+        with ReplicatedDict(nodes[1], name) as one:
+            futures = [one.submit(number % 10, number) for number in range(3000)]
+        assert [future.result(0) for future in futures] == [False] * 10 + [True] * 2990
+        assert two.copy() == {number % 10: number for number in range(3000)}
+    with pytest.raises(vsync.NotMember, match="closed"):
+        one.get(1)
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "error"),
+    [
+        (1.5, 1, TypeError), ("k", object(), TypeError), ("k", 1 << 70, TypeError), ("k", {(1, 2): 3}, TypeError),
+        ("k", bytes(1_000_001), vsync.MessageTooLarge),
+    ],
+    ids=["key", "object", "integer", "tuple as a key", "large"],
+)  # fmt: skip
+def test_what_cannot_be_stored_is_refused_at_once(nodes, name, key, value, error):
+    with ReplicatedDict(nodes[1], name) as shared:
+        with pytest.raises(error):
+            shared.set(key, value)
+        assert shared.copy() == {}
+
+
+def test_a_state_of_many_messages_reaches_a_joiner(nodes, name):
+    with ReplicatedDict(nodes[1], name) as one:
+        for number in range(4):
+            one.set(number, bytes([number]) * 900_000)
+        with ReplicatedDict(nodes[3], name) as three:
+            assert three.copy() == one.copy()
+
+
+def test_another_member_of_the_group_disturbs_nothing(nodes, name):
+    with nodes[2].join(name) as stranger, ReplicatedDict(nodes[1], name) as shared:
+        stranger.send(b"\xc1 nonsense", wait=True)
+        shared.set("k", 1)
+        assert all(isinstance(stranger.receive(WAIT), vsync.View | vsync.Message) for _ in range(4))
+
+
+class Log:
+    """A state of the program's own."""
+
+    def __init__(self):
+        self.text = b""
+        self.functions = {"apply": self.append, "save": lambda: self.text, "load": self.load}
+
+    def append(self, data):
+        if not data:
+            raise ValueError("nothing to append")
+        self.text += data
+        return [len(self.text)]
+
+    def load(self, state):
+        self.text = state
+
+
+def test_a_replica_gives_its_writer_the_result_or_the_error(nodes, name):
+    first, second = Log(), Log()
+    first.text = b"initial "
+    with vsync.Replica(nodes[1], name, **first.functions) as one:
+        assert one.write(b"a") == [9]
+        with pytest.raises(ValueError, match="nothing to append"):
+            one.write(b"")
+        with vsync.Replica(nodes[2], name, **second.functions) as two:
+            assert two.write(b"b") == [10]
+            one.sync()
+    assert first.text == second.text == b"initial ab"
+
+
+@pytest.mark.parametrize("broken", [{"save": lambda: "text"}, {"save": lambda: 1 / 0}])
+def test_a_replica_whose_function_fails_ends_and_says_why(nodes, name, broken):
+    with vsync.Replica(nodes[1], name, **Log().functions | broken) as one:
+        one.sync()
+        with vsync.Replica(nodes[2], name, **Log().functions) as two, pytest.raises(vsync.StateLost):
+            two.sync()
+        with pytest.raises(vsync.VsyncError, match=r"has ended: (TypeError: save must|ZeroDivision)"):
+            one.sync()
+
+
+def test_tasks_and_threads_share_a_dictionary(nodes, name):
+    async def main():
+        changes = []
+        async with (
+            vsync.AsyncClient(nodes[2]) as client,
+            vsync.AsyncReplicatedDict(client, name, on_change=lambda *change: changes.append(change)) as shared,
+        ):
+            assert await shared.get("k") == 1
+            won = await asyncio.gather(*(shared.compare_and_set("k", 1, 2 + n) for n in range(5)))
+            assert (won.count(True), await shared.delete("k"), await shared.copy()) == (1, True, {})
+            with pytest.raises(TimeoutError, match="may still be done"):
+                await shared.get("k", timeout=0)
+            await shared.resume()
+            await shared.set("a", 1)
+            shared.submit("last", True)
+        assert changes[0] == ("k", MISSING, 1)
+        assert len(asyncio.all_tasks()) == 1
+
+    with ReplicatedDict(nodes[1], name) as threads:
+        threads.set("k", 1)
+        asyncio.run(main())
+        assert threads.copy() == {"a": 1, "last": True}
+
+
+def test_calls_in_a_minority_time_out_and_a_lost_state_needs_resume(tmp_path):
+    with Nodes(tmp_path) as nodes, ReplicatedDict(nodes[3], "d") as three:
+        one = ReplicatedDict(nodes[1], "d")
+        one.set("k", 1)
+        before = three.generation if three.get("k") == 1 else None
+        nodes.cut(3)
+        one.set("k", 2)
+        nodes.together(3)
+        with pytest.raises(TimeoutError, match="no quorum"):
+            three.get("k", timeout=0.2)
+        nodes.kill(1)
+        with pytest.raises(vsync.NotConnected):
+            one.get("k")
+        nodes.hub.heal()
+        with pytest.raises(vsync.StateLost):
+            three.get("k")
+        three.resume()
+        assert three.get("k") == 1
+        assert three.generation != before
+
+
+@pytest.mark.long
+def test_b4_joiners_restarts_merges_and_pauses_lose_no_confirmed_write(tmp_path):
+    confirmed, stop = {}, threading.Event()
+
+    def write(shared, own):
+        for number in itertools.count():
+            try:
+                shared.set(key := f"{id(shared)}.{number}", number)
+            except vsync.NotConnected:
+                return
+            own.append(key)
+            if stop.wait(0.005):
+                return
+
+    def join(number):
+        members[number] = shared = ReplicatedDict(nodes[number], "d")
+        threading.Thread(target=write, args=(shared, confirmed.setdefault(shared, [])), daemon=True).start()
+
+    def judge():
+        counts = {shared: len(confirmed[shared]) for shared in members.values()}
+        until(lambda: all(len(confirmed[shared]) > count for shared, count in counts.items()), "new writes", WAIT)
+        keys = {key for own in list(confirmed.values()) for key in list(own)}
+        assert all(keys <= shared.copy().keys() for shared in members.values())
+
+    with Nodes(tmp_path) as nodes:
+        members = {}
+        for number in (1, 2, 3):
+            join(number)
+            judge()
+        nodes.running.pop(1).stop()
+        nodes.start(1)
+        join(1)
+        judge()
+        for number, others in ((3, (1, 2)), (1, (2, 3))):
+            nodes.cut(number)
+            nodes.together(*others)
+            members[others[0]].set("meanwhile", number)
+            nodes.hub.heal()
+            judge()
+        paused = threading.Event()
+        post_to_ring(nodes[3], paused.wait)
+        nodes.together(1, 2)
+        members[1].set("meanwhile", 0)
+        paused.set()
+        judge()
+        stop.set()
+        assert len({shared.generation for shared in confirmed}) == 1

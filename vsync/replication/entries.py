@@ -1,0 +1,113 @@
+"""The state of a replicated dictionary, with the three functions that a replica needs, and its writes."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Iterator
+from io import BytesIO
+from typing import Any
+
+import msgpack
+
+from vsync.ipc.channel import report
+
+__all__ = ["MISSING", "Entries", "Key", "OnChange", "change", "change_if"]
+
+
+class _Missing(enum.Enum):
+    MISSING = "MISSING"
+
+    def __repr__(self) -> str:
+        return "vsync.MISSING"
+
+    __str__ = __repr__
+
+
+MISSING = _Missing.MISSING  #: in place of a value: the key is absent
+
+Key = str | bytes | int
+OnChange = Callable[[Key, Any, Any], object]  #: takes the key, its old value and its new one
+
+
+class Entries:
+    """Values are kept packed: no program can change one by accident, and a copy of all is cheap."""
+
+    def __init__(self, on_change: OnChange | None = None) -> None:
+        self._packed: dict[Key, bytes] = {}
+        self._on_change = on_change
+
+    def get(self, key: Key, default: Any = None) -> Any:
+        """Return a value."""
+        packed = self._packed.get(_checked(key))
+        return default if packed is None else _unpack(packed)
+
+    def copy(self) -> dict[Key, Any]:
+        """Return all keys and values."""
+        return {key: _unpack(packed) for key, packed in self._packed.copy().items()}
+
+    def apply(self, write: bytes) -> bool:
+        """Do a ``change`` or a ``change_if``. Return whether the key was there, or whether its value was expected.
+        """
+        key, new, *expected = msgpack.unpackb(write)
+        old = self._packed.get(key)
+        if expected and old != expected[0] and _unpack(old) != _unpack(expected[0]):
+            return False
+        if new is None:
+            self._packed.pop(key, None)
+        else:
+            self._packed[key] = new
+        if self._on_change is not None:
+            self._tell(key, old, new)
+        return bool(expected) or old is not None
+
+    def save(self) -> Iterator[bytes]:
+        """Return the state as of now. It is packed while it is sent."""
+        return map(msgpack.Packer().pack, self._packed.copy().items())
+
+    def load(self, state: bytes) -> None:
+        """Replace the state, and tell of each difference."""
+        old, self._packed = self._packed, {row[0]: row[1] for row in msgpack.Unpacker(BytesIO(state))}
+        for key in old | self._packed if self._on_change is not None else ():
+            self._tell(key, old.get(key), self._packed.get(key))
+
+    def _tell(self, key: Key, old: bytes | None, new: bytes | None) -> None:
+        try:
+            if old != new and self._on_change is not None:
+                self._on_change(key, _unpack(old), _unpack(new))
+        except Exception as error:  # noqa: BLE001 - it is not the writer's error, and must not make this copy differ
+            report(error)
+
+
+def change(key: Key, value: Any) -> bytes:
+    """Return the write that sets a key, or deletes it if ``value`` is ``MISSING``. Raises ``TypeError``."""
+    write: bytes = msgpack.packb((_checked(key), _pack(value)))
+    return write
+
+
+def change_if(key: Key, expected: Any, value: Any) -> bytes:
+    """As ``change``, if the key has a value that equals ``expected``."""
+    write: bytes = msgpack.packb((_checked(key), _pack(value), _pack(expected)))
+    return write
+
+
+def _checked(key: Key) -> Key:
+    if not isinstance(key, str | bytes | int):
+        raise TypeError(f"a key is text, bytes or an integer, not {type(key).__name__}")
+    return key
+
+
+def _pack(value: Any) -> bytes | None:
+    if value is MISSING:
+        return None
+    try:
+        packed: bytes = msgpack.packb(value)
+        if isinstance(value, dict | list | tuple):
+            _unpack(packed)  # a tuple as the key of a dict would come back as a list
+    except (TypeError, ValueError, OverflowError) as error:
+        kinds = "None, booleans, numbers of 64 bits, text, bytes, and lists and dicts of these"
+        raise TypeError(f"this value cannot be stored ({error}); use {kinds}") from None
+    return packed
+
+
+def _unpack(packed: bytes | None) -> Any:
+    return MISSING if packed is None else msgpack.unpackb(packed, strict_map_key=False)

@@ -1,0 +1,152 @@
+"""A copy of a replicated state for programs with threads."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future
+from functools import partial
+from typing import Any, Protocol, Self
+
+from vsync.client.group import Group
+from vsync.client.inbox import Ended
+from vsync.client.session_groups import FINISH_S
+from vsync.errors import ForkedProcess, VsyncError
+from vsync.forked import close_in_child
+from vsync.ipc.reply import Reply, wait_until
+from vsync.replication.calls import Calls
+from vsync.replication.copy import Machine
+from vsync.replication.messages import MEMBER_DATA
+from vsync.timeouts import seconds_to_wait
+
+__all__ = ["Joins", "Replica"]
+
+
+class Joins(Protocol):
+    """A ``Client`` or a ``Node``."""
+
+    def join(self, group: str, data: bytes | str | None = None, *, permissions: int | None = None) -> Group: ...
+
+
+class Replica:
+    """A member of the group ``name`` that keeps a state of the program equal to those of the other members.
+
+    * ``apply(data)`` changes the state by one write, alike at every member. Its writer gets what it returns or
+      raises.
+    * ``save()`` returns the state as bytes. An iterable of bytes is read later, so it must not show later writes.
+    * ``load(data)`` replaces the state.
+
+    One thread of the replica calls all three. Its methods are for any other thread. Calls wait while this member
+    has no state or its node no quorum. They raise ``TimeoutError`` after ``timeout`` seconds, ``StateLost``,
+    ``NotConnected``, and ``NotMember`` after ``close``. A write that raises one of these may still be done, once.
+    """
+
+    def __init__(
+        self,
+        node: Joins,
+        name: str,
+        *,
+        apply: Callable[[bytes], Any],
+        save: Callable[[], bytes | Iterable[bytes]],
+        load: Callable[[bytes], object],
+        permissions: int | None = None,
+    ) -> None:
+        """Join the group; raises as ``Client.join``. The state comes later: ``sync`` waits for it."""
+        self.name = name
+        self._group = node.join(name, MEMBER_DATA, permissions=permissions)
+        self._calls = Calls(self._group, Machine(apply, save, load))
+        self._ended = Reply()
+        self._thread = threading.Thread(target=self._run, name="vsync-replica", daemon=True)
+        self._thread.start()
+        close_in_child(self._on_fork)
+
+    @property
+    def generation(self) -> str:
+        """Changes when the state begins empty or by ``resume``; equal at all members. Empty before the state is
+        here.
+        """
+        return self._calls.member.copy.generation
+
+    def write(self, data: bytes, timeout: float | None = None) -> Any:
+        """Have ``data`` applied at all members. Return the result of ``apply`` when the write is confirmed."""
+        return self._call(Calls.checked(data), timeout)
+
+    def submit(self, data: bytes) -> Future[Any]:
+        """As ``write``, without waiting. The writes of one thread are applied in their order."""
+        future: Future[Any] = Future()
+        future.set_running_or_notify_cancel()
+        self._calls.start(Calls.checked(data), partial(_settle, future))
+        return future
+
+    def sync(self, timeout: float | None = None) -> None:
+        """Return when this copy has every write that was confirmed anywhere before the call."""
+        self._call(None, timeout)
+
+    def resume(self, timeout: float | None = None) -> None:
+        """As ``sync``. But if the newest state is lost, all members go on from the best copy that one of them has.
+        """
+        member = self._calls.member
+        member.resuming = not member.active
+        try:
+            self.sync(timeout)
+        finally:
+            member.resuming = False
+
+    def close(self) -> None:
+        """Leave the group, after the submitted writes. If these fail, it raises their error then. Idempotent."""
+        own_thread = threading.get_ident() == self._thread.ident
+        try:
+            if not own_thread and self._calls.error is None and self._calls.member.outbox.has_writes():
+                self.sync(FINISH_S)
+        finally:
+            self._leave()
+            if not own_thread:
+                wait_until(self._ended.done, FINISH_S, self._ended)
+
+    def _call(self, data: bytes | None, timeout: float | None) -> Any:
+        if threading.get_ident() == self._thread.ident:
+            raise RuntimeError("the replica's own thread would wait for itself: use submit() in a callback")
+        seconds, reply = seconds_to_wait(timeout), Reply()
+        call = self._calls.start(data, reply.settle)
+        try:
+            if not wait_until(reply.done, seconds, reply):
+                raise self._calls.timed_out(seconds)
+        finally:
+            call.given_up = True
+        if reply.error is not None:
+            raise reply.error
+        return reply.result
+
+    def _run(self) -> None:
+        try:
+            while True:
+                self._calls.step(wait=True)
+        except BaseException as cause:  # noqa: BLE001 - the program's functions may raise anything; calls get it
+            self._calls.end(cause)
+            if not isinstance(cause, Ended):
+                self._leave()
+        finally:
+            self._ended.settle(None, None)
+
+    def _leave(self) -> None:
+        with contextlib.suppress(VsyncError):  # each write has an answer of its own
+            self._group.leave()
+
+    def _on_fork(self) -> None:
+        self._calls.member.outbox.waiting.clear()
+        self._calls.error = partial(
+            ForkedProcess, f"the replica of {self.name!r} belongs to the parent; make another"
+        )
+        self._ended.settle(None, None)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: object = None, *_: object) -> None:
+        with contextlib.suppress(*([VsyncError, TimeoutError] if kind else [])):
+            self.close()
+
+
+def _settle(future: Future[Any], result: Any, error: Exception | None) -> None:
+    future.set_result(result) if error is None else future.set_exception(error)
