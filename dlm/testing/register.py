@@ -19,8 +19,8 @@ from collections.abc import Mapping
 
 from dlm.testing.calls import History, Op, Problem, Result, Verb
 from dlm.testing.linear import Stretch, fence_text
-from dlm.testing.wgl import NEVER, Call, Undecided, linearize
 from dlm.types.locks import Mode
+from vsync.testing.wgl import NEVER, Call, Undecided, linearize
 
 __all__ = ["judge_registers"]
 

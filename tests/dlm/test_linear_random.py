@@ -18,8 +18,8 @@ from dlm.modes import COMPATIBLE, NAMES
 from dlm.session.handle import both
 from dlm.testing.calls import History, Note, Result, Verb, What, read
 from dlm.testing.linear import Grant, grants_of, judge, order_problems
-from dlm.testing.wgl import NEVER, Call, linearize
 from dlm.types.locks import Mode
+from vsync.testing.wgl import NEVER, Call, linearize
 
 Notes = list[Note]
 SEEDS = range(60)

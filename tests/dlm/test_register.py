@@ -9,8 +9,8 @@ from collections.abc import Callable
 import pytest
 
 from dlm.testing.calls import Result, Verb
-from dlm.testing.wgl import NEVER, Call, Undecided, linearize
 from tests.dlm.story import Story
+from vsync.testing.wgl import NEVER, Call, Undecided, linearize
 
 OPEN, READ, WRITE = Verb.OPEN, Verb.READ, Verb.WRITE
 NO, UNKNOWN = Result.NO, Result.UNKNOWN

@@ -12,7 +12,7 @@ from dlm.testing.soak import main
 from dlm.testing.soak.board import Board
 from dlm.testing.soak.growth import SLACK, Sample, trends
 from dlm.testing.soak.plan import PROBLEMS, SAMPLES, SUMMARY, SoakPlan, append
-from dlm.testing.wgl import Call, linearize
+from vsync.testing.wgl import Call, linearize
 
 
 @pytest.fixture

@@ -17,11 +17,12 @@ from dlm.testing.failure_rules import FailureRules
 from dlm.testing.programs.plugin import Programs
 from dlm.testing.swarm import coverage
 from dlm.testing.swarm.budgets import TINY, shrunk
-from dlm.testing.swarm.command import PROG, main, spread
+from dlm.testing.swarm.command import PROG, main
 from dlm.testing.swarm.mutants import MUTANTS
 from dlm.testing.swarm.run import Outcome, run_seed
 from tests.seeds import SEEDS, commit_seed
 from vsync.testing.simulator.cluster import SimCluster
+from vsync.testing.tools.spread import spread
 from vsync.testing.violation import Violation
 
 

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import shutil
+import signal
 import struct
 import subprocess
 import tempfile
 import time
 import tomllib
 import zlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -110,6 +112,13 @@ class Cluster:
         process = self._processes.pop(name)
         process.terminate()
         assert process.wait(LIMIT_S) == 0, self.logs()
+
+    @contextlib.contextmanager
+    def paused(self, name: str) -> Iterator[None]:
+        """A node stands still inside the block."""
+        self._processes[name].send_signal(signal.SIGSTOP)
+        yield
+        self._processes[name].send_signal(signal.SIGCONT)
 
     def url(self, name: str) -> str:
         """What clients of a node connect to."""

@@ -13,6 +13,7 @@ PAGE = ROOT / "docs/design/rules.md"
 #: Calls that report a broken rule, by the name of what is called. The id is their first argument.
 REPORTS = {"Violation", "Problem", "_add", "add"}
 ID = re.compile(r"[A-Z]+(-[A-Z]+[0-9]+)?|[a-z]+")
+HANDED_ON = re.compile(r"(EVS|QUO|CHAIN)-[A-Z][0-9]+|(CPG|DICT)-[A-Z]+[0-9]*")
 
 
 def printed(path: Path) -> Iterator[str]:
@@ -23,7 +24,7 @@ def printed(path: Path) -> Iterator[str]:
             texts = [each.value for each in ast.walk(node.args[0]) if isinstance(each, ast.Constant)]
             if name in REPORTS and len(node.args) == 2:
                 yield from (text for text in texts if isinstance(text, str) and ID.fullmatch(text))
-        elif isinstance(node, ast.Constant) and re.fullmatch(r"(EVS|CPG|QUO|CHAIN)-[A-Z][0-9]+", str(node.value)):
+        elif isinstance(node, ast.Constant) and HANDED_ON.fullmatch(str(node.value)):
             yield node.value  # handed to a function that reports it
 
 

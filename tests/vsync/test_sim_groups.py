@@ -1,179 +1,157 @@
-"""The rules of process groups, on hand-made streams: good ones pass, and each rule catches a bad one."""
+"""The rules of groups and dictionaries: each rejects a bad stream or history, and the seeds break none."""
 
 from __future__ import annotations
 
-from typing import Any
+from collections import Counter
+from dataclasses import replace
 
 import pytest
 
-from vsync.services.groups.backlog import Backlog
-from vsync.testing import Options, run
-from vsync.testing.groups_rules import GroupRules
-from vsync.testing.mutants import Mutant
+from vsync import Message, Part, Process, View
+from vsync.testing.groups.histories import Operation, check_history
+from vsync.testing.groups.mutants import MUTANTS, broken_rule
+from vsync.testing.groups.rules import GroupRules
+from vsync.testing.groups.seeds import main, run_seed
 from vsync.testing.violation import Violation
-from vsync.types import NO_RING, Member, QuorumResult, RingId, View
 
-A, B = Member(1, 1), Member(2, 1)
-R1, R2 = RingId(10, 1), RingId(20, 1)
-SA, SB = 11, 22  # a session of each
+A, B, C = (Process(node, 7, "program") for node in (1, 2, 3))
 
 
-def ring(rules: GroupRules, *members: Member, ring: RingId = R1, previous: RingId = NO_RING) -> None:
-    for me in members:
-        for transitional in (True, False):
-            rules.viewed(me, View(ring, members, (), (), QuorumResult(True), transitional, "test", {}, previous))
+def view(place, members, joined=(), left=(), *, why="", primary=True, parts=()):
+    """``place``: the ring, then ``-`` for a transitional view or ``:`` for a join or a leave."""
+    ring, lost = place.replace("-", ":").partition(":")[0], "-" in place
+    joined = tuple(replace(each, reason="nodeup" if parts else "join") for each in joined)
+    left = tuple(replace(each, reason=why or ("nodedown" if lost else "leave")) for each in left)
+    return View("g", members, joined, left, primary, ring, place, lost, parts)
 
 
-def row(who: tuple[int, int], reason: str = "") -> dict[str, Any]:
-    return {"node": who[0], "session": who[1], "reason": reason}
+def message(sender, position, order="agreed", ring="1.1", number=None):
+    return Message("g", sender, f"{ring}:{position}", f"{sender.node} {number or position} {order}".encode())
 
 
-def change(
-    members: list[tuple[int, int]], joined: list[tuple[int, int, str]] = [], left: list[tuple[int, int, str]] = []  # noqa: B006
-) -> dict[str, Any]:
-    return {
-        "group": "g",
-        "members": [row(m) for m in members],
-        "joined": [row((n, s), r) for n, s, r in joined],
-        "left": [row((n, s), r) for n, s, r in left],
-    }
-
-
-def message(sender: tuple[int, int], data: bytes = b"x") -> dict[str, Any]:
-    return {"group": "g", "sender": row(sender), "data": data}
-
-
-def both() -> GroupRules:
-    """A and B in one ring, a session of each in the group: A joined at 1, B at 2."""
-    rules = GroupRules()
-    for me in (A, B):
-        rules.started(me)
-    ring(rules, A, B)
-    rules.placed(A, 1)
-    rules.on_view(A, SA, change([(1, SA)], [(1, SA, "join")]))
-    for me, session in ((A, SA), (B, SB)):
-        rules.placed(me, 2)
-        rules.on_view(me, session, change([(1, SA), (2, SB)], [(2, SB, "join")]))
+def judge(a=(), b=(), living=()):
+    """A and B are in the group, and read these events."""
+    rules, both = GroupRules("g"), view("1.1:2", (A, B), [B])
+    for member, events in ((A, [view("1.1:1", (A,), [A]), both, *a]), (B, [both, *b])):
+        for event in events:
+            rules.read(rules.reader(member), event)
+    rules.finish(living)
     return rules
 
 
-def breaks(rule: str, rules: GroupRules, act: Any) -> None:
+def alone(me, other, primary=False):
+    lost = view(f"1.1-{me.node}", (me,), left=[other], primary=primary)
+    return [lost, view(f"{me.node}.2", (me,), primary=primary, parts=(Part((me,), "1.1", primary),))]
+
+
+def merged(me, other, parts):
+    return view("1.9", (A, B), [other], parts=parts)
+
+
+def test_a_division_and_a_merge():
+    parts = (Part((A,), "1.2", False), Part((B,), "2.2", False))
+    first, lone = message(A, 3, "safe"), message(A, 4, "safe")
+    a, b = alone(A, B), alone(B, A)
+    a = [first, a[0], lone, a[1], view("1.2-1", (A,), primary=False), merged(A, B, parts)]
+    judge(a, [b[0], first, b[1], view("2.2-2", (B,), primary=False), merged(B, A, parts)], living=[A, B])
+
+
+STAY = view("1.1-1", (A, B))
+BAD = {
+    "one id, other members": ("CPG-G1", [view("1.1:3", (A, B, C), [C])], [view("1.1:3", (A, B))]),
+    "members that do not follow": ("CPG-G1", [view("1.1:3", (A,), [C])], []),
+    "a message twice": ("CPG-G2", [message(A, 3), message(A, 3)], []),
+    "a sender's order": ("CPG-G2", [message(A, 3, number=9), message(A, 4, number=8)], []),
+    "two orders": ("CPG-G2", [message(A, 3), message(B, 4)], [message(B, 4)]),
+    "a leave that nobody has asked for": ("CPG-G3", [view("1.1:3", (A,), left=[B])], []),
+    "a node down amid messages": ("CPG-G3", [view("1.1:3", (A,), left=[B], why="nodedown")], []),
+    "a stranger leaves": ("CPG-G3", [view("1.1-1", (A, B), left=[C])], []),
+    "a stranger sends": ("CPG-G4", [message(C, 3)], []),
+    "a message missed": ("CPG-VS", [message(A, 3), STAY], [STAY]),
+    "no transitional view": ("CPG-MERGE", [view("1.2", (A, B), parts=(Part((A, B), "1.1", True),))], []),
+    "parts": ("CPG-MERGE", [STAY, view("1.2", (A, B), parts=(Part((A,), "", True), Part((B,), "", True)))], []),
+    "a SAFE message that a member lacks": ("CPG-SAFE", [message(A, 3, "safe")], alone(B, A)),
+    "primary through a ring of others": (
+        "CPG-PRIMARY", [*alone(A, B, True), message(A, 1, ring="1.2")],
+        [alone(B, A, True)[0], view("2.3", (B,), parts=(Part((B,), "1.1", True),))],
+    ),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("case", BAD)
+def test_a_bad_stream(case):
+    rule, a, b = BAD[case]
     with pytest.raises(Violation) as caught:
-        act(rules)
+        judge(a, b)
     assert caught.value.rule == rule, str(caught.value)
 
 
-def test_a_good_stream() -> None:
-    rules = both()
-    for me, session in ((A, SA), (B, SB)):
-        rules.placed(me, 3)
-        rules.on_message(me, session, message((1, SA)))
-    rules.asked_to_leave.add((2, SB, "g"))
-    for me, session in ((A, SA), (B, SB)):
-        rules.placed(me, 4)
-        rules.on_view(me, session, change([(1, SA)], left=[(2, SB, "leave")]))
-    rules.placed(A, 5)
-    rules.on_message(A, SA, message((1, SA)))
-    ring(rules, A, ring=R2, previous=R1)
-    rules.finish()
-    rules.check_lists({1: {"g": [(1, SA)]}}, {"g": {(1, SA)}})
+def test_a_ghost_at_the_end():
+    with pytest.raises(Violation, match="CPG-G3"):
+        judge(living=[A])
 
 
-def test_g1_not_the_same_change() -> None:
-    def act(rules: GroupRules) -> None:
-        rules.closed(Member(2, 1), 99)
-        rules.placed(A, 3)
-        rules.on_view(A, SA, change([(1, SA), (2, SB), (2, 98)], [(2, 98, "join")]))
-        rules.placed(B, 3)
-        rules.on_view(B, SB, change([(1, SA), (2, SB), (2, 97)], [(2, 97, "join")]))
-
-    breaks("CPG-G1", both(), act)
+def test_a_send_that_is_confirmed_in_a_minority():
+    sent = message(A, 3, "safe")
+    rules = judge([alone(A, B)[0], sent])
+    with pytest.raises(Violation, match="CPG-SAFE"):
+        rules.confirmed(rules.reader(A), sent.data, True)
 
 
-def test_g1_lists_that_do_not_fit() -> None:
-    rules = both()
-    rules.placed(A, 3)
-    breaks("CPG-G1", rules, lambda r: r.on_view(A, SA, change([(1, SA)], [(2, 98, "join")])))
+def call(verb, called, returned, value=0, result=None, expected=0, generation="one"):
+    return Operation("k", verb, value, expected, called, returned, result, generation if returned else "")
 
 
-def test_g2_a_message_missed() -> None:
-    rules = both()
-    rules.placed(A, 3)
-    rules.on_message(A, SA, message((1, SA)))
-    rules.placed(B, 4)
-    breaks("CPG-G2", rules, lambda r: r.finish())
+@pytest.mark.parametrize(
+    ("good", "history"),
+    [
+        (True, [call("set", 1, 4, 5), call("get", 2, 3, result=0), call("get", 5, 6, result=5)]),
+        (True, [call("set", 1, None, 5), call("get", 2, 3, result=0), call("get", 5, 6, result=5)]),
+        (True, [call("set", 1, 2, 5), call("get", 3, 4, result=0, generation="two")]),
+        (False, [call("set", 1, 2, 5), call("get", 3, 4, result=0)]),
+        (False, [call("cas", 1, 4, 5, result=True), call("cas", 2, 3, 6, result=True)]),
+        (False, [call("set", 1, None, 5), call("delete", 2, 3, result=True), call("get", 4, 5, result=5)]),
+    ],
+)
+def test_histories(good, history):
+    if good:
+        assert check_history(history, None) >= 2
+    else:
+        with pytest.raises(Violation, match="DICT-ORDER"):
+            check_history(history, None)
 
 
-def test_g2_not_missed_by_one_that_died_before() -> None:
-    rules = both()
-    rules.placed(A, 3)
-    rules.on_message(A, SA, message((1, SA)))
-    rules.stopped(B)
-    rules.finish()
+def test_the_first_seeds_break_no_rule(capsys):
+    assert main(["--seeds", "1..4"]) == 0
+    assert "no violation" in capsys.readouterr().out
 
 
-def test_g2_a_message_twice() -> None:
-    rules = both()
-    rules.placed(A, 3)
-    rules.on_message(A, SA, message((1, SA)))
-    breaks("CPG-G2", rules, lambda r: r.on_message(A, SA, message((1, SA))))
+@pytest.mark.long
+def test_further_seeds_break_no_rule_and_meet_all_that_matters():
+    met = Counter()
+    for outcome in map(run_seed, range(5, 65)):
+        assert not outcome.rule, f"python -m vsync.testing.groups --seed {outcome.seed}: {outcome.text}"
+        met += outcome.met
+    wanted = (
+        "merged views",
+        "messages of lost members",
+        "sends that are not safe",
+        "transfers",
+        "StateLost",
+        "resumes",
+    )
+    assert all(met[name] for name in wanted), met
 
 
-def test_g2_to_one_that_is_no_member() -> None:
-    rules = both()
-    breaks("CPG-G2", rules, lambda r: r.on_message(A, 99, message((1, SA))))
+@pytest.mark.long
+@pytest.mark.parametrize("index", range(len(MUTANTS)), ids=[mutant.name for mutant in MUTANTS])
+def test_a_mutant_is_found(index):
+    mutant = MUTANTS[index]
+    assert broken_rule(index, mutant.seed) == mutant.origin, (
+        "find a seed: python -m vsync.testing.groups.mutants -h"
+    )
 
 
-def test_g2_another_message_at_the_place() -> None:
-    rules = both()
-    for me in (A, B):
-        rules.placed(me, 3)
-    rules.on_message(A, SA, message((1, SA)))
-    breaks("CPG-G2", rules, lambda r: r.on_message(B, SB, message((1, SA), b"y")))
-
-
-def test_g3_a_leave_that_nobody_asked_for() -> None:
-    rules = both()
-    rules.placed(A, 3)
-    breaks("CPG-G3", rules, lambda r: r.on_view(A, SA, change([(1, SA)], left=[(2, SB, "leave")])))
-
-
-def test_g3_a_node_down_amid_messages() -> None:
-    rules = both()
-    rules.placed(A, 3)
-    breaks("CPG-G3", rules, lambda r: r.on_view(A, SA, change([(1, SA)], left=[(2, SB, "nodedown")])))
-
-
-def test_g3_leaving_twice() -> None:
-    rules = both()
-    rules.closed(B, SB)
-    rules.placed(A, 3)
-    rules.on_view(A, SA, change([(1, SA)], left=[(2, SB, "procdown")]))
-    rules.placed(A, 4)
-    breaks("CPG-G3", rules, lambda r: r.on_view(A, SA, change([(1, SA)], left=[(2, SB, "procdown")])))
-
-
-def test_g3_a_ghost() -> None:
-    breaks("CPG-G3", both(), lambda r: r.check_lists({1: {"g": [(1, SA), (3, 5)]}}, {"g": {(1, SA)}}))
-
-
-def test_g4_a_stranger() -> None:
-    rules = both()
-    rules.placed(A, 3)
-    breaks("CPG-G4", rules, lambda r: r.on_message(A, SA, message((3, 5))))
-
-
-def test_groups_in_a_run() -> None:
-    """Joins, leaves, ends of programs and messages on five nodes, through crashes and partitions."""
-    options = Options(seed=3, chaos=4_000_000, crash=1, partition=1, fault_interval=400_000, group_interval=15_000)
-    result = run(options)
-    assert result.violation is None
-    assert any("group message" in event.text() for event in result.trace.events)
-
-
-def test_a_run_notices_a_message_that_overtakes_deferred_work() -> None:
-    options = Options(seed=3, chaos=4_000_000, crash=1, partition=1, fault_interval=400_000, group_interval=15_000)
-    with Mutant("overtakes", "CPG-G2", (Backlog.add, ".append((job, size))", ".insert(1, (job, size))")).alive():
-        violation = run(options).violation
-    assert violation is not None
-    assert violation.rule.startswith("CPG")
+def test_every_rule_has_a_mutant():
+    rules = {rule for rule, _, _ in BAD.values()} | {"DICT-ORDER", "DICT-KEPT", "DICT-EQUAL"}
+    assert {mutant.origin for mutant in MUTANTS} == rules

@@ -33,7 +33,7 @@ from vsync.testing.evs_views import ViewRules
 from vsync.testing.liveness_rules import views_to_merge
 from vsync.testing.simulator.options import Options
 from vsync.testing.violation import Violation
-from vsync.types import MAX_MESSAGE
+from vsync.types import MAX_PAYLOAD
 
 __all__ = ["check_buffers", "check_installed", "convergence", "delivery", "idle", "idle_safe", "views"]
 
@@ -88,7 +88,7 @@ def check_buffers(node: int, core: Any) -> None:
     if engine is None:
         return
     rings = [engine.ring, *([engine.forming.ring] if engine.forming is not None else [])]
-    pieces = MAX_MESSAGE // engine.config.packet_bytes + 1
+    pieces = MAX_PAYLOAD // engine.config.packet_bytes + 1
     sizes = [
         ("packets of a ring", max(len(ring.packets) for ring in rings), 3 * MAX_OUTSTANDING),
         ("messages in the send queue", len(engine.queue), engine.config.send_queue + SPARE),

@@ -110,6 +110,12 @@ class Network:
         """The reverse of ``deafen``."""
         ip("-n", self._space(sender), "neigh", "del", self.address(receiver), "dev", "e0")
 
+    def lose(self, node: str, share: float) -> None:
+        """The node drops this share of the packets that reach it, at random. Needs ``nft``."""
+        rule = f'iifname "e0" numgen random mod 10000 < {round(share * 10000)} drop'
+        table = "add table ip loss; add chain ip loss input { type filter hook input priority 0; }"
+        ip("netns", "exec", self._space(node), "nft", f"{table}; add rule ip loss input {rule}")
+
     def make(self) -> None:
         """Build it; what a run that was killed left behind is removed."""
         self.remove()

@@ -17,7 +17,7 @@ import msgpack
 from vsync.types import Member, View
 
 __all__ = [
-    "Crashed", "Delivered", "Event", "Frame", "Noted", "Place", "Sent", "Started", "Trace", "Viewed", "Withdrawn",
+    "Crashed", "Delivered", "Event", "Frame", "Noted", "Sent", "Started", "Trace", "Viewed", "Withdrawn",
     "at", "node",
 ]  # fmt: skip
 
@@ -103,20 +103,6 @@ class Delivered(Event):
 
     def row(self) -> tuple[Any, ...]:
         return self.origin, self.author, self.number, self.digest, self.position, self.installing
-
-
-@dataclass(slots=True)
-class Place(Event):
-    """One group of a process has come to the message at this position, or a view."""
-
-    group: str
-    position: int
-    view: View | None = None
-
-    def text(self) -> str:
-        if self.view is not None:
-            return f"group {self.group}: view {self.view.id}"
-        return f"group message @{at(self.position)} in {self.group}"
 
 
 @dataclass(slots=True)

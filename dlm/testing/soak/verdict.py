@@ -17,7 +17,7 @@ from dlm.testing.soak.loads import forgetful_registers, kind_of
 from dlm.testing.soak.plan import PROBLEMS, SAMPLES, SUMMARY, SoakPlan, rows
 from dlm.testing.storm.registers import from_data
 from dlm.testing.storm.run import NEMESIS
-from dlm.testing.wgl import NEVER
+from vsync.testing.wgl import NEVER
 
 __all__ = ["judge_folder"]
 

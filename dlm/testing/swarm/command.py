@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import argparse
-import multiprocessing
-from collections.abc import Callable, Iterator, Sequence
-from typing import TypeVar
+from collections.abc import Sequence
 
 from dlm.testing.swarm.plan import draw_plan
 from dlm.testing.swarm.run import run_seed
-from vsync.option_types import SEED, whole
+from vsync.option_types import SEED
+from vsync.testing.tools.spread import add_seed_options, spread
 
-__all__ = ["add_seed_options", "main", "spread"]
+__all__ = ["main"]
 
 PROG = "python -m dlm.testing.swarm"
-R = TypeVar("R")
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -36,27 +34,3 @@ def main(argv: Sequence[str] | None = None) -> int:
     work = f"{events} events, {granted} grants, {cpu / len(seeds):.3f} s CPU per seed"
     print(f"{len(seeds)} seeds, {work}, {verdict}")
     return 1 if failed else 0
-
-
-def add_seed_options(parser: argparse.ArgumentParser, count: int) -> None:
-    """Add ``--seeds``, by default the first ``count``, and ``--jobs``."""
-    parser.add_argument(
-        "--seeds", type=_seeds, default=range(1, count + 1), metavar="FIRST..LAST", help=f"default: 1..{count}"
-    )
-    parser.add_argument("--jobs", type=whole(1, 1024), default=1, metavar="N", help="processes (default 1)")
-
-
-def spread(work: Callable[[int], R], seeds: Sequence[int], jobs: int) -> Iterator[R]:
-    """Yield the result of each seed, in their order. Another process must be able to import ``work``."""
-    if jobs == 1:
-        yield from map(work, seeds)
-        return
-    with multiprocessing.get_context("spawn").Pool(jobs) as pool:
-        yield from pool.imap(work, seeds, chunksize=8)
-
-
-def _seeds(text: str) -> range:
-    first, dots, last = text.partition("..")
-    if not dots or not (found := range(SEED(first), SEED(last) + 1)):
-        raise argparse.ArgumentTypeError(f"{text!r} is not a range such as 1..200")
-    return found

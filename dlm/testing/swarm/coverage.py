@@ -17,8 +17,8 @@ from types import CodeType, FrameType
 from typing import Any
 
 import dlm
-from dlm.testing.swarm.command import add_seed_options, spread
 from dlm.testing.swarm.run import run_seed
+from vsync.testing.tools.spread import add_seed_options, spread
 
 __all__ = ["GOAL", "Place", "main", "statements", "unreached"]
 

@@ -23,9 +23,9 @@ from dlm.replication.former_holders import FormerHolders
 from dlm.session import handle
 from dlm.table.state import TableState
 from dlm.table.table import Table
-from dlm.testing.swarm.command import add_seed_options, spread
 from dlm.testing.swarm.run import run_seed
 from vsync.testing.mutants import FIRST, Mutant
+from vsync.testing.tools.spread import add_seed_options, spread
 
 __all__ = ["MUTANTS", "broken_rule", "main"]
 

@@ -1,7 +1,8 @@
 """A node of release 78ab309, as far as the others notice it.
 
 It speaks wire version 1 only. In the commit token it reports what its services announce, and nothing beside that.
-It cannot read a node list with settings, or a PATHS frame.
+It cannot read a node list with settings, or a PATHS frame. It lists its processes without a heading, and only if it
+has had any; its own members get today's views.
 """
 
 from __future__ import annotations
@@ -10,6 +11,8 @@ from dataclasses import replace
 from typing import Any
 
 from vsync.core.core import Core, CoreOutput
+from vsync.services.groups.messages import ACCESS, DATA, LIST, encode_rows
+from vsync.services.groups.stream import Stream
 from vsync.testing.frame_faults import TYPE_AT
 from vsync.wire.frames import WIRE_VERSION, FrameType
 
@@ -24,6 +27,26 @@ class FormerCore(Core):
         self.engine.info = replace(self.engine.info, wire_max=WIRE_VERSION)
         for service in self.services:
             service.asides = lambda attempts=(): {}  # type: ignore[method-assign]
+
+    def start(self, now: int) -> None:
+        """See ``Core.start``."""
+        super().start(now)
+        clients, stream = self.groups.clients, self.groups.stream
+
+        def send_list(heading: str) -> None:
+            assert stream.merge is not None
+            if LIST in clients._kinds and len({entry.old_ring for entry in stream.merge.view.entries.values()}) > 1:
+                every = [each for client in clients.by_session.values() for each in client.memberships.values()]
+                self.submit(encode_rows(LIST, [each.rows[LIST] for each in every if each.listed]), urgent=True)
+                clients._announce((DATA, ACCESS), every, urgent=True)
+            stream._end_merge(stream.merge, self.now)  # it waits for no list
+
+        def take_list(node: int, position: int, heading: object, rows: Any, now: int) -> None:
+            Stream._list(stream, node, position, None, rows, now)
+
+        clients.send_list = send_list  # type: ignore[method-assign]
+        clients.send_records = lambda ring, rows: None  # type: ignore[method-assign]
+        stream._list = take_list  # type: ignore[method-assign]
 
     def receive(self, frame: bytes, now: int) -> None:
         """See ``Core.receive``. It takes no part in a survey of the paths."""

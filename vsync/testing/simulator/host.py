@@ -88,6 +88,11 @@ class SimNode:
         return engine.state.value if engine is not None else ""
 
     @property
+    def former_runs(self) -> bool:
+        """True if the present process is of a former release."""
+        return isinstance(self.core, FormerCore)
+
+    @property
     def may_be_primary(self) -> bool:
         """True if this node has been in a primary view, or may have been in one."""
         stored = StateRecord.decode(self.disk) if self.disk is not None else StateRecord(0)

@@ -2,8 +2,7 @@
 
 The algorithm of Wing and Gong, with Lowe's cache of visited situations (calls placed, state): a depth-first search
 that always places one of the calls which may come next. It is exponential in the number of concurrent calls, and in
-practice linear in the number of all calls. ``register`` uses it. ``linear`` needs no search, as fences give the
-order of grants; tests compare the two.
+practice linear in the number of all calls. Registers and dictionaries are judged by it.
 """
 
 from __future__ import annotations

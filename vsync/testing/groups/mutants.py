@@ -1,0 +1,113 @@
+"""Bugs on purpose in process groups and replicated state, one or more for each rule. Do the seeds find them?
+
+    python -m vsync.testing.groups.mutants                  each with the seed that is known to find it
+    python -m vsync.testing.groups.mutants --seeds 1..200   how many of these seeds find each
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections import Counter
+from collections.abc import Sequence
+from functools import partial
+
+from vsync.replication.copy import Copy
+from vsync.replication.member import Member
+from vsync.replication.outbox import Outbox
+from vsync.services.groups.backlog import Backlog
+from vsync.services.groups.clients import Clients
+from vsync.services.groups.epochs import Epochs
+from vsync.services.groups.merge import Merge
+from vsync.services.groups.stream import Stream
+from vsync.services.groups.table import Table
+from vsync.testing.groups.seeds import run_seed
+from vsync.testing.mutants import FIRST, Mutant
+from vsync.testing.tools.spread import add_seed_options, spread
+
+__all__ = ["MUTANTS", "broken_rule", "main"]
+
+MUTANTS = (
+    Mutant("parts give their transitional views one id", "CPG-G1",
+        (Stream._transitional, "-{min(nodes)}", ""), seed=1),
+    Mutant("a message overtakes deferred work", "CPG-G2",
+        (Backlog.add, ".append((job, size))", ".insert(1, (job, size))"), seed=1),
+    Mutant("a merge that breaks drops what it has held", "CPG-G2",
+        (Stream._release, "if node in known:", "if not merge.missing:"), seed=1),
+    Mutant("a member that leaves is said to have died", "CPG-G3",
+        (Stream._leave, '"leave"', '"procdown"'), seed=1),
+    Mutant("the members are not told of a process that joins from a lost node", "CPG-G4",
+        (Stream._join, "self._backlog.add(group, partial(self._table.join, ring, process, local), now)", """
+    if listed.node not in self._together:
+        return self._table.get(group).lost.update({process[:2]: process})
+    self._backlog.add(group, partial(self._table.join, ring, process, local), now)"""), seed=1),
+    Mutant("only those are lost that the regular view lacks", "CPG-VS",
+        (Stream._transitional, "self.ring, nodes)", "self.ring, view.entries)"), seed=1),
+    Mutant("messages do not wait for a merge", "CPG-MERGE",
+        (Stream.deliver, "if self.merge is None:", "if self.merge is None or group:"), seed=1),
+    Mutant("nodes from one ring are one part, whatever has become of its merge", "CPG-MERGE",
+        (Merge.parts, FIRST, """parts = {self.view.entries[n].old_ring: h.part for n, h in self.headings.items()}
+    return sorted(parts.values(), key=lambda part: part.nodes)"""), seed=1),
+    Mutant("a transitional view is as primary as the rings around it", "CPG-PRIMARY",
+        (Stream._transitional, "2 * votes > view.quorum.expected", "True"), seed=1),
+    Mutant("a send is confirmed in a minority", "CPG-SAFE",
+        (Stream._answer, "send.safe and", "False and"), seed=1),
+    Mutant("messages of lost members are dropped", "CPG-SAFE",
+        (Table.hand_out, " or group.lost.get(key)", ""), seed=1),
+    Mutant("a list is not SAFE", "CPG-SAFE",
+        (Clients.send_list, "urgent=True, safe=True", "urgent=True"), seed=1),
+    Mutant("writes behind a transitional view are confirmed", "DICT-ORDER",
+        (Copy.follow, "if self._transitional", "if False"), seed=1),
+    Mutant("writes behind a transitional view are dropped", "DICT-ORDER",
+        (Copy._begin, "self._tail = self._tail[:shared]", "self._tail = []"),
+        (Copy.claim_data, "self._marks()[-1]", "self._mark"), seed=1),
+    Mutant("a write counts in any ring", "DICT-ORDER",
+        (Copy.follow, ' and event.seq.partition(":")[0] == self.ring', ""), seed=1),
+    Mutant("writes that came with a transfer are sent again", "DICT-ORDER",
+        (Copy.own_results, FIRST, "return []"), seed=1),
+    Mutant("any copy may go on", "DICT-ORDER",
+        (Epochs.claim, "newest.ring <= held.ring and", "(held != NO_EPOCH or newest == NO_EPOCH) and"), seed=1),
+    Mutant("nodes that have restarted vouch for the last primary ring", "DICT-KEPT",
+        (Epochs.enter_primary, "if not view.quorum.chained:", "last = as_of\n    if not view.quorum.chained:"),
+        seed=1),
+    Mutant("members out of sight count as ended", "DICT-KEPT",
+        (Epochs.keep_only, "record.absent |=", "_ ="), seed=1),
+    Mutant("a receiver forgets what was ordered during its transfer", "DICT-EQUAL",
+        (Member._on_piece, "in receiving.since:", "in [e for e in receiving.since if type(e) is not Batch]:"),
+        seed=1),
+    Mutant("unanswered writes are not sent again", "DICT-EQUAL",
+        (Outbox.due, "yield from map(self._encode, self._batches)", "pass"), seed=1),
+)  # fmt: skip
+
+
+def broken_rule(index: int, seed: int) -> str:
+    """Return the rule that this seed breaks because of ``MUTANTS[index]``; else empty."""
+    with MUTANTS[index].alive():
+        rule = run_seed(seed).rule
+    return rule if rule and not run_seed(seed).rule else ""
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Print which seeds find each mutant. Return 0 if all were found."""
+    parser = argparse.ArgumentParser(
+        prog="python -m vsync.testing.groups.mutants", description=__doc__.splitlines()[0]
+    )
+    parser.add_argument("words", nargs="*", metavar="WORD", help="only mutants with such a name")
+    add_seed_options(parser, 0)
+    args = parser.parse_args(argv)
+    chosen = [i for i, mutant in enumerate(MUTANTS) if any(word in mutant.name for word in args.words or [""])]
+    if not chosen:
+        parser.error("no mutant has such a name: " + "; ".join(mutant.name for mutant in MUTANTS))
+    survivors = 0
+    for index in chosen:
+        seeds = args.seeds or [MUTANTS[index].seed]
+        rules = spread(partial(broken_rule, index), seeds, args.jobs)
+        found = {seed: rule for seed, rule in zip(seeds, rules, strict=True) if rule}
+        survivors += not found
+        how = f", by {'/'.join(Counter(found.values()))}, first {list(found)[:5]}" if found else ""
+        print(f"{MUTANTS[index].name}: {len(found)} of {len(seeds)} seeds{how}", flush=True)
+    return 1 if survivors else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
