@@ -162,6 +162,21 @@ def view_change(rounds: int, transports: tuple[str, ...], no_peers: bool, as_jso
     return command.view_change(rounds, transports, not no_peers, as_json, _tell)
 
 
+@bench.command("replication")
+@click.option("--only", multiple=True, metavar="WHAT", help="Only this row; may be repeated.")
+@click.option("-t", "--transport", "transports", multiple=True, help="Only this transport; may be repeated.")
+@click.option("-n", "--rounds", type=click.IntRange(1, 1000), default=3, show_default=True, help="How often each.")
+@click.option("--peers", is_flag=True, help="Beside PySyncObj, in the same run.")
+@click.option("--json", "as_json", is_flag=True, help="JSON instead of a table.")
+def replication(as_json: bool, **options: Any) -> int:
+    """Confirmed writes of a replicated dictionary, and how a large one reaches a member that joins."""
+    from vsync.bench import command
+    from vsync.bench.replication.rows import WHATS, run
+    from vsync.bench.report.options import Options
+
+    return command.report("replication", WHATS, Options(**options), run, None, as_json, _tell)
+
+
 @cli.group()
 def record() -> None:
     """The flight recorder: what the node's engine was given of late."""

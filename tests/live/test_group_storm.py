@@ -1,0 +1,34 @@
+"""Groups and a dictionary on five real nodes with packet loss and faults, and their bench."""
+
+from __future__ import annotations
+
+import json
+import shutil
+
+import pytest
+
+from vsync.bench import command
+from vsync.bench.replication import rows
+from vsync.bench.report.options import Options
+from vsync.testing.groups.storm.run import main
+from vsync.testing.network_namespaces import missing
+
+pytestmark = [pytest.mark.live, pytest.mark.long]
+
+
+def test_a_short_storm(capsys):
+    if why := missing() or (not shutil.which("nft") and "nft is not installed (package nftables)"):
+        pytest.skip(why)
+    assert main(["--seconds", "20", "--transport", "udp"]) == 0, capsys.readouterr().out
+
+
+def test_the_bench_measures_writes_and_transfers(capsys, monkeypatch):
+    pytest.importorskip("pysyncobj")
+    monkeypatch.setattr(rows, "SECONDS", 0.1)
+    monkeypatch.setattr(rows, "SIZES", (1_000_000,))
+    monkeypatch.setattr(rows, "VIAS", ("embedded",))
+    options = Options(transports=["udp"], rounds=1, peers=True)
+    assert command.report("replication", rows.WHATS, options, rows.run, None, True, lambda text: None) == 0
+    found = {row["case"]: row for row in json.loads(capsys.readouterr().out)["results"]}
+    assert all(found[case]["ratio"] > 0 for case in ("one at a time", "2000 under way"))
+    assert found["time"]["value"] > 0 < found["writes meanwhile"]["value"]

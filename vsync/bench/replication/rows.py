@@ -1,0 +1,135 @@
+"""What ``vsync bench replication`` measures. All clusters have three nodes on the loopback."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib.util
+import time
+from collections.abc import Iterable, Iterator
+from functools import partial
+from typing import Any
+
+from vsync.bench.ordering.embedded_ring import configs
+from vsync.bench.replication.members import as_client, as_node, as_pysyncobj
+from vsync.bench.report.options import Options, Tell
+from vsync.bench.report.rounds import Measure, contest
+from vsync.bench.report.rows import Row, Sample, middle, rows_of, sample
+from vsync.bench.worker_processes import Workers
+from vsync.errors import VsyncError
+from vsync.testing.local_cluster import LocalCluster, free_ports
+from vsync.transport.config import TransportConfig
+
+__all__ = ["WHATS", "run"]
+
+WHATS = ("dict-writes", "dict-transfer")
+NODES = 3
+VIAS = ("embedded", "vsyncd")
+PEER = "PySyncObj"
+SECONDS = 1.5  #: of one measurement
+UNDER_WAY = 2000
+SIZES = (10_000_000, 100_000_000)  #: of states; the others are compared with the first
+ELECTION_S = 30.0
+
+
+def run(options: Options, tell: Tell) -> tuple[Iterable[Row], dict[str, str]]:
+    """Return the rows as they are measured, and why the peer is absent."""
+    why = "not asked for" if not options.peers else "" if importlib.util.find_spec("pysyncobj") else "not installed"
+    return _rows(options, not why, tell), {PEER: why} if why else {}
+
+
+def _rows(options: Options, with_peer: bool, tell: Tell) -> Iterator[Row]:
+    for transport in options.transports:
+        if options.wants("dict-writes"):
+            yield from _writes(transport, options.rounds, with_peer, tell)
+        for via in VIAS if options.wants("dict-transfer") else ():
+            yield from _transfers(transport, via, options.rounds, tell)
+
+
+@contextlib.contextmanager
+def _members(transport: str, via: str) -> Iterator[Workers]:
+    with contextlib.ExitStack() as stack:
+        if via == "embedded":
+            workers = Workers((as_node, (each, TransportConfig(transport))) for each in configs(free_ports(NODES)))
+        else:
+            cluster = stack.enter_context(LocalCluster(NODES, settings={"transport": transport}, key=False))
+            workers = Workers((as_client, (node.url,)) for node in cluster.nodes)
+        yield stack.enter_context(workers)
+
+
+def _writes(transport: str, rounds: int, with_peer: bool, tell: Tell) -> Iterator[Row]:
+    """One member writes. Each cluster runs alone, as an idle one of PySyncObj wakes a thousand times a second."""
+    found: dict[str, list[tuple[Sample, Sample]]] = {}
+
+    def ours(via: str) -> Sample:
+        with _members(transport, via) as workers:
+            workers.each("join")
+            return measured(via, workers, 0)
+
+    def theirs() -> Sample:
+        addresses = [f"127.0.0.1:{port}" for port in free_ports(NODES)]
+        with Workers((as_pysyncobj, (own, [a for a in addresses if a != own])) for own in addresses) as workers:
+            return measured(PEER, workers, _leader(workers))
+
+    def measured(name: str, workers: Workers, writer: int) -> Sample:
+        workers.ask(writer, "single", SECONDS / 5)
+        times = workers.ask(writer, "single", SECONDS)
+        single = sample(times, value=len(times) / sum(times) * 1e6)
+        found.setdefault(name, []).append((single, Sample(workers.ask(writer, "many", SECONDS, UNDER_WAY))))
+        return single
+
+    entrants: dict[str, Measure] = {via: partial(ours, via) for via in VIAS}
+    contest(entrants | ({PEER: theirs} if with_peer else {}), rounds, lambda text: tell(f"{transport}: {text}"))
+    for index, case in enumerate(("one at a time", f"{UNDER_WAY} under way")):
+        medians = {name: middle([pair[index] for pair in pairs]) for name, pairs in found.items()}
+        for via in VIAS:
+            row = _row("dict-writes", case, transport, via, 64, "1/s")
+            yield from rows_of(row, medians[via], {PEER: medians[PEER]} if with_peer else {})
+
+
+def _leader(workers: Workers) -> int:
+    """The leader writes fastest."""
+    limit = time.monotonic() + ELECTION_S
+    while True not in (leads := workers.each("leads")):
+        if time.monotonic() > limit:
+            raise VsyncError(f"{PEER} has elected no leader within {ELECTION_S:g} s")
+        time.sleep(0.05)
+    return leads.index(True)
+
+
+def _transfers(transport: str, via: str, rounds: int, tell: Tell) -> Iterator[Row]:
+    """A third member joins while the first one writes."""
+    medians: dict[int, dict[tuple[str, str], Sample]] = {}
+    for size in SIZES:
+        tell(f"{transport}, {via}: a state of {size // 10**6} MB")
+        runs = [_transfer(transport, via, size) for _ in range(rounds)]
+        medians[size] = {case: middle([Sample(each[case]) for each in runs]) for case in runs[0]}
+        medians[size]["view changes", "count"] = Sample(sum(each["view changes", "count"] for each in runs))
+        for (case, unit), own in medians[size].items():
+            smallest = {f"{SIZES[0] // 10**6} MB": medians[SIZES[0]][case, unit]} if size != SIZES[0] else {}
+            yield from rows_of(_row("dict-transfer", case, transport, via, size, unit), own, smallest)
+
+
+def _transfer(transport: str, via: str, size: int) -> dict[tuple[str, str], float]:
+    with _members(transport, via) as workers:
+        workers.each("join", which=[0, 1])
+        workers.ask(0, "fill", size)
+        before = workers.ask(0, "ring")
+        workers.ask(0, "begin_writing")
+        seconds, memory = workers.ask(2, "join")
+        times = workers.ask(0, "end_writing")
+        views = _number(workers.ask(0, "ring")) - _number(before)
+    return {
+        ("time", "s"): seconds, ("memory of the joiner", "MB"): memory / 1e6, ("view changes", "count"): views,
+        ("writes meanwhile", "1/s"): len(times) / seconds, ("longest write", "ms"): max(times) / 1000,
+    }  # fmt: skip
+
+
+def _number(ring: str) -> int:
+    return int(ring.partition(".")[2], 16)
+
+
+def _row(what: str, case: str, transport: str, via: str, size: int, unit: str) -> dict[str, Any]:
+    return {
+        "what": what, "case": case, "nodes": NODES, "transport": transport, "via": via, "size": size,
+        "callers": None, "unit": unit,
+    }  # fmt: skip
