@@ -41,7 +41,7 @@ _CLASSES: dict[str, type] = {
 }
 #: By class: attributes that older recordings lack, with the values that change nothing.
 _ADDED: dict[type, dict[str, Any]] = {
-    Engine: {"left_out": frozenset(), "parting": None},
+    Engine: {"left_out": frozenset(), "parting": None, "counts_passed_aru": False},
     node_list.NodeList: {"word": None},
 }
 _PLAIN = frozenset({type(None), bool, int, float, str, bytes})

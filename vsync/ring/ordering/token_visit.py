@@ -5,7 +5,8 @@ Recovery and Operational share these steps; only the packets come from another q
 1. Accept the token if it is of this ring, comes from the predecessor, and is newer than the last one. Any other
    token changes nothing, no timer either.
 2. Release packets that every member has: those up to the aru of two visits in a row. A member that lacks one lowers
-   the aru at its visit in between, and no other member may raise it again.
+   the aru at its visit in between, and no other member may raise it again. A visit that sends counts with the aru
+   that it passes on, so a sender knows after one rotation.
 3. Send packets again that others request. Request packets that are missing here, but only those that had a sequence
    number at the *previous* visit: younger ones may still be on their way.
 4. In Recovery: install the new view if recovery is complete (``recovery``).
@@ -286,6 +287,8 @@ def _update_token(e: EngineState, ring: RingWindow, token: Token) -> None:
         token.fcc = max(0, token.fcc + ring.sent - ring.sent_last_visit)
         ring.sent_last_visit = ring.sent
     ring.last_seq = token.seq
+    if token.aru == token.seq and e.counts_passed_aru:
+        ring.last_aru = token.aru
 
 
 def _new_frames(e: EngineState, ring: RingWindow, token: Token, frames: list[bytes]) -> tuple[int, int]:

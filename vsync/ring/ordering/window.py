@@ -53,7 +53,7 @@ class RingWindow:
         self.must_deliver_from: frozenset[Member] = frozenset()
 
         self.token_seq = 0  #: of the last accepted token
-        self.last_aru = 0  #: the token's aru when it left at the previous visit
+        self.last_aru = 0  #: the token's aru at the previous visit; as it left, if it covered all packets then
         self.last_seq = 0  #: the token's seq when it left at the previous visit
         self.visits = 0  #: tokens accepted
         self.last_accepted = 0  #: clock of the last accepted token
