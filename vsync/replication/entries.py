@@ -26,7 +26,13 @@ class _Missing(enum.Enum):
 MISSING = _Missing.MISSING  #: in place of a value: the key is absent
 
 Key = str | bytes | int
+_KEYS = (str, bytes, int)
 OnChange = Callable[[Key, Any, Any], object]  #: takes the key, its old value and its new one
+
+#: Making a packer takes longer than packing. Threads may share this one for values that run no Python code in it.
+_pack_plain: Callable[[Any], bytes] = (
+    msgpack.Packer().pack if "_cmsgpack" in repr(msgpack.Packer) else msgpack.packb
+)
 
 
 class Entries:
@@ -80,18 +86,16 @@ class Entries:
 
 def change(key: Key, value: Any) -> bytes:
     """Return the write that sets a key, or deletes it if ``value`` is ``MISSING``. Raises ``TypeError``."""
-    write: bytes = msgpack.packb((_checked(key), _pack(value)))
-    return write
+    return _pack_plain((_checked(key), _pack(value)))
 
 
 def change_if(key: Key, expected: Any, value: Any) -> bytes:
     """As ``change``, if the key has a value that equals ``expected``."""
-    write: bytes = msgpack.packb((_checked(key), _pack(value), _pack(expected)))
-    return write
+    return _pack_plain((_checked(key), _pack(value), _pack(expected)))
 
 
 def _checked(key: Key) -> Key:
-    if not isinstance(key, str | bytes | int):
+    if not isinstance(key, _KEYS):
         raise TypeError(f"a key is text, bytes or an integer, not {type(key).__name__}")
     return key
 
@@ -99,6 +103,8 @@ def _checked(key: Key) -> Key:
 def _pack(value: Any) -> bytes | None:
     if value is MISSING:
         return None
+    if type(value) is bytes:
+        return _pack_plain(value)
     try:
         packed: bytes = msgpack.packb(value)
         if isinstance(value, dict | list | tuple):

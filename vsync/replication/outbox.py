@@ -60,7 +60,10 @@ class Outbox:
             remaining = iter(results if first == number else ())
             for call in self._batches.pop(first):
                 result = None if call.data is None else next(remaining)
-                call.done(*((None, result.error) if type(result) is Failed else (result, None)))
+                if type(result) is Failed:
+                    call.done(None, result.error)
+                else:
+                    call.done(result, None)
 
     def fail(self, error: Callable[[], Exception]) -> bool:
         """End all calls with an error. Return whether anybody has waited for one."""

@@ -29,6 +29,17 @@ class Joins(Protocol):
     def join(self, group: str, data: bytes | str | None = None, *, permissions: int | None = None) -> Group: ...
 
 
+class _Write(Future[Any]):
+    """A write that was submitted."""
+
+    def cancel(self) -> bool:
+        """It may be at other members already."""
+        return False
+
+    def settle(self, result: Any, error: Exception | None) -> None:
+        self.set_result(result) if error is None else self.set_exception(error)
+
+
 class Replica:
     """A member of the group ``name`` that keeps a state of the program equal to those of the other members.
 
@@ -74,9 +85,8 @@ class Replica:
 
     def submit(self, data: bytes) -> Future[Any]:
         """As ``write``, without waiting. The writes of one thread are applied in their order."""
-        future: Future[Any] = Future()
-        future.set_running_or_notify_cancel()
-        self._calls.start(Calls.checked(data), partial(_settle, future))
+        future = _Write()
+        self._calls.start(Calls.checked(data), future.settle)
         return future
 
     def sync(self, timeout: float | None = None) -> None:
@@ -146,7 +156,3 @@ class Replica:
     def __exit__(self, kind: object = None, *_: object) -> None:
         with contextlib.suppress(*([VsyncError, TimeoutError] if kind else [])):
             self.close()
-
-
-def _settle(future: Future[Any], result: Any, error: Exception | None) -> None:
-    future.set_result(result) if error is None else future.set_exception(error)

@@ -6,7 +6,10 @@ import contextlib
 import itertools
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future
+from queue import SimpleQueue
 from typing import Any
 
 from vsync.bench.ordering.embedded_ring import joined
@@ -26,7 +29,6 @@ VALUE = bytes(64)
 ENTRY_BYTES = 1000  #: of a value in a large state
 WAIT_S = 100.0
 
-Submit = Callable[[int, Callable[..., None]], object]  #: writes a key, and calls back when that is confirmed
 
 
 @contextlib.contextmanager
@@ -65,7 +67,13 @@ class _Member:
         return _one_at_a_time(lambda key: self._shared.set(key, VALUE), seconds)
 
     def many(self, seconds: float, under_way: int) -> float:
-        return _rate(lambda key, done: self._shared.submit(key, VALUE).add_done_callback(done), seconds, under_way)
+        futures = deque[Future[bool]]()
+        return _rate(
+            lambda key: futures.append(self._shared.submit(key, VALUE)),
+            lambda: futures.popleft().result(WAIT_S),
+            seconds,
+            under_way,
+        )
 
     def fill(self, size: int) -> None:
         keys = iter(range(KEYS, KEYS + size // ENTRY_BYTES))
@@ -100,13 +108,19 @@ def as_pysyncobj(own: str, others: Sequence[str]) -> Iterator[Handler]:
     shared, tuned = ReplDict(), SyncObjConf(appendEntriesUseBatch=False, autoTickPeriod=0.001)
     raft = SyncObj(own, list(others), tuned, consumers=[shared])
 
-    def submit(key: int, done: Callable[..., None]) -> None:
-        shared.set(key, VALUE, callback=lambda _, error: done(failed=bool(error)))
+    errors: SimpleQueue[int] = SimpleQueue()
+
+    def submit(key: int) -> None:
+        shared.set(key, VALUE, callback=lambda _, error: errors.put(error))
+
+    def confirm() -> None:
+        if error := errors.get(timeout=WAIT_S):
+            raise VsyncError(f"a write of PySyncObj has failed with {error}")
 
     tasks: dict[str, Callable[..., Any]] = {
         "leads": lambda: raft.isReady() and str(raft.getStatus()["leader"]) == own,
         "single": lambda seconds: _one_at_a_time(lambda key: shared.set(key, VALUE, sync=True), seconds),
-        "many": lambda seconds, under_way: _rate(submit, seconds, under_way),
+        "many": lambda seconds, under_way: _rate(submit, confirm, seconds, under_way),
     }
     try:
         yield lambda what, *how: tasks[what](*how)
@@ -124,28 +138,16 @@ def _one_at_a_time(write: Callable[[int], object], seconds: float) -> list[int]:
     return times
 
 
-def _rate(submit: Submit, seconds: float, under_way: int) -> float:
-    """Return confirmed writes a second. A tenth of those under way is replaced at a time."""
-    confirmed, changed, step = [0], threading.Event(), max(under_way // 10, 1)
-
-    def done(future: Any = None, failed: bool = False) -> None:
-        confirmed[0] += not failed and (future is None or future.exception() is None)
-        if confirmed[0] % step == 0:
-            changed.set()
-
-    def wait_for(count: int) -> None:
-        while confirmed[0] < count:
-            if not changed.wait(WAIT_S):
-                raise VsyncError("writes have failed")
-            changed.clear()
-
+def _rate(submit: Callable[[int], object], confirm: Callable[[], object], seconds: float, under_way: int) -> float:
+    """Return confirmed writes a second. ``confirm`` waits for the oldest write that is under way."""
     began, sent = time.monotonic(), 0
     while time.monotonic() < began + seconds:
-        wait_for(sent + step - under_way)
-        for key in range(sent, sent + step):
-            submit(key % KEYS, done)
-        sent += step
-    wait_for(sent)
+        if sent >= under_way:
+            confirm()
+        submit(sent % KEYS)
+        sent += 1
+    for _ in range(min(sent, under_way)):
+        confirm()
     return sent / (time.monotonic() - began)
 
 
