@@ -69,6 +69,7 @@ REQUESTS = [
     ("group", "send", {"group": "g", "data": b"d", "order": "safe", "wait": True}),
     ("group", "sends", {"group": "g", "batch": packb([b"a", b"b"]), "order": "agreed"}),
     ("group", "claim", {"group": "g", "ring": "1.1", "epoch": [1, 1, 1], "force": False, "data": b"d"}),
+    ("group", "sends", {"group": "g", "batch": packb([b"a"]), "to": [1, 1]}),
     ("group", "flush", {}),
     ("group", "leave", {"group": "g"}),
     *(("node", verb, {}) for verb in ("status", "members", "groups", "watch", "record")),

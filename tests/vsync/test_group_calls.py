@@ -66,6 +66,17 @@ def test_b5_a_node_that_stops_gives_the_others_what_was_sent(tmp_path):
         assert len(messages(reader, 2000)) == 2000
 
 
+def test_b5_a_node_that_stops_just_after_it_was_cut_off_says_that_messages_may_be_lost(tmp_path):
+    with Nodes(tmp_path) as nodes:
+        group = nodes[3].join("g")
+        while not group.receive(WAIT).primary:
+            pass
+        nodes.cut(3)
+        group.send(b"for nobody")
+        with pytest.raises(vsync.NotConnected, match="may be lost"):
+            nodes.running.pop(3).stop()
+
+
 def test_b5_an_end_that_loses_messages_says_so_once(node, monkeypatch):
     monkeypatch.setattr(client_module, "FINISH_S", 0.05)
     client, stands, goes_on = vsync.connect(node.url), threading.Event(), threading.Event()
@@ -150,7 +161,9 @@ def test_a_cancelled_join_leaves_no_member(node):
             joining = asyncio.create_task(client.join("g"))
             await asyncio.sleep(0)
             joining.cancel()
-            assert [len((await watch.receive(WAIT)).members) for _ in "123"] == [0, 1, 0]
+            await asyncio.wait([joining])
+            await client.join("g")
+            assert [len((await watch.receive(WAIT)).members) for _ in "1234"] == [0, 1, 0, 1]
 
     until(lambda: node.status()["view"])
     asyncio.run(main())

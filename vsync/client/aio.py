@@ -82,6 +82,8 @@ class _AsyncInbox(Inbox):
 class AsyncGroup(_AsyncInbox, Membership):
     """As ``Group``: ``async for event in group``, and ``async with`` leaves it."""
 
+    gone: Reply | None = None  #: if its join was cancelled: comes when it has left again
+
     async def send(
         self, data: bytes, *, order: Order = "agreed", wait: bool = False, timeout: float | None = None
     ) -> None:
@@ -159,6 +161,14 @@ class AsyncGroupWatch(_AsyncInbox, Watching):
         self.close()
 
 
+def _undo_join(groups: SessionGroups, group: AsyncGroup, error: Exception | None, gone: Reply) -> None:
+    if error is None:
+        group.start_leaving().then(lambda: gone.settle(None, None))
+    else:
+        groups.forget(group)
+        gone.settle(None, None)
+
+
 class AsyncClient:
     """A session for groups: ``async with vsync.AsyncClient() as client``.
 
@@ -185,6 +195,8 @@ class AsyncClient:
     ) -> AsyncGroup:
         """As ``Client.join``. If it is cancelled, the program leaves the group again."""
         channel, groups = self._opened()
+        if isinstance(former := groups.groups.get(group), AsyncGroup) and former.gone is not None:
+            await until(former.gone.done, None, former.gone)
         joined = groups.new_group(AsyncGroup, group)
         try:
             verb, args = groups.join(joined, data, permissions)
@@ -195,7 +207,8 @@ class AsyncClient:
         try:
             await until(reply.done, None, reply)
         except BaseException:
-            reply.then(lambda: groups.forget(joined) if reply.error else joined.start_leaving())
+            gone = joined.gone = Reply()
+            reply.then(lambda: _undo_join(groups, joined, reply.error, gone))
             raise
         if reply.error is not None:
             groups.forget(joined)

@@ -7,7 +7,7 @@ from typing import Any, Literal
 
 from vsync.client.events import Claim, Message, Process, messages_of
 from vsync.client.inbox import Ended, Inbox
-from vsync.client.send_buffer import KINDS, SendBuffer
+from vsync.client.send_buffer import KINDS, SendBuffer, Way
 from vsync.errors import NotConnected, NotMember, RequestFailed, VsyncError
 from vsync.ipc.channel import Channel, OnReply
 
@@ -74,9 +74,9 @@ class Membership(Inbox):
             if "data" in process:
                 self._data[process["node"], process["session"]] = process["data"]
 
-    def _transmit(self, batch: bytes, order: str, on_reply: OnReply) -> None:
-        verb = "sends" if batch else "accepted"
-        self._channel.request("group", verb, {"group": self.name, "batch": batch, "order": order}, on_reply)
+    def _transmit(self, batch: bytes, order: Way, on_reply: OnReply) -> None:
+        verb, way = "sends" if batch else "accepted", "order" if type(order) is str else "to"
+        self._channel.request("group", verb, {"group": self.name, "batch": batch, way: order}, on_reply)
 
     def _send_args(self, data: bytes, order: str) -> dict[str, Any]:
         """Return the arguments of a send that waits."""

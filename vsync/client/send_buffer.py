@@ -22,11 +22,13 @@ from vsync.ipc.channel import OnReply
 from vsync.ipc.reply import Signal, wait_until
 from vsync.types import MAX_MESSAGE
 
-__all__ = ["KINDS", "SendBuffer"]
+__all__ = ["KINDS", "SendBuffer", "Way"]
 
 BATCH = 48_000  #: bytes of messages in one request: less than a packet, unless one alone is larger
 MOST = 4096  #: messages in one request
 ROOM = 1 << 20  #: bytes that may wait
+
+Way = str | tuple[int, int]  #: an order; or node and session of the one member that is to get it
 
 KINDS: dict[str, type[VsyncError]] = {
     "too_large": MessageTooLarge, "backpressure": Backpressure, "not_member": NotMember, "not_safe": NotSafe,
@@ -43,7 +45,7 @@ class _Turn:
 class SendBuffer:
     """What one member sends, in order. Any thread and any signal handler may use it."""
 
-    def __init__(self, transmit: Callable[[bytes, str, OnReply], None]) -> None:
+    def __init__(self, transmit: Callable[[bytes, Way, OnReply], None]) -> None:
         """``transmit`` sends a request with a batch (msgpack, a list of bytes) and its order. With ``b""`` it asks
         whether the node has accepted all batches.
         """
@@ -51,12 +53,12 @@ class SendBuffer:
         self.dropped = False  #: messages may not have reached the node, and no call has raised that yet
         self._transmit = transmit
         self.changed = Signal()
-        self._waiting: deque[tuple[bytes, str, int]] = deque()  #: each message with its order, and ``_added`` then
+        self._waiting: deque[tuple[bytes, Way, int]] = deque()  #: each message with its order, and ``_added`` then
         self._added = self._taken = 0  #: bytes that were put into ``_waiting``, and taken from it
         self._turn: dict[None, _Turn] = {}  #: at most one: ``setdefault`` tests and takes it in one step
-        self._failed: Exception | None = None
+        self.failure: Exception | None = None
 
-    def add(self, data: bytes, order: str, timeout: float | None) -> None:
+    def add(self, data: bytes, order: Way, timeout: float | None) -> None:
         """Send a message when its turn comes; after an interrupt once or not at all. Waits for room.
 
         Raises ``MessageTooLarge``, ``Backpressure`` if there is no room within ``timeout`` seconds, and the error
@@ -64,11 +66,11 @@ class SendBuffer:
         """
         if len(data) > MAX_MESSAGE:
             self.check_size(data)
-        if (self._failed or self._added - self._taken >= ROOM) and not self._wait(self.has_room, timeout):
+        if (self.failure or self._added - self._taken >= ROOM) and not self._wait(self.has_room, timeout):
             raise Backpressure(f"{len(self._waiting)} messages wait for the node")
         self.put(data, order)
 
-    def put(self, data: bytes, order: str) -> None:
+    def put(self, data: bytes, order: Way) -> None:
         """As ``add``, for a caller that limits its messages itself. It neither waits nor raises."""
         self.used = True
         try:
@@ -98,7 +100,7 @@ class SendBuffer:
 
     def is_idle(self) -> bool:
         """True if ``flush`` would not wait."""
-        return bool(self._failed) or not (self._waiting or self._turn)
+        return bool(self.failure) or not (self._waiting or self._turn)
 
     @staticmethod
     def check_size(data: bytes) -> None:
@@ -109,13 +111,13 @@ class SendBuffer:
     def end(self, error: Exception) -> None:
         """Send nothing any more. From now on ``add`` raises this error."""
         self.dropped = self.dropped or not self.is_idle()
-        self._failed = self._failed or error
+        self.failure = self.failure or error
         self._waiting = deque()
         self.changed.notify()
 
     # -- threads of the program
 
-    def _send_alone(self, data: bytes, order: str) -> bool:
+    def _send_alone(self, data: bytes, order: Way) -> bool:
         """Send a message now. Return false if another request is under way."""
         turn = _Turn()
         turn.caller = threading.get_ident()
@@ -142,19 +144,19 @@ class SendBuffer:
         return in_time
 
     def _raise_failure(self) -> None:
-        if self._failed:
+        if self.failure:
             self.dropped = False
-            raise type(self._failed)(str(self._failed))
+            raise type(self.failure)(str(self.failure))
 
     def _settled(self, ready: Callable[[], bool], timeout: float | None) -> bool:
-        if not self._failed and not ready():
+        if not self.failure and not ready():
             if (turn := self._turn.get(None)) and turn.caller == threading.get_ident():
                 turn.interrupted = True  # this is a signal handler, and that request cannot go on before it ends
             self._resume()
-            return wait_until(lambda: self._failed or ready(), timeout, self.changed)
+            return wait_until(lambda: self.failure or ready(), timeout, self.changed)
         return True
 
-    def _send(self, batch: bytes, order: str, on_reply: OnReply) -> None:
+    def _send(self, batch: bytes, order: Way, on_reply: OnReply) -> None:
         try:
             self._transmit(batch, order, on_reply)
         except NotConnected as error:
@@ -181,11 +183,11 @@ class SendBuffer:
         if ended and self._turn.get(None) is ended:
             self._turn.clear()
         waiting, turn = self._waiting, _Turn()
-        if waiting and not self._failed and self._turn.setdefault(None, turn) is turn:
+        if waiting and not self.failure and self._turn.setdefault(None, turn) is turn:
             self._send(*self._take(waiting), partial(self._accepted, turn))
         self.changed.notify()
 
-    def _take(self, waiting: deque[tuple[bytes, str, int]]) -> tuple[bytes, str]:
+    def _take(self, waiting: deque[tuple[bytes, Way, int]]) -> tuple[bytes, Way]:
         """Return the next batch and its order."""
         first, order, self._taken = waiting.popleft()
         messages, size = [first], len(first)

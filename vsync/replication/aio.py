@@ -12,10 +12,10 @@ from vsync.client.aio import AsyncClient, AsyncGroup, until
 from vsync.client.inbox import Ended
 from vsync.client.session_groups import FINISH_S
 from vsync.errors import NotMember, VsyncError
-from vsync.replication.calls import Calls
+from vsync.replication.calls import Calls, plain
 from vsync.replication.copy import Machine
-from vsync.replication.messages import MEMBER_DATA
 from vsync.timeouts import seconds_to_wait
+from vsync.types import REPLICA_DATA
 
 __all__ = ["AsyncReplica"]
 
@@ -38,8 +38,9 @@ class AsyncReplica:
         load: Callable[[bytes], object],
         permissions: int | None = None,
     ) -> None:
+        plain(apply=apply, save=save, load=load)
         self.name = name
-        self._join = partial(client.join, name, MEMBER_DATA, permissions=permissions)
+        self._join = partial(client.join, name, REPLICA_DATA, permissions=permissions)
         self._machine = Machine(apply, save, load)
         self._running: tuple[Calls, asyncio.Task[None]] | None = None
 
@@ -88,6 +89,9 @@ class AsyncReplica:
         try:
             if calls.error is None and calls.member.outbox.has_writes():
                 await self.sync(FINISH_S)
+            done, answers = calls.handed_over(), -1
+            while answers != (answers := calls.member.answers) and not await until(done, FINISH_S, calls.stepped):
+                pass
         finally:
             assert isinstance(calls.group, AsyncGroup)
             calls.group.start_leaving()

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 from typing import Any, Self
 
 from vsync.client.aio import AsyncClient
 from vsync.replication.aio import AsyncReplica
+from vsync.replication.calls import plain
 from vsync.replication.entries import MISSING, Entries, Key, OnChange, change, change_if
 
 __all__ = ["AsyncReplicatedDict"]
@@ -20,8 +20,7 @@ class AsyncReplicatedDict:
     def __init__(
         self, client: AsyncClient, name: str, *, on_change: OnChange | None = None, permissions: int | None = None
     ) -> None:
-        if inspect.iscoroutinefunction(on_change):
-            raise TypeError("on_change must be a plain function; let it start a task for what has to wait")
+        plain(on_change=on_change)
         self._entries = entries = Entries(on_change)
         self._replica = AsyncReplica(
             client, name, apply=entries.apply, save=entries.save, load=entries.load, permissions=permissions

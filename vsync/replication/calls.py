@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import os
 import time
 from collections.abc import Callable
@@ -10,11 +11,12 @@ from typing import Any
 from vsync.client.inbox import Ended
 from vsync.client.membership import Membership, checked_message
 from vsync.errors import MessageTooLarge, NotConnected, NotMember, VsyncError
+from vsync.ipc.reply import Reply, Signal
 from vsync.replication.copy import Machine
 from vsync.replication.member import Member
 from vsync.replication.outbox import MAX_WRITE, Call
 
-__all__ = ["Calls"]
+__all__ = ["Calls", "plain"]
 
 
 class Calls:
@@ -24,6 +26,8 @@ class Calls:
         self.group = group
         self.member = Member(group, machine, os.urandom(16))
         self.error: Callable[[], Exception] | None = None  #: of all calls, when it has ended
+        self.stepped = Signal()
+        group.send_buffer.changed.listeners.add(lambda: group.wake() if group.send_buffer.failure else None)
 
     def start(self, data: bytes | None, done: Callable[[Any, Exception | None], None]) -> Call:
         """Begin a write, or without ``data`` a look at the state. Raises ``TypeError``, ``MessageTooLarge``."""
@@ -42,7 +46,19 @@ class Calls:
         if event is not None:
             member.handle(event, now)
         member.act(now)
+        failure = self.group.send_buffer.failure
+        if failure and not isinstance(failure, NotMember) and not self.group.has_events():
+            raise failure
+        if self.stepped.listeners:
+            self.stepped.notify()
         return event is not None
+
+    def handed_over(self) -> Callable[[], bool]:
+        """Return what is true when the member may leave: all that have joined so far can get the state without it.
+        """
+        member, seen = self.member, Reply()
+        self.start(None, seen.settle)
+        return lambda: bool(self.error) or not member.can_serve() or (seen.settled and not member.is_needed())
 
     def patience(self) -> float | None:
         """Return the seconds until ``step`` is due without an event."""
@@ -65,6 +81,7 @@ class Calls:
         self.member.active = False
         self.member.sending.clear()
         self.member.outbox.fail(self.error)
+        self.stepped.notify()
 
     def timed_out(self, seconds: float | None) -> TimeoutError:
         """Return the error of a call that has had no answer in time."""
@@ -80,3 +97,10 @@ class Calls:
         if len(data) > MAX_WRITE:
             raise MessageTooLarge(f"write of {len(data)} bytes; the limit is {MAX_WRITE}")
         return data
+
+
+def plain(**functions: object) -> None:
+    """Raise ``TypeError`` for a coroutine function, which nobody would await."""
+    for name, function in functions.items():
+        if inspect.iscoroutinefunction(function):
+            raise TypeError(f"{name} must be a plain function; let it start a task for what has to wait")

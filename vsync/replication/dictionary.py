@@ -5,6 +5,7 @@ from __future__ import annotations
 from concurrent.futures import Future
 from typing import Any, Self
 
+from vsync.replication.calls import plain
 from vsync.replication.entries import MISSING, Entries, Key, OnChange, change, change_if
 from vsync.replication.replica import Joins, Replica
 
@@ -21,6 +22,7 @@ class ReplicatedDict:
     def __init__(
         self, node: Joins, name: str, *, on_change: OnChange | None = None, permissions: int | None = None
     ) -> None:
+        plain(on_change=on_change)
         self._entries = entries = Entries(on_change)
         self._replica = Replica(
             node, name, apply=entries.apply, save=entries.save, load=entries.load, permissions=permissions

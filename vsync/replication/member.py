@@ -19,7 +19,6 @@ from vsync.replication.copy import Copy, Event, Machine
 from vsync.replication.messages import (
     ACK,
     FETCH,
-    MEMBER_DATA,
     NEED,
     NO_EPOCH,
     OFFER,
@@ -34,6 +33,7 @@ from vsync.replication.messages import (
 )
 from vsync.replication.outbox import Outbox
 from vsync.replication.transfer import Receiving, Sending
+from vsync.types import REPLICA_DATA
 
 __all__ = ["Member"]
 
@@ -51,7 +51,7 @@ _REPLACED = (
 
 
 class Member:
-    """``group`` was joined with ``MEMBER_DATA``. ``name`` is 16 random bytes.
+    """``group`` was joined with ``REPLICA_DATA``. ``name`` is 16 random bytes.
 
     Give it each event with ``handle``, and call ``act`` after each event and each new call, and at ``due``.
     """
@@ -64,8 +64,10 @@ class Member:
         self.resuming = False  #: the program wants to go on then; set by any thread
         self.due: float | None = None
         self.sending: dict[Key, Sending] = {}  #: by receiver
+        self.answers = 0  #: how many pieces its receivers have answered
         self._group, self._me = group, _key(group.me)
         self._view: View | None = None
+        self._without_state: set[Key] = set()  #: members that have joined or were in need, and have got none since
         self._replaced = False  #: the next call is to be told
         self._receiving: Receiving | None = None
         self._stalled_s = STALLED_S
@@ -87,7 +89,24 @@ class Member:
             return "its node has no quorum"
         if self._receiving is not None:
             return "it is still getting the state"
-        return "its node is busy or cut off" if self.active else "no member has offered the state yet"
+        if self.active:
+            return "its node is busy or cut off"
+        silent = [
+            member for member in _replicas(view) if _key(member) not in self._needs and member != self._group.me
+        ]
+        return "it waits for the state from " + (
+            ", ".join(f"pid {p.pid} at node {p.node}" for p in silent) or "others"
+        )
+
+    def is_needed(self) -> bool:
+        """True if other replicas are present, and this is the only one that has the state."""
+        view = self._view
+        others = {_key(member) for member in _replicas(view)} - {self._me} if view else set()
+        return bool(others) and others <= self._without_state.copy()
+
+    def can_serve(self) -> bool:
+        """True if it is active, or is likely to be after a view change."""
+        return self.active or bool(self._view and self._view.primary and self.copy.ring and NEED not in self._sent)
 
     # -- events
 
@@ -97,7 +116,7 @@ class Member:
             self._on_view(event, now)
         elif isinstance(event, Claim):
             self._on_claim(event, now)
-        elif event.sender.data == MEMBER_DATA and (message := decode(event.data)) is not None:
+        elif event.sender.data == REPLICA_DATA and (message := decode(event.data)) is not None:
             kind, fields = message
             if kind == WRITES:
                 self._follow(Batch(_key(event.sender), event.seq, *fields))
@@ -119,7 +138,9 @@ class Member:
             self._newest, self._claim_at = None, now if leads else now + YIELD_S
         self._view = view
         self._follow(view)
+        self._without_state.update(_key(process) for process in view.joined if process.reason == "join")
         for key in map(_key, view.left):
+            self._without_state.discard(key)
             self.sending.pop(key, None)
             if self._receiving is not None and self._receiving.sender == key:
                 self._receiving = None
@@ -130,6 +151,7 @@ class Member:
         if self._newest is not None or _key(claim.sender) == self._me:
             self._newest = claim.epoch
         if claim.accepted:
+            self._without_state.discard(_key(claim.sender))
             self._claim_at = now
             self._begin_round(str(claim.epoch))
 
@@ -151,7 +173,8 @@ class Member:
         self.sending.pop(sender, None)
         if self.active:
             self._send(OFFER, self._round, sender)
-        replicas = (_key(member) for member in self._view.members if member.data == MEMBER_DATA)
+        self._without_state.add(sender)
+        replicas = map(_key, _replicas(self._view))
         self.lost = not self.active and not self._view.transitional and all(key in self._needs for key in replicas)
 
     def _on_offer(self, message: Message, now: float, receiver: Key) -> None:
@@ -165,8 +188,10 @@ class Member:
             self._receiving, self._stalled_at = Receiving(message.seq, sender), now + self._stalled_s
 
     def _on_ack(self, receiver: Key, now: float, name: str, wanted: bool) -> None:
+        if not wanted:
+            self._without_state.discard(receiver)
         if (sending := self.sending.get(receiver)) is not None and sending.name == name:
-            sending.room += 1
+            sending.room, self.answers = sending.room + 1, self.answers + 1
             if not wanted:
                 del self.sending[receiver]
 
@@ -178,7 +203,7 @@ class Member:
         if whole is None:
             self._send(ACK, name, True)
             return
-        self._stop_receiving()
+        self._stalled_s = STALLED_S
         if self.copy.load(*whole):
             for number, results in self.copy.own_results():
                 self.outbox.applied(number, results)
@@ -187,6 +212,7 @@ class Member:
         for event in receiving.since:
             self.copy.follow(event)
         self._update()
+        self._stop_receiving()
 
     def _on_resume(self, message: Message, now: float) -> None:
         if not self._asked_to_resume:
@@ -205,9 +231,9 @@ class Member:
         else:
             self.outbox.drop_given_up()
             self._seek_state(now)
-        for sending in self.sending.values():
+        for receiver, sending in self.sending.items():
             for message in sending.due():
-                self._group.send_buffer.put(message, "agreed")
+                self._group.send_buffer.put(message, receiver)
 
     def _seek_state(self, now: float) -> None:
         view = self._view
@@ -257,6 +283,10 @@ class Member:
 
 def _key(process: Process) -> Key:
     return process.node, process.session
+
+
+def _replicas(view: View) -> list[Process]:
+    return [member for member in view.members if member.data == REPLICA_DATA]
 
 
 def _weight(part: Part) -> tuple[bool, int]:

@@ -13,11 +13,10 @@ import msgpack
 from vsync.shapes import COUNT, PAIR, fits
 
 __all__ = [
-    "ACK", "EPOCH", "FETCH", "MEMBER_DATA", "NEED", "NO_EPOCH", "OFFER", "PIECE", "RESUME", "WRITES", "Batch",
+    "ACK", "EPOCH", "FETCH", "NEED", "NO_EPOCH", "OFFER", "PIECE", "RESUME", "WRITES", "Batch",
     "Epoch", "Key", "decode", "encode",
 ]  # fmt: skip
 
-MEMBER_DATA = b"vsync replica 1"  #: tells replicas from other members of the group, and names this format
 WRITES, NEED, OFFER, FETCH, PIECE, ACK, RESUME = range(7)
 
 Key = tuple[int, int]  #: node and session of a member

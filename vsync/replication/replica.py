@@ -15,10 +15,10 @@ from vsync.client.session_groups import FINISH_S
 from vsync.errors import ForkedProcess, VsyncError
 from vsync.forked import close_in_child
 from vsync.ipc.reply import Reply, wait_until
-from vsync.replication.calls import Calls
+from vsync.replication.calls import Calls, plain
 from vsync.replication.copy import Machine
-from vsync.replication.messages import MEMBER_DATA
 from vsync.timeouts import seconds_to_wait
+from vsync.types import REPLICA_DATA
 
 __all__ = ["Joins", "Replica"]
 
@@ -64,8 +64,9 @@ class Replica:
         permissions: int | None = None,
     ) -> None:
         """Join the group; raises as ``Client.join``. The state comes later: ``sync`` waits for it."""
+        plain(apply=apply, save=save, load=load)
         self.name = name
-        self._group = node.join(name, MEMBER_DATA, permissions=permissions)
+        self._group = node.join(name, REPLICA_DATA, permissions=permissions)
         self._calls = Calls(self._group, Machine(apply, save, load))
         self._ended = Reply()
         self._thread = threading.Thread(target=self._run, name="vsync-replica", daemon=True)
@@ -104,15 +105,26 @@ class Replica:
             member.resuming = False
 
     def close(self) -> None:
-        """Leave the group, after the submitted writes. If these fail, it raises their error then. Idempotent."""
+        """Leave the group, after the submitted writes. If these fail, it raises their error then. Idempotent.
+
+        The last member with the state first gives it to one that has joined, unless that one stands still.
+        """
         own_thread = threading.get_ident() == self._thread.ident
         try:
             if not own_thread and self._calls.error is None and self._calls.member.outbox.has_writes():
                 self.sync(FINISH_S)
+            if not own_thread:
+                self._hand_over()
         finally:
             self._leave()
             if not own_thread:
                 wait_until(self._ended.done, FINISH_S, self._ended)
+
+    def _hand_over(self) -> None:
+        calls, answers = self._calls, -1
+        done = calls.handed_over()
+        while answers != (answers := calls.member.answers) and not wait_until(done, FINISH_S, calls.stepped):
+            pass
 
     def _call(self, data: bytes | None, timeout: float | None) -> Any:
         if threading.get_ident() == self._thread.ident:

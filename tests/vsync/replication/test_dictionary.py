@@ -113,6 +113,42 @@ def test_a_state_of_many_messages_reaches_a_joiner(nodes, name):
             assert three.copy() == one.copy()
 
 
+@pytest.mark.parametrize("size", [1, 900_000])
+def test_the_last_member_with_the_state_hands_it_to_its_successor(nodes, name, size):
+    old = ReplicatedDict(nodes[1], name)
+    old.set("k", bytes(size))
+    for number in (2, 3, 1, 2):
+        new = ReplicatedDict(nodes[number], name)
+        old.close()
+        new.copy()
+        old = new
+
+    async def through_tasks():
+        async with vsync.AsyncClient(nodes[3]) as client, vsync.AsyncReplicatedDict(client, name) as tasks:
+            await asyncio.to_thread(old.close)
+            await tasks.copy()
+            return ReplicatedDict(nodes[1], name)
+
+    with old, asyncio.run(through_tasks()) as last:
+        assert last.get("k") == bytes(size)
+
+
+def test_a_replica_whose_messages_are_refused_ends(nodes, name):
+    with ReplicatedDict(nodes[1], name) as shared:
+        shared.set("k", 1)
+        shared._replica._group.send_buffer.end(vsync.Backpressure("refused"))
+        with pytest.raises(vsync.VsyncError, match="has ended: Backpressure"):
+            shared.get("k")
+
+
+def test_a_coroutine_function_is_refused(nodes, name):
+    async def apply(data):
+        pass
+
+    with pytest.raises(TypeError, match="apply must be a plain function"):
+        vsync.AsyncReplica(vsync.AsyncClient(nodes[1]), name, apply=apply, save=bytes, load=len)
+
+
 def test_another_member_of_the_group_disturbs_nothing(nodes, name):
     with nodes[2].join(name) as stranger, ReplicatedDict(nodes[1], name) as shared:
         stranger.send(b"\xc1 nonsense", wait=True)

@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from vsync import Message, Part, View
 from vsync.client.membership import Membership
 from vsync.client.watch import Watching
 from vsync.ipc.reply import Reply
-from vsync.testing import SimCluster
+from vsync.testing import SimCluster, quiet
 from vsync.testing.groups.sessions import SessionsPlugin
+from vsync.types import QuorumConfig
 
 
 class World(SessionsPlugin):
-    """Three nodes in one ring."""
+    """Nodes in one ring."""
 
-    def __init__(self):
+    def __init__(self, nodes=3, **quorum):
         super().__init__(100)
-        self.cluster = SimCluster(3, plugins=[self]).__enter__()
+        options = replace(quiet(0, nodes), quorum=QuorumConfig(**quorum))
+        self.cluster = SimCluster(options=options, plugins=[self]).__enter__()
         self.cluster.settle()
 
     def join(self, node):
@@ -156,3 +160,20 @@ def test_a_node_that_stops_in_order_first_gives_the_others_what_was_sent(world):
     world.cluster.advance(3)
     first, *views = read(a)
     assert (len(first.data), story(views)) == (1 << 20, ["~[12 -3]", "[12]"])
+
+
+@pytest.mark.parametrize("away_s", [0, 4])
+@pytest.mark.parametrize(
+    ("nodes", "quorum"),
+    [(3, {}), (2, {"auto_tie_breaker": True}), (2, {"policy": "two_node"}), (3, {"policy": "last_man_standing"})],
+    ids=str,
+)
+def test_members_that_keep_the_quorum_are_primary_while_another_node_restarts(nodes, quorum, away_s):
+    world = World(nodes, **quorum)
+    member = world.join(1)
+    world.cluster.advance(0.5)
+    world.cluster.crash(2)
+    world.cluster.advance(away_s)
+    world.cluster.restart(2)
+    world.heal()
+    assert {(view.transitional, view.primary) for view in read(member)} == {(False, True), (True, True)}

@@ -223,7 +223,8 @@ def test_a_transfer_outlives_its_sender(world, monkeypatch, fate):
     monkeypatch.setattr(protocol, "STALLED_S", 2)
     programs = {1: world.join(1), 2: world.join(2)}
     world.set(programs[1], big="x" * 3000)
-    late = world.join(1, wait=0.1)
+    late = world.join(1, wait=0)
+    world.cluster.run_until(lambda: any(program.member.sending for program in programs.values()), 5)
     (sender,) = (node for node, program in programs.items() if program.member.sending)
     other = programs[3 - sender]
     if fate == "dies":
@@ -241,8 +242,9 @@ def test_a_joiner_whose_only_sender_dies_is_told(world, monkeypatch):
     monkeypatch.setattr(transfer, "PIECE_BYTES", 10)
     a = world.join(1)
     world.set(a, big="x" * 3000)
-    late = world.join(2, wait=0.1)
-    world.end(a)
+    late = world.join(2, wait=0)
+    world.cluster.run_until(lambda: a.member.sending, 5)
+    world.disconnect(a.session)
     with pytest.raises(StateLost):
         world.copy(late)
     assert world.resume(late) == {}
@@ -274,3 +276,35 @@ def test_nodes_forget_a_state_with_its_last_member(world):
     for program in (world.join(1), world.join(2)):
         world.end(program)
     assert [node.core.groups.stream.epochs.records for node in world.cluster.nodes.values()] == [{}, {}, {}]
+
+
+@pytest.mark.parametrize("ends", [0, 1])
+def test_after_resume_the_state_lasts_while_any_member_does(world, ends):
+    world.join(3)
+    world.cluster.crash(3)
+    world.cluster.advance(4)
+    members = [world.join(1), world.join(2)]
+    assert world.resume(members[0]) == world.copy(members[1]) == {}
+    world.set(members[0], x=1)
+    world.end(members[ends])
+    assert world.copy(world.join(1)) == world.copy(members[1 - ends]) == {"x": 1}
+
+
+def test_a_joiner_that_has_made_no_claim_yet_does_not_begin_empty(world):
+    a = world.join(1)
+    world.set(a, x=1)
+    late = world.join(2, wait=0)
+    late.stalled_until = world.cluster.scheduler.now + 2_000_000
+    world.cluster.advance(0.5)
+    world.end(a)
+    with pytest.raises(StateLost):
+        world.copy(late)
+
+
+def test_a_transfer_is_pushed_to_its_receiver_alone(world):
+    a, stopped = world.join(1), world.join(2)
+    world.set(a, big=bytes(500_000))
+    world.cluster.advance(1)
+    stopped.stalled_until = FOR_EVER
+    assert len(world.copy(world.join(3))["big"]) == 500_000
+    assert sum(len(getattr(event, "data", b"")) for event in iter(lambda: stopped.group.take(0), None)) < 2000

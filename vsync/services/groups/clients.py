@@ -176,11 +176,11 @@ class Clients:
         self._host.submit(encode(SEND, group, send.session, (self._last_send, data)), safe=send.safe)
         self.sends[self._last_send] = send
 
-    def flush(self, session: int, rid: int) -> None:
+    def flush(self, send: WaitingSend) -> None:
         """Reply when all nodes of the ring have what was submitted so far."""
         self._last_send += 1
-        self.sends[self._last_send] = WaitingSend(session, rid)
-        self.send_soon(encode(SEND, "", session, (self._last_send, b"")), safe=True)
+        self.sends[self._last_send] = send
+        self.send_soon(encode(SEND, "", send.session, (self._last_send, b"")), safe=True)
 
     def send_list(self, heading: str) -> None:
         """Tell the members from other rings of the local processes, ahead of all that waits."""

@@ -5,8 +5,8 @@ newest copy. But successive primary views share a node. So the nodes keep a *rec
 
 * Its *epoch*. After each change of the ring the members *claim* to go on, and name the epoch of their copy. The
   first claim with the newest epoch begins the next one. Writes count only within an epoch and its ring.
-* Its *keepers*: the members that have had a copy, or were about to get one. A record ends with its last keeper, and
-  the next claim begins an empty state. A keeper at an absent node has not ended.
+* Its *keepers*: the replicas that have had a copy, or have been in the group with one. A record ends with its last
+  keeper, and the next claim begins an empty state. A keeper at an absent node has not ended.
 
 All nodes of a ring have equal records. At a merge those count that come from the newest primary ring. Records are
 in memory only. If all nodes that knew the last primary ring have restarted, any epoch may have begun there.
@@ -67,8 +67,16 @@ class Epochs:
     def __init__(self) -> None:
         self.knowledge = Knowledge()
         self.records: dict[str, _Record] = {}
+        self._waiting: dict[str, set[Key]] = {}  #: by group: replicas that have met no keeper yet
 
     # -- within a ring
+
+    def joined(self, group: str, who: Key) -> None:
+        """A replica has joined, or has made a claim."""
+        if (record := self.records.get(group)) and record.keepers:
+            record.keepers.add(who)
+        else:
+            self._waiting.setdefault(group, set()).add(who)
 
     def claim(self, group: str, who: Key, held: Epoch, force: bool, place: Epoch) -> tuple[bool, Epoch]:
         """Judge a claim in a primary ring. Return whether it is accepted, and the newest epoch after it.
@@ -81,17 +89,19 @@ class Epochs:
             record.epoch = record.epoch if record.absent else NO_EPOCH
         newest = record.epoch
         accepted = held == newest if force else newest.ring <= held.ring and newest.ring < place.ring
+        self.joined(group, who)
         if accepted:
             self.records[group], record.epoch = record, place
+            record.keepers |= self._waiting.pop(group, set())
             if force:
                 record.absent.clear()
-        if accepted or record.keepers:
-            record.keepers.add(who)
         return accepted, record.epoch
 
     def ended(self, who: Key, groups: Iterable[str]) -> None:
         """A process has left these groups."""
-        for group in groups if self.records else ():
+        for group in groups if self.records or self._waiting else ():
+            if waiting := self._waiting.pop(group, set()) - {who}:
+                self._waiting[group] = waiting
             if record := self.records.get(group):
                 record.keepers.discard(who)
                 if not record.keepers and not record.absent:
@@ -110,7 +120,8 @@ class Epochs:
     # -- from one ring to the next
 
     def keep_only(self, nodes: Container[int]) -> None:
-        """The other nodes are out of sight."""
+        """The other nodes are out of sight. Those who wait make a claim in the next ring."""
+        self._waiting.clear()
         for record in self.records.values():
             record.absent |= {node for node, _ in record.keepers if node not in nodes}
             record.keepers = {key for key in record.keepers if key[0] in nodes}

@@ -2,7 +2,7 @@
 
 The data and the permissions of members travel in DATA and ACCESS messages just before the JOIN or LIST that they
 belong to. A node of an older release skips those, and still sees the same members at the same places. It also
-skips RECORDS, CLAIM and GOODBYE, which are sent only if a group replicates a state (``epochs``).
+skips RECORDS, CLAIM, GOODBYE and DIRECT, which are sent only if a group replicates a state (``epochs``).
 
 A SEND without a group is for no process: its node wants to know when it is delivered.
 """
@@ -19,7 +19,7 @@ from vsync.shapes import COUNT, fits
 
 TAG = 2
 ASIDE = 0x100 | TAG  #: in the commit token: this member sends a LIST with a heading at every merge
-JOIN, LEAVE, SEND, DOWN, LIST, BATCH, DATA, ACCESS, RECORDS, CLAIM, GOODBYE = range(11)
+JOIN, LEAVE, SEND, DOWN, LIST, BATCH, DATA, ACCESS, RECORDS, CLAIM, GOODBYE, DIRECT = range(12)
 HEAD = 16  #: the most bytes of a message besides its rows
 
 _TAG = bytes((TAG,))
@@ -32,6 +32,7 @@ _ROWS = {
 EPOCH = (COUNT, COUNT, COUNT)
 _SHAPES = {
     RECORDS: [(str, EPOCH, [COUNT], [COUNT])],  # group, epoch, nodes that may have keepers, own keepers
+    DIRECT: (COUNT, COUNT, bytes),  # node and session of the one receiver, batch
     CLAIM: (str, EPOCH, bool, bytes),  # ring, epoch, force, data
 }
 

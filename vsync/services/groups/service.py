@@ -17,6 +17,7 @@ from vsync.services.groups.messages import (
     ASIDE,
     BATCH,
     CLAIM,
+    DIRECT,
     EPOCH,
     GOODBYE,
     LEAVE,
@@ -28,7 +29,7 @@ from vsync.services.groups.messages import (
 )
 from vsync.services.groups.stream import Stream
 from vsync.services.groups.table import Table
-from vsync.shapes import fits
+from vsync.shapes import PAIR, fits
 from vsync.types import MAX_MESSAGE, Member, View
 
 __all__ = ["DATA_LIMIT", "GROUP_DATA_LIMIT", "GroupService"]
@@ -100,7 +101,7 @@ class GroupService(Service):
         if self.stream.epochs.has_keepers(self.host.me.node):
             self.clients.send_soon(encode(GOODBYE, "", 0, None))
         if self._has_sent:
-            self.clients.flush(0, 0)
+            self.clients.flush(WaitingSend(0, 0))
 
     # ------------------------------------------------------------ local sessions
 
@@ -221,7 +222,12 @@ class GroupService(Service):
             raise Backpressure("send the next batch when the last one is accepted")
         if len(batch) > MAX_MESSAGE + BATCH_HEAD:
             raise MessageTooLarge(f"message of {len(batch) - BATCH_HEAD} bytes; the limit is {MAX_MESSAGE}")
-        payload, self._has_sent = encode(BATCH, group, session, batch), True
+        if (to := args.get("to")) is not None and not fits(to, PAIR):
+            raise RequestFailed("invalid", "to is the node and the session of a member")
+        payload = (
+            encode(BATCH, group, session, batch) if to is None else encode(DIRECT, group, session, (*to, batch))
+        )
+        self._has_sent = True
         if self._behind(group) or not self._submit(session, rid, payload, safe):
             self._parked[session, group] = rid, payload, safe
 
@@ -234,7 +240,7 @@ class GroupService(Service):
     def _request_flush(self, session: int, rid: int) -> None:
         if self.clients.unsent:
             raise Backpressure("earlier messages wait for the token")
-        self.clients.flush(session, rid)
+        self.clients.flush(WaitingSend(session, rid, True, self.stream.ring.get("primary", False)))
 
     def _request_claim(self, client: Client, rid: int, group: str, args: Args) -> None:
         """For a member that replicates a state. The result comes as a push, in the stream of the group."""

@@ -20,16 +20,29 @@ from itertools import chain
 from typing import Any
 
 from vsync.quorum.counted_node_list import node_list_of
+from vsync.quorum.policy import evaluate
 from vsync.service import Host
 from vsync.services.groups.backlog import Backlog
 from vsync.services.groups.clients import Clients, Membership, WaitingSend
 from vsync.services.groups.epochs import Epoch, Epochs
 from vsync.services.groups.group import Key, Ring
 from vsync.services.groups.merge import Heading, Merge, Part
-from vsync.services.groups.messages import BATCH, CLAIM, DOWN, GOODBYE, JOIN, LEAVE, LIST, RECORDS, SEND, encode
+from vsync.services.groups.messages import (
+    BATCH,
+    CLAIM,
+    DIRECT,
+    DOWN,
+    GOODBYE,
+    JOIN,
+    LEAVE,
+    LIST,
+    RECORDS,
+    SEND,
+    encode,
+)
 from vsync.services.groups.roster import Listed, Roster
 from vsync.services.groups.table import Table
-from vsync.types import Member, View
+from vsync.types import REPLICA_DATA, Member, View
 
 __all__ = ["Stream"]
 
@@ -104,6 +117,10 @@ class Stream:
             if own:
                 self._clients.down(session)
             self._do(origin, partial(self._down, position, key, roster.down(session)), now)
+        elif kind == DIRECT:
+            if more[0] == self._host.me.node:
+                body = {"group": group, "seq": f"{self._ordered_in}:{position}", "batch": more[2]}
+                self._do(origin, partial(self._direct, key, more[1], body), now)
         elif kind == CLAIM:
             self._do(origin, partial(self._claim, position, key, group, more), now)
         elif kind == GOODBYE:
@@ -129,6 +146,8 @@ class Stream:
 
     def _join(self, position: int, group: str, listed: Listed, local: Membership | None, now: int) -> None:
         ring, process = self._at(position), listed.process(group)
+        if process.data == REPLICA_DATA:
+            self.epochs.joined(group, process[:2])
         self._backlog.add(group, partial(self._table.join, ring, process, local), now)
         if listed.node not in self._together:  # its node is lost already, but its messages may follow
             gone = partial(self._table.keep_only, {**ring, "place": f"{ring['place']}-"}, self._together)
@@ -141,6 +160,9 @@ class Stream:
     def _down(self, position: int, key: Key, groups: Iterable[str], now: int) -> None:
         self.epochs.ended(key, groups)
         self._backlog.sweep(groups, partial(self._table.leave, self._at(position), key, "procdown", None), now)
+
+    def _direct(self, key: Key, session: int, body: dict[str, Any], now: int) -> None:
+        self._backlog.add(body["group"], partial(self._table.hand_to, key, session, body), now, len(body["batch"]))
 
     def _claim(self, position: int, key: Key, group: str, claim: tuple[Any, ...], now: int) -> None:
         """A claim counts only in the primary ring that it was made for."""
@@ -175,10 +197,10 @@ class Stream:
             self._regular(view, [part], (), {}, now)
 
     def _transitional(self, view: View, now: int) -> None:
-        """It is primary if the quorum has never left the nodes that stay together."""
-        nodes = self._together = self._together.intersection(view.nodes)
-        votes = sum(view.entries[node].votes for node in nodes)
-        enough = view.primary and (len(nodes) == len(view.entries) or 2 * votes > view.quorum.expected)
+        """It is primary if the views around it are, and the quorum has not left the nodes that stay together."""
+        before, nodes = self._together, self._together.intersection(view.nodes)
+        self._together, own = nodes, {node: view.entries[node] for node in sorted(nodes)}
+        enough = view.primary and (nodes == before or len(own) == len(view.entries) or evaluate(own).primary)
         self.ring = {
             "id": self.ring.get("id", self._ordered_in), "primary": self.ring.get("primary", False) and enough,
             "transitional": True, "place": f"{self._ordered_in}-{view.id}-{min(nodes)}",

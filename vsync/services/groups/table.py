@@ -51,6 +51,13 @@ class Table:
             answer()
         yield units
 
+    def hand_to(self, key: Key, session: int, body: dict[str, Any], name: str) -> Iterator[int]:
+        """Push a batch to one local member alone."""
+        group = self.get(name)
+        if session in group.local and (sender := group.members.get(key)):
+            self._host.push(session, "group", "messages", {**body, "sender": sender.describe()})
+        yield 1 + len(body["batch"]) // BYTES_PER_UNIT
+
     def join(self, ring: Ring, process: Process, local: Membership | None, name: str) -> Iterator[int]:
         """Add a member. If it is a local one that has lost a race for the permissions, it leaves again."""
         group = self.groups[name] = self.get(name)

@@ -49,7 +49,7 @@ MUTANTS = (
         (Merge.parts, FIRST, """parts = {self.view.entries[n].old_ring: h.part for n, h in self.headings.items()}
     return sorted(parts.values(), key=lambda part: part.nodes)"""), seed=1),
     Mutant("a transitional view is as primary as the rings around it", "CPG-PRIMARY",
-        (Stream._transitional, "2 * votes > view.quorum.expected", "True"), seed=1),
+        (Stream._transitional, "evaluate(own).primary", "True"), seed=1),
     Mutant("a send is confirmed in a minority", "CPG-SAFE",
         (Stream._answer, "send.safe and", "False and"), seed=1),
     Mutant("messages of lost members are dropped", "CPG-SAFE",
@@ -70,6 +70,8 @@ MUTANTS = (
     Mutant("nodes that have restarted vouch for the last primary ring", "DICT-KEPT",
         (Epochs.enter_primary, "if not view.quorum.chained:", "last = as_of\n    if not view.quorum.chained:"),
         seed=1),
+    Mutant("replicas that wait for a state do not keep it", "DICT-KEPT",
+        (Epochs.claim, "|= self._waiting.pop(group, set())", "|= {who}"), seed=1),
     Mutant("members out of sight count as ended", "DICT-KEPT",
         (Epochs.keep_only, "record.absent |=", "_ ="), seed=1),
     Mutant("a receiver forgets what was ordered during its transfer", "DICT-EQUAL",

@@ -1,8 +1,8 @@
 """Programs with a replicated dictionary come and go, stall, and call it, with the library's own protocol.
 
 DICT-ORDER  See ``histories``.
-DICT-KEPT   Without ``resume``, a generation begins only when all programs with a copy have ended. ``StateLost``
-does not last while all programs and nodes that there ever were are present.
+DICT-KEPT   A generation begins only by ``resume``, or when all programs with a copy since the last one have ended.
+``StateLost`` does not last while all programs and nodes that there ever were are present.
 DICT-EQUAL  When all is calm, all calls are answered, and all copies are equal.
 """
 
@@ -23,12 +23,12 @@ from vsync.replication import outbox, transfer
 from vsync.replication.copy import Machine
 from vsync.replication.entries import MISSING, Entries, change, change_if
 from vsync.replication.member import Member
-from vsync.replication.messages import MEMBER_DATA
 from vsync.replication.outbox import Call
 from vsync.services.groups import clients
 from vsync.testing.groups.histories import ABSENT, Operation, check_history
 from vsync.testing.groups.sessions import SessionsPlugin, SimSession
 from vsync.testing.violation import Violation
+from vsync.types import REPLICA_DATA
 
 if TYPE_CHECKING:
     from vsync.testing.simulator.cluster import SimCluster
@@ -71,6 +71,8 @@ class ReplicaPlugin(SessionsPlugin):
         self._history: dict[str, list[Operation]] = {name: [] for name in NAMES}
         self._resumed_at: dict[str, int] = {}
         self._generations: set[str] = set()
+        self._resuming: set[str] = set()  # names for which ``resume`` may still begin a generation
+        self._resumed_in: dict[str, str] = {}  # the last generation that it may have begun
         self._ended = False  # a program has
         self._patches = ExitStack()
 
@@ -121,7 +123,7 @@ class ReplicaPlugin(SessionsPlugin):
         session = self.connect(node)
         group = session.groups.new_group(Membership, name)
         program = self._programs[session.number] = _Program(session, group)
-        session.request("group", *session.groups.join(group, MEMBER_DATA, None), partial(self._joined, program))
+        session.request("group", *session.groups.join(group, REPLICA_DATA, None), partial(self._joined, program))
         return program
 
     def _joined(self, program: _Program, _: object, error: Exception | None) -> None:
@@ -169,6 +171,7 @@ class ReplicaPlugin(SessionsPlugin):
     def _resume(self, program: _Program) -> None:
         assert program.member is not None
         self.met["resumes"] += 1
+        self._resuming.add(program.group.name)
         self._resumed_at.setdefault(program.group.name, self.cluster.scheduler.now)
         program.member.resuming = not program.member.active
         self._wake(program, 0)
@@ -201,11 +204,15 @@ class ReplicaPlugin(SessionsPlugin):
             return
         self._generations.add(generation)
         self.met["generations"] += 1
-        if name in self._resumed_at or self.cluster.options.nodes_interval:  # a removed node may run on
-            return
-        for other in self._programs.values():
-            older = other.member is not None and _place(other.member.copy.generation) < _place(generation)
-            if other.group.name == name and other.had_state and older and not other.session.node.leaving:
+        others = [
+            (each, each.member) for each in self._programs.values() if each.group.name == name and each.member
+        ]
+        if name in self._resuming:
+            self._resumed_in[name] = max(generation, self._resumed_in.get(name, ""), key=_place)
+            self._resuming -= set() if any(its.resuming for _, its in others) else {name}
+        for other, its in others if not self.cluster.options.nodes_interval else ():  # a removed node may run on
+            counts = _place(self._resumed_in.get(name, "")) <= _place(its.copy.generation) < _place(generation)
+            if counts and other.had_state and not other.session.node.leaving:
                 text = f"{name} begins empty in {generation}, while session {other.session.number} has a copy"
                 raise Violation("DICT-KEPT", text)
 

@@ -157,7 +157,8 @@ class Program:
             operation = Operation(key, verb, value, expected, now(), generation_before=shared.generation)
             self._notes.write("operation", number, operation)
             answered = partial(self._answered, shared, number, operation)
-            yield rng.uniform(0, 2 * PAUSE_S), partial(*calls[verb], timeout=TIMEOUT_S), answered
+            call, *arguments = calls[verb]
+            yield rng.uniform(0, 2 * PAUSE_S), partial(call, *arguments, timeout=TIMEOUT_S), answered
 
     def _answered(self, shared: Any, number: int, operation: Operation, result: Any) -> None:
         done = operation._replace(returned=now(), result=result, generation=shared.generation)
