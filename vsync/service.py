@@ -88,6 +88,9 @@ class Host(Protocol):
         Raises ``Backpressure`` when the send queue is full, ``MessageTooLarge`` over ``MAX_PAYLOAD``.
         """
 
+    def withdraw(self, beginning: bytes) -> None:
+        """Drop the submitted messages that begin with these bytes, unless they have left. Begin with the tag."""
+
     def reply(self, session: int, rid: int, result: Any) -> None:
         """Reply to request ``rid`` of a local session. ``result`` must fit into msgpack. Request 0 gets none."""
 

@@ -74,6 +74,11 @@ class Port:
         own = next((i for i, (m, _) in enumerate(self.bus.queue) if m == self.me), len(self.bus.queue))
         self.bus.queue.insert(own if urgent else len(self.bus.queue), (self.me, payload))
 
+    def withdraw(self, beginning: bytes) -> None:
+        self.bus.queue[:] = [
+            (m, data) for m, data in self.bus.queue if m != self.me or not data.startswith(beginning)
+        ]
+
     def reply(self, session: int, rid: int, result: Any) -> None:
         self.answers.append((rid, result))
 
@@ -200,6 +205,15 @@ def test_the_list_of_processes_overtakes_what_waits(bus: Bus) -> None:
     bus.view({1, 2, 3})
     bus.run()
     assert bus.ports[1].story(7) == ["+3 nodeup", "3:queued while alone"]
+
+
+def test_the_lists_of_merges_that_break_do_not_pile_up(bus: Bus) -> None:
+    for _ in range(10):
+        bus.view({1, 2}, {3})
+        bus.view({1, 2, 3})
+    assert len(bus.queue) == 3
+    bus.run()
+    assert [len(port.service.status()["g"]) for port in bus.ports.values()] == [3, 3, 3]
 
 
 def test_a_stranger_is_not_heard(bus: Bus) -> None:

@@ -298,6 +298,9 @@ class Core:
         self.engine.submit(payload, self.now, urgent, safe)
         self._submitted += 1
 
+    def withdraw(self, beginning: bytes) -> None:
+        self.engine.withdraw(beginning, self.now)
+
     def reply(self, session: int, rid: int, result: Any) -> None:
         if rid and session in self.sessions:
             self._out.append(Reply(session, rid, True, result))

@@ -131,6 +131,13 @@ class Engine(EngineState):
             self.queue.append(entry)
         token_visit.wake(self, now)
 
+    def withdraw(self, beginning: bytes, now: int) -> None:
+        """Drop the messages that begin with these bytes and still wait for the token."""
+        self._at(now)
+        kept = [entry for entry in self.queue if not entry[1].startswith(beginning)]
+        self.queue.clear()
+        self.queue.extend(kept)
+
     def peer_gone(self, node: int, evidence: str, now: int) -> None:
         """The transport reports that the process of this node has ended: its connections are refused."""
         self._at(now)

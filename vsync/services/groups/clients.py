@@ -6,7 +6,7 @@ All here is as of the last delivered message, however far the table is behind.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -32,6 +32,7 @@ from vsync.types import MAX_MESSAGE
 
 __all__ = ["Client", "Clients", "Membership", "WaitingSend", "Watch"]
 
+NAMING_BYTES = 64
 RECORDS_AT_ONCE = 100  #: rows in one message: each may name all nodes
 
 
@@ -92,6 +93,7 @@ class Clients:
         self.unsent: deque[tuple[bytes, bool]] = deque()
         self.sends: dict[int, WaitingSend] = {}  #: by the number in their message
         self._last_send = 0
+        self._urgent: list[bytes] = []  #: the beginnings of the messages of a merge that is not complete
         self.joining_data: dict[str, int] = {}  #: by group: bytes of data that are not in the table yet
         self._bytes, self._watches = Shares(GROUPS, owner), Shares(WATCHES, owner)
         self._size = HEAD
@@ -117,7 +119,8 @@ class Clients:
         if self._size + new.size > MAX_MESSAGE:  # all of them must fit into one message when rings merge
             raise RequestFailed("too_many", "the processes of this node are in too many groups")
         self._kinds.update(new.rows)
-        self._announce((DATA, ACCESS), [new], urgent=False)
+        for message in self._announcements([new]):
+            self._host.submit(message)
         self._host.submit(encode(JOIN, group, session, program))
         self.by_session[session].memberships[group] = new
         self._count(who, new.size)
@@ -182,17 +185,27 @@ class Clients:
         self.sends[self._last_send] = send
         self.send_soon(encode(SEND, "", send.session, (self._last_send, b"")), safe=True)
 
-    def send_list(self, heading: str) -> None:
-        """Tell the members from other rings of the local processes, ahead of all that waits."""
+    def send_list(self, ring: str, heading: str, records: Sequence[Any]) -> None:
+        """Tell the nodes of a merge of the local processes and of the ``records`` of ``Epochs``, before all else.
+        """
+        for beginning in self._urgent:  # or they would pile up in a node whose rings break before it can send
+            self._host.withdraw(beginning)
+        self._urgent.clear()
         every = [each for _, client in sorted(self.by_session.items()) for each in client.memberships.values()]
-        rows = [each.rows[LIST] for each in every if each.listed]
-        self._host.submit(encode_rows(LIST, rows, heading), urgent=True, safe=True)
-        self._announce((DATA, ACCESS), every, urgent=True)  # they go ahead of the list
+        self.send_first(encode_rows(LIST, [each.rows[LIST] for each in every if each.listed], heading), safe=True)
+        for message in self._announcements(every, ring):  # each goes ahead of the ones before it
+            self.send_first(message)
+        for first in range(0, len(records), RECORDS_AT_ONCE):
+            self.send_first(encode(RECORDS, ring, 0, records[first : first + RECORDS_AT_ONCE]))
 
-    def send_records(self, ring: str, rows: Sequence[Any]) -> None:
-        """Put the records of ``Epochs`` ahead of the list."""
-        for first in range(0, len(rows), RECORDS_AT_ONCE):
-            self._host.submit(encode(RECORDS, ring, 0, rows[first : first + RECORDS_AT_ONCE]), urgent=True)
+    def send_first(self, message: bytes, safe: bool = False) -> None:
+        """Submit a message of a merge ahead of all that waits. It names its ring in its first bytes."""
+        self._urgent.append(message[:NAMING_BYTES])
+        self._host.submit(message, urgent=True, safe=safe)
+
+    def merged(self) -> None:
+        """A merge is complete, so this node's list has left."""
+        self._urgent.clear()
 
     def send_soon(self, message: bytes, safe: bool = False) -> None:
         """Submit a message now, or when there is room."""
@@ -209,11 +222,10 @@ class Clients:
                 return
             self.unsent.popleft()
 
-    def _announce(self, kinds: Iterable[int], memberships: Sequence[Membership], urgent: bool) -> None:
-        for kind in kinds:
-            if kind in self._kinds:
-                rows = [each.rows[kind] for each in memberships if kind in each.rows]
-                self._host.submit(encode_rows(kind, rows), urgent=urgent)
+    def _announcements(self, memberships: Sequence[Membership], ring: str = "") -> list[bytes]:
+        """Return their DATA and ACCESS."""
+        kinds = [kind for kind in (DATA, ACCESS) if kind in self._kinds]
+        return [encode_rows(kind, [m.rows[kind] for m in memberships if kind in m.rows], ring) for kind in kinds]
 
     def _count(self, who: Credentials, size: int) -> None:
         self._size += size

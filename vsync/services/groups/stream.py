@@ -242,13 +242,12 @@ class Stream:
         merge = self.merge = Merge(view)
         merge.listed = {node: roster.by_group() for node, roster in self._rosters.items() if node in merge.former}
         heading = Heading(self._ordered_in, part, self.epochs.knowledge)
-        self._clients.send_list(heading.encode())
-        self._clients.send_records(heading.ring, self.epochs.rows(self._host.me.node))
+        self._clients.send_list(heading.ring, heading.encode(), self.epochs.rows(self._host.me.node))
 
     def _list(self, node: int, position: int, heading: Heading | None, rows: Iterable[Any], now: int) -> None:
         merge, roster = self.merge, self._rosters[node]
         if heading is not None and (merge is None or heading.ring != self._ordered_in):
-            return  # it has waited since an earlier ring
+            return  # it is not for this merge
         roster.replace(rows)
         if merge is None:  # of an older release, and late
             if node in self._together:
@@ -261,10 +260,11 @@ class Stream:
             if not merge.missing and not merge.former:
                 self._end_merge(merge, now)
             elif not merge.missing and merge.ended is None:
-                self._host.submit(encode(SEND, "", 0, (0, self._ordered_in.encode())), urgent=True, safe=True)
+                self._clients.send_first(encode(SEND, "", 0, (0, self._ordered_in.encode())), safe=True)
 
     def _end_merge(self, merge: Merge, now: int) -> None:
         said = {node: (heading.knowledge, merge.records.get(node, ())) for node, heading in merge.headings.items()}
+        self._clients.merged()
         self.epochs.merge(said, merge.view.nodes)
         self._regular(merge.view, merge.parts(), merge.view.nodes, merge.listed, now)
         self._release(merge, now)

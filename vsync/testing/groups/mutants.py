@@ -55,7 +55,7 @@ MUTANTS = (
     Mutant("messages of lost members are dropped", "CPG-SAFE",
         (Table.hand_out, " or group.lost.get(key)", ""), seed=1),
     Mutant("a list is not SAFE", "CPG-SAFE",
-        (Clients.send_list, "urgent=True, safe=True", "urgent=True"), seed=1),
+        (Clients.send_list, "heading), safe=True)", "heading))"), seed=1),
     Mutant("writes behind a transitional view are confirmed", "DICT-ORDER",
         (Copy.follow, "if self._transitional", "if False"), seed=1),
     Mutant("writes behind a transitional view are dropped", "DICT-ORDER",

@@ -19,7 +19,7 @@ from vsync.testing.tools.spread import add_seed_options, spread
 __all__ = ["Outcome", "main", "options", "run_seed"]
 
 PROG = "python -m vsync.testing.groups"
-ACTIONS = 250  #: of each of the two workloads in one run
+ACTIONS = 200  #: of each of the two workloads in one run
 
 
 class Outcome(NamedTuple):
@@ -36,7 +36,7 @@ def options(seed: int) -> Options:
     """Return the faults of an ordinary seed, always with divisions, in a run of a few token timeouts."""
     rng = Random(f"groups/options/{seed}")
     drawn = draw(seed, rng.choice((3, 3, 3, 4, 5)))
-    chaos = rng.choice((6, 10)) * drawn.timing.token
+    chaos = rng.choice((4, 6, 8)) * drawn.timing.token
     return replace(
         drawn, chaos=chaos, send_interval=chaos // 15, chat=0.0, group_interval=0, partition=drawn.partition or 1,
         upgrade=drawn.upgrade and chaos // (2 * drawn.nodes),

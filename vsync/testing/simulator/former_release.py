@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Any
 
 from vsync.core.core import Core, CoreOutput
-from vsync.services.groups.messages import ACCESS, DATA, LIST, encode_rows
+from vsync.services.groups.messages import LIST, encode_rows
 from vsync.services.groups.stream import Stream
 from vsync.testing.frame_faults import TYPE_AT
 from vsync.wire.frames import WIRE_VERSION, FrameType
@@ -33,19 +33,19 @@ class FormerCore(Core):
         super().start(now)
         clients, stream = self.groups.clients, self.groups.stream
 
-        def send_list(heading: str) -> None:
+        def send_list(ring: str, heading: str, records: object) -> None:
             assert stream.merge is not None
             if LIST in clients._kinds and len({entry.old_ring for entry in stream.merge.view.entries.values()}) > 1:
                 every = [each for client in clients.by_session.values() for each in client.memberships.values()]
                 self.submit(encode_rows(LIST, [each.rows[LIST] for each in every if each.listed]), urgent=True)
-                clients._announce((DATA, ACCESS), every, urgent=True)
+                for message in clients._announcements(every):
+                    self.submit(message, urgent=True)
             stream._end_merge(stream.merge, self.now)  # it waits for no list
 
         def take_list(node: int, position: int, heading: object, rows: Any, now: int) -> None:
             Stream._list(stream, node, position, None, rows, now)
 
         clients.send_list = send_list  # type: ignore[method-assign]
-        clients.send_records = lambda ring, rows: None  # type: ignore[method-assign]
         stream._list = take_list  # type: ignore[method-assign]
 
     def receive(self, frame: bytes, now: int) -> None:
