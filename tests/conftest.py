@@ -40,6 +40,7 @@ EVERY = {
     "dlm_client/test_change_of_state": 4, "dlm_client/test_live": 4, "dlm_client/test_locked_command": 8,
     "live/test_cluster": 10, "live/test_spaces": 3, "vsync/demo/test_demo": 4,
     "vsync/scenarios/test_corosync_membership": 6, "vsync/scenarios/test_corosync_tokens": 6,
+    "vsync/replication/test_dictionary": 2, "vsync/scenarios/test_replicas": 4, "vsync/test_host_programs": 3,
     "vsync/scenarios/test_others": 8, "vsync/scenarios/test_primary_chain": 4, "vsync/test_daemon": 3,
     "vsync/test_node_process": 4, "vsync/test_sim": 3, "vsync/transport/test_evidence": 3,
     "vsync/transport/test_failover": 4, "vsync/transport/test_strangers": 3, "vsync/transport/test_transports": 3,

@@ -38,7 +38,7 @@ __all__ = ["ReplicaPlugin"]
 
 FIRST_SESSION = 500_000
 NAMES = ("north", "south")
-KEYS = "abcd"
+KEYS = "abcdef"
 SECOND = 1_000_000
 
 
@@ -51,6 +51,7 @@ class _Program:
     had_state: bool = False
     stalled_until: int = 0
     wakes_at: int | None = None
+    again: int = 0  #: how many of its next answers make it write again
     calls: dict[int, Call] = field(default_factory=dict)  #: without an answer, by their place in the history
 
 
@@ -62,7 +63,7 @@ class ReplicaPlugin(SessionsPlugin):
         self.met = Counter[str]()  #: how often each situation has come
         rng = self._rng = Random(f"replicas/{seed}")
         self._interval = interval
-        self._most = rng.choice((1, 2, 2, 3, 5))  # programs of one dictionary
+        self._most = rng.choice((1, 1, 2, 2, 3, 4))  # programs of one dictionary
         self._mortal = rng.choice((0.0, 0.01, 0.05))
         self._stalls = rng.choice((0.0, 0.03))
         self._resumes = rng.random() < 0.3
@@ -97,6 +98,33 @@ class ReplicaPlugin(SessionsPlugin):
 
     # -- what the programs do
 
+    def burst(self) -> None:
+        """Let all programs call at once. Later one of them reads all keys, and another may come and go."""
+        rng, token = self._rng, self.cluster.options.timing.token
+        for program in list(self._programs.values()):
+            program.again = 6
+            for _ in range(2 - len(program.calls)):
+                self._write(program)
+        self.cluster.scheduler.after(int(token * rng.uniform(1.2, 1.7)), self._after_burst)
+
+    def _write(self, program: _Program) -> None:
+        self._call(program, self._rng.choice(("set", "cas", "cas", "delete")), self._rng.choice(KEYS))
+
+    def _after_burst(self) -> None:
+        rng, name = self._rng, self._rng.choice(NAMES)
+        if not self._active:
+            return
+        for program in self._programs.values():
+            program.again = 0
+        programs = [program for program in self._programs.values() if program.group.name == name]
+        if programs and self._mortal and rng.random() < 0.4:
+            self.disconnect(rng.choice(programs).session)
+        if (node := self.cluster.nodes[rng.choice(sorted(self.cluster.nodes))]).up and rng.random() < 0.4:
+            self._start(node, name)
+        for program in [each for each in self._programs.values() if not each.calls]:
+            for key in KEYS:
+                self._call(program, "get", key)
+
     def _act(self) -> None:
         if not self._active:
             return
@@ -104,7 +132,7 @@ class ReplicaPlugin(SessionsPlugin):
         scheduler.sometime(rng, self._interval, self._act)
         name = rng.choice(NAMES)
         programs = [program for program in self._programs.values() if program.group.name == name]
-        if len(programs) < self._most and rng.random() < 0.2:
+        if len(programs) < self._most and rng.random() < (0.5 if programs else 1):
             node = self.cluster.nodes[rng.choice(sorted(self.cluster.nodes))]
             if node.up and not node.leaving and not node.former_runs:
                 self._start(node, name)
@@ -167,6 +195,9 @@ class ReplicaPlugin(SessionsPlugin):
             was, now, generation = history[index], self.cluster.scheduler.now, program.member.copy.generation
             result = program.entries.get(was.key, ABSENT) if was.verb == "get" else result
             history[index] = was._replace(returned=now, result=result, generation=generation)
+            if program.again and self._active and program.group.view and not program.group.view.transitional:
+                program.again -= 1
+                self._write(program)
 
     def _resume(self, program: _Program) -> None:
         assert program.member is not None

@@ -5,7 +5,8 @@ CPG-G2       Messages have one order, which keeps that of each sender. None come
 CPG-G3       A member leaves once, with the right reason. In the end all who live are in one view, and nobody else.
 CPG-G4       The sender of a message is a member, or has left by the transitional view before it.
 CPG-VS       Members that stay together from one view to the next have had the same messages in between.
-CPG-MERGE    The first view of a ring names the parts. A message is not delivered in two different regular views.
+CPG-MERGE    The first view of a ring names the parts, and comes before its messages. No message is delivered in two
+             different regular views.
 CPG-PRIMARY  A member whose views are all primary has missed no primary ring in which messages were delivered.
 CPG-SAFE     A SAFE message reaches every member of a view in which it is delivered, unless that member ends. A send
              is not confirmed in a minority that its sender has not seen.
@@ -90,8 +91,8 @@ class GroupRules:
         if before is None and reader.me not in joined & set(view.members):
             self._fail("CPG-G1", reader, f"its first view {view.id} is not that of its joining")
         if before is not None:
-            self._check_change(reader, before, view, joined, left)
             self._check_together(reader, before, view, joined)
+            self._check_change(reader, before, view, joined, left)
         self._check_reasons(reader, view)
         reader.lost = reader.lost | left if view.transitional else set()
         reader.views.append(view)
@@ -107,6 +108,8 @@ class GroupRules:
             self._fail("CPG-G1", reader, f"view {view.id} of {_all(view.members)} does not follow from {old.id}")
         if view.ring == old.ring:
             return
+        if reader.place[:2] >= _ring(view.ring):
+            self._fail("CPG-MERGE", reader, f"it has got a message of the ring {view.ring} before its first view")
         own = [part for part in view.parts if reader.me in part.members]
         named = sorted((member for part in view.parts for member in part.members), key=_order)
         if not old.transitional or view.transitional or named != list(view.members):

@@ -10,16 +10,17 @@ from random import Random
 from typing import NamedTuple
 
 from vsync.option_types import SEED
+from vsync.testing.groups.divisions import Divisions
 from vsync.testing.groups.replicas import ReplicaPlugin
 from vsync.testing.groups.workload import GroupPlugin
-from vsync.testing.simulator.options import Options, draw
+from vsync.testing.simulator.options import LinkOptions, Options, draw
 from vsync.testing.simulator.run import run
 from vsync.testing.tools.spread import add_seed_options, spread
 
 __all__ = ["Outcome", "main", "options", "run_seed"]
 
 PROG = "python -m vsync.testing.groups"
-ACTIONS = 200  #: of each of the two workloads in one run
+ACTIONS = 200  #: of each of the two workloads in one run; a quarter of them beside bursts
 
 
 class Outcome(NamedTuple):
@@ -33,9 +34,15 @@ class Outcome(NamedTuple):
 
 
 def options(seed: int) -> Options:
-    """Return the faults of an ordinary seed, always with divisions, in a run of a few token timeouts."""
+    """Return the faults of a seed: in every third those of the simulator, in the others none beside ``Divisions``.
+    """
     rng = Random(f"groups/options/{seed}")
     drawn = draw(seed, rng.choice((3, 3, 3, 4, 5)))
+    if seed % 3:
+        hop = drawn.timing.token // 100
+        links = LinkOptions(hop // 4, hop, loss=rng.choice((0, 0, 0.02)), cut_in_flight=True)
+        chaos = 12 * drawn.timing.token
+        return Options(seed, drawn.nodes, chaos, drawn.timing, links=links, send_interval=chaos // 4)
     chaos = rng.choice((4, 6, 8)) * drawn.timing.token
     return replace(
         drawn, chaos=chaos, send_interval=chaos // 15, chat=0.0, group_interval=0, partition=drawn.partition or 1,
@@ -46,8 +53,10 @@ def options(seed: int) -> Options:
 def run_seed(seed: int) -> Outcome:
     """Run one seed."""
     chosen = options(seed)
-    groups, replicas = GroupPlugin(seed, chosen.chaos // ACTIONS), ReplicaPlugin(seed, chosen.chaos // ACTIONS)
-    result = run(chosen, (groups, replicas), 1)
+    interval = chosen.chaos // (ACTIONS // 4 if seed % 3 else ACTIONS)
+    groups, replicas = GroupPlugin(seed, interval), ReplicaPlugin(seed, interval)
+    aimed = [Divisions(seed, (groups.burst, replicas.burst))] if seed % 3 else []
+    result = run(chosen, (groups, replicas, *aimed), 1)
     found, met = result.violation, groups.met + replicas.met
     return Outcome(seed, found.rule if found else "", str(found or ""), met, result.cpu)
 

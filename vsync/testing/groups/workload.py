@@ -75,11 +75,18 @@ class GroupPlugin(SessionsPlugin):
 
     # -- what the programs do
 
+    def burst(self) -> None:
+        """Let many programs act at once."""
+        for _ in range(5 * len(self.cluster.nodes)):
+            self._act_once()
+
     def _act(self) -> None:
-        if not self._active:
-            return
+        if self._active:
+            self.cluster.scheduler.sometime(self._rng, self._interval, self._act)
+            self._act_once()
+
+    def _act_once(self) -> None:
         rng = self._rng
-        self.cluster.scheduler.sometime(rng, self._interval, self._act)
         node = self.cluster.nodes[rng.choice(sorted(self.cluster.nodes))]
         if not node.up or node.leaving:
             return
