@@ -77,6 +77,16 @@ def test_b5_a_node_that_stops_just_after_it_was_cut_off_says_that_messages_may_b
             nodes.running.pop(3).stop()
 
 
+def test_a_node_that_stops_after_it_was_cut_off_says_nothing_if_all_have_its_messages(tmp_path):
+    with Nodes(tmp_path) as nodes:
+        group, shared = nodes[3].join("g"), vsync.ReplicatedDict(nodes[3], "d")
+        group.send(b"for all")
+        group.send(b"and arrived", order="safe", wait=True)
+        shared.set("k", 1)
+        nodes.cut(3)
+        nodes.running.pop(3).stop()
+
+
 def test_b5_an_end_that_loses_messages_says_so_once(node, monkeypatch):
     monkeypatch.setattr(client_module, "FINISH_S", 0.05)
     client, stands, goes_on = vsync.connect(node.url), threading.Event(), threading.Event()

@@ -234,7 +234,7 @@ class AsyncClient:
         if self._session is None:
             return
         channel, groups = self._session
-        buffers = [group.send_buffer for group in groups.groups.values()]
+        buffers = groups.send_buffers()
         try:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(FINISH_S):

@@ -278,7 +278,7 @@ class Client:
     def finish_sending(self) -> bool:
         """Wait until the node has what was sent, and raise as ``close``. Return whether anything was sent."""
         limit = time.monotonic() + FINISH_S
-        buffers = [group.send_buffer for group in self._groups.groups.copy().values()]
+        buffers = self._groups.send_buffers()
         for buffer in buffers:
             buffer.finish(max(limit - time.monotonic(), 0))
         return any(buffer.used for buffer in buffers)

@@ -20,6 +20,7 @@ class Membership(Inbox):
     """What has come in a group, and what is on its way there."""
 
     me: Process  #: this member, as it stands in ``View.members`` and ``Message.sender``
+    confirms = False  #: a replica tells of each write itself, so the end of the session need not
 
     def __init__(self, channel: Channel, name: str, left: Callable[[Membership], None]) -> None:
         """For the session, which joins it and is told when it was ``left``."""

@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 from vsync.client.inbox import Inbox
 from vsync.client.membership import Membership
+from vsync.client.send_buffer import SendBuffer
 from vsync.client.watch import Watching
 from vsync.errors import ForkedProcess, NotConnected, RequestFailed
 from vsync.forked import close_in_child
@@ -37,6 +38,10 @@ class SessionGroups:
         channel.on_push("group", self._on_push, quick=True)
         channel.on_close(self._on_close)
         close_in_child(self._on_fork)
+
+    def send_buffers(self) -> list[SendBuffer]:
+        """Return those that the end of the session must flush."""
+        return [group.send_buffer for group in self.groups.copy().values() if not group.confirms]
 
     def new_group(self, kind: type[M], name: str) -> M:
         """Return a group that is not joined yet."""

@@ -23,7 +23,7 @@ class Calls:
     """One thread or task calls ``step``. ``start`` is for any thread, and for signal handlers."""
 
     def __init__(self, group: Membership, machine: Machine) -> None:
-        self.group = group
+        self.group, group.confirms = group, True
         self.member = Member(group, machine, os.urandom(16))
         self.error: Callable[[], Exception] | None = None  #: of all calls, when it has ended
         self.stepped = Signal()

@@ -61,7 +61,8 @@ class GroupService(Service):
         self._rules = Rules(configured or {}, owner)
         self._services = {f"{service.name}:": service for service in services}
         self._now = 0  #: of the request that is being handled
-        self._has_sent = self._leaving = False
+        self._leaving = False
+        self._submitted = 0  #: messages and batches of local members
         self._parked: dict[tuple[int, str], tuple[int, bytes, bool]] = {}  #: batches that wait for room: rid, safe
         self._verbs: dict[str, Callable[[Client, int, str, Args], None]] = {
             "join": self._request_join, "join_with": self._request_join, "join_owned": self._request_join,
@@ -98,9 +99,9 @@ class GroupService(Service):
     def leaving(self, now: int) -> None:
         """The others are to get what was sent here, and to know that this node's copies of states end."""
         self._leaving = True
-        if self.stream.epochs.has_keepers(self.host.me.node):
+        if keepers := self.stream.epochs.has_keepers(self.host.me.node):
             self.clients.send_soon(encode(GOODBYE, "", 0, None))
-        if self._has_sent:
+        if keepers or not self.stream.all_have(self._submitted):
             self.clients.flush(WaitingSend(0, 0))
 
     # ------------------------------------------------------------ local sessions
@@ -202,13 +203,13 @@ class GroupService(Service):
             raise Backpressure("earlier messages of this session wait for the token")
         if len(data) > MAX_MESSAGE:
             raise MessageTooLarge(f"message of {len(data)} bytes; the limit is {MAX_MESSAGE}")
-        self._has_sent = True
         if args.get("wait"):
             primary = bool(args.get("primary") or self.table.get(group).ring.get("primary"))
             self.clients.send(group, data, WaitingSend(session, rid, safe, primary))
         else:
             self.host.submit(encode(SEND, group, session, (0, data)), safe=safe)
             self.host.reply(session, rid, {})
+        self._submitted += 1
 
     def _request_sends(self, client: Client, rid: int, group: str, args: Args) -> None:
         """Many messages at once. If there is no room the request is not refused: the reply comes when there was
@@ -227,7 +228,6 @@ class GroupService(Service):
         payload = (
             encode(BATCH, group, session, batch) if to is None else encode(DIRECT, group, session, (*to, batch))
         )
-        self._has_sent = True
         if self._behind(group) or not self._submit(session, rid, payload, safe):
             self._parked[session, group] = rid, payload, safe
 
@@ -238,6 +238,9 @@ class GroupService(Service):
         self.host.reply(client.session, rid, {})
 
     def _request_flush(self, session: int, rid: int) -> None:
+        if self.stream.all_have(self._submitted):
+            self.host.reply(session, rid, {})
+            return
         if self.clients.unsent:
             raise Backpressure("earlier messages wait for the token")
         self.clients.flush(WaitingSend(session, rid, True, self.stream.ring.get("primary", False)))
@@ -249,7 +252,6 @@ class GroupService(Service):
         if not fits((ring, epoch, data), (str, EPOCH, bytes)) or len(args["ring"]) + len(args["data"]) > DATA_LIMIT:
             raise RequestFailed("invalid", f"a claim has a ring, an epoch of three numbers and {DATA_LIMIT} bytes")
         if not self._leaving:  # else the others take its copy for ended
-            self._has_sent = True
             self.host.submit(
                 encode(CLAIM, group, client.session, (ring, epoch, bool(args.get("force")), data)), safe=True
             )
@@ -330,6 +332,7 @@ class GroupService(Service):
             self.host.submit(payload, safe=safe)
         except Backpressure:
             return False
+        self._submitted += 1
         self.host.reply(session, rid, {})
         return True
 

@@ -64,12 +64,16 @@ class Stream:
         self._came_along: frozenset[int] = frozenset()  #: the nodes of the last transitional view of the ring
         self._together = frozenset({host.me.node})  #: those whose processes have had the same views as ours
         self._rosters: dict[int, Roster] = {}
+        self._own = 0  #: delivered messages and batches of local members
+        self._last_own = -1  #: the position of the last one, if it is of this ring
 
     # ------------------------------------------------------------ messages
 
     def deliver(self, origin: Member, position: int, message: tuple[int, str, int, Any], now: int) -> None:
         """Take one ordered message."""
         kind, group, session, more = message
+        if group and kind in (BATCH, SEND, DIRECT) and origin == self._host.me:
+            self._own, self._last_own = self._own + 1, position
         if kind not in (BATCH, SEND):
             self._change(origin, position, message, now)
             return
@@ -87,6 +91,10 @@ class Stream:
             self._end_merge(self.merge, now)  # its second round
         else:
             self._do(origin, partial(self._hand_out, (origin.node, session), push, body, size, waits), now)
+
+    def all_have(self, submitted: int) -> bool:
+        """True if so many messages of local members are stable, or were delivered in earlier rings."""
+        return self._own >= submitted and self._last_own < self._host.stable
 
     def _hand_out(
         self, key: Key, push: str, body: dict[str, Any], size: int, waits: WaitingSend | None, now: int
@@ -187,7 +195,7 @@ class Stream:
         if unfinished is not None:
             self.epochs.abandon(unfinished.view)
             self._release(unfinished, now)
-        self._view, self._ordered_in = view, str(view.id)
+        self._view, self._ordered_in, self._last_own = view, str(view.id), -1
         self._rosters = {node: roster for node, roster in self._rosters.items() if node in self._came_along}
         self.epochs.keep_only(self._together)
         part = Part(self.ring.get("id", ""), self.ring.get("primary", False), tuple(sorted(self._together)))
