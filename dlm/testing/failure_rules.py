@@ -72,6 +72,7 @@ class FailureRules:
         self._held: dict[tuple[int, int, int], _Lock] = {}  # likewise
         self._failed: list[_Lock] = []
         self._views: dict[RingId, int] = {}  # by primary view: true time of its first installation
+        self._dropped: dict[int, int] = {}  # by node: true time of the first primary view that it has missed
         self._empty_starts: set[RingId] = set()
 
     # -- nodes
@@ -95,6 +96,8 @@ class FailureRules:
     def _primary(self, view: View) -> None:
         """The first node has installed this view. Absent nodes have failed; whether the others have is in doubt."""
         now = self._views[view.id] = self._cluster.scheduler.now
+        for node in self._cluster.nodes.keys() - set(view.nodes):
+            self._dropped.setdefault(node, now)
         for key, lock in list(self._held.items()):
             if lock.node not in view.nodes or lock.back:
                 self._fail(key, now)
@@ -109,6 +112,7 @@ class FailureRules:
     def entered(self, seen: Entered) -> None:
         """A node has shown whether its locks go on."""
         node = seen.node
+        self._dropped.pop(node, None)
         if seen.kept is not None:  # so a view that has dropped it never came into force
             self._failed = [lock for lock in self._failed if lock.back or lock.node != node]
         else:
@@ -243,7 +247,9 @@ class FailureRules:
         self._names[key] = space, name
         needs, delay = self._demands(node, space)
         if needs and mode > NL and not request.args.get("cache"):  # a node takes back a cached lock by itself
-            self._held[key] = _Lock(node, space, name, mode, needs, delay * 1000)
+            lock = self._held[key] = _Lock(node, space, name, mode, needs, delay * 1000)
+            if node in self._dropped:  # a private name, within its lease: the others count from its failure
+                lock.in_doubt_since, lock.needs = self._dropped[node], needs & ~RECOVERY
 
     def _check(self, node: int, request: _Request, space: str, name: bytes, mode: int) -> None:
         for lock in self._failed:

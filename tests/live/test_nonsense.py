@@ -204,8 +204,8 @@ def test_a_message_that_is_too_large(others: LocalCluster) -> None:
     with client.connect(others["a"].url) as session:
         group = session.join("large")
         with pytest.raises(ValueError, match="1048576"):
-            group.send(bytes(1 << 20))
-        group.send(bytes((1 << 20) - 100), wait=True)
+            group.send(bytes((1 << 20) + 1))
+        group.send(bytes(1 << 20), wait=True)
 
 
 def test_many_connections_opened_and_dropped(others: LocalCluster) -> None:
