@@ -375,8 +375,8 @@ class SimNode:
         cluster, kind = self.cluster, type(output)
         if self._fuse is not None and (kind is Send or not self._fuse_counts_frames):
             if self._fuse == 0:
-                if kind is Send:  # the last frame reaches some of its receivers
-                    self._send(output.to[: self._rng.randrange(len(output.to) + 1)], output.frame)
+                if kind is Send and (some := output.to[: self._rng.randrange(len(output.to) + 1)]):
+                    self._send(some, output.frame)  # the last frame reaches only these
                 self._end("crashed")
                 return False
             self._fuse -= 1
