@@ -142,20 +142,6 @@ def test_a_safe_message_ends_it() -> None:
     assert story.orders[1][-1] == b"safe"
 
 
-def test_safe_messages_one_at_a_time_take_one_rotation_each() -> None:
-    """The program's next message comes a while after the last one was delivered, and finds the token there."""
-    story = Talk()
-    before = story.engines[2].ring.visits
-    for number in range(30):
-        story.do("safe 2 next")
-        while len(story.times[2]) == number:
-            story.do("run 0.1")
-        story.do("run 0.4")
-    assert story.engines[2].ring.visits - before < 45
-    story.do("run 5")
-    assert story.orders[1] == story.orders[2] == story.orders[3]
-
-
 def test_hurry_sends_the_token_round() -> None:
     story = Talk(timing=Timing(linger=20_000))
     story.talk(2, 6, ms=2)

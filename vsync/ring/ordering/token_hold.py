@@ -4,7 +4,7 @@ A program that takes and releases locks in turn sends its next message when the 
 were passed on at once, it would be under way just then, and each message would wait until it has come round. So a
 member that was the only sender for some visits holds the token, for ``Timing.linger`` at most, and sends new
 messages as they come. It sends no more packets than at any other visit. To the other members this is one visit that
-takes longer. A SAFE message needs a rotation, so its sender passes the token on, and holds it when it comes back.
+takes longer.
 
 All members see whose packets arrive, so they know which one may be holding the token. A member that has something
 to send asks for the token with a HOLD_CANCEL frame; if none comes, it asks through a third member. The token is
@@ -38,15 +38,13 @@ def sole_sender(ring: RingWindow) -> bool:
 
 def keep_token(e: EngineState, ring: RingWindow, token: Token, new: int, now: int) -> bool:
     """Let the last sender hold the token if that is likely to pay. ``new`` packets were just made."""
-    confirmed = ring.delivered < ring.stable == ring.aru and e.counts_passed_aru
-    if new or confirmed:
+    if new:
         ring.last_sent_at = now
     until = ring.held_until or ring.last_sent_at + e.timing.linger
     if now >= until or ring.sent >= PACKETS_PER_VISIT or e.queue or e.pieces:
         return False
     if not ring.held_until:
-        safe_waits = not confirmed and ring.delivered != ring.aru - new
-        if safe_waits or not _pays(e, ring, token):
+        if not _pays(e, ring, token, new):
             return False
         ring.held_until = until
         e.counters["token_linger"] += 1
@@ -55,7 +53,7 @@ def keep_token(e: EngineState, ring: RingWindow, token: Token, new: int, now: in
     return True
 
 
-def _pays(e: EngineState, ring: RingWindow, token: Token) -> bool:
+def _pays(e: EngineState, ring: RingWindow, token: Token, new: int) -> bool:
     return (
         e.state is OPERATIONAL
         and not ring.alone
@@ -63,6 +61,7 @@ def _pays(e: EngineState, ring: RingWindow, token: Token) -> bool:
         and token.backlog == ring.own_backlog  # no other member has messages to send
         and not token.requests
         and ring.aru == token.seq
+        and ring.delivered == ring.aru - new  # no SAFE packet waits for the token
     )
 
 
