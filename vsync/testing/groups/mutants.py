@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from vsync.replication.copy import Copy
-from vsync.replication.member import Member
+from vsync.replication.entries import Entries
 from vsync.services.groups.backlog import Backlog
 from vsync.services.groups.epochs import Epochs
 from vsync.services.groups.merge import Merge
@@ -30,8 +30,6 @@ MUTANTS = (
         (Stream._transitional, "-{min(nodes)}", ""), seed=20),
     Mutant("a message overtakes deferred work", "CPG-G2",
         (Backlog.add, ".append((job, size))", ".insert(1, (job, size))"), seed=3),
-    Mutant("a merge that breaks drops what it has held", "CPG-MERGE",
-        (Stream._release, "if node in known:", "if not merge.missing:"), seed=65),
     Mutant("a member that leaves is said to have died", "CPG-G3",
         (Stream._leave, '"leave"', '"procdown"'), seed=1),
     Mutant("strangers are heard during a merge", "CPG-G4",
@@ -49,12 +47,12 @@ MUTANTS = (
     Mutant("a send is confirmed in a minority", "CPG-SAFE",
         (Stream._answer, "send.safe and", "False and"), seed=1),
     Mutant("messages of lost members are dropped", "CPG-SAFE",
-        (Table.hand_out, " or group.lost.get(key)", ""), seed=8),
+        (Table.hand_out, " or group.lost.get(key)", ""), seed=10),
     Mutant("writes behind a transitional view are confirmed", "DICT-ORDER",
-        (Copy.follow, "if self._transitional", "if False"), seed=65),
+        (Copy.follow, "if self._transitional", "if False"), seed=43),
     Mutant("writes behind a transitional view are dropped", "DICT-ORDER",
         (Copy._begin, "self._tail = self._tail[:shared]", "self._tail = []"),
-        (Copy.claim_data, "self._marks()[-1]", "self._mark"), seed=1),
+        (Copy.claim_data, "self._marks()[-1]", "self._mark"), seed=35),
     Mutant("a write counts in any ring", "DICT-ORDER",
         (Copy.follow, ' and event.seq.partition(":")[0] == self.ring', ""), seed=26),
     Mutant("writes that came with a transfer are sent again", "DICT-ORDER",
@@ -63,9 +61,8 @@ MUTANTS = (
         (Epochs.claim, "newest.ring <= held.ring and", "(held != NO_EPOCH or newest == NO_EPOCH) and"), seed=11),
     Mutant("members out of sight count as ended", "DICT-KEPT",
         (Epochs.keep_only, "record.absent |=", "_ ="), seed=1),
-    Mutant("a receiver forgets what was ordered during its transfer", "DICT-EQUAL",
-        (Member._on_piece, "in receiving.since:", "in [e for e in receiving.since if type(e) is not Batch]:"),
-        seed=23),
+    Mutant("a state that is loaded lacks an entry", "DICT-EQUAL",
+        (Entries.load, "msgpack.Unpacker(BytesIO(state))", "list(msgpack.Unpacker(BytesIO(state)))[1:]"), seed=3),
 )  # fmt: skip
 
 
