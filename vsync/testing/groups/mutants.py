@@ -53,7 +53,7 @@ MUTANTS = (
     Mutant("writes behind a transitional view are dropped", "DICT-ORDER",
         (Copy._begin, "self._tail = self._tail[:shared]", "self._tail = []"),
         (Copy.claim_data, "self._marks()[-1]", "self._mark"), seed=35),
-    Mutant("a write counts in any ring", "DICT-ORDER",
+    Mutant("a write counts in any ring", "DICT-KEPT",
         (Copy.follow, ' and event.seq.partition(":")[0] == self.ring', ""), seed=26),
     Mutant("writes that came with a transfer are sent again", "DICT-ORDER",
         (Copy.own_results, FIRST, "return []"), seed=115),
