@@ -156,7 +156,7 @@ def test_an_operator_changes_them_for_all_nodes() -> None:
         cluster.together()
         answer = cluster.configure(1, {"timing.lease_ms": LONG // 1000, "quorum.policy": "last_man_standing"})
         assert answer["settings"]["timing.lease_ms"] == LONG // 1000
-        assert cluster.in_force(lease) == {LONG}
+        cluster.run_until(lambda: cluster.in_force(lease) == {LONG}, 0.01, "the next rotation of the token")
         assert cluster.in_force(policy) == {"last_man_standing"}
         cluster.restart(2)  # its file has the former values
         cluster.together()

@@ -112,7 +112,7 @@ class EngineState:
         self.highest_ring_seq = self.ring_seq  #: the highest that any node has named
         self.timers: dict[Timer, int] = {}  #: deadlines of those that run
         self.queue: deque[tuple[int, bytes]] = deque()  #: flags (SAFE or none) and message
-        self.counts_passed_aru = True  #: for ``RingWindow.stable``; false only to replay a recording of 0.2.0
+        self.counts_passed_aru = True  #: for ``RingWindow.stable``; false to behave as 0.2.0, as in its recordings
         self.pieces: deque[tuple[bytes, int]] = deque()  #: the rest of a large message that is being sent
         self.whole: tuple[int, bytes] = (0, b"")  #: that message, until its last piece has a sequence number
         #: members that are alive but could not be taken in: when to try again, and the delay

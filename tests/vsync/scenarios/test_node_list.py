@@ -452,6 +452,7 @@ class TestBroken:
     def test_a_removal_that_only_who_is_removed_knows_of(self) -> None:
         """Found here (seed 48): the other one still counts its vote, so it must learn from it that it need not."""
         c = Cluster(2)
+        c.core(1).engine.counts_passed_aru = False  # as in 0.2.0: it applies the change last
         rid = c.ask(1, "remove", 2)
         c.until(lambda: c.core(2).node_list.version == 2)
         assert c.core(1).node_list.version == 1
