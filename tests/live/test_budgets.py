@@ -13,7 +13,7 @@ import sys
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from types import FrameType
+from types import FrameType, SimpleNamespace
 from typing import Any
 
 import msgpack
@@ -26,6 +26,7 @@ from tests.live.cores import Cores
 from tests.live.work import HOMES, Caller, Work
 from tests.vsync.engine.harness import Talk
 from vsync.client.events import messages_of
+from vsync.client.group import Group
 from vsync.client.send_buffer import SendBuffer
 
 NL, EX = 0, 5
@@ -263,14 +264,14 @@ def test_steps_of_a_pair_of_a_lock_that_is_kept() -> None:
 
 def test_steps_of_a_message_in_the_program() -> None:
     """Sent among many, and taken among many."""
-    out = SendBuffer(lambda batch, order, on_reply: None)
+    group = SimpleNamespace(send_buffer=SendBuffer(lambda batch, order, on_reply: None))
 
     def send() -> None:
         for _ in range(500):
-            out.add(b"x" * 64, "agreed", None)
+            Group.send(group, b"x" * 64)
 
     send()
-    assert 2 < steps(send) / 500 <= 9.3
+    assert 2 < steps(send) / 500 <= 6.3
     batch = msgpack.packb([b"x" * 64] * 500)
     sender = {"node": 1, "session": 2, "name": "a"}
     pushed = {"group": "g", "sender": sender, "seq": "1.8:7", "batch": batch}

@@ -41,7 +41,8 @@ class Group(Membership):
         node: try again), ``NotMember``, ``NotConnected``, ``TimeoutError``. The cause may be an earlier message.
         A safe send with ``wait`` raises ``NotSafe`` if this node was cut off meanwhile.
         """
-        data = checked_message(data, order)
+        if type(data) is not bytes or order != "agreed":  # a busy sender notices the cost of a call
+            data = checked_message(data, order)
         if timeout is not None:
             timeout = seconds_to_wait(timeout)
         if not wait:

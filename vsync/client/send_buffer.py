@@ -58,29 +58,30 @@ class SendBuffer:
         self._turn: dict[None, _Turn] = {}  #: at most one: ``setdefault`` tests and takes it in one step
         self.failure: Exception | None = None
 
-    def add(self, data: bytes, order: Way, timeout: float | None) -> None:
+    def add(self, data: bytes, order: Way, timeout: float | None, limited: bool = True) -> None:
         """Send a message when its turn comes; after an interrupt once or not at all. Waits for room.
 
         Raises ``MessageTooLarge``, ``Backpressure`` if there is no room within ``timeout`` seconds, and the error
         of an earlier message that was not accepted (``NotMember``, ``NotConnected``).
         """
-        if len(data) > MAX_MESSAGE:
+        size = len(data)
+        if (size > MAX_MESSAGE or self.failure or self._added - self._taken >= ROOM) and limited:
             self.check_size(data)
-        if (self.failure or self._added - self._taken >= ROOM) and not self._wait(self.has_room, timeout):
-            raise Backpressure(f"{len(self._waiting)} messages wait for the node")
-        self.put(data, order)
-
-    def put(self, data: bytes, order: Way) -> None:
-        """As ``add``, for a caller that limits its messages itself. It neither waits nor raises."""
+            if not self._wait(self.has_room, timeout):
+                raise Backpressure(f"{len(self._waiting)} messages wait for the node")
         self.used = True
         try:
             if self._waiting or self._turn or not self._send_alone(data, order):
-                self._added += len(data)
+                self._added += size
                 self._waiting.append((data, order, self._added))
                 self._resume()
         except BaseException:
             self._resume()
             raise
+
+    def put(self, data: bytes, order: Way) -> None:
+        """As ``add``, for a caller that limits its messages itself. It neither waits nor raises."""
+        self.add(data, order, None, limited=False)
 
     def flush(self, timeout: float | None = None) -> None:
         """Return when all messages have been accepted. Raises as ``add``."""
