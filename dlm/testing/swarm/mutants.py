@@ -10,9 +10,7 @@ from __future__ import annotations
 
 import argparse
 import sys
-from collections import Counter
 from collections.abc import Sequence
-from functools import partial
 
 from dlm.node import deferred_replies
 from dlm.node.failures import FailureRecovery
@@ -25,7 +23,7 @@ from dlm.table.state import TableState
 from dlm.table.table import Table
 from dlm.testing.swarm.run import run_seed
 from vsync.testing.mutants import FIRST, Mutant
-from vsync.testing.tools.spread import add_seed_options, spread
+from vsync.testing.tools.mutant_rates import print_rates
 
 __all__ = ["MUTANTS", "broken_rule", "main"]
 
@@ -66,20 +64,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
         prog="python -m dlm.testing.swarm.mutants", description=__doc__.splitlines()[0]
     )
-    parser.add_argument("words", nargs="*", metavar="WORD", help="only mutants with such a name")
-    add_seed_options(parser, 300)
-    args = parser.parse_args(argv)
-    chosen = [i for i, mutant in enumerate(MUTANTS) if any(word in mutant.name for word in args.words or [""])]
-    if not chosen:
-        parser.error("no mutant has such a name: " + "; ".join(mutant.name for mutant in MUTANTS))
-    survivors = 0
-    for index in chosen:
-        rules = spread(partial(broken_rule, index), args.seeds, args.jobs)
-        found = {seed: rule for seed, rule in zip(args.seeds, rules, strict=True) if rule}
-        survivors += not found
-        how = f", by {'/'.join(Counter(found.values()))}, first {list(found)[:5]}" if found else ""
-        print(f"{MUTANTS[index].name}: {len(found)} of {len(args.seeds)} seeds{how}", flush=True)
-    return 1 if survivors else 0
+    return print_rates(parser, argv, MUTANTS, broken_rule, 300)
 
 
 if __name__ == "__main__":

@@ -16,9 +16,8 @@ R = TypeVar("R")
 
 def add_seed_options(parser: argparse.ArgumentParser, count: int) -> None:
     """Add ``--seeds``, by default the first ``count``, and ``--jobs``."""
-    parser.add_argument(
-        "--seeds", type=_seeds, default=range(1, count + 1), metavar="FIRST..LAST", help=f"default: 1..{count}"
-    )
+    usual = f"default: 1..{count}" if count else None
+    parser.add_argument("--seeds", type=_seeds, default=range(1, count + 1), metavar="FIRST..LAST", help=usual)
     parser.add_argument("--jobs", type=whole(1, 1024), default=1, metavar="N", help="processes (default 1)")
 
 
