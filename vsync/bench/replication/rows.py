@@ -29,6 +29,7 @@ SECONDS = 1.5  #: of one measurement
 UNDER_WAY = 2000
 SIZES = (10_000_000, 100_000_000)  #: of states; the others are compared with the first
 ELECTION_S = 30.0
+TRIES = 3  #: of the peer, whose writes fail when it elects another leader under load
 
 
 def run(options: Options, tell: Tell) -> tuple[Iterable[Row], dict[str, str]]:
@@ -66,6 +67,12 @@ def _writes(transport: str, rounds: int, with_peer: bool, tell: Tell) -> Iterato
             return measured(via, workers, 0)
 
     def theirs() -> Sample:
+        for _ in range(TRIES - 1):
+            with contextlib.suppress(VsyncError):
+                return try_theirs()
+        return try_theirs()
+
+    def try_theirs() -> Sample:
         addresses = [f"127.0.0.1:{port}" for port in free_ports(NODES)]
         with Workers((as_pysyncobj, (own, [a for a in addresses if a != own])) for own in addresses) as workers:
             return measured(PEER, workers, _leader(workers))
