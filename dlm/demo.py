@@ -20,8 +20,8 @@ from dataclasses import dataclass
 from typing import Any
 
 import dlm
-from vsync.clock import boot_us
 from vsync.demo import ActFailed, Stage
+from vsync.helpers.clock import boot_us
 from vsync.testing.local_cluster import die_with_parent
 
 __all__ = ["act", "check_turns"]

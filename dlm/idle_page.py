@@ -10,7 +10,7 @@ never taken back and used again. Both may see it. Then the node counts the lock 
 
 The words are numbers of locks, not bits, so what an earlier lock has left in a slot means nothing.
 
-The node's word is the negative number of a lock, cached or not, that was broken (``dlm.node.taken_locks``).
+The node's word is the negative number of a lock, cached or not, that was broken (``dlm.node.locks.taken_locks``).
 """
 
 from __future__ import annotations

@@ -40,7 +40,7 @@ ALTCW = 0x10000
 FORCEUNLOCK = 0x20000
 TIMEOUT = 0x40000  #: of a cancel: the time-out of the request is over
 NOTIFY = 0x1000000  #: not in libdlm: the session wants blocking callbacks (there a BAST function says so)
-CACHE = 0x2000000  #: not in libdlm: the client may keep the lock after its release (``dlm.table.cached_locks``)
+CACHE = 0x2000000  #: not in libdlm: the client may keep the released lock (``dlm.table.grants.cached_locks``)
 _FENCES = 26  #: four bits from here on: the number of fencing tokens to come with the grant, as a power of two
 MAX_FENCES = 1024
 

@@ -6,11 +6,11 @@ import os
 import sys
 
 from vsync.config.file import Settings, load
+from vsync.config.plugins import load_services
 from vsync.config.service_user import check_as_service
 from vsync.errors import VsyncError
-from vsync.plugins import load_services
+from vsync.helpers.text import one_line
 from vsync.service import complete
-from vsync.text import one_line
 from vsync.transport.config import name_warnings
 
 __all__ = ["print_check"]

@@ -25,12 +25,12 @@ import vsync
 from vsync.config.file import DEFAULT_CONFIG, Settings, load, with_paths
 from vsync.config_check import print_check
 from vsync.errors import ConfigError, VsyncError
-from vsync.logs import configure, get_logger, print_error
+from vsync.helpers.logs import configure, get_logger, print_error
+from vsync.helpers.text import one_line
 from vsync.runtime.node import Node, post_to_ring
 from vsync.runtime.process_setup import set_up_process
 from vsync.runtime.reload import reload
 from vsync.runtime.systemd import Systemd
-from vsync.text import one_line
 
 __all__ = ["main"]
 

@@ -21,7 +21,7 @@ from typing import Any
 from vsync.client import client
 from vsync.client.events import ClusterView
 from vsync.errors import NotConnected, RequestFailed, VsyncError
-from vsync.option_types import whole
+from vsync.helpers.option_types import whole
 from vsync.testing.local_cluster import ClusterError, LocalCluster
 
 __all__ = ["ACTS", "Act", "ActFailed", "Stage", "main"]

@@ -16,8 +16,8 @@ from functools import lru_cache
 import msgpack
 
 from vsync.errors import ConfigError
+from vsync.manual_membership import Word
 from vsync.settings import Settings
-from vsync.word import Word
 
 __all__ = [
     "MAX_BYTES", "MAX_LINKS", "MAX_NODE", "MAX_VOTES", "NAME", "NodeList", "Peer", "differences", "own_addresses",

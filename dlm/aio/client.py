@@ -31,7 +31,7 @@ from dlm.session.flows import async_call
 from dlm.session.handle_group import NameAndMode, merged
 from dlm.session.requests import WhenNoQuorum
 from dlm.types.locks import Mode
-from vsync.clock import boot_us
+from vsync.helpers.clock import boot_us
 from vsync.ipc import aio
 from vsync.ipc.channel import Channel
 from vsync.ipc.socket_channel import url_of

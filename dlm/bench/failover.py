@@ -33,11 +33,11 @@ from dlm.bench.measuring import Bench
 from dlm.modes import NL
 from vsync.bench.ordering.bare_hop import BareHop
 from vsync.bench.report.rows import Row, machine, sample_ms
-from vsync.clock import boot_us
 from vsync.errors import VsyncError
-from vsync.option_types import whole
+from vsync.helpers.clock import boot_us
+from vsync.helpers.option_types import whole
+from vsync.helpers.text_table import show_all
 from vsync.testing.local_cluster import LocalCluster
-from vsync.text_table import show_all
 from vsync.timing import Timing
 
 __all__ = ["FIGURES", "Failover", "Figure", "main", "outage_rows", "outages"]

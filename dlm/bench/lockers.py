@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 import dlm
 from dlm.modes import EX, NL
 from vsync.bench.worker_processes import Handler, Workers
-from vsync.clock import boot_us
 from vsync.errors import VsyncError
+from vsync.helpers.clock import boot_us
 from vsync.ipc import socket_channel as ipc
 from vsync.testing.local_cluster import LocalCluster, LocalNode
 

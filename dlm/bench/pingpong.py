@@ -19,8 +19,8 @@ from vsync.bench.ordering.bare_hop import ONE_BY_ONE, BareHop
 from vsync.bench.report.rounds import Measure
 from vsync.bench.report.rows import Row, Sample, sample
 from vsync.bench.worker_processes import Handler, Workers
-from vsync.clock import boot_us
 from vsync.errors import VsyncError
+from vsync.helpers.clock import boot_us
 
 __all__ = ["pingpong", "rated"]
 

@@ -4,7 +4,7 @@ Three ``vsyncd`` on the loopback with their default configuration. Half of the n
 the others a client at another node has an NL lock. Every time is on the clock that all processes share.
 
 - *late*: a node that holds ``--locks`` locks is killed (-9). At each survivor a client waits for one of them. How
-  long after the survivor's horizon, which its status has, is the lock granted? Until then clients of the dead node
+  long after the end of the survivor's grace period is the lock granted? Until then clients of the dead node
   may rely on their leases. The floor: a node that held two locks only.
 - *pause*: the longest lock and unlock of the survivors' lockers on names private to their nodes, in the two and a
   half seconds after that signal. The floor is that of the node with few locks.
@@ -33,11 +33,11 @@ from dlm.bench.lockers import KINDS, POLL_S, Holder, Locker, Waiter, connect_all
 from dlm.bench.measuring import Bench
 from dlm.modes import NL
 from vsync.bench.report.rows import Row, machine, sample_ms
-from vsync.clock import boot_us
 from vsync.errors import VsyncError
-from vsync.option_types import whole
+from vsync.helpers.clock import boot_us
+from vsync.helpers.option_types import whole
+from vsync.helpers.text_table import show_all
 from vsync.testing.local_cluster import LocalCluster
-from vsync.text_table import show_all
 from vsync.timing import Timing
 
 __all__ = ["FIGURES", "Figure", "Scale", "main", "recovery", "recovery_rows"]
@@ -60,7 +60,7 @@ class Figure(NamedTuple):
 
 
 FIGURES = {
-    "late": Figure("kill -9 of a node with {locks} locks: waiters granted, ms after the horizon", 300),
+    "late": Figure("kill -9 of a node with {locks} locks: waiters granted, ms after the grace period", 300),
     "pause": Figure("the same: longest pause of survivors on private names, ms", 200),
     "p99 private": Figure("a node joins {names} names: p99 of the others, private, ms", 3, times=True),
     "p99 shared": Figure("the same, shared names, ms", 3, times=True),
@@ -103,9 +103,9 @@ class Scale:
             time.sleep(WATCHED_S)
             began = boot_us()
             cluster.kill(victim)
-            horizons = [_horizon(clients[name], waiter) for name, waiter in waiters.items()]
+            ends = [_grace_until(clients[name], waiter) for name, waiter in waiters.items()]
             granted = [waiter.granted() for waiter in waiters.values()]
-            times["late"] += [(at - horizon) / 1000 for at, horizon in zip(granted, horizons, strict=True)]
+            times["late"] += [(at - end) / 1000 for at, end in zip(granted, ends, strict=True)]
             time.sleep(max(0.0, WATCHED_S - (boot_us() - began) / 1e6))
             ended = began + round(WATCHED_S * 1e6)
             times["pause"] += [locker.pauses("private", began, ended).longest / 1000 for locker in lockers]
@@ -172,15 +172,15 @@ class Scale:
         return rows
 
 
-def _horizon(client: dlm.Client, waiter: Waiter) -> int:
-    """Return the horizon of a survivor, asked just after the other node was killed."""
+def _grace_until(client: dlm.Client, waiter: Waiter) -> int:
+    """Return when the grace period of a survivor ends, asked just after the other node was killed."""
     while waiter.waits:
         asked = boot_us()
         left = client.session.channel.call("node", "status", {})["services"]["dlm"]["grants_wait_ms"]
         if left:
             return asked + int(left) * 1000
         time.sleep(POLL_S)
-    raise VsyncError(f"{waiter.name} did not wait for a horizon")
+    raise VsyncError(f"{waiter.name} did not wait for a grace period")
 
 
 def _wait_whole(cluster: LocalCluster, name: str) -> None:

@@ -16,7 +16,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     arguments = list(sys.argv[1:] if argv is None else argv)
     url, rest = _leading_url(arguments)
     if rest and rest[0] == "run":
-        from dlm.cli.run import main as run
+        from dlm.cli.run.command_line import main as run
 
         return run(rest[1:], url)
     from dlm.cli.commands import main as commands
@@ -27,7 +27,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 def command_lines() -> dict[str, object]:
     """Return the parsers, for man pages and shell completion."""
     from dlm.cli.commands import program
-    from dlm.cli.run import command_line
+    from dlm.cli.run.command_line import command_line
 
     return {"dlm": program, "dlm run": command_line()}
 

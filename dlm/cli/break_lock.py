@@ -6,8 +6,8 @@ import click
 
 import dlm
 from dlm.cli.output import in_space, json_option, print_json
-from vsync.text import word
-from vsync.text_table import say
+from vsync.helpers.text import as_word
+from vsync.helpers.text_table import say
 
 __all__ = ["break_lock"]
 
@@ -34,7 +34,7 @@ def break_lock(url: str | None, name: str, space_name: str, fence: int | None, a
         print_json(broken=[one.to_json() for one in broken])
     elif broken:
         for one in broken:
-            whom = f"{'the orphan of ' * one.orphan}process {one.pid} ({word(one.program or '?')})"
+            whom = f"{'the orphan of ' * one.orphan}process {one.pid} ({as_word(one.program or '?')})"
             say(f"took {name!r} from {whom} of node {one.node}, fence {one.fence}")
     else:
         say(f"dlm: nobody holds {name!r}{f' with fence {fence}' if fence else ''}", err=True)

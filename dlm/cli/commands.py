@@ -17,12 +17,12 @@ from dlm.cli.bench import bench
 from dlm.cli.break_lock import break_lock
 from dlm.cli.failures import failures, fence_ack, fence_check, fences, recovered
 from dlm.cli.history import history
-from dlm.cli.locked_command import UNREACHABLE
 from dlm.cli.ls import ls
 from dlm.cli.output import fresh_option, in_space, json_option, print_json, print_lock
 from dlm.cli.record import record, replay
+from dlm.cli.run.locked_command import UNREACHABLE
 from dlm.cli.space import space
-from vsync.text_table import any_text, say
+from vsync.helpers.text_table import any_text, say
 
 __all__ = ["main"]
 
@@ -106,6 +106,6 @@ def show(url: str | None, name: str, space_name: str, explain: bool, fresh: bool
 @click.pass_obj
 def run(url: str | None, arguments: tuple[str, ...]) -> int:
     """Run a command while holding a lock: dlm run NAME -- CMD."""
-    from dlm.cli.run import main as run_main
+    from dlm.cli.run.command_line import main as run_main
 
     return run_main(arguments, url)

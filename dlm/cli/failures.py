@@ -14,9 +14,9 @@ import click
 import dlm
 from dlm.cli.connection import connection
 from dlm.cli.output import json_option, print_json, print_table
+from vsync.helpers.text import one_line
+from vsync.helpers.text_table import say
 from vsync.node_list import MAX_NODE
-from vsync.text import one_line
-from vsync.text_table import say
 
 __all__ = ["failures", "fence_ack", "fence_check", "fences", "recovered"]
 

@@ -6,8 +6,8 @@ import click
 
 import dlm
 from dlm.cli.output import in_space, json_option, print_json, print_table
-from vsync.option_types import MAX_COUNT
-from vsync.text_table import say
+from vsync.helpers.option_types import MAX_COUNT
+from vsync.helpers.text_table import say
 
 __all__ = ["COLUMNS", "cells", "history"]
 

@@ -14,8 +14,8 @@ from dlm.cli.output import fresh_option, in_space, json_option, print_json, prin
 from dlm.session import inspection
 from dlm.session.flows import blocking
 from dlm.types.names import name_bytes, name_text
-from vsync.option_types import MAX_COUNT
-from vsync.text_table import say
+from vsync.helpers.option_types import MAX_COUNT
+from vsync.helpers.text_table import say
 
 __all__ = ["ls"]
 

@@ -1,6 +1,6 @@
 """What commands print: tables for people, JSON for programs.
 
-Each cell is one line of text, whatever users have put into it (``vsync.text``).
+Each cell is one line of text, whatever users have put into it (``vsync.helpers.text``).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import click
 
 import dlm
 from dlm.types.names import name_text
-from vsync.text_table import say, show
+from vsync.helpers.text_table import say, show
 
 __all__ = ["fresh_option", "in_space", "json_option", "print_json", "print_lock", "print_locks", "print_table"]
 
@@ -78,7 +78,8 @@ def _queue(queue: tuple[dlm.Holder, ...] | None) -> str:
 def print_table(
     columns: Sequence[str], rows: Iterable[Sequence[object]], *, spare: Sequence[str] = (), wrap: Sequence[str] = ()
 ) -> None:
-    """Print a table as ``vsync.text_table.show`` does. The title line is printed even if there are no rows."""
+    """Print a table as ``vsync.helpers.text_table.show`` does. The title line is printed even if there are no rows.
+    """
     show(columns, [list(map(_text, row)) for row in rows], spare=spare, wrap=wrap, numbers_right=False)
 
 

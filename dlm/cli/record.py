@@ -19,17 +19,17 @@ from dlm.cli.connection import connection
 from dlm.cli.history import COLUMNS as EVENT_COLUMNS
 from dlm.cli.history import cells
 from dlm.cli.output import print_locks, print_table
-from dlm.node.listing import local_row
+from dlm.node.inspection.listing import local_row
 from dlm.replication.recording import Replay, frame, header, read
-from dlm.table.history import Event, plain
 from dlm.table.messages import key_of
+from dlm.table.names.history import Event, plain
 from dlm.types.history import LockEvent
 from dlm.types.names import name_text
 from vsync.errors import RecordingError
-from vsync.files import MAX_RECORDING_MIB, read_file
+from vsync.helpers.files import MAX_RECORDING_MIB, read_file
+from vsync.helpers.option_types import MAX_COUNT, duration
+from vsync.helpers.text_table import say
 from vsync.ipc import socket_channel as ipc
-from vsync.option_types import MAX_COUNT, duration
-from vsync.text_table import say
 
 __all__ = ["record", "replay"]
 

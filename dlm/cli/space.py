@@ -15,7 +15,7 @@ import dlm
 from dlm.arguments import MAX_VALUE_LIMIT, PERMISSIONS, VALUE_LIMIT
 from dlm.cli.output import json_option, print_json, print_table
 from dlm.table.lockspace_options import ANSWERS, MAX_DELAY_MS
-from vsync.option_types import MAX_COUNT
+from vsync.helpers.option_types import MAX_COUNT
 
 __all__ = ["space"]
 

@@ -32,7 +32,7 @@ from dlm.session.requests import WhenNoQuorum
 from dlm.session.threads import ThreadDriver
 from dlm.types.locks import Mode
 from dlm.types.names import name_bytes
-from vsync.clock import boot_us
+from vsync.helpers.clock import boot_us
 from vsync.ipc import socket_channel
 from vsync.ipc.channel import Channel
 

@@ -11,7 +11,7 @@ from dlm.errors import DLMError
 from dlm.types.locks import Mode, Outcome
 from dlm.types.names import name_text
 from vsync.errors import RequestFailed
-from vsync.timeouts import seconds_to_wait
+from vsync.helpers.timeouts import seconds_to_wait
 
 __all__ = ["Lksb", "Status", "status_of"]
 

@@ -1,1 +1,41 @@
-"""The lock service inside every cluster node: its clients, their requests and the replies to them."""
+"""The lock service inside every cluster node: its clients, their requests and the replies to them.
+
+The way of a request for a lock::
+
+    client
+      │ request
+      ▼
+    service ─▶ requests/verbs ─▶ requests/lock_requests      checks the arguments
+                                       │
+                                 locks/operations            makes a handle, watches the time-out
+                                       │
+                                 locks/private_names
+                        private here │     │ shared, or private to another node
+                                     │     ▼
+                                     │   the ring            orders the message for all nodes
+                                     │     │
+                                     │   service ─▶ ordered_inputs ─▶ node
+                                     ▼     ▼
+                                    dlm.table                decides, and returns effects
+                                       │
+                                 locks/replies ◀─▶ locks/deferred_replies
+      ▲ reply                          │           a grant may have to wait: for a view, a lease, a fenced node
+    client ◀───────────────────────────┘
+
+Each part imports only those above it:
+
+==================  ===========================================================================================
+``jobs``            runs long work in the background, a little in each turn
+``present_rules``   whether all members know the newest kinds of messages
+``locks/``          handles, operations, replies, private names, cached locks, and how locks end
+``failures/``       recovery and node fencing
+``lockspaces/``     who may use which lockspace
+``inspection/``     lists, questions to other nodes, recordings
+``operators/``      breaks and drains
+``notices``         what an operator should correct
+``node``            owns all these parts, and gives them the effects of the table
+``ordered_inputs``  views and messages that wait while the table is busy
+``requests/``       a function for each verb
+``service``         what the ring calls
+==================  ===========================================================================================
+"""

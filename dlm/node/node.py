@@ -10,26 +10,26 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 
 from dlm.modes import NL
-from dlm.node.answers import Answers
-from dlm.node.breaks import Breaks
-from dlm.node.drain import Drain
-from dlm.node.failures import FailureRecovery
-from dlm.node.fence_agent_config import agents_of
-from dlm.node.fencing import Fencing
-from dlm.node.handles import Sessions
-from dlm.node.idle_locks import IdleLocks
-from dlm.node.lock_shares import LockShares
-from dlm.node.lockspaces import LockspaceAccess
+from dlm.node.failures.fence_agent_config import agents_of
+from dlm.node.failures.node_fencing import Fencing
+from dlm.node.failures.recovery import FailureRecovery
+from dlm.node.inspection.master_answers import Answers
+from dlm.node.inspection.questions import Questions
+from dlm.node.inspection.recording import Recorders
+from dlm.node.inspection.waiters import Waiters
+from dlm.node.locks.cached_locks import CachedLocks
+from dlm.node.locks.handles import Sessions
+from dlm.node.locks.lock_shares import LockShares
+from dlm.node.locks.operations import Operations
+from dlm.node.locks.private_names import PrivateNames
+from dlm.node.locks.purges import Purges
+from dlm.node.locks.replies import Replies
+from dlm.node.locks.taken_locks import TakenLocks
+from dlm.node.lockspaces.access import LockspaceAccess
 from dlm.node.notices import notices
-from dlm.node.operations import Operations
+from dlm.node.operators.breaks import Breaks
+from dlm.node.operators.drain import Drain
 from dlm.node.present_rules import all_know_rules
-from dlm.node.private_names import OwnedNames
-from dlm.node.purges import Purges
-from dlm.node.questions import Questions
-from dlm.node.recording import Recorders
-from dlm.node.replies import Replies
-from dlm.node.taken_locks import TakenLocks
-from dlm.node.waiters import Waiters
 from dlm.replication.backlog import Delivered, Installed
 from dlm.replication.catch_up import MissedMessages
 from dlm.replication.forecast import Forecast
@@ -57,7 +57,7 @@ from dlm.table.effects import (
     ReviewName,
     SendContents,
 )
-from dlm.table.lock import Effect
+from dlm.table.grants.lock import Effect
 from dlm.table.lockspace_options import Configured
 from dlm.table.messages import Kind, Message, keys_of, prefix_of
 from dlm.table.snapshot import Damage
@@ -106,28 +106,28 @@ class LockNode:
         self.sessions = Sessions()
         self.lock_shares = LockShares(self.sessions, host.config.uid)
         self.replies = Replies(self.replica, self.sessions, self.ahead)
-        self.owned = OwnedNames(self.replica, self.replies)
-        self.operations = Operations(self.replica, self.sessions, self.replies, self.owned)
-        self.idle = IdleLocks(self.replica, self.sessions, self.replies, self.owned, self.operations)
+        self.private = PrivateNames(self.replica, self.replies)
+        self.operations = Operations(self.replica, self.sessions, self.replies, self.private)
+        self.cached = CachedLocks(self.replica, self.sessions, self.replies, self.private, self.operations)
         self.taken = TakenLocks(
-            self.replica, self.sessions, self.operations, self.idle, self.lease_ends, self.ahead
+            self.replica, self.sessions, self.operations, self.cached, self.lease_ends, self.ahead
         )
         self.replies.before_grant = self.taken.before_grant
         self.lockspaces = LockspaceAccess(
-            self.replica, self.sessions, self.replies, self.operations, self.idle, self.taken, self.configured
+            self.replica, self.sessions, self.replies, self.operations, self.cached, self.taken, self.configured
         )
-        self.purges = Purges(self.replica, self.sessions, self.operations, self.idle, self.taken)
+        self.purges = Purges(self.replica, self.sessions, self.operations, self.cached, self.taken)
         self.replica.in_background = self._free_table
         self.recovery = FailureRecovery(self.replica)
         self.fencing = Fencing(self.replica, self.agents)
         self.recorders = Recorders(self.replica, self.sessions)
-        self.waiters = Waiters(self.replica, self.owned)
-        answers = Answers(self.replica, self.idle)
+        self.waiters = Waiters(self.replica, self.private)
+        answers = Answers(self.replica, self.cached)
         self.questions = Questions(self.replica, self.lockspaces, answers)
         self.breaks = Breaks(
-            self.replica, self.sessions, self.operations, self.idle, self.taken, self.questions.send
+            self.replica, self.sessions, self.operations, self.cached, self.taken, self.questions.send
         )
-        self.drain = Drain(self.replica, self.sessions, self.replies, self.operations, self.idle)
+        self.drain = Drain(self.replica, self.sessions, self.replies, self.operations, self.cached)
 
     @property
     def table(self) -> Table:
@@ -166,9 +166,9 @@ class LockNode:
             self.questions.deliver(origin, message)
 
     def _apply(self, origin: Member, message: Message, position: int) -> None:
-        if self.idle.names and message.kind in _REQUESTS and origin != self.host.me:
+        if self.cached.names and message.kind in _REQUESTS and origin != self.host.me:
             for key in keys_of(message):
-                self.idle.make_way(key, NL)  # while the name is still private, this takes no message
+                self.cached.make_way(key, NL)  # while the name is still private, this takes no message
         if self.recorders.open:
             self.recorders.message(origin, message)
         if message.kind in _LONG:
@@ -185,10 +185,10 @@ class LockNode:
             self.outcomes(effects)
         if origin == self.host.me:
             for key in keys_of(message):
-                self.owned.note_use(key)
-        elif self.owned.unused.since and message.kind in _REQUESTS:
+                self.private.note_use(key)
+        elif self.private.unused.since and message.kind in _REQUESTS:
             for key in keys_of(message):
-                self.owned.unused.asked_elsewhere(key)
+                self.private.unused.asked_elsewhere(key)
 
     def _apply_long(self, origin: Member, message: Message, position: int) -> None:
         """Apply a message that may take several turns (``dlm.replication.backlog``)."""
@@ -243,12 +243,12 @@ class LockNode:
                 if effect.node == me:
                     self.purges.start(effect.pid)
             elif isinstance(effect, ReviewName):
-                self.owned.look(effect)
+                self.private.look(effect)
             elif isinstance(effect, LockspaceReply | AskForLocks | LockspaceEnded):
                 self.lockspaces.outcome(effect)
             elif isinstance(effect, FailureStarted | FailureResolved):
                 if isinstance(effect, FailureStarted):
-                    self.idle.failure_started()
+                    self.cached.failure_started()
                 if self.recovery.outcome(effect) and not self.replica.installing:  # a view retries all
                     self.replies.retry(self.replies.deferred.failed)
         if self.replies.callbacks.waiting:
@@ -313,7 +313,7 @@ class LockNode:
         yield from self._many_outcomes(done.effects)
         for origin, message in done.applied:
             for key in keys_of(message) if origin == self.host.me else ():
-                self.owned.note_use(key)
+                self.private.note_use(key)
 
     def _begin_anew(self, view: View, full: frozenset[int]) -> None:
         """The state of others goes on, or none: a new membership, with their table or an empty one."""
@@ -328,10 +328,10 @@ class LockNode:
         """What was held is lost, what waits will be asked for again."""
         self.replica.begin_anew(view.id if view is not None else NO_RING, table)
         self.replies.drop_all()
-        self.idle.gone()
+        self.cached.gone()
         self.recovery.begin_anew()
         self.fencing.begin_anew()
-        self.owned.clear()
+        self.private.clear()
         self.lockspaces.begin_anew()
         self.operations.begin_anew(reason)
 
@@ -416,7 +416,7 @@ class LockNode:
         reply."""
         replica = self.replica
         self._freeze(State.NO_QUORUM)
-        self.operations.closings.start(self.idle.of_lockspace(mode=NL))  # a request must hear of it
+        self.operations.closings.start(self.cached.of_lockspace(mode=NL))  # a request must hear of it
         replica.left()
         self.recovery.left()
         prefix, _ = installed.recovered(replica.table.ring)
@@ -480,8 +480,8 @@ class LockNode:
             self.replies.retry(self.replies.deferred.released)
 
     @property
-    def waits_for_horizon(self) -> bool:
-        """True if there is something to be told at the horizon."""
+    def waits_for_grace_period(self) -> bool:
+        """True if there is something to be told when the grace period ends."""
         replica = self.replica
         if not replica.open or replica.installing or self._retried >= replica.lease.grace_until:
             return False

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
-from dlm.node.lockspace_owners import other_owners
+from dlm.node.lockspaces.owners import other_owners
 from dlm.replication.lease import leases_of
 from dlm.table.lockspace_options import ANSWERS, Options
-from vsync.text import shell_words, word
+from vsync.helpers.text import as_word, shell_words
 
 if TYPE_CHECKING:
     from dlm.node.node import LockNode
@@ -60,7 +60,7 @@ def _other_options(service: LockNode) -> Iterator[str]:
         if rows:
             file, force = (", ".join(f"{row[0]} = {row[at]}" for row in rows) for at in (1, 2))
             command = "dlm space set " + shell_words(name, " ".join(row[3] for row in rows))
-            differs = f"lockspace {word(name)} has {force}, this node's file says {file}"
+            differs = f"lockspace {as_word(name)} has {force}, this node's file says {file}"
             yield f"{differs}: {command}, or correct the file and restart this node"
 
 
@@ -81,7 +81,7 @@ def without_agent(spaces: Sequence[str], nodes: Sequence[str]) -> str:
     if not spaces or not nodes:
         return ""
     return (
-        f"lockspace {word(spaces[0])} wants fencing, but there is no agent for {', '.join(nodes)} in "
+        f"lockspace {as_word(spaces[0])} wants fencing, but there is no agent for {', '.join(nodes)} in "
         "[dlm.fencing]: after a failure its locks stay blocked until somebody confirms that it is down "
         "(dlm fence-ack)"
     )

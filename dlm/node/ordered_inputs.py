@@ -91,7 +91,7 @@ class OrderedInputs:
         replica, (old, view, _) = self._node.replica, installed
         lease, now, decision = replica.lease, replica.now, decide_view(view)
         if old is not None and old.primary:
-            anew = view.primary and replica.me not in decision.continuing  # such a membership has owned nothing
+            anew = view.primary and replica.me not in decision.continuing  # such a membership had no private name
             applied = before.applied if installed.follows(before.ring) and not anew else 0
             lease.left_primary(old, view, departed, applied, now)
         if view.primary:

@@ -20,23 +20,23 @@ from typing import Any
 
 import msgpack
 
-from dlm.node import lock_requests
-from dlm.node.breaks import BREAKS_ASIDE
-from dlm.node.failures import FailureRecovery
-from dlm.node.fence_agent_config import unfenced_peers
-from dlm.node.fencing import Fencing
-from dlm.node.handles import Session
-from dlm.node.idle_locks import IdleLocks
-from dlm.node.inspection_requests import status
-from dlm.node.lockspace_visibility import may_see_group
+from dlm.node.failures.fence_agent_config import unfenced_peers
+from dlm.node.failures.node_fencing import Fencing
+from dlm.node.failures.recovery import FailureRecovery
+from dlm.node.inspection.questions import Questions
+from dlm.node.locks.cached_locks import CachedLocks
+from dlm.node.locks.handles import Session
+from dlm.node.locks.lockspace_visibility import may_see_group
+from dlm.node.locks.private_names import PrivateNames
+from dlm.node.locks.request_timeouts import Timeouts
+from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.node import LockNode
 from dlm.node.notices import EVENTS, without_agent
+from dlm.node.operators.breaks import BREAKS_ASIDE
 from dlm.node.ordered_inputs import OrderedInputs, takes_locks
 from dlm.node.present_rules import RULES_ASIDE
-from dlm.node.private_names import OwnedNames
-from dlm.node.questions import Questions
-from dlm.node.request_timeouts import Timeouts
-from dlm.node.taken_locks import TakenLocks
+from dlm.node.requests import lock_requests
+from dlm.node.requests.inspection_requests import status
 from dlm.replication.backlog import Delivered
 from dlm.replication.lease import ASIDE
 from dlm.replication.remote_holders import report
@@ -53,7 +53,7 @@ __all__ = ["DlmService"]
 MAX_PROGRAM = 64  #: characters of a client's name that are kept with its locks
 _SPACE_RELEASE = Kind.SPACE_RELEASE  # Python 3.11 is slow to look it up
 
-_Timed = Timeouts | OwnedNames | IdleLocks | FailureRecovery | Fencing | Donor | Questions | TakenLocks
+_Timed = Timeouts | PrivateNames | CachedLocks | FailureRecovery | Fencing | Donor | Questions | TakenLocks
 
 
 class DlmService(LockNode, Service):
@@ -182,7 +182,7 @@ class DlmService(LockNode, Service):
         self.replica.backlog.then(partial(self._close_handles, session))
 
     def _close_handles(self, session: int) -> None:
-        self.idle.of_session(session)
+        self.cached.of_session(session)
         gone = self.sessions.pop(session, None)
         self.recovery.close(session)
         if gone is not None:
@@ -233,7 +233,7 @@ class DlmService(LockNode, Service):
         self.replica.now = self.replica.table.now = now
 
     def fire(self, now: int) -> None:
-        """Time has passed: replies at the horizon, time-outs, names that are given back, long work."""
+        """Time has passed: replies after the grace period, time-outs, names that are given back, long work."""
         self._at(now)
         self._left = budget.TURN_BUDGET
         replica, closings = self.replica, self.operations.closings
@@ -263,9 +263,9 @@ class DlmService(LockNode, Service):
         if self.operations.timeouts.watching and not replica.installing:
             self.operations.run_timeouts()
         if replica.open and not replica.installing:
-            self.owned.run(now)
-            if self.idle.names or self.idle.in_the_way:
-                self.idle.run(now)
+            self.private.run(now)
+            if self.cached.names or self.cached.in_the_way:
+                self.cached.run(now)
             if self.taken.unreleased:
                 self.taken.run(now)
         if self.questions.waiting:
@@ -285,17 +285,17 @@ class DlmService(LockNode, Service):
             return replica.now
         first = None
         if replica.lease.alone or self._retried < replica.lease.grace_until:
-            first = replica.lease.next_deadline(self.waits_for_horizon)
+            first = replica.lease.next_deadline(self.waits_for_grace_period)
         if self._goodbye_due and replica.open:
             first = min(self._holders_until, first or self._holders_until)
         timed: tuple[_Timed, ...] = ()
         if operations.timeouts.watching and not replica.installing:
             timed += (operations.timeouts,)
         if replica.open and not replica.installing:
-            if self.owned.queued or self.owned.unused.since:
-                timed += (self.owned,)
-            if self.idle.names or self.idle.in_the_way:
-                timed += (self.idle,)
+            if self.private.queued or self.private.unused.since:
+                timed += (self.private,)
+            if self.cached.names or self.cached.in_the_way:
+                timed += (self.cached,)
             if self.taken.unreleased:
                 timed += (self.taken,)
             if replica.table.failures.all:
@@ -322,7 +322,7 @@ class DlmService(LockNode, Service):
 
         The goodbye is not sent here but at the next event: the shell writes the sessions' pages after this one, and
         a handle has ended only when its page says so. The goodbye also waits for the replies to the clients, and
-        for the holders: their work under the locks has to end first (``dlm.node.taken_locks``).
+        for the holders: their work under the locks has to end first (``dlm.node.locks.taken_locks``).
         """
         self._at(now)
         self.leaving_now = self.lockspaces.leaving = True
@@ -333,7 +333,7 @@ class DlmService(LockNode, Service):
         self.replica.backlog.add_input(partial(self.replica.backlog.start, self._leave()))
 
     def _leave(self) -> Iterator[int]:
-        yield from self.idle.of_lockspace()  # else the goodbye would mark their value blocks as not valid
+        yield from self.cached.of_lockspace()  # else the goodbye would mark their value blocks as not valid
         holders = self.taken.holders()
         yield from self.operations.leave()
         for session, numbers in holders.items():

@@ -30,7 +30,7 @@ from dlm.session.requests import LockRequest
 from dlm.session.session import Session
 from dlm.types.locks import Flag, Holder, Mode
 from dlm.types.names import name_text
-from vsync.forked import close_in_child
+from vsync.helpers.forked import close_in_child
 from vsync.ipc.reply import Signal
 
 __all__ = ["Election", "ElectionBase", "Leader", "Observer", "Term", "TermBase", "TermEnd", "TermEndBase"]

@@ -1,9 +1,9 @@
 """An event that takes several turns, and the inputs that wait behind it.
 
 A view may grant a million waiting requests. All members must number these grants alike, before the next message. So
-this work cannot be deferred name by name (``dlm.table.deferred``). The lock service does it in portions, and takes
-no other input meanwhile. The result is that of one long step, but the token goes round and the lease is renewed.
-Rings form meanwhile, too: see ``forecast``.
+this work cannot be deferred name by name (``dlm.table.deferred_changes``). The lock service does it in portions,
+and takes no other input meanwhile. The result is that of one long step, but the token goes round and the lease is
+renewed. Rings form meanwhile, too: see ``forecast``.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ import msgpack
 
 from dlm.replication.surviving_state import HeldMessage
 from dlm.table.messages import Kind, Message, decode, encode
-from vsync.shapes import unpacked
+from vsync.helpers.shapes import unpacked
 from vsync.types import Member, RingId
 
 __all__ = ["PIECE", "CatchUpReceiver", "CatchUpSender", "ReplayLog"]

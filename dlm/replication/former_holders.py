@@ -1,9 +1,9 @@
 """What grants wait for after the forced release of a lockspace. Times are in µs.
 
 The table drops the locks at once, but their holders rely on them until they hear of it. Each node stops extending
-the leases of its holders when it has the release (``dlm.node.taken_locks``). So grants in a new lockspace of that
-name wait for a lease, counted from when all members have the release. The wait ends sooner when every member has
-sent NO_HOLDERS, because all its clients have confirmed their losses. A view in between rules that out.
+the leases of its holders when it has the release (``dlm.node.locks.taken_locks``). So grants in a new lockspace of
+that name wait for a lease, counted from when all members have the release. The wait ends sooner when every member
+has sent NO_HOLDERS, because all its clients have confirmed their losses. A view in between rules that out.
 
 A node that gets the table, or catches up, may have missed such a release. So its grants wait in all lockspaces but
 ``default``, which is never released. That ends sooner if a member that has missed nothing waits for none.

@@ -27,14 +27,14 @@ from zlib import crc32
 import msgpack
 
 from dlm.replication.surviving_state import HeldMessage, StateSummary, primary_view
-from dlm.table.history import Event
 from dlm.table.messages import TAG, Message
+from dlm.table.names.history import Event
 from dlm.table.snapshot import Damage
 from dlm.table.table import Table
 from vsync.errors import RecordingError
+from vsync.helpers.shapes import fits, unpacked
 from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import node_list_of
-from vsync.shapes import fits, unpacked
 from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
 
 __all__ = ["MAGIC", "Replay", "frame", "header", "message_row", "read", "word_row"]

@@ -17,9 +17,9 @@ from dlm.table.budget import ITEM_COST, Start
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.table.messages import TAG, Message
 from dlm.table.table import Effects, Membership, Table
+from vsync.helpers.shapes import PAIR, unpacked
 from vsync.quorum.manual import is_guest, was_guest
 from vsync.quorum.policy import newest_primary
-from vsync.shapes import PAIR, unpacked
 from vsync.types import NO_RING, Entry, Member, RingId, View
 
 __all__ = [

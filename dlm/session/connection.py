@@ -16,8 +16,8 @@ from dlm.session.callbacks import HandleWatch
 from dlm.session.deadline import Deadline, Timeout, checked_timeout
 from dlm.session.flows import Driver, Flow
 from dlm.session.session import Registration, Session
-from vsync.clock import boot_us
-from vsync.forked import close_in_child
+from vsync.helpers.clock import boot_us
+from vsync.helpers.forked import close_in_child
 from vsync.ipc.reply import Signal
 
 if TYPE_CHECKING:

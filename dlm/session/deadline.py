@@ -9,7 +9,7 @@ from contextvars import ContextVar
 from datetime import timedelta
 from typing import SupportsFloat
 
-from vsync.timeouts import MAX_SECONDS
+from vsync.helpers.timeouts import MAX_SECONDS
 
 __all__ = ["CLOCK", "FOREVER", "GRACE_S", "TRY_PATIENCE_S", "Deadline", "Timeout", "checked_timeout"]
 

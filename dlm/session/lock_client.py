@@ -18,8 +18,8 @@ from dlm.session.transaction import Transaction
 from dlm.types.locks import NO_FLAGS, Flag, Mode
 from dlm.types.names import name_bytes, name_text
 from vsync.errors import VsyncError
+from vsync.helpers.url import parse
 from vsync.ipc.channel import Channel
-from vsync.url import parse
 
 __all__ = ["LockClient"]
 

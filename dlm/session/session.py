@@ -22,7 +22,7 @@ from dlm.session.lock_cache import LockCache
 from dlm.session.transaction import checked_xid, current_xid
 from dlm.types.names import name_text
 from vsync import errors as vsync_errors
-from vsync.forked import close_in_child
+from vsync.helpers.forked import close_in_child
 from vsync.ipc.reply import Reply, Signal
 
 if TYPE_CHECKING:

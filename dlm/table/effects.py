@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from dlm.table.lock import Effect
+from dlm.table.grants.lock import Effect
 
 __all__ = [
     "AskForLocks", "Effects", "FailureEvent", "FailureResolved", "FailureStarted", "LockspaceEnded",

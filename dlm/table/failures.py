@@ -5,8 +5,8 @@ The locks of a dead node are dropped by ``Table.removing_members`` in ``table.py
 A *failure* is a membership that ended without a goodbye, for one lockspace whose options demand something first:
 that the node is fenced, that an application has recovered, or a delay. It *affects* the names in which the node
 held a lock, and those of which it was master. The table itself never waits. A lock on an affected name is granted
-as any other, but its client gets no answer (``dlm.node.deferred_replies``) until ordered CLEARED messages have
-removed all that the failure needs.
+as any other, but its client gets no answer (``dlm.node.locks.deferred_replies``) until ordered CLEARED messages
+have removed all that the failure needs.
 
 In such lockspaces a grant is answered only when all members have it (``Options.settles``). So there is no grant
 that only the failed node knew, and the table knows every affected name.
@@ -28,13 +28,13 @@ from collections.abc import Iterable, Iterator, Mapping, MutableMapping, Sequenc
 from typing import Any
 
 from dlm.modes import NL
-from dlm.table.directory import DirectoryEntry, Placement
 from dlm.table.effects import FailureResolved, FailureStarted
 from dlm.table.lockspace_options import FENCING, RECOVERY, words
 from dlm.table.lockspaces import Space, Spaces
 from dlm.table.members import Membership
 from dlm.table.messages import prefix_of
-from dlm.table.sharded import MAX_PLAIN, ShardedDict, sharded
+from dlm.table.names.directory import DirectoryEntry, Placement
+from dlm.table.names.sharded import MAX_PLAIN, ShardedDict, sharded
 from vsync.types import Member
 
 __all__ = ["EVERYWHERE", "Failure", "Failures", "affected_names"]
@@ -106,7 +106,7 @@ class Failures:
         #: Those that affect every name of a lockspace or of all, by the prefix of the lockspace or of EVERYWHERE.
         self._whole: dict[bytes, list[Failure]] = {}
         self.absent_at_start: dict[int, None] = {}  #: nodes that were absent when the table began, and still are
-        self.attempts: dict[Member, Any] = {}  #: what was done to fence failed members (``dlm.table.fencing``)
+        self.attempts: dict[Member, Any] = {}  #: what was done to fence failed members (``dlm.table.node_fencing``)
         #: Names that failed members used, in lockspaces that settle: they wait for leases. Not replicated.
         self.recently_lost: MutableMapping[bytes, None] = {}
         self.to_free: list[dict[bytes, None]] = []  #: shards that are no longer needed; the node frees one a turn

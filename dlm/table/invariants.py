@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from dlm.modes import COMPATIBLE, NONE, NOQUEUE
 from dlm.table import multilock
-from dlm.table.directory import DirectoryEntry, Placement
-from dlm.table.lock import State
-from dlm.table.lock_counts import UNITS
+from dlm.table.grants.lock import State
+from dlm.table.grants.lock_counts import UNITS
+from dlm.table.grants.resource import Resource
 from dlm.table.lockspaces import Spaces
-from dlm.table.packing import contents
-from dlm.table.resource import Resource
+from dlm.table.names.directory import DirectoryEntry, Placement
+from dlm.table.names.packing import contents
 from dlm.table.state import TableState
 
 __all__ = ["check", "check_resource"]

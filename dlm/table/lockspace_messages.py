@@ -6,12 +6,12 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from dlm.table.budget import ITEM_COST, Steps
-from dlm.table.deferred import DeferredChange
-from dlm.table.directory import DirectoryEntry
+from dlm.table.deferred_changes import DeferredChange
 from dlm.table.effects import AskForLocks, Effects, LockspaceEnded, LockspaceReply
 from dlm.table.lockspace_options import Options
 from dlm.table.lockspaces import Release, Space
 from dlm.table.members import Membership
+from dlm.table.names.directory import DirectoryEntry
 from dlm.table.state import TableState
 
 __all__ = [

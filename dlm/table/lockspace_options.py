@@ -112,7 +112,7 @@ class Configured:
             if owner := _read_owner(name, table):
                 self.owners[name] = owner
             self._by_name[name] = _read(table)
-        section.know("fencing")  # dlm.node.fencing reads it
+        section.know("fencing")  # dlm.node.failures.node_fencing reads it
         section.end()
 
     @property

@@ -8,7 +8,7 @@ CATCH_UP, CHECK, VOTE and the kinds from QUESTION to BROKEN have neither, becaus
 |---|---|
 | LOCK | name, session, h, mode, flags, value, pid, program, xid, owner |
 | CONVERT, UNLOCK, CANCEL | name, session, h, mode, flags, value |
-| IN_USE | name, session, h, 0, 0, nil – a cached lock is in use (``dlm.table.cached_locks``) |
+| IN_USE | name, session, h, 0, 0, nil – a cached lock is in use (``dlm.table.grants.cached_locks``) |
 | END | session, ((name, h), ..) – a session has ended: its locks are released, or become orphans |
 | LOCK_ALL | session, h, ((name, mode, flags), ..), pid, program, xid, owner – all or none; handles h, h+1, .. |
 | UNLOCK_ALL | session, ((name, h, flags, value), ..) |
@@ -27,15 +27,15 @@ CATCH_UP, CHECK, VOTE and the kinds from QUESTION to BROKEN have neither, becaus
 | SPACE_RELEASE_IN_VIEW | as SPACE_RELEASE with force 0, then view seq, view rep – void if the members change |
 | CLEARED | node, incarnation, lockspace or "*", bits, who says so [, position of the last failure it is about] – |
 | | what a failure needed has happened (``dlm.table.failures``) |
-| FENCE_TRIED | node, incarnation, attempts, exit code or nil, text, gave up (``dlm.table.fencing``) |
+| FENCE_TRIED | node, incarnation, attempts, exit code or nil, text, gave up (``dlm.table.node_fencing``) |
 | CHUNK | view seq, view rep, index, whether it is the last, bytes (``dlm.replication.state_transfer``) |
 | CATCH_UP | view seq, view rep, index, total, bytes (``dlm.replication.catch_up``) |
 | LOOK | names – whose state goes into the rolling checksum (``dlm.table.checksum``) |
 | CHECK | view seq, view rep, position, mark – of the lowest full member (``dlm.table.checksum``) |
 | VOTE | view seq, view rep, position, mark or nil – of the sender |
-| QUESTION | ticket, fresh, its age, ((node, names), ..) [, pid, may deflate] – see ``dlm.node.questions`` |
+| QUESTION | ticket, fresh, its age, ((node, names), ..) [, pid, may deflate] (``dlm.node.inspection``) |
 | ANSWER | node that asked, its incarnation, ticket, sender's time, ((name, row or nil, times), ..) or deflated |
-| BREAK | ticket, name, (node, session, h), fence, uid or 0 for an operator, who asks (``dlm.node.breaks``) |
+| BREAK | ticket, name, (node, session, h), fence, uid or 0 for an operator, who asks (``dlm.node.operators``) |
 | BROKEN | node that asked, its incarnation, ticket, outcome, nil or (name, lock, what it held, who asked) |
 | NO_HOLDERS | four numbers that name a forced release or a view (``dlm.replication.former_holders``) |
 
@@ -53,7 +53,7 @@ from typing import Any, NamedTuple
 import msgpack
 
 from dlm.modes import EX, NL, NONE
-from vsync.shapes import either, fits
+from vsync.helpers.shapes import either, fits
 from vsync.types import NO_RING, RingId
 
 __all__ = [
@@ -206,7 +206,7 @@ _LOCK = (
     int, str, int, _ANY_MODE, int, int, int, int, [_is_key],
 )  # fmt: skip
 _BROKEN = (_is_key, (int, int, int), (_MODE, int, int, str), str)
-#: Shapes (``vsync.shapes``) of the other bodies.
+#: Shapes (``vsync.helpers.shapes``) of the other bodies.
 _BODIES: dict[int, Any] = {
     Kind.END: (int, _are_numbered_names),
     Kind.PUBLISH: (bytes, int, (_is_value, bool, [_LOCK], [_LOCK], [_LOCK])),

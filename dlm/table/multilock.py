@@ -19,12 +19,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from dlm.modes import NOQUEUE
-from dlm.table import blocking, cached_locks
 from dlm.table.budget import ITEM_COST
-from dlm.table.directory import Placement
-from dlm.table.lock import Effect, Key, Lock, LockEffects, State, Step, What
+from dlm.table.grants import blocking, cached_locks
+from dlm.table.grants.lock import Effect, EffectKind, Key, Lock, LockEffects, State, Step
+from dlm.table.grants.resource import Resource
 from dlm.table.messages import Kind, Op
-from dlm.table.resource import Resource
+from dlm.table.names.directory import Placement
 from dlm.table.state import TableState
 
 __all__ = [
@@ -173,7 +173,7 @@ def refuse(
     Members in a handover are removed at its end, before the requests behind them are looked at.
     """
     everywhere, batch = keys_of(key, lock), lock.multilock
-    out.extend(Effect(What.REFUSED, who, code, cycle=cycle) for _, who in everywhere)
+    out.extend(Effect(EffectKind.REFUSED, who, code, cycle=cycle) for _, who in everywhere)
     for each, who in everywhere:
         entry = table.find(each)
         if entry is None:

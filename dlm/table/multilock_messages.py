@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from dlm.table import deadlock_breaking as deadlock
 from dlm.table import multilock
-from dlm.table.directory import DirectoryEntry, Placement
+from dlm.table.deadlocks import breaking as deadlock
 from dlm.table.effects import Effects
-from dlm.table.lock import Effect, Lock, What
+from dlm.table.grants.lock import Effect, EffectKind, Lock
+from dlm.table.grants.resource import Resource
 from dlm.table.members import Membership
 from dlm.table.messages import Kind, Op
-from dlm.table.resource import Resource
+from dlm.table.names.directory import DirectoryEntry, Placement
 
 if TYPE_CHECKING:
     from dlm.table.table import Table
@@ -25,7 +25,7 @@ def on_lock_all(table: Table, sender: Membership, body: tuple[Any, ...], out: Ef
     batch = tuple(key for key, _, _ in asked)
     code = next(filter(None, map(table.spaces.refuses, batch)), "")
     if code:
-        out.extend(Effect(What.REFUSED, (sender.node, session, h + index), code) for index in range(len(batch)))
+        out.extend(Effect(EffectKind.REFUSED, (sender.node, session, h + i), code) for i in range(len(batch)))
         return
     known = [entry for entry in map(table.find, batch) if entry is not None]
     own = all(entry.placement is Placement.PRIVATE and entry.owner == sender.node for entry in known)

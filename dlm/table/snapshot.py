@@ -5,9 +5,9 @@ names that failures affect; and an end with the number of objects and a sum of t
 not matter. Private locks are not part of it.
 
 ``StateCopy`` writes the state of one position although the table changes: it is a deferred change
-(``dlm.table.deferred``) that saves each name before its first change. ``StateReader`` builds a table from the
-stream, piece by piece. It encodes again what it has built: if the sums are equal, that is byte for byte what was
-sent.
+(``dlm.table.deferred_changes``) that saves each name before its first change. ``StateReader`` builds a table from
+the stream, piece by piece. It encodes again what it has built: if the sums are equal, that is byte for byte what
+was sent.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ import msgpack
 
 from dlm.table import lockspaces
 from dlm.table.budget import ITEM_COST
-from dlm.table.deferred import DeferredChange
-from dlm.table.directory import DirectoryEntry, Placement
+from dlm.table.deferred_changes import DeferredChange
 from dlm.table.failures import Failures, affected_names
-from dlm.table.history import RollingChecksum
 from dlm.table.members import Membership
-from dlm.table.sharded import ShardedDict
+from dlm.table.names.directory import DirectoryEntry, Placement
+from dlm.table.names.history import RollingChecksum
+from dlm.table.names.sharded import ShardedDict
 from dlm.table.state import TableState
 from vsync.types import RingId
 
@@ -141,7 +141,7 @@ class StateCopy(DeferredChange):
             yield self._row(key)
         self.drop()
         # Which names the failures affect follows from this position, but may have been noted later
-        # (``dlm.table.deferred``).
+        # (``dlm.table.deferred_changes``).
         for each in affected_names(self._failures):
             yield self._counted(_PACK(each))
         yield _end(self.count, self.total)

@@ -5,22 +5,23 @@ from __future__ import annotations
 from collections.abc import Iterator, MutableMapping
 from typing import TYPE_CHECKING
 
-from dlm.table import packing, protocol
+from dlm.table import protocol
 from dlm.table.budget import ITEM_COST, run_for
-from dlm.table.directory import HANDOVER, PRIVATE, SHARED, DirectoryEntry, FenceReserve, Placement
+from dlm.table.deadlocks.waits import WaitIndex
 from dlm.table.effects import Effects, ReviewName, SendContents
 from dlm.table.failures import Failures
-from dlm.table.history import History
+from dlm.table.grants.resource import Context, Key, Resource
 from dlm.table.lockspaces import Spaces
 from dlm.table.members import Membership
-from dlm.table.resource import Context, Key, Resource
-from dlm.table.sharded import MAX_PLAIN, sharded
-from dlm.table.sorted_keys import SortedKeys
-from dlm.table.waits import WaitIndex
+from dlm.table.names import packing
+from dlm.table.names.directory import HANDOVER, PRIVATE, SHARED, DirectoryEntry, FenceReserve, Placement
+from dlm.table.names.history import History
+from dlm.table.names.sharded import MAX_PLAIN, sharded
+from dlm.table.names.sorted_keys import SortedKeys
 from vsync.types import NO_RING, RingId
 
 if TYPE_CHECKING:
-    from dlm.table.deferred import DeferredChange
+    from dlm.table.deferred_changes import DeferredChange
 
 __all__ = ["TableState"]
 
@@ -45,7 +46,7 @@ class TableState:
         #: How many names have each placement, for people; deferred changes may be missing.
         self.placements = [0, 0, 0]
         self.change_number = 0  #: of the last change to all names
-        self.deferred: list[DeferredChange] = []  #: changes that some names still lack (``dlm.table.deferred``)
+        self.deferred: list[DeferredChange] = []  #: changes that some names still lack (``deferred_changes``)
         self._walk: Iterator[int] | None = None  #: makes deferred changes to all names
         self.spaces = Spaces()
         self.failures = Failures()  #: what must happen before others get the locks of a failed node
@@ -112,7 +113,7 @@ class TableState:
         return entry
 
     def fit_names(self) -> None:
-        """Keep many names in shards, and few in a plain dictionary (``dlm.table.sharded``)."""
+        """Keep many names in shards, and few in a plain dictionary (``dlm.table.names.sharded``)."""
         many = len(self.names) > (MAX_PLAIN // 8 if self._sharded else MAX_PLAIN)
         if many != self._sharded:
             self._sharded = many
@@ -244,7 +245,8 @@ class TableState:
     def local(self, key: bytes) -> Resource | None:
         """Return the locks of a name that is private to this node, else ``None``.
 
-        Before changing them see ``dlm.node.private_names``: a message of this node about the name may be in flight.
+        Before changing them see ``dlm.node.locks.private_names``: a message of this node about the name may be in
+        flight.
         """
         entry = self.own(key)
         if entry is None:

@@ -23,24 +23,24 @@ from typing import Any
 from dlm.modes import ORPHAN
 from dlm.table import (
     checksum,
-    fencing,
     invariants,
     lockspace_messages,
     multilock,
     multilock_messages,
+    node_fencing,
     protocol,
     snapshot,
 )
 from dlm.table.budget import ITEM_COST, Start
-from dlm.table.conversions import convert
-from dlm.table.deadlock_breaking import break_cycles, break_private_cycle, enter_multilock, mark_in_use
-from dlm.table.deferred import MembersRemoved
-from dlm.table.directory import HANDOVER, PRIVATE, SHARED, DirectoryEntry
+from dlm.table.deadlocks.breaking import break_cycles, break_private_cycle, enter_multilock, mark_in_use
+from dlm.table.deferred_changes import MembersRemoved
 from dlm.table.effects import Effects, LockspaceEnded, PurgeOrphans, ReviewName, SendContents
+from dlm.table.grants.conversions import convert
+from dlm.table.grants.resource import Effect, EffectKind, Key, Lock, Resource
 from dlm.table.lockspace_messages import nodes_gone
 from dlm.table.members import Membership
 from dlm.table.messages import LOCK, OPERATIONS, UNLOCK, Kind, Message, Op
-from dlm.table.resource import Effect, Key, Lock, Resource, What
+from dlm.table.names.directory import HANDOVER, PRIVATE, SHARED, DirectoryEntry
 from dlm.table.state import TableState
 from vsync.types import Member
 
@@ -132,7 +132,7 @@ class Table(TableState):
             self._unknown(op, out)
             return
         if op.kind == LOCK and (entry is None or self.spaces.closing) and (code := self.spaces.refuses(key)):
-            out.append(Effect(What.REFUSED, (op.node, op.session, op.h), code))
+            out.append(Effect(EffectKind.REFUSED, (op.node, op.session, op.h), code))
             return
         if entry is None:
             entry = self.make_private(key, op.node)
@@ -195,7 +195,7 @@ class Table(TableState):
             mark_in_use(self, resource, key, out)
         else:
             done = resource.cancel(key, out, op.flags)
-            out.append(Effect(What.CANCEL_DONE, key, mode=int(done)))
+            out.append(Effect(EffectKind.CANCEL_DONE, key, mode=int(done)))
         if resource.queued_multilock:
             multilock.settle(self, resource.name, out)
         if resource.context.waits is None and (resource.waiting or resource.converting):
@@ -205,11 +205,11 @@ class Table(TableState):
         """Answer an operation on a lock that does not exist. The end of a session needs no answer."""
         key = (op.node, op.session, op.h)
         if op.kind in (LOCK, Kind.CONVERT):
-            out.append(Effect(What.REFUSED, key, "unknown"))
+            out.append(Effect(EffectKind.REFUSED, key, "unknown"))
         elif op.kind == Kind.CANCEL:
-            out.append(Effect(What.CANCEL_DONE, key, mode=0))
+            out.append(Effect(EffectKind.CANCEL_DONE, key, mode=0))
         elif op.kind == UNLOCK:
-            out.append(Effect(What.GONE, key))
+            out.append(Effect(EffectKind.GONE, key))
 
     # -- changes of names -----------------------------------------------------------------------------------
 
@@ -411,7 +411,7 @@ _HANDLERS: dict[int, Callable[[Table, Membership, tuple[Any, ...], Effects], Non
     Kind.SPACE_SET: lockspace_messages.on_set,
     Kind.SPACE_SET_IN_VIEW: lockspace_messages.on_set_in_view,
     Kind.CLEARED: Table._on_cleared,
-    Kind.FENCE_TRIED: fencing.on_fence_tried,
+    Kind.FENCE_TRIED: node_fencing.on_fence_tried,
     Kind.LOOK: checksum.on_look,
 }
 _JOBS: dict[int, Callable[[Table, Membership, tuple[Any, ...], Effects], Iterator[int]]] = {

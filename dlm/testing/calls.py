@@ -1,9 +1,10 @@
 """Histories of lock clients: notes in files, and the operations that they describe.
 
 A client writes a *note* before each call and another one after it, with the time of the host's boot clock, which
-all processes share (``vsync.clock.boot_us``). It also notes when it saw that a lock is valid or lost. Notes are
-lines of JSON, so a client that is killed leaves at most half a line. ``read`` turns the notes of all clients into
-operations, and finds notes that contradict each other, such as two replies to one call. ``linear`` judges the rest.
+all processes share (``vsync.helpers.clock.boot_us``). It also notes when it saw that a lock is valid or lost. Notes
+are lines of JSON, so a client that is killed leaves at most half a line. ``read`` turns the notes of all clients
+into operations, and finds notes that contradict each other, such as two replies to one call. ``linear`` judges the
+rest.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
-from vsync.clock import boot_us
+from vsync.helpers.clock import boot_us
 
 __all__ = [
     "BUSY", "PASSING", "Handle", "History", "Note", "Notebook", "Op", "Problem", "Result", "Verb", "What", "parse",

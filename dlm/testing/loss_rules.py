@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING
 
 from dlm.modes import NAMES
 from dlm.replication.surviving_state import summaries_of
-from dlm.table.directory import Placement
-from dlm.table.lock import State
+from dlm.table.grants.lock import State
 from dlm.table.messages import key_of
+from dlm.table.names.directory import Placement
 from dlm.testing.linear import fence_text
 from dlm.testing.rules import contents_of
 from dlm.testing.simulated_clients import Client, Handle, split_name

@@ -1,7 +1,7 @@
 """Mutation check for locks: would the simulator notice? One deliberate bug for each rule K1–K15, and some more.
 
     python -m dlm.testing.mutants                   all of them, until each is caught; 1 if one survives
-    python -m dlm.testing.mutants horizon K12       those whose name or rule contains a word
+    python -m dlm.testing.mutants grace K12         those whose name or rule contains a word
 
 See ``vsync.testing.mutants`` for what a mutant is and when it is caught. ``origin``: the rule that is taken away,
 and the scenario of ``tests/regressions/lock-recovery.md`` that tells what happens then.
@@ -20,13 +20,13 @@ from typing import Any
 
 from dlm import idle_page
 from dlm.modes import EX, MODES
-from dlm.node import deferred_replies
-from dlm.node.fencing import Fencing
+from dlm.node.failures.node_fencing import Fencing
+from dlm.node.locks import deferred_replies
+from dlm.node.locks.private_names import PrivateNames
+from dlm.node.locks.replies import Replies
+from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.node import LockNode
-from dlm.node.private_names import OwnedNames
-from dlm.node.replies import Replies
 from dlm.node.service import DlmService
-from dlm.node.taken_locks import TakenLocks
 from dlm.replication import lease, surviving_state
 from dlm.replication.catch_up import ReplayLog
 from dlm.replication.lease import Lease, Leases
@@ -36,7 +36,7 @@ from dlm.replication.surviving_state import StateSummary
 from dlm.session import handle
 from dlm.session.cache_policy import CachedLocks
 from dlm.table import lockspace_options
-from dlm.table.directory import FenceReserve
+from dlm.table.names.directory import FenceReserve
 from dlm.table.table import Table
 from dlm.testing.programs.habits import Habits
 from dlm.testing.workload import LockOptions, LockPlugin
@@ -217,14 +217,14 @@ MUTANTS = (
         seed=4, stress=CONFIGURED, plugins=holding),
     _mutant("nobody waits for leases of those who have vanished", "K10, D1",
         (Lease._wait, FIRST, "return"), stress=DEATHS, plugins=holding),
-    _mutant("the horizon is forgotten at the next view", "K10, D3",
+    _mutant("the grace period is forgotten at the next view", "K10, D3",
         (DlmService.view, FIRST, "self.replica.lease.grace_until = 0"),
         stress=DEATHS, plugins=holding, seed=5),
     _mutant("who begins anew waits for nobody's leases", "K10, D3",
         (Lease.entered_primary, FIRST, "return"), stress=DEATHS, plugins=holding),
     _mutant("private names of any age need not wait", "K10, D1",
         (Lease.left_primary, FIRST, "applied = 1 << 60"), seed=7, stress=CALM, plugins=claiming),
-    _mutant("the horizon does not mind drifting clocks", "K10, D3",
+    _mutant("the grace period does not mind drifting clocks", "K10, D3",
         (lease.stretched, FIRST, "return lease"), seed=141, stress=DRIFT, plugins=holding),
     _mutant("a lease in a minority's ring", "K10",
         (Lease.installed, "view.primary and current", "True"), stress=CUT_OFF, plugins=holding),
@@ -240,7 +240,7 @@ MUTANTS = (
             self.changed_names[key] = None
     return"""), stress=LEAVES, plugins=flagged),
     _mutant("an owner overtakes its own messages", "K12, A1",
-        (OwnedNames.local, " or key in replica.outbox.under_way", ""),
+        (PrivateNames.local, " or key in replica.outbox.under_way", ""),
         seed=13, stress=PAUSES, plugins=sharing),
     _mutant("a publication is composed when the name is yielded", "K13, A3",
         (Replica.send, FIRST, """
@@ -253,7 +253,7 @@ MUTANTS = (
         (Table.operate, "HANDOVER:\n        entry", "HANDOVER:\n        op.kind == Kind.END or entry"),
         seed=2, stress=PAUSES, plugins=ending),
     _mutant("a name is given back whoever owns it by then", "A2",
-        (Table._on_give_back, "self._owned(sender, key, epoch) is not None", "key in self.names"),
+        (Table._on_give_back, "self._private(sender, key, epoch) is not None", "key in self.names"),
         seed=105, stress=PAUSES, plugins=claiming),
     _mutant("a name has its own fence counter", "K14",
         (Table.reserve_fences, FIRST, "self.last_fence = 0"), stress=CALM, plugins=visiting),

@@ -11,9 +11,9 @@ from random import Random
 from typing import Any
 
 from dlm.modes import EX, MODES, NL, PR, PW, QUECVT_FROM
-from dlm.node.idle_locks import CACHED_FOR_US
-from dlm.node.private_names import YIELD_AFTER_US
-from dlm.node.unused_names import GIVE_BACK_AFTER_US
+from dlm.node.locks.cached_locks import CACHED_FOR_US
+from dlm.node.locks.private_names import YIELD_AFTER_US
+from dlm.node.locks.unused_names import GIVE_BACK_AFTER_US
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.testing.client_requests import ClientRequests
 from dlm.testing.node_failures import draw_options
@@ -239,7 +239,7 @@ class RandomClients:
         """Release all locks, also those with a conversion that may wait for ever."""
         requests, timing = self._clients, self._clients.cluster.options.timing
         for locker in requests.lockers.values():
-            locker.idle.cached_for = 0
+            locker.cached.cached_for = 0
         for client in list(requests.clients):
             client.lag, client.stopped = 0, False
             while client.inbox:

@@ -22,13 +22,13 @@ from typing import TYPE_CHECKING, Protocol
 
 from dlm.modes import COMPATIBLE, MODES, NAMES, NOORDER, NOQUEUE, PW
 from dlm.replication.backlog import HeldBack, Installed
-from dlm.table import deadlock_breaking as deadlock
 from dlm.table import multilock
-from dlm.table.lock import Key, Lock, LockEffects, State, Step
+from dlm.table.deadlocks import breaking as deadlock
+from dlm.table.grants.lock import Key, Lock, LockEffects, State, Step
+from dlm.table.grants.resource import Resource
 from dlm.table.messages import Kind, key_of
 from dlm.table.multilock import keys_of
-from dlm.table.packing import contents
-from dlm.table.resource import Resource
+from dlm.table.names.packing import contents
 from dlm.table.state import TableState
 from dlm.testing.linear import fence_text
 from dlm.testing.simulated_clients import Handle, Operation, split_name

@@ -13,7 +13,7 @@ from random import Random
 from typing import Any
 
 from dlm.modes import COMPATIBLE, NAMES, NONE
-from dlm.node.fencing import STARTUP_US
+from dlm.node.failures.node_fencing import STARTUP_US
 from dlm.node.service import DlmService
 from dlm.plugin import service as make_service
 from dlm.replication import lease
@@ -114,9 +114,9 @@ class LockPlugin(ClientRequests, Plugin):
     def started(self, node: SimNode) -> None:
         """Set up the lock manager and let clients connect."""
         assert self.options is not None
-        owned = self.lockers[node.id].owned
-        owned.yield_after, owned.unused.give_back_after = self.options.contended, self.options.idle
-        self.lockers[node.id].idle.cached_for = self.options.cached_for
+        private = self.lockers[node.id].private
+        private.yield_after, private.unused.give_back_after = self.options.contended, self.options.idle
+        self.lockers[node.id].cached.cached_for = self.options.cached_for
         self._random_clients.started(node)
 
     def may_stand_still(self, node: SimNode) -> bool:
@@ -269,7 +269,7 @@ class LockPlugin(ClientRequests, Plugin):
         for node, locker in self._running():
             if not locker.replica.complete or locker.replica.backlog.busy:
                 return f"node {node} has no complete table"
-            if self._random_clients.over and locker.idle.names:
+            if self._random_clients.over and locker.cached.names:
                 return f"a client of node {node} caches a lock"
             if self._random_clients.over and len(locker.replica.outbox):
                 return f"node {node} has messages under way"

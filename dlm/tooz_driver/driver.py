@@ -19,7 +19,7 @@ from dlm.tooz_driver.lock import VsyncLock
 from dlm.tooz_driver.options import Options
 from dlm.tooz_driver.worker import Worker
 from dlm.types.names import name_bytes
-from vsync.forked import close_in_child
+from vsync.helpers.forked import close_in_child
 
 __all__ = ["VsyncDriver"]
 

@@ -17,7 +17,7 @@ from dlm.tooz_driver.backend import Backend, log, translated
 from dlm.tooz_driver.layout import lock_name
 from dlm.types.locks import Mode
 from dlm.types.names import name_bytes, name_text
-from vsync.forked import close_in_child
+from vsync.helpers.forked import close_in_child
 
 __all__ = ["VsyncLock"]
 

@@ -9,8 +9,8 @@ from urllib.parse import SplitResult, parse_qs, quote
 
 from tooz import ToozError
 
-from vsync import url as urls
-from vsync.timeouts import MAX_SECONDS
+from vsync.helpers import url as urls
+from vsync.helpers.timeouts import MAX_SECONDS
 
 __all__ = ["Options"]
 

@@ -9,7 +9,7 @@ from typing import Any
 from dlm.types.locks import Mode
 from dlm.types.names import HIDDEN, name_text
 from dlm.types.rows import Row
-from vsync.text import word
+from vsync.helpers.text import as_word
 
 __all__ = ["Waiting", "cycle_from", "cycle_text"]
 
@@ -40,7 +40,7 @@ class Waiting(Row):
         """Its owner, for people."""
         if self.hidden:
             return "a process"
-        return f"process {self.pid or '?'} ({word(self.program or '?')}) of node {self.node}"
+        return f"process {self.pid or '?'} ({as_word(self.program or '?')}) of node {self.node}"
 
     @property
     def wants(self) -> str:

@@ -9,7 +9,7 @@ from typing import Any, ClassVar
 from dlm.types.locks import Mode
 from dlm.types.names import HIDDEN, name_text
 from dlm.types.rows import WHOLE_ROW, Row
-from vsync.text import word
+from vsync.helpers.text import as_word
 
 __all__ = ["Blocker", "Party", "Wait", "Why", "Withheld"]
 
@@ -43,7 +43,7 @@ class Party(Row):
         """Its owner, for people."""
         xid = f", transaction {self.xid}" if self.xid else ""
         orphan = ", an orphan" if self.orphan else ""
-        return f"process {self.pid or '?'} ({word(self.program or '?')}) of node {self.node}{xid}{orphan}"
+        return f"process {self.pid or '?'} ({as_word(self.program or '?')}) of node {self.node}{xid}{orphan}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +106,7 @@ class Wait(Row):
         held = f", holding {party.mode.name}" if party.mode is not None else ""
         rest = f" together with {len(self.together) - 1} more" if len(self.together) > 1 else ""
         again = " (see above)" if self.again else ""
-        name = word(name_text(party.name))
+        name = as_word(name_text(party.name))
         says = f"{party.who} waits for {what} on {name}{rest}{held}, {self.waited_s:.1f} s{again}"
         yield "  " * indent + says
         for blocker in self.by:
@@ -178,7 +178,7 @@ class Why(Row):
         if self.untold:
             waits = "reply about this name waits" if self.untold == 1 else "replies about this name wait"
             yield f"{self.untold} {waits} for that"
-        name = word(name_text(self.name))
+        name = as_word(name_text(self.name))
         if not self.known:
             yield f"{name} is {self.state}: only node {self.owner} knows its queues, ask there"
         elif not self.waits:

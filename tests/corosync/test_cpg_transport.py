@@ -12,8 +12,8 @@ from tests.corosync.conftest import KEY, NODES
 from tests.corosync.fake_libraries import NODEDOWN
 from tests.vsync.support import until
 from vsync import ClusterKey, ConfigError, Timing, TransportError
-from vsync.clock import boot_us
 from vsync.config.file import load
+from vsync.helpers.clock import boot_us
 from vsync.transport.cluster_key import create_key_file
 from vsync.transport.corosync import attendant, library, outbox
 from vsync.transport.corosync.transport import timer_advice

@@ -14,7 +14,7 @@ from urllib.parse import quote
 
 import pytest
 
-from dlm.node.fence_agent_config import Agent, agents_of, gist, unfenced_peers
+from dlm.node.failures.fence_agent_config import Agent, agents_of, gist, unfenced_peers
 from dlm.node.service import DlmService
 from vsync.config.file import load
 from vsync.core.core import Core

@@ -10,12 +10,14 @@ import pytest
 
 from dlm import modes
 from dlm.modes import EX, HEADQUE, NL, PR
-from dlm.table import cached_locks, deadlock_breaking, multilock
-from dlm.table.conversions import convert
-from dlm.table.directory import SHARED
-from dlm.table.lock import Lock
-from dlm.table.resource import Resource
-from dlm.table.waits import MANY
+from dlm.table import multilock
+from dlm.table.deadlocks import breaking
+from dlm.table.deadlocks.waits import MANY
+from dlm.table.grants import cached_locks
+from dlm.table.grants.conversions import convert
+from dlm.table.grants.lock import Lock
+from dlm.table.grants.resource import Resource
+from dlm.table.names.directory import SHARED
 from tests.dlm.ordered import Order
 from tests.dlm.test_long_events import turns_of
 
@@ -216,13 +218,13 @@ def always(*_: Any) -> Any:
 @pytest.mark.parametrize(("few", "near"), [(0, 32), (2, 3)])
 def test_victims_and_cycles_are_those_of_the_full_search(few: int, near: int, monkeypatch: Any) -> None:
     """Older releases make the full search after every event, and they may be members of the same cluster."""
-    monkeypatch.setattr("dlm.table.deadlock_check.FEW", few)
-    monkeypatch.setattr("dlm.table.deadlock_check.NEAR", near)
+    monkeypatch.setattr("dlm.table.deadlocks.check.FEW", few)
+    monkeypatch.setattr("dlm.table.deadlocks.check.NEAR", near)
     refused = 0
     for seed in range(1000 * few, 1000 * few + 60):
         found = history(seed)
         with monkeypatch.context() as patch:
-            patch.setattr(deadlock_breaking, "closed_a_cycle", always)
+            patch.setattr(breaking, "closed_a_cycle", always)
             assert found == history(seed), f"seed {seed}"
         refused += sum(bool(effect.cycle) for event in found for effect in event)
     assert refused > 500

@@ -11,15 +11,16 @@ import pytest
 from dlm.modes import CR, EX, NL, PR
 from dlm.replication import state_transfer as transfer
 from dlm.table import checksum as checks
-from dlm.table import history, protocol
+from dlm.table import protocol
 from dlm.table.checksum import MISSING, diverged
-from dlm.table.directory import Placement
-from dlm.table.history import RollingChecksum
-from dlm.table.lock import Lock
-from dlm.table.lock_counts import UNITS
+from dlm.table.grants.lock import Lock
+from dlm.table.grants.lock_counts import UNITS
+from dlm.table.grants.resource import Resource
 from dlm.table.members import Membership
 from dlm.table.messages import Kind, decode, key_of
-from dlm.table.resource import Resource
+from dlm.table.names import history
+from dlm.table.names.directory import Placement
+from dlm.table.names.history import RollingChecksum
 from dlm.table.snapshot import Damage, StateReader
 from dlm.table.table import Table
 from tests.dlm.bus import LEASE, MS, Bus, Node

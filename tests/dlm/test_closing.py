@@ -108,7 +108,7 @@ def test_a_session_with_few_locks_ends_at_once() -> None:
 
 def test_end_messages_have_so_many_locks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dlm.table.budget.TURN_BUDGET", 1000 * ITEM_COST)
-    monkeypatch.setattr("dlm.node.closings.END_BATCH", SOME)
+    monkeypatch.setattr("dlm.node.locks.closings.END_BATCH", SOME)
     bus = holding()
     bus.close(1)
     bus[1].service.fire(bus.now)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dlm.modes import EX, NL
-from dlm.node.drain import PER_SESSION
+from dlm.node.operators.drain import PER_SESSION
 from tests.dlm.bus import Bus
 from tests.dlm.test_breaks import hold
 from tests.dlm.test_idle_locks import again, done, idle

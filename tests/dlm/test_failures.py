@@ -9,19 +9,19 @@ import pytest
 
 from dlm.modes import EX, NL, PR
 from dlm.replication.lease import stretched
-from dlm.table.directory import DirectoryEntry, Placement
 from dlm.table.effects import FailureResolved
 from dlm.table.failures import EVERYWHERE, Failure, Failures
 from dlm.table.lockspace_options import DELAY, FENCING, RECOVERY, Options
 from dlm.table.lockspaces import CREATE, Space, Spaces
 from dlm.table.messages import Kind
+from dlm.table.names.directory import DirectoryEntry, Placement
 from dlm.table.table import Membership, Table
 from tests.dlm.bus import CLIENT, LEASE, MS, Bus
 from tests.dlm.told import Told, done, stable
 from vsync.types import NO_RING, ClusterConfig, Member, QuorumConfig
 
 SECOND = 1000 * MS
-HORIZON = LEASE + 200 * MS
+GRACE_PERIOD = LEASE + 200 * MS
 
 
 def spaces(**options: Options) -> Spaces:
@@ -167,7 +167,7 @@ class TestFailures:
 
 
 def _with_locks(table: Table, modes: dict[int, int]) -> Any:
-    from dlm.table.resource import Lock, Resource
+    from dlm.table.grants.resource import Lock, Resource
 
     resource = Resource(table.context)
     for node, mode in modes.items():
@@ -213,12 +213,12 @@ class TestFencing:
         assert granted(bus, asked) == {b"A", b"B", b"free"}
         bus.check_at_rest()
 
-    def test_the_horizon_counts_as_well(self) -> None:
+    def test_the_grace_period_counts_as_well(self) -> None:
         bus = stable(fencing=True)
         asked = failed(bus, b"A")
         clear(bus, FENCING)
         assert granted(bus, asked) == {b"free"}
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         assert granted(bus, asked) == {b"A", b"free"}
 
     def test_fencing_settles_although_nobody_said_so(self) -> None:
@@ -232,7 +232,7 @@ class TestFencing:
     def test_who_comes_later_waits_too(self) -> None:
         bus = stable(fencing=True)
         failed(bus, b"A")
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         bus.close(2)
         bus.run()
         late, _ = bus.lock(1, b"A")
@@ -253,7 +253,7 @@ class TestFencing:
         bus = stable(fencing=True)
         asked = failed(bus, b"A")
         bus.close(2)
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         rid, _ = bus.lock(1, b"A", timeout_us=SECOND)
         bus.advance(2 * SECOND)
         assert bus.result(rid) == "timeout"
@@ -267,7 +267,7 @@ class TestFencing:
         failed(bus, b"A")
         bus.close(2)
         rid, _ = bus.lock_all(1, b"A", b"C")
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         assert not bus.granted(rid)
         clear(bus, FENCING)
         assert bus.granted(rid)
@@ -280,13 +280,13 @@ class TestFencing:
         failed(bus, b"B")  # makes no difference to A ..
         bus.boot(3)
         bus.view([1, 2, 3])
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         rid, _ = bus.lock(3, b"A", PR)
         bus.run()
         assert bus.granted(rid)
         bus.kill(3)
         bus.view([1, 2])
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         up = bus.call(1, "convert", h=h, mode=EX)
         bus.run()
         assert not bus.granted(up), ".. but now it is concerned"
@@ -297,7 +297,7 @@ class TestFencing:
     def test_the_node_comes_back(self) -> None:
         bus = stable(fencing=True)
         asked = failed(bus, b"A")
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         bus.boot(3)
         bus.view([1, 2, 3])
         bus.run()
@@ -313,7 +313,7 @@ class TestFencing:
         bus.view([3])
         bus.view([1, 2])
         rid, _ = bus.lock(1, b"A")
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         assert not bus.granted(rid)
         bus.view([1, 2, 3])
         bus.run()
@@ -330,7 +330,7 @@ class TestFencing:
         bus.view([1, 2, 3])
         bus.boot(4)
         bus.view([1, 2, 3, 4])
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         assert [each.node for each in bus[4].service.table.failures.all] == [5]
         rid, _ = bus.lock(4, b"5")
         bus.run()
@@ -345,7 +345,7 @@ class TestFencing:
         bus.view([1])
         bus.view([2])
         bus.view([1, 2])
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         assert granted(bus, asked) == {b"free"}
         clear(bus, FENCING)
         assert granted(bus, asked) == {b"A", b"free"}
@@ -361,7 +361,7 @@ class TestFencing:
         bus.view([1, 2])
         plain, _ = bus.lock(2, b"A")
         web, _ = bus.lock(2, b"A", space="web")
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         assert bus.granted(plain)
         assert not bus.granted(web)
         assert done(bus, 2, "space_set", space="web", fencing=False)["fencing"] is False
@@ -382,7 +382,7 @@ class TestFencing:
 
 
 class TestNobodyWaits:
-    """Clean leavers, crashed clients: no failure, no horizon."""
+    """Clean leavers, crashed clients: no failure, no grace period."""
 
     @pytest.mark.parametrize("options", [{}, {"fencing": True}, {"recovery": True, "lock_delay_ms": 60_000}])
     def test_for_a_clean_leaver(self, options: dict[str, Any]) -> None:
@@ -487,7 +487,7 @@ class TestDelay:
     def test_a_shorter_one_from_now_on(self) -> None:
         bus = stable(lock_delay_ms=self.DELAY_MS)
         asked = failed(bus, b"A")
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         done(bus, 1, "space_set", space="default", lock_delay_ms=0)
         assert granted(bus, asked) == {b"A", b"free"}
 
@@ -496,7 +496,7 @@ class TestRecovery:
     def test_the_application_says_when(self) -> None:
         bus = stable(recovery=True)
         asked = failed(bus, b"A", b"B")
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         [row] = bus.result(bus.call(1, "recoveries"))
         assert (row["space"], row["node"], row["incarnation"], row["names"]) == ("default", 3, 1, 2)
         assert row["ready"]
@@ -508,7 +508,7 @@ class TestRecovery:
     def test_it_is_answered_when_all_know(self) -> None:
         bus = stable(recovery=True)
         failed(bus, b"A")
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         rid = bus.call(2, "recovered", space="default", node=3)
         bus.sequence()
         bus.deliver(1)
@@ -521,7 +521,7 @@ class TestRecovery:
         assert done(bus, 1, "recover_watch", space="default") == {}
         failed(bus, b"A")
         assert not self.told(bus, 1)
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         assert self.told(bus, 1) == [3]
         assert done(bus, 1, "recover_watch", 2, space="default") == {}
         bus.advance(SECOND)
@@ -537,7 +537,7 @@ class TestRecovery:
         bus = stable(recovery=True, fencing=True)
         done(bus, 1, "recover_watch", space="default")
         asked = failed(bus, b"A")
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         assert done(bus, 1, "recovered", space="default", node=3) == "early"
         assert not self.told(bus, 1)
         clear(bus, FENCING)
@@ -555,7 +555,7 @@ class TestRecovery:
         asked = failed(bus, b"A")
         bus.boot(3)
         bus.view([1, 2, 3])
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         assert granted(bus, asked) == {b"free"}
         assert done(bus, 3, "recovered", space="default", node=3) == {}
         assert granted(bus, asked) == {b"A", b"free"}
@@ -564,16 +564,16 @@ class TestRecovery:
         """Node 3 fails again while an application recovers from its first failure."""
         bus = stable(recovery=True)
         failed(bus, b"A")
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         [first] = bus.result(bus.call(1, "recoveries"))
         bus.boot(3)
         bus.view([1, 2, 3])
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         bus.lock(3, b"B")
         bus.run()
         bus.kill(3)
         bus.view([1, 2])
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         assert done(bus, 1, "recovered", space="default", node=3, position=first["position"]) == {}
         assert [row["names"] for row in bus.result(bus.call(1, "recoveries"))] == [1]
         assert done(bus, 1, "recovered", space="default", node=3) == {}
@@ -582,7 +582,7 @@ class TestRecovery:
     def test_without_quorum(self) -> None:
         bus = stable(recovery=True)
         failed(bus, b"A")
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         bus.view([1])
         assert done(bus, 1, "recovered", space="default", node=3) == "no_quorum"
 
@@ -592,20 +592,20 @@ class TestRecovery:
         bus.run()
         bus.kill(5)
         bus.view([1, 2, 3, 4])
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         rid = bus.call(4, "recovered", space="default", node=5)
         bus.view([4])
         bus.view([1, 2, 3])
         bus.view([1, 2, 3, 4])
         bus.run()
         assert bus.result(rid) == "lost"
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         assert done(bus, 4, "recovered", space="default", node=5) == {}
 
     def test_a_client_that_has_gone_is_not_answered(self) -> None:
         bus = stable(recovery=True)
         failed(bus, b"A")
-        bus.advance(HORIZON)
+        bus.advance(GRACE_PERIOD)
         done(bus, 1, "recover_watch", space="default")
         rid = bus.call(1, "recovered", space="default", node=3)
         bus.close(1)

@@ -9,14 +9,14 @@ from typing import Any
 import pytest
 
 from dlm.modes import EX
-from dlm.node.fencing import PAUSE_US, RETRY_US, STARTUP_US
+from dlm.node.failures.node_fencing import PAUSE_US, RETRY_US, STARTUP_US
 from dlm.table.messages import Kind
 from tests.dlm.bus import LEASE, MS
 from tests.dlm.fencing import SECOND, FencedBus, Result, Run, powered_off, refused
 from vsync.service import Credentials
 from vsync.types import QuorumConfig
 
-HORIZON = LEASE + 200 * MS
+GRACE_PERIOD = LEASE + 200 * MS
 
 
 def hangs(run: Run) -> Result:
@@ -84,7 +84,7 @@ def test_nor_who_held_nothing_that_is_protected() -> None:
     bus.run()
     bus.kill(3)
     bus.view([1, 2])
-    bus.advance(HORIZON)
+    bus.advance(GRACE_PERIOD)
     assert bus.granted(rid)
     assert bus.runs == []
 
@@ -94,7 +94,7 @@ def test_the_next_one_takes_over_and_all_know_why() -> None:
     bus.advance(RETRY_US // 2)
     assert [run.actor for run in bus.runs] == [1]
     assert bus[2].service.fencing.words(bus[3].me) == "actor node 1; agent exit 2: no route"
-    bus.advance(RETRY_US + HORIZON)
+    bus.advance(RETRY_US + GRACE_PERIOD)
     assert [run.actor for run in bus.runs] == [1, 1, 2]
     assert bus.granted(rid)
     bus.check_at_rest()
@@ -103,7 +103,7 @@ def test_the_next_one_takes_over_and_all_know_why() -> None:
 def test_it_fails_twice_and_then_works() -> None:
     results = iter([(0, 1, b"busy"), (0, None, b"killed"), (0, 0, b"off")])
     bus, rid = held_at_3(lambda run: next(results), at=[1])
-    bus.advance(RETRY_US + HORIZON)
+    bus.advance(RETRY_US + GRACE_PERIOD)
     assert not bus.granted(rid)
     bus.advance(PAUSE_US)
     assert bus.granted(rid)
@@ -134,7 +134,7 @@ def test_the_actor_dies_in_the_middle_of_it() -> None:
     bus.kill(1)
     bus.agent = powered_off
     bus.view([2, 3, 4])
-    bus.advance(HORIZON)
+    bus.advance(GRACE_PERIOD)
     assert [(run.actor, run.target) for run in bus.runs] == [(1, "n5"), (2, "n5")]
     assert bus.granted(rid)
     bus.check_at_rest()
@@ -162,11 +162,11 @@ def test_two_fail_one_after_the_other() -> None:
 
 def test_the_node_comes_back_by_itself() -> None:
     bus, rid = held_at_3(hangs)
-    bus.advance(HORIZON)
+    bus.advance(GRACE_PERIOD)
     assert not bus.granted(rid)
     bus.boot(3)
     bus.view([1, 2, 3])
-    bus.advance(HORIZON)
+    bus.advance(GRACE_PERIOD)
     assert bus.granted(rid)
     assert [run.target for run in bus.killed] == ["n3"]
     assert bus.rows(3) == []
@@ -217,10 +217,10 @@ def test_a_success_is_told_though_the_actor_was_evicted() -> None:
     assert bus.kinds(1) == [Kind.CLEARED]
     bus.view([1])
     bus.view([2, 3, 4])
-    bus.advance(HORIZON)
+    bus.advance(GRACE_PERIOD)
     assert not bus.granted(rid)
     bus.view([1, 2, 3, 4])
-    bus.advance(HORIZON)
+    bus.advance(GRACE_PERIOD)
     assert [run.actor for run in bus.runs if run.actor == 1] == [1]
     assert bus.granted(rid)
     bus.check_at_rest()
@@ -281,7 +281,7 @@ def test_who_was_forgotten_comes_back() -> None:
     bus.advance(SECOND)
     bus.boot(3)
     bus.view([1, 2, 3])
-    bus.advance(HORIZON)
+    bus.advance(GRACE_PERIOD)
     assert bus.granted(rid)
     bus.advance(2 * STARTUP_US)
     assert bus.runs == []
@@ -294,7 +294,7 @@ def test_who_was_forgotten_comes_back() -> None:
 def test_lockspaces_that_are_made_later_may_have_been_there_before() -> None:
     bus = anew({"lockspace": {}})
     plain, _ = bus.lock(2, b"R", EX)
-    bus.advance(HORIZON)
+    bus.advance(GRACE_PERIOD)
     assert bus.granted(plain)
     assert bus.rows(1) == []
     bus.call(2, "space_create", space="web", fencing=True)
@@ -321,7 +321,7 @@ def test_lockspaces_that_are_made_later_may_have_been_there_before() -> None:
 
 def test_an_operator_acknowledges() -> None:
     bus, rid = held_at_3(fenced=[])
-    bus.advance(HORIZON)
+    bus.advance(GRACE_PERIOD)
     assert not bus.granted(rid)
     assert bus.rows(2)[0]["actor"] is None
     assert bus.result(bus.call(1, "fence_ack", node=2)) == "unknown"
@@ -409,7 +409,7 @@ def test_after_a_cut_nothing_new_is_granted_while_no_agent_works() -> None:
     assert not any(bus.granted(rid) for rid in rids)
     assert bus.granted(held)
     bus.view([1, 2], primary=True)
-    bus.advance(HORIZON)
+    bus.advance(GRACE_PERIOD)
     assert sum(bus.granted(rid) for rid in rids) == 2  # one of the two who want the same name
 
 
@@ -438,7 +438,7 @@ def test_who_comes_in_time_is_not_fenced() -> None:
     rid, _ = bus.lock(2, b"R", EX)
     bus.advance(5 * SECOND)
     bus.view([1, 2], primary=True)
-    bus.advance(HORIZON)
+    bus.advance(GRACE_PERIOD)
     assert bus.granted(rid)
     bus.advance(2 * STARTUP_US)
     assert bus.runs == []

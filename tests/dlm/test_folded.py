@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from dlm.modes import CR, EX, NL, PR
-from dlm.node import handles
-from dlm.table import packing as folded
-from dlm.table.directory import DirectoryEntry, Placement
+from dlm.node.locks import handles
 from dlm.table.invariants import check_resource
 from dlm.table.messages import key_of
+from dlm.table.names import packing as folded
+from dlm.table.names.directory import DirectoryEntry, Placement
 from dlm.testing.workload import LockPlugin
 from tests.dlm.bus import MS, Bus
 from vsync.testing import draw, run

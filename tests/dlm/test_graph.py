@@ -27,15 +27,15 @@ from dlm.modes import (
     QUECVT,
     QUECVT_FROM,
 )
-from dlm.table import deadlock_search as graph
 from dlm.table.budget import result_of
-from dlm.table.conversions import convert
-from dlm.table.deadlock_search import blockers, find_cycle
-from dlm.table.lock import Lock, State, Step
+from dlm.table.deadlocks import search as graph
+from dlm.table.deadlocks.search import blockers, find_cycle
+from dlm.table.deadlocks.waits import WaitIndex
+from dlm.table.grants.conversions import convert
+from dlm.table.grants.lock import Lock, State, Step
+from dlm.table.grants.resource import Context, Resource
 from dlm.table.messages import Kind, Message
-from dlm.table.resource import Context, Resource
 from dlm.table.table import Membership, SendContents, Table
-from dlm.table.waits import WaitIndex
 from vsync.types import Member, RingId
 
 RING = RingId(9, 1)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from dlm.modes import EX, NL
-from dlm.node import handles
-from dlm.node.handles import Handle, HandleCounts, Request
+from dlm.node.locks import handles
+from dlm.node.locks.handles import Handle, HandleCounts, Request
 from dlm.table.messages import Kind
 from tests.dlm.bus import Bus
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from dlm.modes import EX, NL, PERSISTENT, PR
-from dlm.node import handles
-from dlm.node.handles import Handle, Handles, Request
+from dlm.node.locks import handles
+from dlm.node.locks.handles import Handle, Handles, Request
 from dlm.table.messages import Kind, key_of
 from tests.dlm.bus import Bus
 

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from dlm.modes import CW, EX, NL, PR
-from dlm.table.history import PLACEMENTS, Past
-from dlm.table.history import _holders as holders_of
 from dlm.table.messages import key_of, prefix_of
-from dlm.table.past import held_at
+from dlm.table.names.history import PLACEMENTS, Past
+from dlm.table.names.history import _holders as holders_of
+from dlm.table.names.past import held_at
 from dlm.table.table import Table
 from tests.dlm.bus import MS, Bus
 

@@ -9,8 +9,9 @@ import pytest
 
 from dlm import idle_page
 from dlm.modes import EX, NL, PR
-from dlm.node import idle_locks, listing
-from dlm.node.idle_locks import CACHED_FOR_US
+from dlm.node.inspection import listing
+from dlm.node.locks import cached_locks
+from dlm.node.locks.cached_locks import CACHED_FOR_US
 from dlm.table.messages import key_of
 from tests.dlm.bus import CLIENT, LEASE, MS, Bus
 from tests.dlm.test_failures import TwoNodes
@@ -129,7 +130,7 @@ def test_a_node_forgets_the_uses_of_released_locks() -> None:
         assert again(bus, h)
         assert ask(bus, 2, "show")["fence"] == fence + 1
         done(bus, bus.call(1, "unlock", h=h))
-    assert len(bus[1].service.idle.uses) == 1
+    assert len(bus[1].service.cached.uses) == 1
 
 
 def test_a_lock_that_was_taken_back_before_its_grant_is_not_shown_as_cached() -> None:
@@ -155,7 +156,7 @@ def test_old_locks_expire_and_those_in_use_stay() -> None:
 
 
 def test_the_oldest_go_when_a_node_has_too_many(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(idle_locks, "MOST", 2)
+    monkeypatch.setattr(cached_locks, "MOST", 2)
     bus = Bus(1)
     made = [idle(bus, name)[0] for name in (b"R", b"S", b"T")]
     assert handles(bus) == made[1:]
@@ -262,4 +263,4 @@ def test_nonsense_in_a_page_harms_no_other_session(seed: int) -> None:
     assert done(bus, bus.lock_all(2, *names)[0])["locks"]
     assert [holder["h"] for holder in holders(bus, 2)] == [other]
     bus.advance(CACHED_FOR_US, step=500 * MS)
-    assert not bus[1].service.idle.names
+    assert not bus[1].service.cached.names

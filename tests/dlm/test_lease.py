@@ -1,4 +1,4 @@
-"""Deadlines, horizons and generations by themselves (pitfalls K10, D1–D9)."""
+"""Deadlines, grace periods and generations by themselves (pitfalls K10, D1–D9)."""
 
 from __future__ import annotations
 
@@ -105,10 +105,10 @@ def test_a_second_departure_while_waiting_settles_nothing_new() -> None:
 def test_a_new_generation_ends_everything() -> None:
     lease = running()
     lease.left_primary(view(OLD, A, B, C), view(NEW, A, B), frozenset(), 7, 1_000)
-    horizon = lease.grace_until
+    end = lease.grace_until
     lease.new_generation()
     assert (lease.generation, lease.deadline, lease.agreed_position) == (2, 0, 0)
-    assert lease.grace_until == horizon
+    assert lease.grace_until == end
 
 
 def said(
@@ -133,7 +133,7 @@ def test_when_a_newcomer_waits(words: list[tuple[Entry, StateSummary]], waits: b
     assert lease.grace_until == (1_000 + stretched(L) if waits else 0)
 
 
-def test_a_member_of_that_ring_has_its_own_horizon() -> None:
+def test_a_member_of_that_ring_has_its_own_grace_period() -> None:
     lease = Lease(L)
     lease.entered_primary(OLD, {2: said(OLD, OLD, members=(B, C))}, 1_000)
     assert lease.grace_until == 0

@@ -7,7 +7,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from dlm.node.breaks import BREAKS_ASIDE
+from dlm.node.operators.breaks import BREAKS_ASIDE
 from dlm.node.present_rules import RULES_ASIDE
 from dlm.replication.lease import ASIDE, SILENT, Lease, LeaseReport, Leases, leases_of, stretched
 from dlm.replication.surviving_state import StateSummary

@@ -11,7 +11,7 @@ import pytest
 
 from dlm.arguments import MAX_NAME, MAX_VALUE_LIMIT
 from dlm.modes import EX, NL
-from dlm.node.lock_shares import lock_size
+from dlm.node.locks.lock_shares import lock_size
 from dlm.table.lockspaces import DEFAULT, Space
 from dlm.testing.workload import LockPlugin
 from tests.dlm.bus import MS, Bus
@@ -109,7 +109,7 @@ ENDS = {
     ("end", "orphans"), [(end, False) for end in ENDS] + [(end, True) for end in list(ENDS)[-3:]]
 )
 def test_each_end_of_a_lock_returns_its_bytes(end, orphans, monkeypatch):
-    monkeypatch.setattr("dlm.node.handles.OPEN", 2)
+    monkeypatch.setattr("dlm.node.locks.handles.OPEN", 2)
     bus = Users()
     assert taken(bus, ANN, "abc", space="s") + taken(bus, ANN, "def", space="s", persistent=True) == 6
     bus.lock_all(1, b"g", b"h", session=ANN, space="s")
@@ -171,7 +171,7 @@ def test_no_bytes_are_left_after_simulator_runs():
     ("name", "value", "program"), [(10, 1, "p"), (MAX_NAME, 1024, "\N{LOCK}" * 64), (10, MAX_VALUE_LIMIT, "p")]
 )
 def test_the_size_is_near_what_tracemalloc_finds(name, value, program, monkeypatch):
-    monkeypatch.setattr("dlm.table.packing.MAX_UNPACKED", 8)
+    monkeypatch.setattr("dlm.table.names.packing.MAX_UNPACKED", 8)
     bus = Users(1, value, program)
     bus.check = bus.on_answer = lambda *_: None
     sizes = []

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dlm.modes import EX
-from dlm.node.lock_shares import LockShares
+from dlm.node.locks.lock_shares import LockShares
 from tests.dlm.bus import Bus
 from vsync import limits
 from vsync.service import Credentials

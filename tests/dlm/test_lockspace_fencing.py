@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from dlm.modes import EX
-from dlm.node.fencing import STARTUP_US
+from dlm.node.failures.node_fencing import STARTUP_US
 from dlm.node.present_rules import RULES_ASIDE
 from dlm.table.messages import Kind
 from tests.dlm.fencing import SECOND, FencedBus, refused
-from tests.dlm.test_fencing import HORIZON, anew
+from tests.dlm.test_fencing import GRACE_PERIOD, anew
 
 
 def done(bus: FencedBus, node: int, verb: str, /, **args: Any) -> Any:
@@ -30,7 +30,7 @@ def pass_for_older(bus: FencedBus, node: int) -> None:
 @pytest.mark.parametrize("space", ["default", "web"])
 def test_fencing_by_command_waits_for_absent_nodes(space: str, view_between: bool) -> None:
     bus = anew({"lockspace": {}})
-    bus.advance(HORIZON)
+    bus.advance(GRACE_PERIOD)
     if space != "default":
         done(bus, 2, "space_create", space=space)
     asked = bus.call(2, "space_set", space=space, fencing=True)
@@ -103,10 +103,10 @@ def test_a_release_without_force_does_not_cancel_fencing_or_recovery(option: str
         assert bus[1].table.spaces.closing
     if fails != "before":
         bus.view([1, 2])
-    bus.advance(HORIZON)
+    bus.advance(GRACE_PERIOD)
     assert bus.result(rid) == "space_busy"
     waiting, _ = bus.lock(2, b"R", EX, space="web")
-    bus.advance(HORIZON)
+    bus.advance(GRACE_PERIOD)
     assert not bus.granted(waiting)
     assert done(bus, 1, "space_release", space="web", force=2) == {}
     assert bus[1].table.failures.all == []
@@ -116,7 +116,7 @@ def test_a_release_without_force_does_not_cancel_fencing_or_recovery(option: str
 def test_a_second_failure_without_locks_does_not_end_the_wait_for_the_first(options: dict[str, Any]) -> None:
     bus = FencedBus(section={"lockspace": {"default": options}})
     held, _ = bus.lock(3, b"R", EX)
-    bus.advance(HORIZON)
+    bus.advance(GRACE_PERIOD)
     assert bus.granted(held)
     for _ in range(2):
         bus.kill(3)
@@ -126,7 +126,7 @@ def test_a_second_failure_without_locks_does_not_end_the_wait_for_the_first(opti
         bus.view([1, 2, 3])
         bus.run()
     rid, _ = bus.lock(2, b"R", EX)
-    bus.advance(2 * HORIZON)
+    bus.advance(2 * GRACE_PERIOD)
     assert not bus.granted(rid)
     if "recovery" in options:
         done(bus, 1, "recovered", space="default", node=3)

@@ -14,11 +14,11 @@ from dlm.modes import CACHE, EX, NL, NOORDER, NOQUEUE, NOTIFY, PR
 from dlm.replication.catch_up import ReplayLog
 from dlm.replication.state_transfer import Joiner
 from dlm.table.budget import ITEM_COST, UNLIMITED, run_for
-from dlm.table.directory import SHARED
+from dlm.table.grants.resource import Resource
 from dlm.table.lockspace_options import PLAIN
 from dlm.table.lockspaces import CREATE
 from dlm.table.messages import Kind, Message
-from dlm.table.resource import Resource
+from dlm.table.names.directory import SHARED
 from tests.dlm.ordered import Order, apply_all
 from tests.dlm.test_graph import Names
 from tests.dlm.test_many_locks import Crowded
@@ -265,5 +265,5 @@ def test_one_pass_grants_in_the_order_of_the_definition(monkeypatch: pytest.Monk
                 yield names.resources[0].encode()
 
     fast = list(states())
-    monkeypatch.setattr("dlm.table.noorder.grant_all", lambda *_: None)
+    monkeypatch.setattr("dlm.table.grants.noorder.grant_all", lambda *_: None)
     assert list(states()) == fast

@@ -14,10 +14,10 @@ from typing import Any
 import pytest
 
 from dlm.modes import EX, NL
-from dlm.node.handles import Handles
-from dlm.node.paced_jobs import WINDOW
-from dlm.node.unused_names import GIVE_BACK_AFTER_US
-from dlm.table.sorted_keys import SortedKeys
+from dlm.node.jobs import WINDOW
+from dlm.node.locks.handles import Handles
+from dlm.node.locks.unused_names import GIVE_BACK_AFTER_US
+from dlm.table.names.sorted_keys import SortedKeys
 from tests.dlm.bus import CLIENT, Bus
 
 
@@ -149,8 +149,8 @@ def all_lost(bus: Crowded) -> None:
     + [(work, True) for work in (session_end, purge, own_purge, forced_release)],
 )
 def test_it_is_linear_and_done_in_portions(work: Any, shared: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dlm.table.packing.MAX_UNPACKED", 16)
-    monkeypatch.setattr("dlm.node.handles.IN_ORDER", 16)
+    monkeypatch.setattr("dlm.table.names.packing.MAX_UNPACKED", 16)
+    monkeypatch.setattr("dlm.node.locks.handles.IN_ORDER", 16)
     few, many = (Crowded(count, shared, persistent=work is purge) for count in (400, 1600))
     for bus in few, many:
         bus.watch()
@@ -168,9 +168,9 @@ def test_unused_names_are_few_and_not_copied_in_each_turn(monkeypatch: pytest.Mo
         def __iter__(self) -> Iterator[bytes]:
             return (looks.append(key) or key for key in super().__iter__())
 
-    monkeypatch.setattr("dlm.node.unused_names.UNUSED_KEPT", 1000)
+    monkeypatch.setattr("dlm.node.locks.unused_names.UNUSED_KEPT", 1000)
     bus = Crowded(2000)
-    bus[1].service.owned.unused.since = Watched()
+    bus[1].service.private.unused.since = Watched()
     session_end(bus)
     assert 0 < len(bus[2].table.names) <= 1000
     bus.advance(GIVE_BACK_AFTER_US)
@@ -180,7 +180,7 @@ def test_unused_names_are_few_and_not_copied_in_each_turn(monkeypatch: pytest.Mo
 
 def test_a_full_name_is_refused_without_a_look_at_other_locks(monkeypatch: pytest.MonkeyPatch) -> None:
     bus = Crowded(300)
-    monkeypatch.setattr("dlm.node.handles.LOCKS_PER_NAME", 1)
+    monkeypatch.setattr("dlm.node.locks.handles.LOCKS_PER_NAME", 1)
     monkeypatch.delattr(Handles, "_opened")
     assert bus.ask(1, "lock", h=1000, name=b"7", mode=NL) == "too_many"
 
@@ -207,7 +207,7 @@ def test_a_table_that_is_replaced_goes_without_the_garbage_collector() -> None:
 
 
 def test_sorted_keys_are_a_sorted_set_and_a_walk_shows_one_moment(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dlm.table.sorted_keys.RUN", 4)
+    monkeypatch.setattr("dlm.table.names.sorted_keys.RUN", 4)
     rng, keys, model, walks = random.Random(1), SortedKeys(), set(), []
     for step in range(3000):
         key, prefix, after = (bytes(rng.choices(b"\0a\xff", k=rng.randint(*n))) for n in [(1, 4), (0, 2), (0, 3)])

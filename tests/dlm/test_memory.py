@@ -10,9 +10,9 @@ from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 import pytest
 
 from dlm.modes import NL
-from dlm.node import handles
-from dlm.table import packing as folded
+from dlm.node.locks import handles
 from dlm.table.messages import key_of
+from dlm.table.names import packing as folded
 from tests.dlm.bus import Bus, FakeHost, Node
 
 WARM, NAMES = 200, 1000

@@ -12,9 +12,9 @@ from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
 from dlm import modes
-from dlm.table.conversions import convert
+from dlm.table.grants.conversions import convert
+from dlm.table.grants.resource import Context, Effect, EffectKind, Lock, Resource, State
 from dlm.table.invariants import check_resource
-from dlm.table.resource import Context, Effect, Lock, Resource, State, What
 from tests.dlm.model import MODES, QUECVT_TO, Model, Who, conflict
 
 WORDS = [
@@ -71,15 +71,15 @@ def lawful(flags: frozenset[str], held: str, asked: str) -> frozenset[str]:
 def plain(effect: Effect) -> tuple[Any, ...]:
     """An effect in the model's words."""
     said = frozenset(word for word, bit in OUTCOMES.items() if effect.flags & bit)
-    if effect.what is What.GRANTED:
+    if effect.what is EffectKind.GRANTED:
         return "ok", effect.key, MODES[effect.mode], effect.fence, effect.value, said, effect.was
-    if effect.what is What.REFUSED:
+    if effect.what is EffectKind.REFUSED:
         return "refused", effect.key, effect.code
-    if effect.what is What.CANCELED:
+    if effect.what is EffectKind.CANCELED:
         return "canceled", effect.key, _word(effect.mode), said
-    if effect.what is What.BLOCKING:
+    if effect.what is EffectKind.BLOCKING:
         return "bast", effect.key, MODES[effect.mode]
-    if effect.what is What.CANCEL_DONE:
+    if effect.what is EffectKind.CANCEL_DONE:
         return "cancel_done", effect.key, bool(effect.mode)
     return effect.what.name.lower(), effect.key
 
@@ -149,7 +149,7 @@ class Pair:
     def _account(self, out: list[Effect]) -> None:
         """One outcome for every accepted operation (U7)."""
         for effect in out:
-            if effect.what in (What.GRANTED, What.CANCELED) or effect.code in ("again", "deadlock"):
+            if effect.what in (EffectKind.GRANTED, EffectKind.CANCELED) or effect.code in ("again", "deadlock"):
                 assert effect.key in self.pending, f"{effect} without an operation"
                 self.pending.remove(effect.key)
             elif effect.code == "unknown":

@@ -4,7 +4,7 @@ Three nodes apply one order, and work alone on names that are private to them; t
 order, one late, one from a state transfer in the middle. Every effect is compared with the dumb model, name by
 name; tables at one position must be byte for byte the same, and all invariants hold after every event. What a view
 does to names that nobody waits for, node 1 does at once, node 2 some time later, node 3 only when somebody looks
-(``dlm.table.deferred``).
+(``dlm.table.deferred_changes``).
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from hypothesis import strategies as st
 
 from dlm.modes import FORCEUNLOCK, IVVALBLK
 from dlm.replication.surviving_state import StateSummary, primary_view
-from dlm.table.conversions import convert
+from dlm.table.grants.conversions import convert
+from dlm.table.grants.resource import Effect, Lock
 from dlm.table.messages import TAG, Kind, Message
-from dlm.table.resource import Effect, Lock
 from dlm.table.table import Effects, Membership, SendContents, Table
 from tests.dlm.model import MODES, Model, Who
 from tests.dlm.ordered import apply_all

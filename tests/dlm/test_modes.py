@@ -21,8 +21,8 @@ from dlm.modes import (
     is_down,
     is_middle,
 )
+from dlm.table.grants.resource import Context, Effect, EffectKind, Lock, Resource, State
 from dlm.table.invariants import check_resource
-from dlm.table.resource import Context, Effect, Lock, Resource, State, What
 
 # What a mode lets its holder do, and what it lets others do: (reads, writes, others may read, others may write).
 RIGHTS = {
@@ -51,7 +51,7 @@ def test_every_pair_of_modes(held: int, asked: int) -> None:
     out: list[Effect] = []
     resource.lock(Lock((1, 1, 1), held), out)
     resource.lock(Lock((2, 1, 1), asked), out)
-    assert [effect.what for effect in out] == [What.GRANTED] * (1 + expected)
+    assert [effect.what for effect in out] == [EffectKind.GRANTED] * (1 + expected)
     assert (resource.locks[2, 1, 1].state is State.GRANTED) is expected
     check_resource(resource)
 

@@ -9,14 +9,14 @@ import pytest
 
 from dlm.arguments import MAX_NAME
 from dlm.modes import CR, EX, NL, PR, PW
-from dlm.node import listing as queries
-from dlm.node.handles import LOCKS_PER_NAME
-from dlm.node.multilocks import MAX_BATCH, weight
-from dlm.node.private_names import YIELD_AFTER_US
-from dlm.node.unused_names import GIVE_BACK_AFTER_US
-from dlm.table.lock import Lock, State
+from dlm.node.inspection import listing as queries
+from dlm.node.locks.handles import LOCKS_PER_NAME
+from dlm.node.locks.multilocks import MAX_BATCH, weight
+from dlm.node.locks.private_names import YIELD_AFTER_US
+from dlm.node.locks.unused_names import GIVE_BACK_AFTER_US
+from dlm.table.grants.lock import Lock, State
+from dlm.table.grants.resource import Context, Resource
 from dlm.table.messages import Kind, encode, key_of
-from dlm.table.resource import Context, Resource
 from tests.dlm.bus import MS, Bus
 from tests.dlm.forms import FORMS, A, B, C, form, own, prepare, share
 from vsync.types import MAX_MESSAGE, RingId
@@ -272,7 +272,7 @@ def test_a_handle_in_use_is_refused() -> None:
 
 
 def test_too_many_of_one_name(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dlm.node.handles.LOCKS_PER_NAME", 8)
+    monkeypatch.setattr("dlm.node.locks.handles.LOCKS_PER_NAME", 8)
     bus = Bus()
     own(bus, 1, A, B)
     _, h = bus.lock(1, A, session=2)

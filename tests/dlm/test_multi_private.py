@@ -7,8 +7,8 @@ import itertools
 import pytest
 
 from dlm.modes import NL, PR
-from dlm.node.private_names import YIELD_AFTER_US
-from dlm.node.unused_names import GIVE_BACK_AFTER_US
+from dlm.node.locks.private_names import YIELD_AFTER_US
+from dlm.node.locks.unused_names import GIVE_BACK_AFTER_US
 from dlm.table import multilock as multi
 from dlm.table.messages import key_of
 from dlm.table.protocol import FENCE_BLOCK

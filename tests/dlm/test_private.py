@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from dlm.modes import EX, NL, PR
-from dlm.node.private_names import YIELD_AFTER_US
-from dlm.node.unused_names import GIVE_BACK_AFTER_US
-from dlm.table.directory import Placement
+from dlm.node.locks.private_names import YIELD_AFTER_US
+from dlm.node.locks.unused_names import GIVE_BACK_AFTER_US
 from dlm.table.messages import Kind, key_of
+from dlm.table.names.directory import Placement
 from dlm.table.table import Table
 from tests.dlm.bus import MS, Bus
 

@@ -9,13 +9,13 @@ import pytest
 
 from dlm.modes import CR, EX, NL, PR
 from dlm.table.budget import ITEM_COST
-from dlm.table.directory import Placement
 from dlm.table.effects import FailureStarted
+from dlm.table.grants.resource import EffectKind
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.table.members import Membership
 from dlm.table.messages import Kind, key_of
-from dlm.table.past import held_at
-from dlm.table.resource import What
+from dlm.table.names.directory import Placement
+from dlm.table.names.past import held_at
 from dlm.table.table import Effects, Table
 from tests.dlm import ordered
 from tests.dlm.bus import LEASE, Bus
@@ -161,8 +161,8 @@ class TestAtOnce:
         scene.lock(1, B)
         assert scene.table.handovers == {A: None}
         out = scene.die(3)
-        assert [effect.key[0] for effect in out if effect.what is What.GRANTED] == [1, 1]
-        assert [effect.fence & 0xFFFF for effect in out if effect.what is What.GRANTED] == [1, 2]
+        assert [effect.key[0] for effect in out if effect.what is EffectKind.GRANTED] == [1, 1]
+        assert [effect.fence & 0xFFFF for effect in out if effect.what is EffectKind.GRANTED] == [1, 2]
         assert scene.table.names[A].placement is Placement.SHARED
         assert not scene.table.handovers
         scene.table.invariants()

@@ -10,8 +10,8 @@ import pytest
 
 from dlm.arguments import MAX_NAME, MAX_VALUE_LIMIT
 from dlm.modes import EX, NL, PR
-from dlm.node import questions
-from dlm.node.handles import LOCKS_PER_NAME
+from dlm.node.inspection import questions
+from dlm.node.locks.handles import LOCKS_PER_NAME
 from dlm.node.service import MAX_PROGRAM
 from dlm.table.messages import Kind
 from tests.dlm.bus import LEASE, MS, Bus

@@ -62,7 +62,7 @@ def test_k3_held_back_messages_count_if_the_view_is_primary() -> None:
     a, _ = bus.lock(1)
     bus.sequence()  # ordered, delivered by nobody
     bus.view([1, 2], rest={1: 1})
-    assert bus.result(a) is None  # decided, but not before the horizon
+    assert bus.result(a) is None  # decided, but not within the grace period
     assert any(lock.fence for lock in bus[2].table.names[R].resource.locks.values() if lock.mode == EX)
     bus.advance(2 * LEASE)
     assert bus.granted(a)
@@ -162,7 +162,7 @@ def test_c12_waiting_requests_are_made_again_in_the_new_life() -> None:
     assert bus.granted(w)
 
 
-def test_d1_no_grant_is_answered_before_the_horizon() -> None:
+def test_d1_no_grant_is_answered_within_the_grace_period() -> None:
     bus = Bus()
     shared(bus, nodes=(2, 3))
     a, _ = bus.lock(1)
@@ -201,7 +201,7 @@ def test_d1_old_private_names_do_not_wait() -> None:
     assert bus.granted(new)
 
 
-def test_d4_the_table_is_never_delayed_and_a_cancel_before_the_horizon_releases() -> None:
+def test_d4_the_table_is_never_delayed_and_a_cancel_within_the_grace_period_releases() -> None:
     bus = Bus()
     shared(bus, nodes=(2, 3))
     bus.lock(1)
@@ -222,16 +222,16 @@ def test_d4_the_table_is_never_delayed_and_a_cancel_before_the_horizon_releases(
     bus.check_at_rest()
 
 
-def test_d3_the_horizon_survives_further_views() -> None:
+def test_d3_the_grace_period_survives_further_views() -> None:
     bus = Bus(5)
     bus.kill(1)
     bus.view([2, 3, 4, 5])
-    horizon = bus[2].service.replica.lease.grace_until
-    assert horizon > bus.now
+    end = bus[2].service.replica.lease.grace_until
+    assert end > bus.now
     bus.view([2, 3, 4, 5])
     bus.view([2])
     bus.view([2, 3, 4, 5])
-    assert bus[2].service.replica.lease.grace_until >= horizon
+    assert bus[2].service.replica.lease.grace_until >= end
 
 
 def test_d3_an_empty_start_counts_from_the_installation() -> None:

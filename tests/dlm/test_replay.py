@@ -12,7 +12,7 @@ from dlm.modes import CR, EX, NL, PR
 from dlm.replication.recording import Replay, frame, header, read
 from dlm.table import protocol
 from dlm.table.budget import ITEM_COST
-from dlm.table.directory import DirectoryEntry
+from dlm.table.names.directory import DirectoryEntry
 from dlm.table.table import Table
 from tests.dlm.bus import Bus
 from vsync.errors import RecordingError
@@ -210,7 +210,7 @@ class TestPace:
     @pytest.fixture(autouse=True)
     def short_turns(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr("dlm.table.budget.TURN_BUDGET", self.SOME * ITEM_COST)
-        monkeypatch.setattr("dlm.node.recording.PIECE", 200)
+        monkeypatch.setattr("dlm.node.inspection.recording.PIECE", 200)
 
     def populated(self) -> Bus:
         bus = Bus()

@@ -9,9 +9,9 @@ import pytest
 
 from dlm import modes
 from dlm.modes import NAMES, VALNOTVALID
-from dlm.table.conversions import convert
+from dlm.table.grants.conversions import convert
+from dlm.table.grants.resource import Context, Effect, EffectKind, Lock, Resource
 from dlm.table.invariants import check_resource
-from dlm.table.resource import Context, Effect, Lock, Resource, What
 from tests.dlm.golden import GOLDEN, STEP, VALUES, steps
 
 _WORDS = (
@@ -59,10 +59,10 @@ class Script:
 
     def _text(self, effect: Effect) -> str:
         who = chr(effect.key[0])
-        if effect.what is What.GRANTED:
+        if effect.what is EffectKind.GRANTED:
             self.told[who] = effect.value, not effect.flags & VALNOTVALID
             return f"{who}:ok@{NAMES[effect.mode]}{_said(effect)}"
-        if effect.what is What.BLOCKING:
+        if effect.what is EffectKind.BLOCKING:
             return f"{who}:bast({NAMES[effect.mode]})"
         return f"{who}:{effect.code or effect.what.name.lower()}{_said(effect)}"
 

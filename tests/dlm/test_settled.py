@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from dlm.node.deferred_replies import FAILURE, HORIZON, LEASE, STABLE, DeferredReplies
-from dlm.node.handles import Handle, Request
+from dlm.node.locks.deferred_replies import FAILURE, GRACE_PERIOD, LEASE, STABLE, DeferredReplies
+from dlm.node.locks.handles import Handle, Request
 from dlm.replication.catch_up import ReplayLog
 from dlm.table.messages import Kind, Message
 from vsync.types import NO_RING, Member
@@ -54,7 +54,7 @@ class TestBacklog:
     def test_each_reason_is_looked_at_when_it_may_be_over(self) -> None:
         backlog = DeferredReplies()
         handles = [handle(h, after=h) for h in range(1, 6)]
-        for each, why in zip(handles, (HORIZON, STABLE, LEASE, STABLE, FAILURE), strict=True):
+        for each, why in zip(handles, (GRACE_PERIOD, STABLE, LEASE, STABLE, FAILURE), strict=True):
             backlog.add(each, why, 7)
         assert len(backlog) == len(list(backlog)) == 5
         assert backlog.take_stable(1) == []

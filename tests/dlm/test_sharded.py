@@ -12,9 +12,10 @@ from typing import Any
 import pytest
 
 from dlm.modes import NL
-from dlm.table import invariants, sharded, snapshot
+from dlm.table import invariants, snapshot
 from dlm.table.budget import ITEM_COST
-from dlm.table.sharded import ShardedDict
+from dlm.table.names import sharded
+from dlm.table.names.sharded import ShardedDict
 from tests.dlm import test_many_locks as many
 
 SHARD = 8
@@ -26,7 +27,7 @@ LOCKS = 400
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sharded, "SHARD", SHARD)
     monkeypatch.setattr(sharded, "SPACING", 2)
-    monkeypatch.setattr("dlm.table.packing.MAX_UNPACKED", PLAIN)
+    monkeypatch.setattr("dlm.table.names.packing.MAX_UNPACKED", PLAIN)
     monkeypatch.setattr("dlm.table.protocol.VACANT_KEPT", PLAIN)
     for module in "table.state", "table.waits", "table.failures", "node.handles", "node.orphans":
         monkeypatch.setattr(f"dlm.{module}.MAX_PLAIN", PLAIN)
@@ -89,7 +90,7 @@ def test_a_walk_has_each_key_that_stays_once(adding: float) -> None:
 def largest(bus: many.Crowded) -> int:
     """Return the size of the largest dictionary or set in the lock services."""
     todo: list[Any] = [node.service for node in bus.alive()]
-    seen = {id(each.owned.unused.since) for each in todo}  # it has a limit of its own
+    seen = {id(each.private.unused.since) for each in todo}  # it has a limit of its own
     most = 0
     while todo:
         each = todo.pop()

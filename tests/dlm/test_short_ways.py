@@ -11,12 +11,12 @@ import msgpack
 import pytest
 
 from dlm.modes import EX, NL
-from dlm.node import lock_requests
+from dlm.node.requests import lock_requests
 from dlm.table import messages
 from dlm.table.messages import Kind, decode
 from tests.dlm import test_random
 from tests.dlm.bus import Bus, Node
-from vsync.shapes import either, fits
+from vsync.helpers.shapes import either, fits
 
 ODD: tuple[Any, ...] = (
     None, True, False, -1, 0, 1, 2, 5, 6, 1 << 32, (1 << 63) - 1, 1 << 63, 1.0, "", "x", "private", "default",
@@ -25,10 +25,10 @@ ODD: tuple[Any, ...] = (
 
 
 def general_ways(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dlm.node.lock_requests._plain_lock", lambda *_: None)
+    monkeypatch.setattr("dlm.node.requests.lock_requests._plain_lock", lambda *_: None)
     monkeypatch.setattr("dlm.replication.outbox.Outbox.as_sent", lambda *_: None)
     monkeypatch.setattr("dlm.table.table.Table._short_way", lambda *_: False)
-    monkeypatch.setattr("dlm.table.resource.PLAIN_FLAGS", ())
+    monkeypatch.setattr("dlm.table.grants.resource.PLAIN_FLAGS", ())
 
 
 def often_plain(bus: Bus, rng: random.Random, node: Node) -> None:

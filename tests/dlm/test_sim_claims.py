@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dlm.modes import CR, EX, NL, PR, PW
-from dlm.table.directory import Placement
+from dlm.table.names.directory import Placement
 from dlm.testing.simulated_clients import Operation
 from tests.dlm.test_sim import Stage
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from dlm.modes import CR, CW, EX, NL, PR, PW
-from dlm.table.resource import Resource
+from dlm.table.grants.resource import Resource
 from dlm.testing.rules import ChainRules, FenceRules, HolderRules, TableRules, ValueRules, watch_queues
 from dlm.testing.simulated_clients import Client, Handle, Page
 from dlm.testing.table_watch import Entered

@@ -10,9 +10,9 @@ import pytest
 from dlm.arguments import MAX_VALUE_LIMIT, PERMISSIONS, VALUE_LIMIT
 from dlm.modes import EX, NL, PR
 from dlm.node.service import DlmService
-from dlm.table.directory import Placement
 from dlm.table.lockspaces import CREATE, DEFAULT, EXCLUSIVE, OPEN, Space, Spaces
 from dlm.table.messages import Kind, key_of, prefix_of
+from dlm.table.names.directory import Placement
 from dlm.table.protocol import MAX_PER_USER, MAX_SPACES
 from dlm.table.table import Table
 from tests.dlm.bus import LEASE, MS, Bus

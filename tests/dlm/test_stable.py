@@ -158,7 +158,7 @@ class TestAnswers:
         assert bus.granted(rid)
 
 
-class TestHorizon:
+class TestGracePeriod:
     """After an unclean departure."""
 
     def waiters(self, bus: Bus, *names: bytes) -> dict[bytes, int]:

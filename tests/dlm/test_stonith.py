@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from dlm.node.fence_agent_config import Agent
-from dlm.node.fencing import MAX_PAUSE_US, PAUSE_US, RETRY_US, STARTUP_US, Fencing, Step
+from dlm.node.failures.fence_agent_config import Agent
+from dlm.node.failures.node_fencing import MAX_PAUSE_US, PAUSE_US, RETRY_US, STARTUP_US, Fencing, Step
 from dlm.replication.surviving_state import ViewDecision
-from dlm.table.fencing import FenceAttempt, fencer_of, on_fence_tried
 from dlm.table.lockspace_options import FENCING
 from dlm.table.messages import Kind
+from dlm.table.node_fencing import FenceAttempt, fencer_of, on_fence_tried
 from vsync.types import ClusterConfig, Member, Peer
 
 SECOND = 1_000_000

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from dlm.modes import DEMOTED, EX, NL, PR, PW, TIMEOUT
-from dlm.node.handles import Handle, Request
-from dlm.node.request_timeouts import LOOKED_AT, MET, SLACK, Timeouts
+from dlm.node.locks.handles import Handle, Request
+from dlm.node.locks.request_timeouts import LOOKED_AT, MET, SLACK, Timeouts
 from dlm.table.budget import ITEM_COST
-from dlm.table.conversions import convert
-from dlm.table.lock import State, What
+from dlm.table.grants.conversions import convert
+from dlm.table.grants.lock import EffectKind, State
+from dlm.table.grants.resource import Context, Effect, Lock, Resource
 from dlm.table.messages import Kind, decode
-from dlm.table.resource import Context, Effect, Lock, Resource
 from tests.dlm.bus import LEASE, MS, Bus
 
 SECOND = 1000 * MS
@@ -127,14 +127,17 @@ class TestResource:
         resource = self.resource(PR, EX, PR)
         out: list[Effect] = []
         assert resource.cancel((1, 1, 2), out, TIMEOUT)
-        assert [(e.what, e.key[2], e.code) for e in out] == [(What.CANCELED, 2, "timeout"), (What.GRANTED, 3, "")]
+        assert [(e.what, e.key[2], e.code) for e in out] == [
+            (EffectKind.CANCELED, 2, "timeout"),
+            (EffectKind.GRANTED, 3, ""),
+        ]
 
     def test_u2_a_conversion_keeps_its_old_mode(self) -> None:
         resource = self.resource(PR, PR)
         convert(resource, (1, 1, 1), EX, 0, None, 0, [])
         out: list[Effect] = []
         assert resource.cancel((1, 1, 1), out, TIMEOUT)
-        assert [(e.what, e.code, e.mode) for e in out] == [(What.CANCELED, "timeout", PR)]
+        assert [(e.what, e.code, e.mode) for e in out] == [(EffectKind.CANCELED, "timeout", PR)]
         assert resource.locks[1, 1, 1].state is State.GRANTED
 
     def test_u3_a_granted_lock_stays(self) -> None:

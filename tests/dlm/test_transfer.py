@@ -11,8 +11,8 @@ from dlm.replication import state_transfer as transfer
 from dlm.replication.catch_up import ReplayLog
 from dlm.replication.state_transfer import BURST, RATE, READ, ROWS, WINDOW, Donor, Joiner
 from dlm.table.budget import ITEM_COST, UNLIMITED
-from dlm.table.directory import Placement
 from dlm.table.messages import Kind, Message, decode, encode, key_of
+from dlm.table.names.directory import Placement
 from dlm.table.table import Table
 from tests.dlm.bus import LEASE, MS, Bus
 from vsync.types import RingId

@@ -1,5 +1,5 @@
 """Cached locks in the table: a try waits until their node has looked at them, the search for deadlocks leaves them
-out until then, and each has a block of fence numbers for itself (dlm/table/cached_locks.py, K14).
+out until then, and each has a block of fence numbers for itself (dlm/table/grants/cached_locks.py, K14).
 """
 
 from __future__ import annotations
@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from dlm.modes import EX, NL, PR, PW
-from dlm.table.directory import FenceReserve, Placement
 from dlm.table.messages import key_of
+from dlm.table.names.directory import FenceReserve, Placement
 from dlm.table.protocol import FENCE_BLOCK
 from tests.dlm.bus import LEASE, Bus
 from tests.dlm.scene import A, B, Scene

@@ -8,8 +8,10 @@ import zlib
 import pytest
 
 from dlm.modes import EX, PR
-from dlm.node import longest_waits, questions, service
-from dlm.node.private_names import YIELD_AFTER_US
+from dlm.node import service
+from dlm.node.inspection import questions
+from dlm.node.locks.private_names import YIELD_AFTER_US
+from dlm.node.requests import longest_waits
 from dlm.table.messages import Kind, decode, encode
 from tests.dlm.bus import MS, Bus
 from tests.dlm.test_questions import answer, ask

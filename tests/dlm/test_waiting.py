@@ -8,14 +8,14 @@ import msgpack
 import pytest
 
 from dlm.modes import NL, PR
-from dlm.node.wait_reasons import FOR, _span, records
+from dlm.node.requests.wait_reasons import FOR, _span, records
 from dlm.types.why import Withheld
 from tests.dlm.bus import LEASE, MS, Bus
 from tests.dlm.fencing import FencedBus, refused
 from tests.dlm.told import Told, done, stable
 
 SECOND = 1000 * MS
-HORIZON = LEASE + 200 * MS
+GRACE_PERIOD = LEASE + 200 * MS
 
 
 def waits(bus: Bus, node: int, **about: Any) -> dict[str, dict[str, Any]]:
@@ -83,7 +83,7 @@ def test_leaving() -> None:
     assert list(waits(bus, 1)) == ["leaving"]
 
 
-def test_horizon() -> None:
+def test_grace_period() -> None:
     bus = Bus()
     fail_3(bus)
     bus.advance(SECOND)
@@ -91,11 +91,11 @@ def test_horizon() -> None:
     assert (row["node"], row["nodes"]) == (3, [3])
     assert row["since_us"] == SECOND
     assert 0 < row["until_us"] < LEASE
-    bus.advance(HORIZON)
+    bus.advance(GRACE_PERIOD)
     assert waits(bus, 1) == {}
 
 
-def test_horizon_of_a_name_in_a_lockspace_that_settles() -> None:
+def test_grace_period_of_a_name_in_a_lockspace_that_settles() -> None:
     bus = stable()
     fail_3(bus, b"A")
     assert "horizon" in waits(bus, 1, key=b"\0A")
@@ -130,7 +130,7 @@ def test_recovery() -> None:
     fail_3(bus, b"A")
     row = waits(bus, 1)["recovery"]
     assert "too early" in row["text"]
-    bus.advance(HORIZON)
+    bus.advance(GRACE_PERIOD)
     row = waits(bus, 1)["recovery"]
     assert row["text"] == "waiting for recovery of lockspace default from the failure of node 3 since 2.2 s"
     assert row["remedy"].endswith("dlm recovered default 3")
@@ -180,7 +180,7 @@ def test_only_what_concerns_the_lockspace() -> None:
     bus.run()
     bus.kill(3)
     bus.view([1, 2])
-    bus.advance(HORIZON)
+    bus.advance(GRACE_PERIOD)
     assert list(waits(bus, 1)) == list(waits(bus, 1, space="web")) == ["recovery"]
     assert waits(bus, 1, space="default") == {}
 

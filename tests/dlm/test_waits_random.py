@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 
 from dlm.modes import ORPHAN
+from dlm.table.grants.resource import Effect
 from dlm.table.messages import Kind, Message
-from dlm.table.resource import Effect
 from dlm.table.table import Membership, Table
 from tests.dlm.model import MODES, Entry, Model, Who
 from tests.dlm.test_model import BITS, lawful, plain

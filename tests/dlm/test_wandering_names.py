@@ -7,10 +7,10 @@ from collections import Counter
 
 import pytest
 
-from dlm.node import unused_names
-from dlm.node.unused_names import GIVE_BACK_AFTER_US, MOST_CREDIT, STAYS_AFTER, UnusedNames
-from dlm.table.directory import Placement
+from dlm.node.locks import unused_names
+from dlm.node.locks.unused_names import GIVE_BACK_AFTER_US, MOST_CREDIT, STAYS_AFTER, UnusedNames
 from dlm.table.messages import Kind, decode
+from dlm.table.names.directory import Placement
 from dlm.testing.workload import lock_plugins
 from tests.dlm.bus import MS, Bus
 from vsync.testing import draw, run

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from dlm.modes import EX, NL, PR
-from dlm.node.why import MAX_BLOCKERS, MAX_WAITS
+from dlm.node.requests.why import MAX_BLOCKERS, MAX_WAITS
 from dlm.types.why import Why
 from tests.dlm.bus import LEASE, MS, Bus
 
@@ -133,7 +133,7 @@ class TestWithheld:
         assert why(Bus(), 1).withheld == ()
         assert str(why(Bus(), 1)) == "nobody waits for A"
 
-    def test_the_horizon_names_who_vanished(self) -> None:
+    def test_the_grace_period_names_who_vanished(self) -> None:
         bus = Bus()
         hold(bus, 3, b"A", 1, NL)
         hold(bus, 2, b"A", 2, EX)
@@ -146,7 +146,7 @@ class TestWithheld:
         assert said.nodes == (3,)
         assert said.left_s is not None
         assert 0 < said.left_s <= 2.1
-        assert said.text == f"answers wait until the horizon because node 3 vanished: {said.left_s:.1f} s left"
+        assert said.text == f"answers wait for the grace period because node 3 vanished: {said.left_s:.1f} s left"
         bus.lock(1, b"A", mode=EX)
         bus.call(2, "unlock", h=2)
         bus.run()

@@ -17,14 +17,14 @@ import time
 from pathlib import Path
 from typing import Any
 
-from dlm.cli import long_wait, run
-from dlm.cli.locked_command import LockedCommand
+from dlm.cli.run import command_line, long_wait
+from dlm.cli.run.locked_command import LockedCommand
 
 HERE = Path(__file__).parent
 
 
 def main() -> int:
-    options, _ = run.parse(sys.argv[1:])
+    options, _ = command_line.parse(sys.argv[1:])
     made: list[Any] = []
 
     def connect() -> Any:

@@ -11,7 +11,7 @@ import pytest
 
 import dlm
 from dlm import Mode
-from dlm.node import idle_locks
+from dlm.node.locks import cached_locks
 from tests.dlm_client.three import Three, cached
 from tests.vsync.support import until
 
@@ -216,7 +216,7 @@ def ended(three: Three) -> None:
 
 
 def test_an_idle_lock_outlives_an_outage_that_nobody_used(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(idle_locks, "CACHED_FOR_US", 3_600_000_000)
+    monkeypatch.setattr(cached_locks, "CACHED_FOR_US", 3_600_000_000)
     with Three.started() as three:
         mine, name = three.client("c"), b"x"
         fence = kept(mine, name)

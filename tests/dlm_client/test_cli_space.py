@@ -9,7 +9,7 @@ import pytest
 
 import dlm
 from dlm.cli import main
-from dlm.cli.run import parse
+from dlm.cli.run.command_line import parse
 from vsync.errors import RequestFailed
 
 ROWS = [

@@ -112,7 +112,7 @@ def test_asyncio() -> None:
 
     with vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[service(ALONE)]) as node:
         with dlm.Client(node) as locks:
-            locks.acquire("x").release()  # the horizon of the start is over
+            locks.acquire("x").release()  # the grace period of the start is over
         asyncio.run(main())
 
 

@@ -20,10 +20,10 @@ from tests.fuzz.freezing import frozen
 from tests.fuzz.network_targets import ordered_messages
 from tests.fuzz.target import Target
 from tests.fuzz.traffic import ROOT, SECOND, USER, Cluster
-from vsync import url
 from vsync.client.events import Claim, Message, View, messages_of
 from vsync.core.core import Push, Reply
 from vsync.errors import NotConnected, ProtocolError
+from vsync.helpers import url
 from vsync.ipc import lease_page, socket_channel
 from vsync.ipc.framing import Decoder
 from vsync.ipc.lease_page import LeasePage, LeasePageError, LeasePageReader

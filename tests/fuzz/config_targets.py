@@ -15,7 +15,7 @@ import msgpack
 from msgpack import packb
 
 from dlm import plugin
-from dlm.node.fence_agent_config import MAX_TEXT, Agent, gist
+from dlm.node.failures.fence_agent_config import MAX_TEXT, Agent, gist
 from tests.fuzz.mutation import NUMBERS, ODD, TEXTS, at_each_place
 from tests.fuzz.target import Target
 from vsync.config import file

@@ -24,6 +24,7 @@ from tests.vsync.test_facts import FACTS
 from vsync.cli import render_facts
 from vsync.core.commit_entry import decode_payload
 from vsync.errors import FrameError
+from vsync.manual_membership import Proposal, Word
 from vsync.node_list import NodeList
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.overview import Overview
@@ -40,7 +41,6 @@ from vsync.transport.udp_encryption import Decryptor, Encryptor
 from vsync.types import Member, RingId
 from vsync.wire import frames, membership_frames
 from vsync.wire.frames import HEADER_SIZE, FrameType, PacketFlag
-from vsync.word import Proposal, Word
 
 TAG = frames.cluster_tag(NAME)
 RING = RingId(1, 1)

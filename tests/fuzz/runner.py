@@ -24,7 +24,7 @@ from tests.fuzz.target import Target
 #: Functions whose branches guide the search. None of them may branch on a clock, or runs would not repeat.
 GUIDES = (
     "vsync.wire", "vsync.ring", "vsync.quorum", "vsync.services", "vsync.core.commit_entry", "vsync.node_list",
-    "vsync.core.flight_recorder", "vsync.settings", "vsync.shapes", "vsync.ipc.framing.Decoder.next",
+    "vsync.core.flight_recorder", "vsync.settings", "vsync.helpers.shapes", "vsync.ipc.framing.Decoder.next",
     "vsync.ipc.framing._decoded", "vsync.ipc.channel", "vsync.ipc.server.Server._frame",
     "vsync.transport.udp_encryption", "vsync.transport.cluster_key",
     "vsync.transport.redundant.RedundantLinks._link_frame", "vsync.runtime.record_file",

@@ -214,7 +214,7 @@ def test_work_of_each_core_for_a_name_that_is_given_back_among_many() -> None:
     assert isinstance(master, DlmService)
     assert isinstance(other, DlmService)
     caller.wait(10_000)
-    master.owned.unused.give_back_after = 1
+    master.private.unused.give_back_after = 1
     with Work(caller).counting() as work:
         caller.wait(1500)
     assert len(other.table.names) == 1

@@ -16,7 +16,7 @@ import dlm
 from dlm.bench.lockers import Locker, shared_name
 from tests.live.helpers import counters, status, until, view_ids
 from vsync.bench.failover.cables import RelayCables
-from vsync.clock import boot_us
+from vsync.helpers.clock import boot_us
 from vsync.testing.local_cluster import LocalCluster
 from vsync.types import Timing
 

@@ -35,7 +35,7 @@ def waiter(node: LocalNode, name: str, space: str = "default") -> Iterator[list[
         thread.join(60)
 
 
-def horizon_ms(cluster: LocalCluster, name: str) -> int:
+def grace_ms(cluster: LocalCluster, name: str) -> int:
     """How long this node's grants still wait for leases of a node that vanished."""
     left: int = status(cluster, name)["services"]["dlm"]["grants_wait_ms"]
     return left
@@ -49,10 +49,10 @@ def test_stable_only_what_the_dead_node_held_waits_for_its_lease() -> None:
             with waiter(cluster["b"], "held") as found:
                 cluster.wait_view("ab")
                 with locks.acquire("free", timeout=30):
-                    assert horizon_ms(cluster, "a") > 0
+                    assert grace_ms(cluster, "a") > 0
                     assert not found
                 until(lambda: found, "the grant")
-                assert horizon_ms(cluster, "b") == 0
+                assert grace_ms(cluster, "b") == 0
 
 
 def test_an_application_recovers() -> None:
@@ -104,7 +104,7 @@ def test_a_client_that_crashes_and_a_node_that_leaves_are_not_waited_for() -> No
         with holder(cluster["c"], "two"), waiter(cluster["b"], "two") as found:
             cluster.leave("c")
             until(lambda: found, "the grant after the node has left")
-            assert horizon_ms(cluster, "b") == 0
+            assert grace_ms(cluster, "b") == 0
         assert run("dlm", "--url", cluster["a"].url, "failures").stdout.count("\n") == 1
 
 

@@ -11,9 +11,9 @@ import vsync
 from dlm.node.service import DlmService
 from tests.live.cores import Cores
 from tests.live.helpers import until
-from vsync.clock import wall_us
 from vsync.core.core import NEW_INCARNATIONS, Core, StoreIncarnation
 from vsync.core.flight_recorder import Recorder, Recording
+from vsync.helpers.clock import wall_us
 from vsync.ring.outputs import LogEvent, Send
 from vsync.runtime.state_directory import StateDirectory
 from vsync.testing.local_cluster import free_ports

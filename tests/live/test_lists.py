@@ -15,7 +15,7 @@ import vsync
 from tests.live import test_odd_names as all_commands
 from tests.live.test_odd_names import run
 from tests.vsync.support import until
-from vsync.table_layout import width_of
+from vsync.helpers.table_layout import width_of
 from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.live, pytest.mark.long]

@@ -17,14 +17,14 @@ from typing import NamedTuple
 import pytest
 
 from vsync.core.commit_entry import compose, decode_payload
+from vsync.manual_membership import PROPOSAL, Proposal, Word
 from vsync.node_list import NodeList, Peer
-from vsync.quorum import manual, words
+from vsync.quorum import manual, manual_proposals
 from vsync.quorum.counted_node_list import assign_votes
 from vsync.quorum.policy import MemberFlags, evaluate, voter_set_of
 from vsync.ring.state_record import PendingView, StateRecord
 from vsync.testing.mutants import Mutant
 from vsync.types import NO_RING, ClusterConfig, Entry, Member, QuorumConfig, RingId
-from vsync.word import PROPOSAL, Proposal, Word
 
 ALL = (1, 2, 3)
 CONFIG = ClusterConfig("m", 1, tuple(Peer(n, f"n{n}", (f"h:{n}",)) for n in ALL), quorum=QuorumConfig("manual"))
@@ -163,7 +163,9 @@ WEAKER = {
     "a majority of the word in force only": (manual.judge, "in bases)", "in bases[-1:])", "two primary|an old"),
     "one node that is off is enough": (manual.judge, "not absent <= off", "not off", "two primary views"),
     "the table always goes on after off": (manual.judge, "margin == 0 or not voters", "True", "an old lock table"),
-    "nobody with the table has to stay": (words.objection, "not keepers & named", "False", "the lock table is"),
+    "nobody with the table has to stay": (
+        manual_proposals.objection, "not keepers & named", "False", "the lock table is",
+    ),
 }
 
 

@@ -10,9 +10,10 @@ import pytest
 from dlm.modes import EX
 from dlm.node.service import DlmService
 from dlm.testing.workload import lock_plugins
+from vsync.manual_membership import PROPOSAL
 from vsync.node_list import Peer
 from vsync.quorum import manual
-from vsync.testing.faults.words import Words, by_hand
+from vsync.testing.faults.manual_membership import Words, by_hand
 from vsync.testing.mutants import Mutant
 from vsync.testing.quorum_rules import QuorumRules
 from vsync.testing.simulator.cluster import SimCluster
@@ -21,7 +22,6 @@ from vsync.testing.simulator.options import draw, quiet
 from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.simulator.run import run
 from vsync.types import QuorumConfig
-from vsync.word import PROPOSAL
 
 
 class Desk(Plugin):

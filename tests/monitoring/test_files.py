@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from dlm.node.wait_reasons import FOR
+from dlm.node.requests.wait_reasons import FOR
 from dlm.replication.replica import State
 from tests.monitoring.stage import CONFIGS, ROOT, RULES, promtool
 from vsync.health import CHECKS

@@ -13,8 +13,8 @@ import pytest
 from tests.frameworks.pages import ROOT, needs
 from vsync import cli
 from vsync.config.file import load
+from vsync.config.plugins import load_services
 from vsync.install.commands import all_commands
-from vsync.plugins import load_services
 from vsync.transport.cluster_key import create_key_file
 
 BIN = Path(sys.executable).parent

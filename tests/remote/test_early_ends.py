@@ -8,7 +8,7 @@ import pytest
 import dlm
 from tests.vsync.support import until
 from vsync import cli
-from vsync.clock import boot_us
+from vsync.helpers.clock import boot_us
 from vsync.ipc.framing import encode
 from vsync.ipc.remote import dial
 from vsync.ipc.remote.key_changes import revoke_key

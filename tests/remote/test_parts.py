@@ -8,10 +8,10 @@ import pytest
 import dlm
 from vsync import cli
 from vsync.errors import ConfigError, NotConnected
+from vsync.helpers.url import parse
 from vsync.ipc.remote.key_changes import add_key, revoke_key
 from vsync.ipc.remote.key_list import read_key_list
 from vsync.ipc.remote.lease import Promise
-from vsync.url import parse
 
 S = 1_000_000
 

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from dlm.cli.processes import process
+from dlm.cli.run.processes import process
 from tests.vsync.support import until
 from vsync.ipc.remote.key_changes import revoke_key
 

@@ -6,8 +6,8 @@ from dataclasses import asdict
 from pathlib import Path
 
 from vsync.config.file import DaemonConfig, load
+from vsync.config.plugins import load_services
 from vsync.config.table import Section
-from vsync.plugins import load_services
 from vsync.types import QuorumConfig, Timing
 
 PAGE = Path(__file__).parents[2] / "docs/configuration.md"

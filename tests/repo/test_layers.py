@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+from collections import Counter
 from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
@@ -14,7 +15,7 @@ ROOT = Path(__file__).parents[2]
 #: What each package may import of its own distribution, besides itself. ``base``: the other files at the top.
 BASE = "base"
 VSYNC = (
-    BASE, "health",
+    "errors", "helpers", BASE, "health",
     "wire", "quorum", "ring", "services", "core", "transport", "config", "ipc", "client", "replication", "runtime",
     "config_check", "daemon",
     "metrics", "web", "testing", "bench", "demo", "install", "report", "cli",
@@ -46,8 +47,8 @@ TOP = {"testing", "bench", "cli", "demo"}
 #: No socket, clock, randomness, thread, file or process: the same inputs always give the same outputs.
 PURE = (
     "vsync.wire", "vsync.quorum", "vsync.ring", "vsync.services", "vsync.core", "vsync.config.table",
-    "vsync.errors", "vsync.node_list", "vsync.service", "vsync.settings", "vsync.text", "vsync.timing",
-    "vsync.types", "vsync.limits", "vsync.shapes", "vsync.word", "vsync.health",
+    "vsync.errors", "vsync.node_list", "vsync.service", "vsync.settings", "vsync.helpers.text", "vsync.timing",
+    "vsync.types", "vsync.limits", "vsync.helpers.shapes", "vsync.manual_membership", "vsync.health",
     "dlm.idle_page", "vsync.ipc.remote.lease",
     "dlm.modes", "dlm.types", "dlm.errors", "dlm.arguments", "dlm.table", "dlm.replication", "dlm.node",
 )  # fmt: skip
@@ -59,7 +60,7 @@ FORBIDDEN_CALLS = {"open", "print", "input", "exec", "eval", "id", "hash"}
 
 
 def package_of(module: str) -> tuple[str, str]:
-    """``("dlm", "table")`` for ``dlm.table.lock`` and ``("vsync", "types")`` for ``vsync.types``."""
+    """``("dlm", "table")`` for ``dlm.table.grants.lock`` and ``("vsync", "types")`` for ``vsync.types``."""
     distribution, _, rest = module.partition(".")
     return distribution, rest.partition(".")[0] or "__init__"
 
@@ -120,6 +121,27 @@ def test_imports_run_downwards(path: Path) -> None:
     assert not upwards, f"{path} imports {upwards}"
 
 
+#: The parts of ``dlm.node``. Each imports only those before it.
+NODE = (
+    "jobs", "present_rules", "locks", "failures", "lockspaces", "inspection", "operators", "notices", "node",
+    "ordered_inputs", "requests", "service",
+)  # fmt: skip
+
+
+def test_the_parts_of_the_lock_service_import_downwards() -> None:
+    for path in (ROOT / "dlm/node").rglob("[a-z]*.py"):
+        own = module_of(path).split(".")[2]
+        parts = {name.split(".")[2] for name in imported(path) if name.startswith("dlm.node.")}
+        for_types_only = {"node"} if own == "notices" else set()
+        assert parts <= set(NODE[: NODE.index(own) + 1]) | for_types_only, path
+
+
+def test_a_folder_can_be_read_at_a_glance() -> None:
+    sizes = Counter(str(path.parent.relative_to(ROOT)) for path in FILES if path.name != "__init__.py")
+    assert not {folder: size for folder, size in sizes.items() if size > 20}
+    assert len([path for path in (ROOT / "vsync").iterdir() if path.is_file()]) <= 14
+
+
 def test_the_ring_has_no_import_cycle() -> None:
     """Not for type hints either: the phases know the state they share, not the engine that calls them."""
     modules = {module_of(path): path for path in FILES if layer(module_of(path)) == ("vsync", "ring")}
@@ -166,4 +188,4 @@ def test_the_rules_bite() -> None:
     folders = {path.name for path in (ROOT / "vsync").iterdir() if (path / "__init__.py").exists()}
     assert folders <= MAY_IMPORT["vsync"].keys()
     assert len(PURE_FILES) > 100
-    assert imported(ROOT / "vsync/clock.py") & FORBIDDEN
+    assert imported(ROOT / "vsync/helpers/clock.py") & FORBIDDEN

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from dlm.node.handles import LOCKS_PER_NAME
+from dlm.node.locks.handles import LOCKS_PER_NAME
 from dlm.table.protocol import MAX_PER_USER, MAX_SPACES
 from vsync import limits
 from vsync.ipc.room import OWN_DESCRIPTORS

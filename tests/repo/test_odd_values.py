@@ -18,12 +18,12 @@ import dlm
 import dlm.cli
 import vsync.cli
 from dlm.cli.commands import program
-from dlm.cli.run import parse
+from dlm.cli.run.command_line import parse
 from vsync import daemon
-from vsync.files import read_file
+from vsync.helpers.files import read_file
+from vsync.helpers.timeouts import MAX_SECONDS, seconds_to_wait
 from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.tools.command import main as simulator
-from vsync.timeouts import MAX_SECONDS, seconds_to_wait
 
 ROOT = Path(__file__).parents[2]
 ODD = ["nan", "-inf", "1e30", str(10**30), str(-(10**30)), "-" + "9" * 5000, "10^30", ""]
@@ -67,8 +67,8 @@ def test_every_number_of_the_other_commands_has_limits_that_a_refusal_states(mod
     with pytest.raises(SystemExit) as stopped:
         importlib.import_module(module).main([], *ENTRY.get(module, ()))
     for action in stopped.value.code._actions:
-        assert action.type not in (int, float), f"{action.option_strings}: take a type of vsync.option_types"
-        if getattr(action.type, "__module__", "") == "vsync.option_types":
+        assert action.type not in (int, float), f"{action.option_strings}: see vsync.helpers.option_types"
+        if getattr(action.type, "__module__", "") == "vsync.helpers.option_types":
             for text in ODD:
                 with pytest.raises(argparse.ArgumentTypeError, match=r"is not .* from \S+ to \d+"):
                     action.type(text)
@@ -76,7 +76,7 @@ def test_every_number_of_the_other_commands_has_limits_that_a_refusal_states(mod
 
 @pytest.mark.parametrize("kind", ["device", "huge", "silent pipe", "folder", "missing"])
 def test_every_command_that_reads_a_file(kind, tmp_path, monkeypatch, capsys):
-    monkeypatch.setattr("vsync.files.SILENT_S", 0)
+    monkeypatch.setattr("vsync.helpers.files.SILENT_S", 0)
     path = {"device": "/dev/zero", "folder": str(tmp_path)}.get(kind, str(tmp_path / "file"))
     if kind == "huge":
         Path(path).touch(0o600)

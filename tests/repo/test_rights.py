@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from dlm.modes import EX, NL
-from dlm.node import lock_requests
+from dlm.node.requests import lock_requests
 from tests.live.cores import Cores
 from vsync.service import Credentials
 from vsync.services import nodes, status

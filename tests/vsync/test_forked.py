@@ -4,7 +4,7 @@ import gc
 import sys
 import weakref
 
-from vsync import forked
+from vsync.helpers import forked
 
 
 class Owner:

@@ -14,7 +14,7 @@ import pytest
 from tests.vsync.test_daemon import Daemons, views
 
 PROGRAM = """
-from vsync.logs import configure, get_logger, print_error
+from vsync.helpers.logs import configure, get_logger, print_error
 
 configure("debug", "text")
 log = get_logger("test")

@@ -6,11 +6,11 @@ import re
 import subprocess
 import sys
 
-from vsync.logs import WAITING
+from vsync.helpers.logs import WAITING
 
 PROGRAM = """
 import sys
-from vsync.logs import configure, get_logger
+from vsync.helpers.logs import configure, get_logger
 
 configure("info", "text")
 log = get_logger("test")

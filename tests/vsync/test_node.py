@@ -15,7 +15,6 @@ import pytest
 import vsync
 from tests.vsync.support import ALONE, FakeCore, until
 from tests.vsync.transport.ports import free_ports
-from vsync.clock import boot_us, first_ring_seq
 from vsync.core.core import Push, Reply
 from vsync.errors import (
     Backpressure,
@@ -28,6 +27,7 @@ from vsync.errors import (
     TransportError,
     VsyncError,
 )
+from vsync.helpers.clock import boot_us, first_ring_seq
 from vsync.ipc.local import LocalChannel
 from vsync.ring.outputs import LogEvent, Persist, Send, Stopped
 from vsync.runtime.loop import Loop

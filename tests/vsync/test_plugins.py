@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.vsync.support import ALONE
-from vsync import plugins
+from vsync.config import plugins
 from vsync.errors import ConfigError
 
 

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from vsync.logs import get_logger
-from vsync.text import one_line, shell_words, word
+from vsync.helpers.logs import get_logger
+from vsync.helpers.text import as_word, one_line, shell_words
 
 ORDINARY = ["", "disk/1", "Prüfung 1", "磁盘", "диск", "قفل", "ディスク", "naïve ☃ 🔒", r"C:\disk", "it's"]
 
@@ -43,7 +43,7 @@ def test_what_breaks_lines_commands_a_terminal_or_cannot_be_seen_is_escaped(text
     [("disk", "disk"), ("磁盘", "磁盘"), ("", "''"), ("a b", "'a b'"), ("\n", r"'\n'"), ("\u3164", r"'\u3164'")],
 )
 def test_among_other_words_it_is_in_quotes_unless_it_is_a_word(text: str, shown: str) -> None:
-    assert word(text) == shown
+    assert as_word(text) == shown
 
 
 @pytest.mark.parametrize("name", ["web", "a b; echo $HOME", "it's\n1\x1b[2J\\", "磁盘\u202e", "--help"])
@@ -83,7 +83,7 @@ def test_nor_can_the_text_of_an_exception(caplog: pytest.LogCaptureFixture) -> N
 
 def test_text_is_escaped_without_a_free_descriptor():
     program = (
-        "import resource; from vsync.text import one_line;"
+        "import resource; from vsync.helpers.text import one_line;"
         "resource.setrlimit(resource.RLIMIT_NOFILE, (0, 0)); print(one_line('a\\n'))"
     )
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "a\\n\n"

@@ -7,12 +7,12 @@ import sys
 
 import pytest
 
-from vsync.clock import boot_us, clock_id
+from vsync.helpers.clock import boot_us, clock_id
 
 LEASE_US = 60_000_000
 PROGRAM = """
 import sys
-from vsync.clock import boot_us
+from vsync.helpers.clock import boot_us
 from vsync.ipc.socket_channel import connect
 
 channel = connect(sys.argv[1])
@@ -55,6 +55,6 @@ def test_a_client_in_a_time_namespace(served, seconds):
 
 
 def test_the_id_of_a_clock_differs_only_in_another_time_namespace():
-    show = [sys.executable, "-c", "from vsync.clock import clock_id; print(clock_id())"]
+    show = [sys.executable, "-c", "from vsync.helpers.clock import clock_id; print(clock_id())"]
     assert int(subprocess.check_output(show, timeout=60)) == clock_id()
     assert int(subprocess.check_output([*in_namespace(1), *show], timeout=60)) != clock_id()

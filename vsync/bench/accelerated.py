@@ -14,8 +14,8 @@ from collections.abc import Sequence
 from statistics import median, quantiles
 
 from vsync.bench.ordering.ring_load import Measurement, Nodes
-from vsync.option_types import duration, whole
-from vsync.text_table import show_all
+from vsync.helpers.option_types import duration, whole
+from vsync.helpers.text_table import show_all
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig
 

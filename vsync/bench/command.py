@@ -20,8 +20,8 @@ from vsync.bench.report.chart import write_svg
 from vsync.bench.report.options import Options, Tell
 from vsync.bench.report.rows import Row, machine, print_rows, row_text, to_json
 from vsync.errors import VsyncError
+from vsync.helpers.text_table import show_all
 from vsync.testing import network_namespaces as netns
-from vsync.text_table import show_all
 from vsync.transport.config import TRANSPORTS
 
 __all__ = ["report", "view_change"]

@@ -15,11 +15,11 @@ from statistics import median
 
 from vsync.bench.ordering.embedded_ring import configs
 from vsync.bench.worker_processes import cpu_s
-from vsync.clock import boot_us
 from vsync.errors import VsyncError
-from vsync.option_types import duration, whole
+from vsync.helpers.clock import boot_us
+from vsync.helpers.option_types import duration, whole
+from vsync.helpers.text_table import show_all
 from vsync.testing.local_cluster import LocalCluster, free_ports
-from vsync.text_table import show_all
 from vsync.transport import Transport
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TRANSPORTS, TransportConfig, open_transport

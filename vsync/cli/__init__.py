@@ -16,7 +16,7 @@ import click
 from vsync.cli.commands import cli
 from vsync.cli.options import EXIT_ERROR, EXIT_UNREACHABLE
 from vsync.errors import NotConnected, VsyncError
-from vsync.text_table import any_text, say
+from vsync.helpers.text_table import any_text, say
 
 __all__ = ["main", "run"]
 

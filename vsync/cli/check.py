@@ -14,7 +14,7 @@ from vsync.client.probe import probe
 from vsync.errors import VsyncError
 from vsync.health import Finding, Level, findings, level, longest_wait, unreachable
 from vsync.health.finding import Status
-from vsync.text import one_line
+from vsync.helpers.text import one_line
 
 __all__ = ["check"]
 

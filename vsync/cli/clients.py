@@ -11,7 +11,7 @@ import click
 
 from vsync.cli.options import print_json
 from vsync.errors import ConfigError
-from vsync.text_table import say, show
+from vsync.helpers.text_table import say, show
 
 __all__ = ["clients"]
 

@@ -29,8 +29,8 @@ from vsync.cli.view import view as view_command
 from vsync.cli.web import web
 from vsync.client.client import connect
 from vsync.errors import VsyncError
-from vsync.option_types import MAX_COUNT
-from vsync.text_table import say
+from vsync.helpers.option_types import MAX_COUNT
+from vsync.helpers.text_table import say
 
 __all__ = ["cli"]
 

@@ -10,9 +10,9 @@ import click
 from vsync.cli.options import EXIT_ERROR, daemon_options, print_json
 from vsync.client.client import connect
 from vsync.config.toml import parse_toml
+from vsync.helpers.text import setting
+from vsync.helpers.text_table import say, show
 from vsync.ipc.framing import encode
-from vsync.text import setting
-from vsync.text_table import say, show
 
 __all__ = ["config"]
 

@@ -10,8 +10,8 @@ import click
 from vsync.cli.options import EXIT_ERROR, daemon_options, print_json, seconds
 from vsync.client.client import Client, connect
 from vsync.errors import RequestFailed, VsyncError
-from vsync.text import word
-from vsync.text_table import say
+from vsync.helpers.text import as_word
+from vsync.helpers.text_table import say
 
 __all__ = ["drain"]
 
@@ -35,7 +35,7 @@ def drain(url: str | None, as_json: bool, timeout: float, undo: bool) -> int:
     Exit code 0 when no lock is held here, 1 if some still are after the time-out.
     """
     with connect(url, "vsync") as client:
-        report, node = _ask(client, not undo), word(client.node)
+        report, node = _ask(client, not undo), as_word(client.node)
         if not undo:
             report = _wait(client, report, timeout)
     drained = bool(report["draining"]) and not report["held"]
@@ -98,10 +98,11 @@ def _name_holders(heading: str, report: Report) -> None:
     say(heading, err=True)
     for row in report["held"]:
         lock = "a lock" if row["name"] is None else repr(row["name"])
-        where = "" if row["space"] == "default" else f" of lockspace {word(row['space'])}"
+        where = "" if row["space"] == "default" else f" of lockspace {as_word(row['space'])}"
         if row["orphan"]:
             say(f"  process {row['pid']} has left {lock}{where} as an orphan", err=True)
         else:
-            say(f"  process {row['pid']} ({word(row['program'])}) holds {lock}{where} in {row['mode']}", err=True)
+            who = f"process {row['pid']} ({as_word(row['program'])})"
+            say(f"  {who} holds {lock}{where} in {row['mode']}", err=True)
     if report["more"]:
         say("  and more; dlm ls lists all", err=True)

@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 
 from vsync.errors import VsyncError
-from vsync.text_table import say
+from vsync.helpers.text_table import say
 
 __all__ = ["install"]
 

@@ -10,7 +10,7 @@ import click
 from vsync.cli.options import daemon_options, print_json
 from vsync.client.client import Client, connect
 from vsync.errors import VsyncError
-from vsync.text_table import say, show
+from vsync.helpers.text_table import say, show
 
 __all__ = ["keys"]
 

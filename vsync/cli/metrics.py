@@ -10,9 +10,9 @@ import click
 
 from vsync.cli.options import listen_address
 from vsync.errors import VsyncError
+from vsync.helpers.text_table import say
+from vsync.helpers.url import parse
 from vsync.ipc.socket_channel import url_of
-from vsync.text_table import say
-from vsync.url import parse
 
 __all__ = ["metrics"]
 

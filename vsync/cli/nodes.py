@@ -11,9 +11,9 @@ import click
 from vsync.cli.options import EXIT_ERROR, daemon_options, print_json
 from vsync.client.client import Client, connect
 from vsync.errors import RequestFailed
+from vsync.helpers.text import as_word
+from vsync.helpers.text_table import say, show
 from vsync.node_list import MAX_NODE, MAX_VOTES
-from vsync.text import word
-from vsync.text_table import say, show
 
 __all__ = ["nodes"]
 
@@ -71,7 +71,7 @@ def add(url: str | None, as_json: bool, node: int | None, **what: Any) -> int:
 def remove(url: str | None, as_json: bool, node: str, yes: bool) -> int:
     """Take NODE (name or id) out of the cluster. Stop its vsyncd first, so that its locks go at once."""
     if not yes:
-        click.confirm(f"Take {word(node)} out of the cluster?", abort=True, err=True)
+        click.confirm(f"Take {as_word(node)} out of the cluster?", abort=True, err=True)
     return _change(url, as_json, "remove", node)
 
 

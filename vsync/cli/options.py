@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from vsync.option_types import duration
+from vsync.helpers.option_types import duration
 
 __all__ = [
     "EXIT_ERROR",

@@ -8,8 +8,8 @@ from typing import Any
 from vsync.cli import render_facts
 from vsync.cli.render_facts import matrix
 from vsync.client.events import ClusterView
-from vsync.text import duration, setting, word
-from vsync.text_table import say, show
+from vsync.helpers.text import as_word, duration, setting
+from vsync.helpers.text_table import say, show
 
 __all__ = ["groups", "links", "matrix", "members", "status", "view_line"]
 
@@ -135,7 +135,7 @@ def members(rows: Sequence[Mapping[str, Any]]) -> None:
     table = []
     for row in rows:
         role = " ".join(
-            word for word, holds in (("local", row["local"]), ("representative", row["representative"])) if holds
+            role for role, holds in (("local", row["local"]), ("representative", row["representative"])) if holds
         )
         table.append((row["id"], row["name"], row["address"], row["votes"], row["state"], role or "-"))
     show(("ID", "NAME", "ADDRESS", "VOTES", "STATE", "ROLE"), table)
@@ -184,9 +184,9 @@ def _section(name: str, section: Mapping[str, Any]) -> None:
         if (key == "waiting" and waiting is not None) or (key == "notice" and isinstance(value, str)):
             continue
         if isinstance(value, Mapping | list | tuple):
-            parts.append(f"{word(key)}[{len(value)}]")
+            parts.append(f"{as_word(key)}[{len(value)}]")
         elif value is not None and value != 0:
-            parts.append(f"{word(key)}={value}")
+            parts.append(f"{as_word(key)}={value}")
     if parts:
         say(f"{name}: {'  '.join(parts)}")
 

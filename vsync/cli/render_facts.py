@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from vsync.text import duration, one_line
-from vsync.text_table import show
+from vsync.helpers.text import duration, one_line
+from vsync.helpers.text_table import show
 
 __all__ = ["matrix", "nodes", "troubles"]
 

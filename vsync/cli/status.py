@@ -10,7 +10,7 @@ from vsync.cli import render
 from vsync.cli.options import EXIT_NOT_PRIMARY, daemon_options, print_json, seconds
 from vsync.client.probe import Probe, Trouble, probe
 from vsync.errors import NotConnected
-from vsync.text_table import say
+from vsync.helpers.text_table import say
 
 __all__ = ["status"]
 

@@ -9,8 +9,8 @@ import click
 
 from vsync.cli.options import EXIT_NOT_PRIMARY, daemon_options, print_json, seconds
 from vsync.client.client import connect
-from vsync.option_types import MAX_COUNT
-from vsync.text_table import say
+from vsync.helpers.option_types import MAX_COUNT
+from vsync.helpers.text_table import say
 
 __all__ = ["view"]
 

@@ -12,7 +12,7 @@ import click
 
 from vsync.cli.options import listen_address, url_option
 from vsync.errors import VsyncError
-from vsync.text_table import say
+from vsync.helpers.text_table import say
 
 __all__ = ["web"]
 

@@ -18,10 +18,10 @@ from vsync.client.membership import Membership, Order, checked_message, translat
 from vsync.client.session_groups import FINISH_S, SessionGroups, explained
 from vsync.client.watch import Watching
 from vsync.errors import Backpressure, NotConnected, VsyncError
+from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.aio import LoopChannel, connect
 from vsync.ipc.channel import Channel
 from vsync.ipc.reply import Reply, Signal
-from vsync.timeouts import seconds_to_wait
 
 __all__ = ["AsyncClient", "AsyncGroup", "AsyncGroupWatch", "until"]
 

@@ -19,7 +19,7 @@ from vsync.client.group import Group
 from vsync.client.session_groups import FINISH_S, SessionGroups, explained
 from vsync.client.watch import GroupWatch
 from vsync.errors import ForkedProcess, NotConnected, RequestFailed, VsyncError
-from vsync.forked import close_in_child
+from vsync.helpers.forked import close_in_child
 from vsync.ipc.channel import Channel
 from vsync.ipc.socket_channel import connect as connect_channel
 

@@ -12,7 +12,7 @@ from vsync.client.events import Message, View
 from vsync.client.inbox import Ended
 from vsync.client.membership import Membership, Order, checked_message, translated
 from vsync.errors import RequestFailed, VsyncError
-from vsync.timeouts import seconds_to_wait
+from vsync.helpers.timeouts import seconds_to_wait
 
 __all__ = ["Group"]
 

@@ -10,8 +10,8 @@ from typing import Any
 from vsync.client.events import Claim, Message, View
 from vsync.client.view_changes import ViewChange
 from vsync.errors import NotConnected, NotMember, RequestFailed, VsyncError
+from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.reply import Signal
-from vsync.timeouts import seconds_to_wait
 
 __all__ = ["Ended", "Inbox"]
 

@@ -14,11 +14,11 @@ from typing import Any
 
 from vsync.client import process_state
 from vsync.errors import ProtocolError, VsyncError
+from vsync.helpers.text import duration
+from vsync.helpers.url import parse
 from vsync.ipc.framing import PROTOCOL_VERSION, Decoder, encode
 from vsync.ipc.listener import second_socket
 from vsync.ipc.socket_channel import CONNECT_S, RECEIVE, connect, socket_path, url_of
-from vsync.text import duration
-from vsync.url import parse
 
 __all__ = ["Probe", "Trouble", "probe"]
 

@@ -13,7 +13,7 @@ from vsync.client.membership import Membership
 from vsync.client.send_buffer import SendBuffer
 from vsync.client.watch import Watching
 from vsync.errors import ForkedProcess, NotConnected, RequestFailed
-from vsync.forked import close_in_child
+from vsync.helpers.forked import close_in_child
 from vsync.ipc.channel import Channel
 
 __all__ = ["FINISH_S", "Request", "SessionGroups", "explained"]

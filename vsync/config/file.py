@@ -14,12 +14,12 @@ from pathlib import Path
 from typing import Any
 
 from vsync.config.groups import read_groups
+from vsync.config.plugins import service_names
 from vsync.config.remote import read_remote
 from vsync.config.table import Section, meant
 from vsync.config.toml import read_toml
 from vsync.errors import ConfigError
 from vsync.node_list import MAX_BYTES, MAX_NODE, MAX_VOTES, NodeList, parse_address
-from vsync.plugins import service_names
 from vsync.timing import Timing, limits_ms
 from vsync.transport.cluster_key import load_key
 from vsync.transport.config import NEEDS_KEY, TRANSPORTS, TransportConfig, check_addresses

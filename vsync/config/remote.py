@@ -6,7 +6,7 @@ import os
 from typing import Any
 
 from vsync.config.table import Section
-from vsync.url import host_and_port, host_text
+from vsync.helpers.url import host_and_port, host_text
 
 __all__ = ["key_list_path", "read_remote"]
 

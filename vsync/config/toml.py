@@ -8,8 +8,8 @@ import unicodedata
 from typing import Any
 
 from vsync.errors import ConfigError
-from vsync.files import read_file
-from vsync.text import one_line
+from vsync.helpers.files import read_file
+from vsync.helpers.text import one_line
 
 __all__ = ["parse_toml", "read_toml"]
 

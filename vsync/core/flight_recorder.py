@@ -32,12 +32,12 @@ from zlib import crc32
 import msgpack
 
 from vsync.errors import RecordingError
+from vsync.helpers.shapes import fits
 from vsync.node_list import NodeList
 from vsync.ring import Deliver, Engine, LogEvent, Persist, Send
 from vsync.ring import checkpoint as snapshot
 from vsync.ring.engine_state import ComposePayload
 from vsync.ring.outputs import Output
-from vsync.shapes import fits
 from vsync.timing import Timing
 from vsync.types import ClusterConfig, Peer, QuorumConfig
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Protocol
 
 from vsync.health.finding import LOG, Finding, Level, Status, fresh_facts, names, warning
-from vsync.text import duration
+from vsync.helpers.text import duration
 
 __all__ = ["check", "unreachable"]
 

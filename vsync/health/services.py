@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from vsync.health.finding import CHECKS, LOG, Finding, Level, Status, advice, names, warning
-from vsync.text import duration, setting, shell_words, word
+from vsync.helpers.text import as_word, duration, setting, shell_words
 
 __all__ = ["check", "longest_wait"]
 
@@ -49,10 +49,10 @@ def longest_wait(status: Status, limit_us: float | None = None) -> Finding | Non
     holder = next((row for row in wait.get("by", ()) if row["how"] == "holds"), None)
     if holder is None:
         remedy = f"dlm ls --waiting --space {shell_words(wait['space'])} shows for whom"
-        return Finding(level, "locks", f"{waited} in lockspace {word(wait['space'])}", remedy)
+        return Finding(level, "locks", f"{waited} in lockspace {as_word(wait['space'])}", remedy)
     who = f"process {holder['pid']} ({holder['program']}) on {names(status, [holder['node']])}"
     remedy = f"if that process is stuck, end it, or take its lock: dlm break {shell_words(wait['name'])}"
-    return Finding(level, "locks", f"{waited} for {word(wait['name'])}, held by {who}", remedy)
+    return Finding(level, "locks", f"{waited} for {as_word(wait['name'])}, held by {who}", remedy)
 
 
 def _files(status: Status, nodes: Status) -> Iterator[Finding]:

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 import click
 
-from vsync.plugins import program_modules
+from vsync.config.plugins import program_modules
 
 __all__ = ["Command", "Option", "all_commands"]
 

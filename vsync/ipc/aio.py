@@ -14,15 +14,15 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from vsync.clock import boot_us
 from vsync.errors import ProtocolError
+from vsync.helpers.clock import boot_us
+from vsync.helpers.url import parse
 from vsync.ipc import socket_channel as ipc
 from vsync.ipc.channel import Channel
 from vsync.ipc.framing import encode
 from vsync.ipc.local import LocalBase
 from vsync.ipc.sessions import LocalHost
 from vsync.ipc.socket_writer import hang_up
-from vsync.url import parse
 
 __all__ = ["LocalLoopChannel", "LoopChannel", "SocketLoopChannel", "connect", "connect_local"]
 

@@ -22,10 +22,10 @@ from functools import partial
 from typing import Any
 
 from vsync.errors import ForkedProcess, NotConnected, ProtocolError, RequestFailed
-from vsync.forked import close_in_child
+from vsync.helpers.forked import close_in_child
+from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.reply import Reply, wait_until
 from vsync.service import SharedMemory
-from vsync.timeouts import seconds_to_wait
 
 __all__ = ["Channel", "OnReply", "ThreadChannel", "report"]
 

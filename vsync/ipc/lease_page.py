@@ -23,8 +23,8 @@ import struct
 import time
 from pathlib import Path
 
-from vsync.clock import boot_us, clock_id
 from vsync.errors import VsyncError
+from vsync.helpers.clock import boot_us, clock_id
 
 __all__ = ["LeasePage", "LeasePageError", "LeasePageReader", "clock_changed", "clock_shift"]
 

@@ -20,16 +20,16 @@ from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
 from vsync import limits
-from vsync.clock import boot_us
 from vsync.errors import ProtocolError, TransportError
-from vsync.forked import close_in_child
+from vsync.helpers.clock import boot_us
+from vsync.helpers.forked import close_in_child
+from vsync.helpers.logs import get_logger
 from vsync.ipc.framing import PROTOCOL_VERSION, encode
 from vsync.ipc.listener import listen, lock
 from vsync.ipc.room import NO_DESCRIPTORS, Room
 from vsync.ipc.sessions import SessionHost
 from vsync.ipc.socket_session import SocketSession
 from vsync.ipc.turns import FRAMES_IF_LIGHT, UserQueue
-from vsync.logs import get_logger
 
 __all__ = ["SWEEP_US", "Server", "for_a_turn"]
 

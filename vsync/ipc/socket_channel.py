@@ -13,16 +13,16 @@ import threading
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from vsync.clock import boot_us
 from vsync.errors import NotConnected, ProtocolError
+from vsync.helpers.clock import boot_us
+from vsync.helpers.polling import new_poll
+from vsync.helpers.shapes import COUNT, either, fits
+from vsync.helpers.url import parse
 from vsync.ipc.channel import Channel, ThreadChannel
 from vsync.ipc.framing import PROTOCOL_VERSION, Decoder, encode
 from vsync.ipc.lease_page import LeasePageError, LeasePageReader
 from vsync.ipc.shared_memory import POSSIBLE, MappedMemory
 from vsync.ipc.socket_writer import SocketWriter, hang_up
-from vsync.polling import new_poll
-from vsync.shapes import COUNT, either, fits
-from vsync.url import parse
 
 __all__ = ["CONNECT_S", "DEFAULT_URL", "RECEIVE", "SocketBase", "SocketChannel", "connect", "hello", "url_of"]
 
@@ -39,7 +39,7 @@ _WELCOME = {
 
 
 def connect(url: str | os.PathLike[str] | None = None, name: str | None = None) -> SocketChannel:
-    """Open a session with the daemon at ``url`` (``vsync.url``). Default: $VSYNC_URL, else the system's.
+    """Open a session with the daemon at ``url`` (``vsync.helpers.url``). Default: $VSYNC_URL, else the system's.
 
     ``name`` is what operators see; default: the program's. Raises ``NotConnected``, which names the URL and the
     remedy.

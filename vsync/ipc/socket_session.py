@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from vsync.errors import ProtocolError
+from vsync.helpers.logs import get_logger
 from vsync.ipc.framing import MAX_IPC_FRAME, Decoder, encode
 from vsync.ipc.lease_page import LeasePage
 from vsync.ipc.sessions import Encoded, Session
 from vsync.ipc.shared_memory import POSSIBLE, MappedMemory, sealed_file
-from vsync.logs import get_logger
 from vsync.service import Credentials
 
 if TYPE_CHECKING:

@@ -26,8 +26,8 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from vsync.node_list import NodeList, differences
+from vsync.quorum.manual_proposals import count_by_word
 from vsync.quorum.policy import PolicyFlags, eligible, policy_flags, possible_voter_sets, voter_set_of
-from vsync.quorum.words import count_by_word
 from vsync.settings import FILE_SETTINGS, Settings
 from vsync.types import NO_RING, Entry, RingId, View
 

@@ -4,17 +4,17 @@ All nodes that the word names must be members, and only they have votes. The mem
 word in force, and of every later word that may have come into force elsewhere. Without these majorities the
 operator must vouch that *all* absent nodes are off: a word that no member knows may name any of them.
 
-``vsync.quorum.words`` says when a view takes a new word. ``docs/design/quorum.md`` has the reasons.
+``vsync.quorum.manual_proposals`` says when a view takes a new word. ``docs/design/quorum.md`` has the reasons.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
+from vsync.manual_membership import PROPOSAL, Proposal, Word
 from vsync.node_list import NodeList
 from vsync.settings import FILE_SETTINGS, Settings
 from vsync.types import Entry, QuorumResult, RingId, VoterSet
-from vsync.word import PROPOSAL, Proposal, Word
 
 __all__ = ["invited", "is_guest", "judge", "names", "proposals", "was_guest", "word_of"]
 

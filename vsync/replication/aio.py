@@ -12,9 +12,9 @@ from vsync.client.aio import AsyncClient, AsyncGroup, until
 from vsync.client.inbox import Ended
 from vsync.client.session_groups import FINISH_S
 from vsync.errors import NotMember, VsyncError
+from vsync.helpers.timeouts import seconds_to_wait
 from vsync.replication.calls import Calls, plain
 from vsync.replication.copy import Machine
-from vsync.timeouts import seconds_to_wait
 from vsync.types import REPLICA_DATA
 
 __all__ = ["AsyncReplica"]

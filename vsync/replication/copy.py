@@ -20,8 +20,8 @@ import msgpack
 
 from vsync.client.events import Claim, View
 from vsync.errors import ResultLost
+from vsync.helpers.shapes import PAIR, unpacked
 from vsync.replication.messages import EPOCH, NO_EPOCH, Batch, Epoch, Key
-from vsync.shapes import PAIR, unpacked
 from vsync.types import RingId
 
 __all__ = ["Copy", "Event", "Failed", "Machine"]

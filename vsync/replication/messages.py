@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from vsync.shapes import COUNT, PAIR, fits
+from vsync.helpers.shapes import COUNT, PAIR, fits
 
 __all__ = [
     "ACK", "EPOCH", "FETCH", "NEED", "NO_EPOCH", "OFFER", "PIECE", "RESUME", "WRITES", "Batch",

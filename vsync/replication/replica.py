@@ -13,11 +13,11 @@ from vsync.client.group import Group
 from vsync.client.inbox import Ended
 from vsync.client.session_groups import FINISH_S
 from vsync.errors import ForkedProcess, VsyncError
-from vsync.forked import close_in_child
+from vsync.helpers.forked import close_in_child
+from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.reply import Reply, wait_until
 from vsync.replication.calls import Calls, plain
 from vsync.replication.copy import Machine
-from vsync.timeouts import seconds_to_wait
 from vsync.types import REPLICA_DATA
 
 __all__ = ["Joins", "Replica"]

@@ -18,12 +18,12 @@ from typing import IO, Any, TypeVar
 from vsync.client.client import Client, connect
 from vsync.client.probe import probe
 from vsync.config.file import DEFAULT_SOCKET, DaemonConfig, load_daemon
+from vsync.config.plugins import program_modules
 from vsync.config.toml import read_toml
-from vsync.plugins import program_modules
+from vsync.helpers.text import one_line
 from vsync.report import host
 from vsync.report.redaction import Redaction, to_json
 from vsync.report.timelines import of_failure, timeline
-from vsync.text import one_line
 
 __all__ = ["Report", "Sources"]
 

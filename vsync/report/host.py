@@ -15,7 +15,7 @@ from importlib import metadata
 from pathlib import Path
 
 import vsync
-from vsync.text import one_line
+from vsync.helpers.text import one_line
 
 __all__ = ["listing", "machine", "output", "process", "tail"]
 

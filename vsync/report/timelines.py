@@ -15,7 +15,7 @@ from typing import Any
 
 from vsync.core.flight_recorder import CHECKPOINT, NOTE, Recording
 from vsync.errors import RecordingError
-from vsync.files import read_file
+from vsync.helpers.files import read_file
 from vsync.report.redaction import to_json
 from vsync.testing.tools.replay import Divergence, check_rules, rerun
 from vsync.testing.trace import Delivered, Event, Noted

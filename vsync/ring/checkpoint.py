@@ -17,7 +17,7 @@ from enum import Enum
 from types import ModuleType
 from typing import Any
 
-from vsync import node_list, settings, timing, types, word
+from vsync import manual_membership, node_list, settings, timing, types
 from vsync.ring import engine_state, outputs, state_record, states
 from vsync.ring.engine import Engine
 from vsync.ring.membership import paths, peers, view_change
@@ -31,7 +31,7 @@ GIVEN = frozenset({"config", "timing", "compose_payload", "decode_payload", "rec
 
 _MODULES: tuple[ModuleType, ...] = (
     types, node_list, settings, timing, frames, membership_frames, engine_state, outputs, state_record, states,
-    paths, peers, view_change, window, word,
+    paths, peers, view_change, window, manual_membership,
 )  # fmt: skip
 _CLASSES: dict[str, type] = {
     name: cls

@@ -8,8 +8,8 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from vsync.helpers.shapes import COUNT, PAIR, either, fits
 from vsync.node_list import NodeList
-from vsync.shapes import COUNT, PAIR, either, fits
 from vsync.types import NO_RING, ClusterConfig, RingId, VoterSet, VoterSets
 from vsync.wire.frames import MAX_RING_SEQ, pack
 

@@ -13,13 +13,13 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from vsync.clock import boot_us
 from vsync.errors import StateDirectoryError
-from vsync.forked import close_in_child
+from vsync.helpers.clock import boot_us
+from vsync.helpers.forked import close_in_child
+from vsync.helpers.text import one_line
 from vsync.ipc.framing import encode
 from vsync.ipc.listener import listen, second_socket
 from vsync.runtime.state_directory import SLOW_US
-from vsync.text import one_line
 
 __all__ = ["DiskWatch"]
 

@@ -27,12 +27,12 @@ from typing import Any
 
 import zmq
 
-from vsync.clock import boot_us
 from vsync.core.core import Core, CoreOutput, Push, Reply, StoreIncarnation, WriteRecording
 from vsync.errors import NotConnected, VsyncError
+from vsync.helpers.clock import boot_us
+from vsync.helpers.logs import get_logger
 from vsync.ipc.server import Server
 from vsync.ipc.sessions import Encoded, Session
-from vsync.logs import get_logger
 from vsync.ring.outputs import LogEvent, Persist, Send, SendOnce, Stopped, StoreLease, UpdatePeers
 from vsync.runtime.event_levels import EventLevels
 from vsync.runtime.leases import Leases

@@ -16,11 +16,11 @@ from vsync.client.session_groups import FINISH_S
 from vsync.client.watch import GroupWatch
 from vsync.config.file import load
 from vsync.errors import ConfigError, ForkedProcess, NotConnected, RequestFailed, VsyncError
+from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.channel import Channel
 from vsync.runtime.process import NodeProcess
 from vsync.runtime.thread import LaunchSettings, NodeThread
 from vsync.service import Service
-from vsync.timeouts import seconds_to_wait
 from vsync.transport import Transport
 from vsync.transport.config import TransportConfig
 from vsync.types import ClusterConfig

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
-from vsync.text import duration
+from vsync.helpers.text import duration
 from vsync.transport.facts import FRESH_US, KEY_LIST, LEFT, TELL_US, FactExchange, Facts
 from vsync.types import ClusterConfig
 

@@ -26,10 +26,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from vsync.errors import ConfigError, VsyncError
+from vsync.helpers.logs import configure, get_logger
 from vsync.ipc import socket_channel as ipc
 from vsync.ipc.channel import Channel
 from vsync.ipc.reply import Reply, wait_until
-from vsync.logs import configure, get_logger
 from vsync.runtime.process_setup import set_up_process
 from vsync.runtime.thread import STOP_S, LaunchSettings, NodeThread, leave_limit_s
 from vsync.transport.config import TransportConfig

@@ -15,10 +15,10 @@ from pathlib import Path
 from typing import Any
 
 import vsync
-from vsync.clock import boot_us, wall_us
 from vsync.core.flight_recorder import Recorder, Recording
 from vsync.errors import RecordingError
-from vsync.logs import get_logger
+from vsync.helpers.clock import boot_us, wall_us
+from vsync.helpers.logs import get_logger
 
 __all__ = ["Recordings"]
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from vsync.config.file import Settings
 from vsync.errors import VsyncError
-from vsync.logs import get_logger, set_format
+from vsync.helpers.logs import get_logger, set_format
 
 __all__ = ["not_applied", "reload"]
 

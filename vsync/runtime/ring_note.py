@@ -14,7 +14,7 @@ import tempfile
 from contextlib import suppress
 from pathlib import Path
 
-from vsync.clock import first_ring_seq
+from vsync.helpers.clock import first_ring_seq
 from vsync.types import ClusterConfig
 
 __all__ = ["RingNote"]

@@ -28,14 +28,14 @@ from pathlib import Path
 
 import msgpack
 
-from vsync.clock import boot_us, wall_us
 from vsync.errors import StateDirectoryError
-from vsync.forked import close_in_child
-from vsync.logs import get_logger
+from vsync.helpers.clock import boot_us, wall_us
+from vsync.helpers.forked import close_in_child
+from vsync.helpers.logs import get_logger
+from vsync.helpers.shapes import unpacked
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.record_file import Damaged, RecordFile, blank
 from vsync.runtime.ring_note import RingNote
-from vsync.shapes import unpacked
 
 __all__ = ["SLOW_US", "MemoryStorage", "StateDirectory", "Storage", "remembered_leases"]
 

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 
 from vsync.errors import NotConnected
-from vsync.logs import get_logger
+from vsync.helpers.logs import get_logger
 
 __all__ = ["Systemd"]
 

@@ -11,16 +11,16 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from vsync.clock import first_ring_seq
 from vsync.config.file import load_keys
+from vsync.config.plugins import check_services, load_services
 from vsync.core.core import Core
 from vsync.core.flight_recorder import Recorder
 from vsync.errors import ConfigError, RequestFailed, StateDirectoryError, TransportError
+from vsync.helpers.clock import first_ring_seq
+from vsync.helpers.logs import get_logger
 from vsync.ipc.channel import Channel
 from vsync.ipc.local import LocalChannel
 from vsync.ipc.reply import Reply, wait_until
-from vsync.logs import get_logger
-from vsync.plugins import check_services, load_services
 from vsync.ring.state_record import stored_lease
 from vsync.runtime.loop import Loop
 from vsync.runtime.recordings import Recordings

@@ -9,15 +9,15 @@ from pathlib import Path
 from typing import Any
 
 import vsync
-from vsync.clock import boot_us, wall_us
 from vsync.core.core import Core
+from vsync.helpers.clock import boot_us, wall_us
+from vsync.helpers.text import one_line
 from vsync.node_list import NodeList
 from vsync.ring.outputs import LogEvent
 from vsync.runtime.disk_watch import DiskWatch
 from vsync.runtime.gauges import Gauges
 from vsync.runtime.overview import Overview
 from vsync.settings import Settings
-from vsync.text import one_line
 from vsync.transport import Transport
 from vsync.transport.facts import KEY_LIST, FactExchange, Facts
 from vsync.transport.redundant import RedundantLinks

@@ -26,8 +26,8 @@ from vsync.quorum.node_changes import KINDS, Change, Situation, changed
 from vsync.quorum.policy import REMOVED, MemberFlags, evaluate, voter_set_of
 from vsync.service import Host, Service
 from vsync.services.host import NodeHost, check_administrator
+from vsync.services.manual_commands import WordCommands
 from vsync.services.settings import file_differences, settings_listing
-from vsync.services.words import WordCommands
 from vsync.settings import Settings
 from vsync.types import ClusterConfig, Member, Peer, View
 

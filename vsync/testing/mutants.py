@@ -21,7 +21,7 @@ from types import CodeType
 from typing import Any
 
 from vsync.core.core import Core
-from vsync.option_types import MAX_COUNT, SEED, whole
+from vsync.helpers.option_types import MAX_COUNT, SEED, whole
 from vsync.quorum import counted_node_list, node_changes, policy
 from vsync.ring.engine import Engine
 from vsync.ring.membership import admission, commit, gather, interrupted, recovery

@@ -16,13 +16,13 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 from itertools import combinations, pairwise
 
+from vsync.manual_membership import PROPOSAL, Proposal
 from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import file_settings
 from vsync.quorum.policy import MemberFlags
 from vsync.testing.trace import Viewed
 from vsync.testing.violation import Violation
 from vsync.types import Entry, Peer, QuorumConfig, RingId, View
-from vsync.word import PROPOSAL, Proposal
 
 __all__ = ["QuorumRules"]
 

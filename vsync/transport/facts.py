@@ -15,7 +15,7 @@ from typing import Any
 
 import msgpack
 
-from vsync.shapes import either, unpacked
+from vsync.helpers.shapes import either, unpacked
 from vsync.transport.link_monitor import NEVER
 
 __all__ = [

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from socket import SOCK_STREAM, getaddrinfo
 
-from vsync.clock import boot_us
+from vsync.helpers.clock import boot_us
 from vsync.node_list import parse_address
 from vsync.transport.address import ip_version, is_loopback, join_address
 

@@ -15,9 +15,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import asdict
 from typing import Any, ClassVar
 
-from vsync.clock import boot_us
 from vsync.errors import ConfigError, FrameError
-from vsync.logs import get_logger
+from vsync.helpers.clock import boot_us
+from vsync.helpers.logs import get_logger
 from vsync.transport import new_counters
 from vsync.transport.bundles import Outgoing, by_receiver, decode_bundle, encode_bundle
 from vsync.transport.facts import FactExchange

@@ -9,7 +9,7 @@ from __future__ import annotations
 import struct
 from typing import Any
 
-from vsync.logs import get_logger
+from vsync.helpers.logs import get_logger
 
 __all__ = ["USES_UDP", "USES_ZMQ", "Refusals", "other_transport", "transport_notice"]
 

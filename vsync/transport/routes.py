@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from vsync.errors import TransportError
-from vsync.logs import get_logger
+from vsync.helpers.logs import get_logger
 from vsync.transport.host_names import HostNames
 from vsync.transport.link_monitor import NEVER
 

@@ -23,9 +23,9 @@ from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Any
 
-from vsync.clock import boot_us
-from vsync.forked import close_in_child
-from vsync.logs import get_logger
+from vsync.helpers.clock import boot_us
+from vsync.helpers.forked import close_in_child
+from vsync.helpers.logs import get_logger
 from vsync.node_list import parse_address
 from vsync.transport.address import Target, join_address, not_bound, target_of
 from vsync.transport.bundles import BUNDLE_MAGIC

@@ -29,9 +29,9 @@ from typing import Any
 import zmq
 import zmq.backend
 
-from vsync.clock import boot_us
 from vsync.errors import TransportError
-from vsync.forked import close_in_child
+from vsync.helpers.clock import boot_us
+from vsync.helpers.forked import close_in_child
 from vsync.node_list import parse_address
 from vsync.transport import MAX_FRAME
 from vsync.transport.address import ip_version, not_bound

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from vsync.text import duration
+from vsync.helpers.text import duration
 
 __all__ = ["Row", "describe"]
 

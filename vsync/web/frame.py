@@ -8,9 +8,9 @@ from collections.abc import Sequence
 
 from rich.text import Text
 
-from vsync.clock import boot_us
-from vsync.table_layout import Column, fit, lines
-from vsync.text import duration
+from vsync.helpers.clock import boot_us
+from vsync.helpers.table_layout import Column, fit, lines
+from vsync.helpers.text import duration
 from vsync.web.cluster import Row
 
 __all__ = ["PARTS", "frame"]

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from vsync.clock import boot_us
 from vsync.errors import RequestFailed
+from vsync.helpers.clock import boot_us
+from vsync.helpers.text import duration
 from vsync.ipc.channel import Channel
-from vsync.text import duration
 from vsync.web.cluster import Row
 
 __all__ = ["LockReader", "Query"]

@@ -6,13 +6,13 @@ import contextlib
 from typing import Any
 
 from vsync.client.probe import probe
-from vsync.clock import boot_us
 from vsync.errors import RequestFailed, VsyncError
 from vsync.health import findings, level, unreachable
+from vsync.helpers.clock import boot_us
+from vsync.helpers.text import one_line
+from vsync.helpers.url import parse
 from vsync.ipc.channel import Channel
 from vsync.ipc.socket_channel import connect, url_of
-from vsync.text import one_line
-from vsync.url import parse
 from vsync.web.cluster import Row, describe
 from vsync.web.locks import LockReader, Query
 from vsync.web.wait_graph import wait_graph

@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from vsync.clock import boot_us
+from vsync.helpers.clock import boot_us
 from vsync.web.cluster import Row
 from vsync.web.locks import Query
 from vsync.web.monitor import Monitor

@@ -15,7 +15,7 @@ from typing import Any, Self, TypeVar
 
 import dlm
 from vsync.config.file import load
-from vsync.plugins import load_services
+from vsync.config.plugins import load_services
 from vsync.testing.local_cluster import ClusterError, LocalCluster
 
 __all__ = ["LOG_LINES", "Cluster"]

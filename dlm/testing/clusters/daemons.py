@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from dlm.testing.clusters.cluster import LOG_LINES, Cluster
-from vsync.clock import boot_us
+from vsync.helpers.clock import boot_us
 from vsync.ipc import socket_channel
 from vsync.runtime.leases import STEP_US
 from vsync.testing.local_cluster import LocalCluster, LocalNode

@@ -19,8 +19,9 @@ from typing import Any
 
 from dlm.testing.clusters.cluster import LOG_LINES, STEP_S, Cluster
 from dlm.testing.clusters.served_node import ServedNode
+from vsync.config.plugins import load_services
 from vsync.core.core import Core
-from vsync.plugins import load_services
+from vsync.helpers.text import one_line
 from vsync.ring.outputs import LogEvent
 from vsync.runtime.event_levels import DEBUG, EventLevels
 from vsync.service import Service
@@ -29,7 +30,6 @@ from vsync.testing.local_cluster import ClusterError, LocalCluster
 from vsync.testing.simulator.host import SimNode
 from vsync.testing.simulator.options import LinkOptions
 from vsync.testing.trace import Event, Noted, Trace
-from vsync.text import one_line
 from vsync.types import ClusterConfig
 
 __all__ = ["MemoryCluster"]

@@ -10,7 +10,7 @@ import itertools
 from pathlib import Path
 from typing import Any
 
-from vsync.clock import boot_us
+from vsync.helpers.clock import boot_us
 from vsync.ipc.server import Server
 from vsync.ipc.sessions import Session
 from vsync.runtime.loop import welcome_of

@@ -20,7 +20,7 @@ from dlm.testing.soak.board import Board
 from dlm.testing.soak.loads import LOADS, Place, forgetful_registers, kind_of
 from dlm.testing.soak.plan import PROBLEMS, SoakPlan, append
 from dlm.testing.storm.client import Book
-from vsync.clock import boot_us
+from vsync.helpers.clock import boot_us
 
 __all__ = ["main"]
 

@@ -18,7 +18,7 @@ from dlm.testing.soak.growth import Sample, measure
 from dlm.testing.soak.loads import kind_of
 from dlm.testing.soak.plan import PROBLEMS, SAMPLES, SUMMARY, SoakPlan, append, rows
 from dlm.testing.storm.run import Storm, StormError
-from vsync.clock import boot_us
+from vsync.helpers.clock import boot_us
 from vsync.testing.local_cluster import start_child
 
 __all__ = ["Soak"]

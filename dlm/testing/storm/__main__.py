@@ -24,7 +24,7 @@ from dlm.testing.storm.remote import RemoteStorm
 from dlm.testing.storm.run import Plan, Storm
 from dlm.testing.storm.space_faults import SPACE_FAULTS
 from vsync.errors import VsyncError
-from vsync.option_types import MAX_COUNT, SEED, duration, number, whole
+from vsync.helpers.option_types import MAX_COUNT, SEED, duration, number, whole
 from vsync.testing import corosync_cluster
 from vsync.testing.network_namespaces import missing
 

@@ -36,8 +36,8 @@ from dlm.testing.storm.registers import (
     to_data,
 )
 from dlm.testing.storm.views import Views
-from vsync.clock import boot_us
 from vsync.errors import NotConnected
+from vsync.helpers.clock import boot_us
 from vsync.ipc import socket_channel as ipc
 
 __all__ = ["Worker", "main"]

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 
 from dlm.testing.calls import What
 from vsync.client import client
-from vsync.clock import boot_us
 from vsync.errors import NotConnected, RequestFailed
+from vsync.helpers.clock import boot_us
 from vsync.testing.corosync_cluster import CorosyncCluster
 from vsync.testing.local_cluster import ClusterError
 from vsync.testing.network_namespaces import NetnsCluster, Network

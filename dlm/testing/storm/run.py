@@ -29,8 +29,8 @@ from dlm.testing.storm.faults import COROSYNC_FAULTS, FAULTS, Faults, possible_f
 from dlm.testing.storm.notes import Notes
 from dlm.testing.storm.registers import SPACES, Registers, all_names, from_data, in_space, split_name
 from dlm.testing.storm.space_faults import SPACE_FAULTS
-from vsync.clock import boot_us
 from vsync.errors import VsyncError
+from vsync.helpers.clock import boot_us
 from vsync.testing.corosync_cluster import CorosyncCluster
 from vsync.testing.local_cluster import LocalCluster, LocalNode, start_child
 from vsync.testing.network_namespaces import NetnsCluster

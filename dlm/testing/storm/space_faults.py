@@ -14,7 +14,7 @@ import dlm
 from dlm.testing.calls import What
 from dlm.testing.storm.faults import VIEW_S, Fault, Faults
 from dlm.testing.storm.registers import SPACES, split_name
-from vsync.clock import boot_us
+from vsync.helpers.clock import boot_us
 
 __all__ = ["SPACE_FAULTS"]
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from dlm.testing.swarm.plan import draw_plan
 from dlm.testing.swarm.run import run_seed
-from vsync.option_types import SEED
+from vsync.helpers.option_types import SEED
 from vsync.testing.tools.spread import add_seed_options, spread
 
 __all__ = ["main"]

@@ -12,11 +12,11 @@ import argparse
 import sys
 from collections.abc import Sequence
 
-from dlm.node import deferred_replies
-from dlm.node.failures import FailureRecovery
-from dlm.node.lockspaces import LockspaceAccess
-from dlm.node.replies import Replies
-from dlm.node.taken_locks import TakenLocks
+from dlm.node.failures.recovery import FailureRecovery
+from dlm.node.locks import deferred_replies
+from dlm.node.locks.replies import Replies
+from dlm.node.locks.taken_locks import TakenLocks
+from dlm.node.lockspaces.access import LockspaceAccess
 from dlm.replication.former_holders import FormerHolders
 from dlm.session import handle
 from dlm.table.state import TableState

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from dlm.modes import EX, NL
-from dlm.table.directory import Placement
+from dlm.table.names.directory import Placement
 from dlm.testing.simulated_clients import Operation
 from tests.dlm.test_sim import IDLE, Stage
 from vsync.testing.frame_faults import TYPE_AT

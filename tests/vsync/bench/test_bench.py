@@ -14,8 +14,8 @@ from vsync.bench.failover.link_cut import LinkCut
 from vsync.bench.failover.message_flow import Arrival, Flow, longest_us, wrong
 from vsync.bench.failover.subject import NotSeen, Watch
 from vsync.bench.failover.view_change import FAULTS, Measured, measure, measure_cables
-from vsync.clock import boot_us
 from vsync.errors import VsyncError
+from vsync.helpers.clock import boot_us
 
 
 def test_watch_waits_for_the_last_watcher() -> None:

@@ -16,8 +16,8 @@ import vsync
 from vsync.cli import render, run
 from vsync.client.events import ClusterView, NodeLife
 from vsync.client.probe import Trouble, probe
+from vsync.helpers.text_table import plain
 from vsync.ipc.listener import listen
-from vsync.text_table import plain
 from vsync.transport.memory import MemoryHub
 from vsync.types import ClusterConfig, Peer, Timing
 
@@ -272,7 +272,7 @@ def test_a_line_of_watch_names_who_came_and_went() -> None:
 
 
 def test_a_table_in_a_log_is_ascii_and_names_cannot_move_the_cursor(capsys: pytest.CaptureFixture[str]) -> None:
-    from vsync.text_table import show
+    from vsync.helpers.text_table import show
 
     show(("ID", "NAME"), [(1, "evil\x1b[2J"), (20, None)])
     assert capsys.readouterr().out == "ID  NAME\n 1  evil\\x1b[2J\n20  -\n"

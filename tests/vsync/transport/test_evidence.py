@@ -11,7 +11,7 @@ import pytest
 import zmq
 
 from tests.vsync.transport.ports import free_ports
-from vsync.clock import boot_us
+from vsync.helpers.clock import boot_us
 from vsync.testing.relay import TcpRelay, UdpRelay
 from vsync.transport import Transport
 from vsync.transport.config import TransportConfig, open_transport

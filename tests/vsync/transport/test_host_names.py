@@ -11,8 +11,8 @@ import zmq
 from tests.vsync.transport.ports import free_ports
 from tests.vsync.transport.test_evidence import connected, until
 from vsync import daemon
-from vsync.clock import boot_us
 from vsync.errors import ConfigError
+from vsync.helpers.clock import boot_us
 from vsync.transport.cluster_key import ClusterKey, create_key_file
 from vsync.transport.config import TransportConfig, open_transport
 from vsync.types import ClusterConfig, Peer

@@ -15,8 +15,8 @@ from tests.vsync.transport.test_evidence import closing, configuration, turn, un
 from tests.vsync.transport.test_seal import KEY as OLD
 from tests.vsync.transport.test_seal import LANE, give, opener, sealer
 from tests.vsync.transport.test_seal import OTHER as NEW
-from vsync.clock import boot_us
 from vsync.errors import ConfigError, TransportError
+from vsync.helpers.clock import boot_us
 from vsync.transport.config import TransportConfig, open_transport
 from vsync.transport.key_change import Keys, obstacle
 from vsync.transport.udp_encryption import AuthenticationFailed

@@ -10,8 +10,8 @@ import pytest
 import zmq
 
 from tests.vsync.transport.ports import free_ports
-from vsync.clock import boot_us
 from vsync.errors import ConfigError, TransportError
+from vsync.helpers.clock import boot_us
 from vsync.transport import Transport
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig, open_transport

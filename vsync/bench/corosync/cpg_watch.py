@@ -13,7 +13,7 @@ import sys
 import time
 from typing import Any
 
-from vsync.clock import boot_us
+from vsync.helpers.clock import boot_us
 
 __all__ = ["main"]
 

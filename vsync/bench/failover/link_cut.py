@@ -16,7 +16,7 @@ from typing import Any
 from vsync.bench.failover.cables import Cables
 from vsync.bench.failover.message_flow import longest_us, sessions_flow, wrong
 from vsync.bench.failover.subject import LocalSubject
-from vsync.clock import boot_us
+from vsync.helpers.clock import boot_us
 
 __all__ = ["LinkCut", "summary", "watch_a_cut"]
 

@@ -15,8 +15,8 @@ from typing import NamedTuple
 from vsync.client import client
 from vsync.client.events import Message
 from vsync.client.group import Group
-from vsync.clock import boot_us
 from vsync.errors import NotConnected
+from vsync.helpers.clock import boot_us
 from vsync.testing.local_cluster import LocalNode
 
 __all__ = ["Arrival", "Flow", "longest_us", "sessions_flow", "wrong"]

@@ -8,8 +8,8 @@ import time
 from collections.abc import Iterable, Iterator
 
 from vsync.client import client
-from vsync.clock import boot_us
 from vsync.errors import NotConnected, VsyncError
+from vsync.helpers.clock import boot_us
 from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.network_namespaces import NetnsCluster
 

@@ -18,7 +18,7 @@ from vsync.bench.corosync.cluster import CorosyncSubject
 from vsync.bench.failover.link_cut import LinkCut, summary
 from vsync.bench.failover.subject import CabledSubject, LocalSubject
 from vsync.bench.report.options import Tell
-from vsync.clock import boot_us
+from vsync.helpers.clock import boot_us
 
 __all__ = ["CABLE_FAULTS", "FAULTS", "Measured", "measure", "measure_cables"]
 

@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from vsync.bench.opened import Opened
 from vsync.bench.report.rows import Sample, sample
 from vsync.bench.worker_processes import Handler, Workers
-from vsync.clock import boot_us
 from vsync.errors import VsyncError
+from vsync.helpers.clock import boot_us
 
 __all__ = ["ONE_BY_ONE", "BareHop"]
 

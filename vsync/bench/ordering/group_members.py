@@ -20,8 +20,8 @@ from vsync.bench.worker_processes import Handler, Job, Workers, cpu_s
 from vsync.client import client
 from vsync.client.events import Message
 from vsync.client.group import Group
-from vsync.clock import boot_us
 from vsync.errors import Backpressure, NotConnected
+from vsync.helpers.clock import boot_us
 from vsync.testing.local_cluster import LocalCluster, free_ports
 from vsync.transport.config import TransportConfig
 from vsync.types import ClusterConfig

@@ -18,9 +18,9 @@ from typing import Any, NamedTuple
 from vsync.bench.ordering.embedded_ring import configs, joined
 from vsync.bench.report.rows import Sample, sample
 from vsync.bench.worker_processes import Handler, Workers
-from vsync.clock import boot_us
 from vsync.core.core import Core
 from vsync.errors import Backpressure
+from vsync.helpers.clock import boot_us
 from vsync.service import Service
 from vsync.testing.local_cluster import free_ports
 from vsync.transport.config import TransportConfig

@@ -15,8 +15,8 @@ from typing import Any
 from vsync.bench.ordering.embedded_ring import joined
 from vsync.bench.worker_processes import Handler
 from vsync.client import client
-from vsync.clock import boot_us
 from vsync.errors import VsyncError
+from vsync.helpers.clock import boot_us
 from vsync.replication.dictionary import ReplicatedDict
 from vsync.runtime.node import Node
 from vsync.transport.config import TransportConfig

@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass, fields
 from statistics import median
 from typing import Any
 
-from vsync.text_table import show_all
+from vsync.helpers.text_table import show_all
 
 __all__ = [
     "Row", "Sample", "machine", "middle", "print_rows", "row_text", "rows_of", "sample", "sample_ms", "to_json",

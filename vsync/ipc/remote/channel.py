@@ -8,11 +8,11 @@ from __future__ import annotations
 from typing import Any
 
 from vsync.errors import ProtocolError
+from vsync.helpers.url import host_text, parse
 from vsync.ipc.remote.dial import Line, dial, try_last
 from vsync.ipc.remote.lease import Answer
 from vsync.ipc.remote.tunnel import Tunnel
 from vsync.ipc.socket_channel import SocketBase, SocketChannel
-from vsync.url import host_text, parse
 
 __all__ = ["RemoteBase", "RemoteChannel"]
 

@@ -9,13 +9,13 @@ import ssl
 import time
 from typing import Any, NamedTuple
 
-from vsync.clock import boot_us
 from vsync.errors import NotConnected, ProtocolError
+from vsync.helpers.clock import boot_us
+from vsync.helpers.url import host_text, parse
 from vsync.ipc.framing import Decoder, encode
 from vsync.ipc.remote.lease import Answer
 from vsync.ipc.remote.tls import client_context, reason
 from vsync.ipc.socket_channel import CONNECT_S, RECEIVE, hello, welcomed
-from vsync.url import host_text, parse
 
 __all__ = ["BYE", "Line", "dial", "try_last"]
 

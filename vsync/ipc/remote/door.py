@@ -15,14 +15,14 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from vsync import limits
-from vsync.clock import boot_us
 from vsync.errors import TransportError
+from vsync.helpers.clock import boot_us
+from vsync.helpers.logs import get_logger
+from vsync.helpers.url import host_and_port
 from vsync.ipc.remote.key_list import ClientKey
 from vsync.ipc.remote.key_watch import KeyWatch
 from vsync.ipc.remote.tls import reason
 from vsync.ipc.room import KEPT_DESCRIPTORS, NO_DESCRIPTORS, OWN_DESCRIPTORS
-from vsync.logs import get_logger
-from vsync.url import host_and_port
 
 __all__ = ["STRANGERS", "TICK_US", "Door"]
 

@@ -8,8 +8,8 @@ import threading
 from typing import NamedTuple
 
 from vsync.errors import ConfigError
+from vsync.helpers.logs import get_logger
 from vsync.ipc.remote.key_list import ClientKey, read_key_list
-from vsync.logs import get_logger
 
 __all__ = ["KeyWatch"]
 

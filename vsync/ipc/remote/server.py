@@ -15,8 +15,8 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Protocol
 
-from vsync.clock import boot_us
 from vsync.errors import ProtocolError
+from vsync.helpers.clock import boot_us
 from vsync.ipc.remote.door import TICK_US, Door
 from vsync.ipc.remote.key_list import ClientKey
 from vsync.ipc.remote.key_watch import KeyWatch

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from vsync.errors import NotConnected
-from vsync.files import read_file
+from vsync.helpers.files import read_file
 
 __all__ = ["TlsSocket", "client_context", "node_context", "reason"]
 

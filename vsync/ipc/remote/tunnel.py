@@ -14,15 +14,15 @@ import ssl
 import threading
 import time
 
-from vsync.clock import boot_us
-from vsync.forked import close_in_child
+from vsync.helpers.clock import boot_us
+from vsync.helpers.forked import close_in_child
+from vsync.helpers.polling import new_poll
+from vsync.helpers.url import host_text
 from vsync.ipc.framing import encode
 from vsync.ipc.remote.dial import BYE, Line, try_last
 from vsync.ipc.remote.tls import reason
 from vsync.ipc.socket_channel import RECEIVE
 from vsync.ipc.socket_writer import hang_up
-from vsync.polling import new_poll
-from vsync.url import host_text
 
 __all__ = ["Tunnel"]
 

@@ -32,7 +32,7 @@ And the old ring's state is kept apart from that of the new one, instead of bein
 from __future__ import annotations
 
 from vsync.errors import FrameError
-from vsync.quorum.words import left_out
+from vsync.quorum.manual_proposals import left_out
 from vsync.ring.engine_state import EngineState, Forming, Gathering
 from vsync.ring.membership import backoff, interrupted
 from vsync.ring.ordering import delivery

@@ -14,10 +14,10 @@ import json
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from vsync.helpers.shapes import COUNT, PAIR, fits
 from vsync.services.groups.epochs import Knowledge
 from vsync.services.groups.messages import ASIDE
 from vsync.services.groups.roster import Listed
-from vsync.shapes import COUNT, PAIR, fits
 from vsync.types import RingId, View
 
 __all__ = ["Heading", "Merge", "Part"]

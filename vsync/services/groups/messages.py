@@ -15,7 +15,7 @@ from typing import Any
 
 import msgpack
 
-from vsync.shapes import COUNT, fits
+from vsync.helpers.shapes import COUNT, fits
 
 TAG = 2
 ASIDE = 0x100 | TAG  #: in the commit token: this member sends a LIST with a heading at every merge

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any
 
 from vsync.errors import Backpressure, MessageTooLarge, RequestFailed
+from vsync.helpers.shapes import PAIR, fits
 from vsync.service import Credentials, Host, Service
 from vsync.services.groups.access import READ, USE, Access, Rules
 from vsync.services.groups.backlog import Backlog
@@ -29,7 +30,6 @@ from vsync.services.groups.messages import (
 )
 from vsync.services.groups.stream import Stream
 from vsync.services.groups.table import Table
-from vsync.shapes import PAIR, fits
 from vsync.types import MAX_MESSAGE, Member, View
 
 __all__ = ["DATA_LIMIT", "GROUP_DATA_LIMIT", "GroupService"]

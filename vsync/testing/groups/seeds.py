@@ -9,7 +9,7 @@ from dataclasses import replace
 from random import Random
 from typing import NamedTuple
 
-from vsync.option_types import SEED
+from vsync.helpers.option_types import SEED
 from vsync.testing.groups.divisions import Divisions
 from vsync.testing.groups.replicas import ReplicaPlugin
 from vsync.testing.groups.workload import GroupPlugin

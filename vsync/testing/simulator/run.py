@@ -12,11 +12,11 @@ from functools import partial
 from random import Random
 
 from vsync.testing.bounds import check_installed, delivery, idle, idle_safe, views
+from vsync.testing.faults.manual_membership import Words
 from vsync.testing.faults.nemesis import Nemesis, Traffic
 from vsync.testing.faults.node_changes import NodeChanges
 from vsync.testing.faults.setting_changes import SettingChanges
 from vsync.testing.faults.upgrades import Upgrades
-from vsync.testing.faults.words import Words
 from vsync.testing.frame_faults import Cell
 from vsync.testing.groups.workload import GroupPlugin
 from vsync.testing.simulator.cluster import SimCluster

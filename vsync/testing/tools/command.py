@@ -6,7 +6,7 @@ import argparse
 import time
 from collections.abc import Sequence
 
-from vsync.option_types import SEED, duration, whole
+from vsync.helpers.option_types import SEED, duration, whole
 from vsync.testing.simulator.options import SECOND, Options, draw
 from vsync.testing.simulator.run import Result, run
 from vsync.testing.tools import replay

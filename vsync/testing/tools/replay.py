@@ -19,7 +19,7 @@ from vsync.core import flight_recorder as recorder
 from vsync.core.commit_entry import decode_payload
 from vsync.core.flight_recorder import Recording
 from vsync.errors import Backpressure, MessageTooLarge, RecordingError
-from vsync.files import MAX_RECORDING_MIB, read_file
+from vsync.helpers.files import MAX_RECORDING_MIB, read_file
 from vsync.node_list import NodeList
 from vsync.quorum import policy as quorum
 from vsync.ring import Deliver, Install, LogEvent

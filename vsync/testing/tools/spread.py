@@ -7,7 +7,7 @@ import multiprocessing
 from collections.abc import Callable, Iterator, Sequence
 from typing import TypeVar
 
-from vsync.option_types import SEED, whole
+from vsync.helpers.option_types import SEED, whole
 
 __all__ = ["add_seed_options", "spread"]
 

@@ -15,7 +15,7 @@ import secrets
 from collections.abc import Callable
 
 from vsync.errors import FrameError
-from vsync.shapes import unpacked
+from vsync.helpers.shapes import unpacked
 from vsync.transport.bundles import Outgoing
 from vsync.transport.key_change import Keys
 from vsync.transport.udp_encryption import AuthenticationFailed, Decryptor, Encryptor, new_salt

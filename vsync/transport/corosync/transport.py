@@ -12,10 +12,10 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from vsync.clock import boot_us
 from vsync.errors import FrameError, TransportError
-from vsync.forked import close_in_child
-from vsync.logs import get_logger
+from vsync.helpers.clock import boot_us
+from vsync.helpers.forked import close_in_child
+from vsync.helpers.logs import get_logger
 from vsync.timing import Timing
 from vsync.transport import Hosted
 from vsync.transport.bundles import Outgoing

@@ -17,7 +17,7 @@ from random import Random
 
 from vsync.client.events import Message
 from vsync.errors import VsyncError
-from vsync.option_types import SEED, whole
+from vsync.helpers.option_types import SEED, whole
 from vsync.testing.groups.histories import check_history
 from vsync.testing.groups.rules import GroupRules
 from vsync.testing.groups.storm.notes import Notes

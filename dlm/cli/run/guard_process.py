@@ -1,0 +1,206 @@
+"""What the guard of ``dlm run`` does in its own process (``dlm.cli.run.guard``)."""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import errno
+import json
+import os
+import select
+import signal
+import socket
+import subprocess
+from collections.abc import Iterable, Mapping, Sequence
+from enum import IntEnum
+from pathlib import Path
+from typing import NamedTuple
+
+from dlm.cli.run.descendants import GUARD_NAME, adopt_orphans, kill_descendants
+from dlm.cli.run.job import OWN_FAILURE, kill_group, repeat_while
+from dlm.cli.run.processes import close_all_but
+from dlm.cli.run.terminal import Terminal
+from vsync.helpers.clock import boot_us
+from vsync.ipc.lease_page import LeasePageError, LeasePageReader
+
+__all__ = ["MESSAGE_LIMIT", "GuardProcess", "LocalLease", "Report"]
+
+MESSAGE_LIMIT = 1 << 16
+LOOK_US = 100_000  #: between looks at the lease: it may end early, and timers stand still during a suspend
+_PR_SET_PDEATHSIG = 1
+_CHANGED = os.WEXITED | os.WSTOPPED | os.WNOHANG
+_ARGUMENTS = slice(45, 47)  #: in /proc/PID/stat, after the name: where the command line begins and ends
+
+
+class Report(IntEnum):
+    """What the guard tells ``dlm run``. A number comes with each."""
+
+    STARTED = 1  #: the command's process id
+    FAILED = 2  #: the ``errno`` of its start
+    STOPPED = 3  #: the signal
+    EXITED = 4  #: the exit code
+    OVERDUE = 5  #: the lease has run out, and the guard kills
+    GONE = 6  #: never sent: the guard has ended
+
+
+class LocalLease(NamedTuple):
+    """Where the guard reads the lease of a local client. Times are in µs."""
+
+    path: str  #: of the lease page
+    shift: int  #: between the daemon's clock and the client's
+    generation: int  #: under which the lock was granted
+    grace: int  #: the command is killed so long after the end of the lease
+
+
+class GuardProcess:
+    """The guard. It has one thread."""
+
+    def __init__(
+        self, line: socket.socket, command: Sequence[str], terminal: Terminal, mask: Iterable[int]
+    ) -> None:
+        self._line = line
+        self._command = command
+        self._terminal = terminal
+        self._mask = mask
+        self._child: subprocess.Popen[bytes] | None = None
+        self._exited = False
+        self._limit = 0  #: when to kill, by ``boot_us``; 0: never
+        self._lease: tuple[LocalLease, LeasePageReader] | None = None
+
+    def run(self) -> None:
+        """Return when ``dlm run`` has closed the line and all descendants have ended."""
+        os.setpgid(0, 0)  # not a session: the command needs the terminal
+        adopt_orphans()
+        _rename()
+        close_all_but(0, 1, 2, self._line.fileno(), self._terminal.fileno())
+        try:
+            if self._wait_for_start():
+                self._watch()
+        finally:
+            _end_all()
+
+    def _wait_for_start(self) -> bool:
+        """Start the command when ``dlm run`` says so. Return whether it runs."""
+        while True:
+            message, connections, _, _ = socket.recv_fds(self._line, MESSAGE_LIMIT, 1)
+            if not message.isdigit():
+                break
+            self._limit = int(message)
+        if not message:
+            return False
+        variables, foreground, lease = json.loads(message)
+        try:
+            if lease is not None:
+                self._open(LocalLease(*lease))
+            self._child = self._start(variables, foreground)
+        except OSError as error:
+            self._tell(Report.FAILED, error.errno or errno.EIO)
+            return False
+        for standard in {0, 1, 2} - {self._line.fileno(), *connections}:  # a pipe's reader waits for all writers
+            with contextlib.suppress(OSError):
+                os.close(standard)
+        self._tell(Report.STARTED, self._child.pid)
+        return True
+
+    def _open(self, lease: LocalLease) -> None:
+        try:
+            self._lease = lease, LeasePageReader(lease.path, shift=lease.shift)
+        except LeasePageError:  # the daemon has just ended the session
+            self._limit = boot_us() + lease.grace
+
+    def _start(self, variables: Mapping[str, str], foreground: bool) -> subprocess.Popen[bytes]:
+        prctl, guard = ctypes.CDLL(None).prctl, os.getpid()
+
+        def in_child() -> None:
+            prctl(_PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0)
+            if os.getppid() != guard:
+                os._exit(OWN_FAILURE)
+            if foreground:
+                self._terminal.give(os.getpid())
+            signal.pthread_sigmask(signal.SIG_SETMASK, self._mask)
+
+        environment = {**os.environ, **variables}
+        return subprocess.Popen(self._command, env=environment, process_group=0, preexec_fn=in_child)
+
+    def _watch(self) -> None:
+        """Report on the command and watch the lease, until the line closes."""
+        assert self._child is not None
+        woken, wake = os.pipe2(os.O_NONBLOCK)
+        signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
+        signal.signal(signal.SIGCHLD, lambda number, frame: None)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
+        line, overdue = self._line.fileno(), False
+        while True:
+            self._look_at_children(self._child.pid)
+            self._look_at_lease()
+            rest = min(self._limit - boot_us(), LOOK_US) / 1e6 if self._limit else None
+            ready = select.select([line, woken], [], [], None if rest is None else max(rest, 0))[0]
+            if woken in ready:
+                os.read(woken, MESSAGE_LIMIT)
+            if line in ready:
+                if not (message := self._line.recv(MESSAGE_LIMIT)):
+                    break
+                self._limit = 0 if overdue else int(message)
+            elif rest is not None and rest <= 0:
+                overdue, self._limit, self._lease = True, 0, None
+                self._tell(Report.OVERDUE, 0)
+                kill_group(self._child.pid, signal.SIGKILL)
+                repeat_while(lambda: kill_descendants(os.getpid()))
+        kill_group(self._child.pid, signal.SIGKILL)  # at once, as the search for the others takes a moment
+
+    def _look_at_lease(self) -> None:
+        if self._lease is None:
+            return
+        lease, page = self._lease
+        now, generation, deadline = boot_us(), 0, 0
+        with contextlib.suppress(LeasePageError):
+            generation, deadline = page.read()
+        if deadline and generation == lease.generation:
+            self._limit = deadline + lease.grace
+        else:
+            self._limit = min(self._limit or now + lease.grace, now + lease.grace)
+
+    def _look_at_children(self, command: int) -> None:
+        """Reap orphans and report on the command. That is not reaped, so its group keeps its number."""
+        while not self._exited and (event := os.waitid(os.P_ALL, 0, _CHANGED | os.WNOWAIT)):
+            if event.si_code == os.CLD_STOPPED:
+                with contextlib.suppress(ChildProcessError):  # it has ended since
+                    still = os.waitid(os.P_PID, event.si_pid, os.WSTOPPED | os.WNOHANG)
+                    if still is not None and event.si_pid == command:
+                        self._tell(Report.STOPPED, still.si_status)
+            elif event.si_pid == command:
+                self._exited = True
+                self._tell(Report.EXITED, event.si_status + (0 if event.si_code == os.CLD_EXITED else 128))
+            else:
+                os.waitpid(event.si_pid, 0)
+
+    def _tell(self, report: Report, number: int) -> None:
+        """A stopped ``dlm run`` reads nothing, and must not hold the guard up. So stops may go unreported."""
+        if report is Report.STOPPED and not select.select([], [self._line], [], 0)[1]:
+            return
+        with contextlib.suppress(ConnectionError):
+            self._line.send(json.dumps([report, number]).encode())
+
+
+def _end_all() -> None:
+    """Kill all descendants, and wait until the kernel says that no child is left."""
+
+    def any_left() -> bool:
+        kill_descendants(os.getpid())
+        try:
+            while os.waitpid(-1, os.WNOHANG)[0]:
+                pass
+        except ChildProcessError:
+            return False
+        return True
+
+    repeat_while(any_left)
+
+
+def _rename() -> None:
+    """Replace the command line of ``dlm run``, as the kernel shows it, by ``GUARD_NAME``."""
+    with contextlib.suppress(OSError, ValueError):
+        Path("/proc/self/comm").write_bytes(GUARD_NAME)
+        begin, end = map(int, Path("/proc/self/stat").read_text().rpartition(")")[2].split()[_ARGUMENTS])
+        if end - begin > len(GUARD_NAME):
+            ctypes.memmove(begin, GUARD_NAME.ljust(end - begin, b"\0"), end - begin)

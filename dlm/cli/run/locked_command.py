@@ -1,0 +1,253 @@
+"""Runs a command while it holds a lock, as flock(1) does, but for a cluster: the work of ``dlm run``.
+
+Signals are passed on to the command from the first moment, and it is ended if the lock is lost. A ``Job`` knows
+how: ``dlm.cli.run.child_job``, or ``dlm.cli.run.in_place_job`` for ``--no-fork``.
+
+The main thread takes the lock and waits for the command. A second thread takes signals with ``sigwait``, so that no
+handler interrupts anything. A third one waits for the loss of the lock. ``_order`` orders them: if a signal comes
+before the command is started ``dlm run`` ends, else the command gets it.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import threading
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from dlm import errors
+from dlm.cli.run import nesting
+from dlm.cli.run.child_job import ChildJob
+from dlm.cli.run.guard_process import LocalLease
+from dlm.cli.run.in_place_job import InPlaceJob
+from dlm.cli.run.job import OWN_FAILURE, Job, not_started, say
+from dlm.cli.run.long_wait import explaining
+from dlm.cli.run.processes import reserve_standard_descriptors
+from dlm.cli.run.terminal import STOPS
+from dlm.session.replies import LOST_TEXT
+from dlm.types.deadlock import cycle_text
+from dlm.types.locks import Mode
+from dlm.types.names import name_bytes
+from vsync.helpers.clock import boot_us
+from vsync.ipc.socket_channel import SocketBase
+
+if TYPE_CHECKING:
+    from dlm.client.client import Client
+    from dlm.session.held import Held
+    from dlm.session.session import Session
+
+__all__ = ["LOCK_LOST", "NOT_ACQUIRED", "UNREACHABLE", "LockedCommand", "Options"]
+
+UNREACHABLE = 4  #: there is no daemon
+NOT_ACQUIRED = 75  #: EX_TEMPFAIL
+LOCK_LOST = 76  #: and the command was killed, as far as that is possible
+
+HARMLESS = (signal.SIGWINCH, signal.SIGUSR1, signal.SIGUSR2)  #: they do not end dlm run while it waits for the lock
+
+KILLED_S = 1.0  #: a process that is alive so long after SIGKILL cannot be killed
+NOT_ENDED = (
+    "processes of the command could not be ended and go on without the lock. If they belong to another user, "
+    "run dlm as that user: sudo dlm run NAME -- CMD"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """What to run under which lock. ``wait_s`` is the ``timeout`` of ``Client.acquire``."""
+
+    name: str
+    command: tuple[str, ...]
+    space: str
+    mode: str
+    wait_s: float | None
+    on_lost: str  #: kill | warn | ignore
+    kill_after_s: float
+    not_acquired_code: int
+    lost_code: int
+    verbose: bool
+    no_fork: bool
+
+
+class LockedCommand:
+    """One command. Make and run it in the main thread, before other threads are started.
+
+    ``connect`` makes the client, not yet open. When it is called the signals are blocked already.
+    """
+
+    def __init__(self, options: Options, connect: Callable[[], Client]) -> None:
+        self._options = options
+        self._connect = connect
+        self._order = threading.Lock()
+        self._started = False
+        self._ended = threading.Event()  #: the command has exited; its process is reaped only after this is set
+        self._killed_for_loss = False
+        self._grace_us = int(min(options.kill_after_s, threading.TIMEOUT_MAX) * 1e6)
+        self._limit = 0  #: when the guard kills the command of a remote client; 0: never
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # ignored, it would cost the exit code
+        try:
+            reserve_standard_descriptors()
+            self._job: Job = InPlaceJob(options.command) if options.no_fork else ChildJob(options.command)
+        except OSError as error:
+            say(f"no second process can be started: {error.strerror}")
+            raise SystemExit(OWN_FAILURE) from None
+        threading.Thread(target=self._pass_signals, name="signals", daemon=True).start()
+
+    def run(self) -> int:
+        """Acquire the lock, run the command and release the lock. Return the exit code."""
+        try:
+            locks = self._connect()
+            locks.connection.reads_marks = self._options.on_lost != "kill"  # the guard sees only the lease
+            with locks:
+                code = self._run_with(locks)
+        except errors.DLMError as error:
+            code = self._not_granted(error)
+        if not self._started:
+            self._job.cancel(code)
+        return code
+
+    # -- the main thread
+
+    def _not_granted(self, error: errors.DLMError) -> int:
+        """Say why, and return the exit code."""
+        say(self._text(error))
+        if getattr(error, "reason", "") in ("no_daemon", "daemon_gone", "leaving"):
+            return UNREACHABLE
+        if isinstance(error, errors.LockTimeout | errors.LockLost | errors.NoQuorum | errors.Deadlock):
+            return self._options.not_acquired_code
+        return UNREACHABLE if isinstance(error, errors.NotConnected) else OWN_FAILURE
+
+    def _text(self, error: errors.DLMError) -> str:
+        lock = f"lock {self._options.name!r}"
+        if isinstance(error, errors.LockLost):
+            return f"{lock} was not granted: {LOST_TEXT.get(error.reason, error.reason)}"
+        if isinstance(error, errors.Deadlock) and error.cycle:
+            if len({(each.space, each.name) for each in error.cycle}) == 1:
+                return f"{lock}: deadlock: a dlm run around this one holds it"
+            cycle = cycle_text(each for each in error.cycle if each.asked is not Mode.NL)
+            return f"{lock}: deadlock: {cycle}. Let all scripts take these locks in the same order"
+        return str(error)
+
+    def _run_with(self, locks: Client) -> int:
+        options = self._options
+        locks.connection.confirms_breaks = options.on_lost != "kill"  # the command ends before others begin
+        xids = [*nesting.outer_xids(), locks.transaction().xid]
+        held = self._acquire(locks, xids)
+        session = locks.session
+        if options.on_lost == "kill":
+            self._watch_lease(held, session)
+        variables = {"DLM_LOCK": options.name, "DLM_SPACE": options.space, "DLM_MODE": held.mode.name}
+        variables |= {"DLM_FENCE": str(held.fence), nesting.VARIABLE: " ".join(map(str, xids))}
+        try:
+            try:
+                with self._order:
+                    self._job.start(variables, locks.fileno())
+                    self._started = True
+            except OSError as error:
+                return not_started(options.command[0], error)
+            threading.Thread(target=self._watch_loss, args=(held, session), name="loss", daemon=True).start()
+            code = self._wait_for_end()
+        finally:
+            held_to_the_end = self._give_back(held)
+        if self._killed_for_loss or (not held_to_the_end and options.on_lost == "kill"):
+            return options.lost_code
+        return code
+
+    def _acquire(self, locks: Client, xids: list[int]) -> Held:
+        options, name, began = self._options, name_bytes(self._options.name), time.monotonic()
+        with explaining(locks, name):
+            held = nesting.acquire_inside(locks, name, Mode.parse(options.mode), options.wait_s, xids)
+        if options.verbose:
+            say(f"got {options.name!r}, fence {held.fence}, after {time.monotonic() - began:.3f} s")
+        return held
+
+    def _watch_lease(self, held: Held, session: Session) -> None:
+        """See to it that the command ends with the lease, even if this process stands still."""
+        job, channel = self._job, session.channel
+        if not isinstance(job, ChildJob):
+            return
+        job.may_go_on = lambda: held.valid or self._options.kill_after_s > 0
+        if channel.remote:
+            channel.confirms_end = False
+            self._set_limit(session.lease()[1] or boot_us())
+        elif isinstance(channel, SocketBase) and (page := channel.lease_page) is not None:
+            job.lease = LocalLease(page.path, page.shift, held.generation, self._grace_us)
+
+    def _wait_for_end(self) -> int:
+        code = self._job.wait()
+        with self._order:
+            self._ended.set()
+            by_guard = not self._killed_for_loss and isinstance(self._job, ChildJob) and self._job.overdue
+            self._killed_for_loss |= by_guard
+            if self._killed_for_loss:
+                self._job.send(signal.SIGKILL)  # what the command has left behind
+        outlives = self._killed_for_loss and self._job.outlives(KILLED_S)
+        self._job.collect()
+        if by_guard:
+            say(f"lock {self._options.name!r} is lost: its lease was not renewed in time")
+        if outlives:
+            say(NOT_ENDED)
+            os._exit(self._options.lost_code)  # a release or a goodbye would tell the node that they have ended
+        return code
+
+    def _give_back(self, held: Held) -> bool:
+        """Release the lock. Return whether it was held until now."""
+        try:
+            held.release()
+        except errors.LockLost as lost:
+            if not self._killed_for_loss and self._options.on_lost != "ignore":
+                say(str(lost))
+            return False
+        return True
+
+    # -- the other threads
+
+    def _pass_signals(self) -> None:
+        while True:
+            got = signal.sigwaitinfo(self._job.signals)
+            with self._order:
+                if got.si_pid == os.getpid() or self._ended.is_set():
+                    continue
+                if self._started:
+                    self._job.pass_on(got.si_signo)
+                elif got.si_signo in STOPS:
+                    os.kill(os.getpid(), signal.SIGSTOP)
+                elif got.si_signo not in HARMLESS:
+                    # This ends the session: the node withdraws the request, or releases the lock.
+                    os._exit(128 + got.si_signo)
+
+    def _set_limit(self, deadline: int) -> None:
+        assert isinstance(self._job, ChildJob)
+        self._limit = deadline + self._grace_us
+        self._job.kill_at(self._limit)
+
+    def _watch_loss(self, held: Held, session: Session) -> None:
+        options = self._options
+        while self._limit and not held.lost.wait(session.lease_rest_s() / 4):
+            with self._order:
+                if self._ended.is_set():
+                    return
+                if boot_us() < self._limit and (deadline := session.lease()[1]):
+                    self._set_limit(deadline)
+        if not held.lost.wait() or options.on_lost == "ignore":
+            return
+        lost = f"lock {options.name!r} is lost ({held.lost.reason})"
+        if options.on_lost == "warn":
+            say(f"{lost}; the command goes on")
+            return
+        with self._order:
+            if self._ended.is_set():
+                return
+            self._killed_for_loss = True
+            for number in (signal.SIGTERM, signal.SIGCONT) if options.kill_after_s else (signal.SIGKILL,):
+                self._job.send(number)
+            # A pager may not read for hours, and SIGKILL must not wait for it.
+            threading.Thread(target=say, args=(f"{lost}: ending the command",), daemon=False).start()
+        if not self._ended.wait(options.kill_after_s):
+            with self._order:
+                if not self._ended.is_set():
+                    self._job.send(signal.SIGKILL)
+            if not self._ended.wait(KILLED_S):
+                say(NOT_ENDED)

@@ -1,0 +1,1 @@
+"""What this node does about failed nodes: it waits for their recovery, and switches them off."""

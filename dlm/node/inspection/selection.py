@@ -1,0 +1,60 @@
+"""Which names and locks a list is to have."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from dlm import arguments
+from dlm.node.inspection.listing import Row
+from dlm.table.grants.resource import Resource
+from dlm.table.names.directory import PRIVATE
+from dlm.table.table import Table
+
+__all__ = ["EVERYTHING", "Selection"]
+
+
+class Selection(NamedTuple):
+    """All conditions must hold. An empty one holds always."""
+
+    prefix: bytes = b""
+    contains: bytes = b""
+    node: int = 0
+    pid: int = 0
+
+    @classmethod
+    def read(cls, args: Mapping[str, Any]) -> Selection:
+        """Read it from the arguments of a request. Raises ``BadArgument``."""
+        node, pid = arguments.number(args, "node", 0, 0), arguments.number(args, "pid", 0, 0)
+        return cls(arguments.prefix(args), arguments.prefix(args, "contains"), node, pid)
+
+    def has_name(self, name: bytes) -> bool:
+        """True if this name is selected."""
+        return name.startswith(self.prefix) and self.contains in name
+
+    def has_lock(self, node: int, pid: int) -> bool:
+        """True if the locks of this process are selected."""
+        return self.node in (0, node) and self.pid in (0, pid)
+
+    def has_any(self, resource: Resource) -> bool:
+        """True if no process is selected, or if it has a lock on this name."""
+        return not self.pid or any(lock.pid == self.pid for lock in resource.locks.values())
+
+    def has_row(self, row: Row) -> bool:
+        """True if a name has a selected lock, or may have one: its master could not be asked."""
+        if not (self.node or self.pid) or row["holders"] is None:
+            return True
+        locks = (*row["holders"], *row["converting"], *row["waiters"])
+        return any(self.has_lock(lock.get("node"), lock.get("pid")) for lock in locks)
+
+    def candidates(self, table: Table, keys: list[bytes]) -> list[bytes]:
+        """Return those keys of the table that are worth a question. A private name has only its master's locks."""
+        if self.contains:
+            keys = [key for key in keys if self.contains in key[key.index(0) + 1 :]]
+        if self.node:
+            entries = ((key, entry) for key in keys if (entry := table.peek(key)) is not None)
+            keys = [key for key, entry in entries if entry.placement is not PRIVATE or entry.owner == self.node]
+        return keys
+
+
+EVERYTHING = Selection()

@@ -1,0 +1,107 @@
+"""The requests that wait, and what blocks them: for ``dlm ls --waiting`` and for the status.
+
+A private name becomes shared when a request has waited there for ``YIELD_AFTER_US``. So every node has all longer
+waits of the cluster in its table, and the work grows with the waiters, not with the names.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import islice
+
+from dlm.modes import COMPATIBLE, NAMES, NONE
+from dlm.node.inspection.listing import Row
+from dlm.node.locks.private_names import PrivateNames
+from dlm.replication.replica import Replica
+from dlm.table.grants.lock import Lock, State
+from dlm.table.grants.resource import Resource
+from dlm.table.messages import split_key
+from dlm.types.names import name_text
+
+__all__ = ["Waiter", "Waiters", "began"]
+
+MAX_BLOCKERS = 4  #: in one row
+FOR_STATUS = 4096  #: requests among which the status looks for the oldest
+
+Waiter = tuple[Lock, Resource]
+
+
+def began(waiter: Waiter) -> int:
+    """Return when a wait began, on this node's clock."""
+    return waiter[0].since
+
+
+class Waiters:
+    """The waiting requests that one node knows. A look at them changes nothing."""
+
+    def __init__(self, replica: Replica, private: PrivateNames) -> None:
+        self._replica = replica
+        self._private = private
+
+    def walk(self, of_each: int | None = None) -> Iterator[Waiter]:
+        """Yield all, or the first ones of each owner and private name. The table may change in between."""
+        for requests in list(self._replica.table.waits.queued.values()):
+            yield from zip(list(islice(requests, of_each)), list(islice(requests.values(), of_each)), strict=True)
+        for resource in self._in_private_names():
+            yield from ((lock, resource) for lock in [*resource.converting, *resource.waiting][:of_each])
+
+    def _in_private_names(self) -> Iterator[Resource]:
+        for key in list(self._private.queued):
+            entry = self._replica.table.own(key)
+            if entry is not None and entry.resource is not None:
+                yield entry.resource
+
+    def status(self, now: int) -> Row:
+        """Return their number and the longest wait. Everybody may read that, so only ``default`` has details."""
+        count = sum(map(len, self._replica.table.waits.queued.values()))
+        count += sum(resource.queued for resource in islice(self._in_private_names(), FOR_STATUS))
+        oldest = min(islice(self.walk(FOR_STATUS // 16), FOR_STATUS), key=began, default=None)
+        row = next(self.rows([oldest] if oldest else [], now), None)
+        if row is not None and row["space"] == "default":
+            row["name"] = name_text(row["name"])
+        elif row is not None:
+            row = {"space": row["space"], "waited_us": row["waited_us"]}
+        return {"waiters": count, "longest_wait": row}
+
+    def rows(self, waiters: Iterable[Waiter], now: int) -> Iterator[Row]:
+        """Yield the rows of those that still wait. The table must not change in between."""
+        holders: dict[tuple[Resource, int], list[Lock]] = {}
+        for lock, resource in waiters:
+            entry = self._replica.table.peek(resource.name)
+            present = entry is not None and entry.resource is resource and resource.locks.get(lock.key) is lock
+            if present and lock.state is not State.GRANTED:
+                if (resource, lock.asked) not in holders:
+                    holders[resource, lock.asked] = _conflicting(resource, lock.asked)
+                yield self._row(lock, resource, holders[resource, lock.asked], now)
+
+    def _row(self, lock: Lock, resource: Resource, holders: list[Lock], now: int) -> Row:
+        space, name = split_key(resource.name)
+        queue = [*resource.converting, *resource.waiting]
+        by = [{**_party(one), "how": "holds"} for one in holders[: MAX_BLOCKERS + 1] if one is not lock]
+        del by[MAX_BLOCKERS:]
+        others = len(holders) - (lock in holders) - len(by)
+        if not by and queue[0] is not lock:
+            by = [{**_party(queue[0]), "how": "ahead"}]
+        wait = {"waited_us": max(0, now - lock.since), "ahead": queue.index(lock)}
+        return {"space": space, "name": name, **_party(lock), **wait, "by": by, "others": others}
+
+
+def _conflicting(resource: Resource, asked: int) -> list[Lock]:
+    """Return the holders that exclude this mode, in the order of their grants."""
+    found = [one for one in resource.locks.values() if one.mode != NONE and not COMPATIBLE[one.mode][asked]]
+    return sorted(found, key=lambda one: one.fence)
+
+
+def _party(lock: Lock) -> Row:
+    node, session, h = lock.key
+    return {
+        "node": node,
+        "session": session,
+        "h": h,
+        "pid": lock.pid,
+        "program": lock.program,
+        "mode": None if lock.mode == NONE else NAMES[lock.mode],
+        "asked": None if lock.state is State.GRANTED else NAMES[lock.asked],
+        "fence": lock.fence,
+        "orphan": lock.orphan,
+    }

@@ -1,0 +1,1 @@
+"""The locks of this node's clients: their handles, the operations on them, and the replies."""

@@ -1,0 +1,160 @@
+"""Replies that are decided and may not be given yet: why, and which to look at again when something changes.
+
+The table decides at once. A grant is told within a lease, and
+
+* after a node vanished without a goodbye, not before its leases have expired (the *grace period*). By its own
+  delivery it may have been granted something that no other node knows of. Private names that this node owned before
+  that need not wait;
+* in a lockspace with ``answer = "stable"`` not before all members have what decided it. So it is known what a
+  vanished node was granted, and only names that it held or had private wait for the grace period. That holds only
+  if the lockspace had its present options before the node vanished;
+* not before all members have the creation of its lockspace and its options: they decide by those how long to wait
+  for this node;
+* after a forced release of its lockspace, not before the former holders know (``dlm.replication.former_holders``);
+* if a failure concerns the name (``dlm.table.failures``), not before that has all it needs;
+* if it brings a value block, not before all members have the last write to that. The same holds for the reply to an
+  operation that wrote one.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from itertools import chain, takewhile
+
+from dlm.modes import DEMOTED, NONE, is_down
+from dlm.node.locks.handles import Handle
+from dlm.replication.replica import Replica
+from dlm.table.grants.lock import Effect, EffectKind
+
+__all__ = [
+    "FAILURE", "GRACE_PERIOD", "LEASE", "RELEASE", "STABLE", "VIEW", "DeferredReplies", "is_same_or_weaker",
+    "known_here", "stable_after", "why_deferred",
+]  # fmt: skip
+
+VIEW = "view"  #: no primary view, or one that is just being installed
+LEASE = "lease"
+GRACE_PERIOD = "horizon"  #: the released JSON has this word
+RELEASE = "release"  #: a forced one, of the lockspace
+STABLE = "stable"
+FAILURE = "failure"
+
+
+def why_deferred(replica: Replica, handle: Handle, effect: Effect) -> str:
+    """Why this outcome may not be told now; empty if it may.
+
+    Releases and refusals wait for no grace period. A grant is told only within a lease: a node that lags in a ring
+    that others have left may still deliver one, but it is worth nothing.
+    """
+    if replica.installing or not replica.open:
+        return VIEW
+    if effect.what is not EffectKind.GRANTED:
+        return ""
+    if handle.after > replica.replay_log.stable:
+        return STABLE
+    if is_same_or_weaker(handle, effect):
+        return ""
+    if replica.now >= replica.lease.deadline:
+        return LEASE
+    if replica.now < replica.lease.grace_until and not known_here(replica, handle.key):
+        return GRACE_PERIOD
+    if replica.former_holders.waits and replica.former_holders.may_hold(handle.key):
+        return RELEASE
+    return FAILURE if replica.table.failures.affects(handle.key) else ""
+
+
+def is_same_or_weaker(handle: Handle, effect: Effect) -> bool:
+    """True if the client already holds this mode or a stronger one, so that it gains nothing."""
+    same = effect.mode == handle.mode or is_down(handle.mode, effect.mode)
+    return handle.mode != NONE and same and not effect.flags & DEMOTED
+
+
+def stable_after(replica: Replica, handle: Handle, effect: Effect) -> int:
+    """The position of the table that all members must have before this new outcome is told; 0: it need not wait."""
+    table = replica.table
+    if effect.what is not EffectKind.GRANTED:
+        return 0
+    written = table.history.written.get(handle.key, 0)
+    if is_same_or_weaker(handle, effect):
+        return written if written == table.applied else 0  # this very event wrote it
+    after = max(written if effect.value is not None else 0, table.spaces.changed_at(handle.key))
+    if table.spaces.options(handle.key).settles:
+        entry = table.own(handle.key)  # of a private name the others know only who owns it: that is enough
+        after = max(after, table.applied if entry is None else entry.epoch)
+    return after
+
+
+def known_here(replica: Replica, key: bytes) -> bool:
+    """True if a vanished node cannot hold this name in secret, so that it need not wait for the grace period."""
+    lease, table = replica.lease, replica.table
+    if table.spaces.options(key).settles and table.spaces.changed_at(key) <= lease.agreed_position:
+        return replica.now >= lease.unknown_holders_until and key not in table.failures.recently_lost
+    entry = table.own(key)
+    return entry is not None and entry.epoch <= lease.agreed_position  # the vanished node knew who owns it
+
+
+Waiting = dict[tuple[int, int], Handle]  #: by session and number, oldest first
+
+
+class DeferredReplies:
+    """Handles whose outcome has no reply yet, by what they wait for.
+
+    What waits for time, a view or a lease is looked at again often. What may wait for hours is kept apart from it.
+    """
+
+    def __init__(self) -> None:
+        self.soon: Waiting = {}  #: for a view, a lease, or the grace period
+        self.unstable: Waiting = {}  #: until all members have what decided it
+        self.unstable_since = 0  #: when the first of those, or of ``writes``, came
+        self.failed: Waiting = {}  #: for what a failure needs
+        self.released: Waiting = {}  #: for those who held locks when their lockspace was released by force
+        #: Releases that have written value blocks: (position of the table, session, request).
+        self.writes: deque[tuple[int, int, int]] = deque()
+
+    def __len__(self) -> int:
+        return len(self.soon) + len(self.unstable) + len(self.failed) + len(self.released)
+
+    def __iter__(self) -> Iterator[Handle]:
+        return chain(self.soon.values(), self.unstable.values(), self.failed.values(), self.released.values())
+
+    def add(self, handle: Handle, why: str, now: int) -> None:
+        """Keep a handle, for this reason."""
+        if why == STABLE:
+            self._one_more(now)
+        waiting = {STABLE: self.unstable, FAILURE: self.failed, RELEASE: self.released}.get(why, self.soon)
+        waiting[handle.session, handle.h] = handle
+
+    def wrote(self, position: int, session: int, rid: int, now: int) -> None:
+        """Keep the reply to a release that has written a value block at this position of the table."""
+        self._one_more(now)
+        self.writes.append((position, session, rid))
+
+    def _one_more(self, now: int) -> None:
+        if not self.unstable and not self.writes:
+            self.unstable_since = now
+
+    def forget(self, handle: Handle) -> None:
+        """The handle has ended."""
+        for waiting in (self.soon, self.unstable, self.failed, self.released):
+            if waiting and waiting.get((handle.session, handle.h)) is handle:
+                del waiting[handle.session, handle.h]
+
+    def take_all(self) -> list[Handle]:
+        """Take all handles, to look at them again."""
+        taken = list(self)
+        for waiting in (self.soon, self.unstable, self.failed, self.released):
+            waiting.clear()
+        return taken
+
+    def take_stable(self, applied: int) -> list[Handle]:
+        """Take those that waited until all members have this position of the table."""
+        taken = list(takewhile(lambda handle: handle.after <= applied, self.unstable.values()))
+        for handle in taken:
+            del self.unstable[handle.session, handle.h]
+        return taken
+
+    def take_writes(self, applied: int | None) -> Iterator[tuple[int, int]]:
+        """Session and request of each release whose write all members have at this position (``None``: all)."""
+        writes = self.writes
+        while writes and (applied is None or writes[0][0] <= applied):
+            yield writes.popleft()[1:]

@@ -1,0 +1,370 @@
+"""The clients of this node: their sessions, lock handles and requests, and what former sessions have left.
+
+A session may have a million locks that it does nothing with. A handle *at rest* – granted, and nothing is under way
+about it – is kept as bytes, which take a third of the memory. Whoever asks for it gets an object again. The oldest
+objects are packed, a few at a time, with each request and with each new handle (``pack``).
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from zlib import crc32
+
+import msgpack
+
+from dlm.modes import NL, NONE, ORPHAN
+from dlm.node.locks.orphans import Orphans
+from dlm.table.grants.lock import GRANTED, Effect
+from dlm.table.lockspaces import DEFAULT, Space
+from dlm.table.messages import Kind
+from dlm.table.names.sharded import MAX_PLAIN, sharded
+from dlm.table.state import TableState
+from vsync.service import Credentials
+
+__all__ = [
+    "LOCKS_PER_NAME", "Handle", "HandleCounts", "Handles", "MultiLock", "Request", "Session", "Sessions",
+]  # fmt: skip
+
+LOCKS_PER_NAME = 2000  #: of one node, waiting ones included: all of them must fit into one PUBLISH message
+OPEN = 64  #: handles of a session that are objects, if nothing is under way about them
+AT_ONCE = 2  #: packed at a time, so that no request takes longer because there are many
+IN_ORDER = 1024  #: up to so many handles end in the order of their numbers
+BUCKETS = 1 << 16  #: with 10^7 locks there are some hundred in each
+
+_PACK = msgpack.Packer().pack
+
+
+@dataclass(slots=True, eq=False)
+class Request:
+    """A lock or convert request that has no reply yet."""
+
+    kind: Kind
+    rid: int
+    mode: int
+    flags: int
+    value: bytes | None
+    fails: bool = False  #: the caller prefers an error to waiting for quorum
+    deadline: int = 0  #: local clock at which it gives up, 0: never
+    timed_out: bool = False  #: it has given up, and the cancel is on its way
+
+
+@dataclass(slots=True, eq=False)
+class Handle:
+    """One lock of one session. ``mode`` is what the client has been told that it holds."""
+
+    session: int
+    h: int
+    key: bytes
+    request: Request | None
+    # What there is to know at rest follows, in the order of ``_packed``.
+    xid: int = 0  #: the transaction it is for, 0 if none
+    owner: int = 0  #: who in the session asks, for the search of deadlocks; 0: the session itself
+    persistent: bool = False  #: stays when the session ends
+    cached: bool = False  #: its client may keep it unused, as far as the table knows
+    mode: int = NONE
+    fence: int = 0
+    weight: int = 1  #: how many locks it counts for
+    advised: int = NONE  #: the blocked mode that the client heard of last, since its last completion
+    uid: int = 0  #: the user of its session
+    size: int = 0  #: the bytes that it takes of that user's share (``lock_shares``)
+    sent: bool = False  #: something of it is, or will be, in the table
+    ending: bool = False  #: its unlock is on the way
+    outcome: Effect | None = None  #: decided, but the client has no reply yet
+    after: int = 0  #: it gets none before all members have this position of the table
+    writes: bool = False  #: its end writes the value block
+    unlock_rid: int = 0
+    cancel_rid: int = 0
+    blocking: int = NONE  #: a mode that it blocks, of which the client has still to hear: at most one
+    multilock: MultiLock | None = None  #: the multi-lock it is a part of, until that has its reply
+
+    @property
+    def resting(self) -> bool:
+        """True if the lock is granted and nothing is under way about it."""
+        asked = self.request or self.outcome or self.multilock or self.ending or self.unlock_rid or self.cancel_rid
+        return self.sent and self.mode != NONE and not asked and self.blocking == NONE
+
+    @property
+    def refused(self) -> bool:
+        """True if the table has ended its lock request without a grant, and the client has no reply yet."""
+        return self.mode == NONE and self.outcome is not None and self.outcome.what is not GRANTED
+
+    @property
+    def excludes(self) -> bool:
+        """True if the lock excludes others, or will after its conversion."""
+        asked = self.request.mode if self.request is not None else NONE
+        return not self.ending and max(self.mode, asked) > NL
+
+    @property
+    def adopting(self) -> bool:
+        """True if it has taken an orphan, or may still do so, and the client has no reply yet."""
+        return self.sent and self.request is not None and bool(self.request.flags & ORPHAN) and not self.refused
+
+
+class MultiLock:
+    """The handles of one request for several locks, in the order of their names, until it has its reply.
+
+    Only the first handle's request has a number that the client waits for. Those of the others have none (0), so
+    replies to them are dropped.
+    """
+
+    __slots__ = ("handles", "keys")
+
+    def __init__(self, handles: Sequence[Handle]) -> None:
+        self.handles = list(handles)
+        self.keys = tuple(handle.key for handle in handles)
+        for handle in handles:
+            handle.multilock = self
+
+    @property
+    def first(self) -> Handle:
+        """The one whose request gets the reply."""
+        return self.handles[0]
+
+    def dissolve(self) -> list[Handle]:
+        """The request is over; its handles go on by themselves, or end."""
+        for handle in self.handles:
+            handle.multilock = None
+        return self.handles
+
+
+class Handles:
+    """The handles of a session by number. Packed ones are kept by lockspace, so that they can be taken at once."""
+
+    __slots__ = ("_objects", "_open", "_packed", "many", "session")
+
+    def __init__(self, session: int) -> None:
+        self.many = False  #: some may be packed
+        self.session = session
+        self._objects: dict[int, Handle] = {}
+        self._packed: dict[bytes, MutableMapping[int, bytes]] = {}  #: by prefix of the lockspace; none is empty
+        self._open: deque[int] = deque()  #: the numbers of objects, oldest first; some may have ended
+
+    def __len__(self) -> int:
+        return len(self._objects) + (sum(map(len, self._packed.values())) if self._packed else 0)
+
+    def __contains__(self, h: int) -> bool:
+        return h in self._objects or (self._space_of(h) is not None if self._packed else False)
+
+    def add(self, handle: Handle) -> None:
+        """One more. Callers must not use other handles of the session afterwards: they may be packed."""
+        self._objects[handle.h] = handle
+        self._open.append(handle.h)
+        self.many = len(self._open) > OPEN
+        if self.many:
+            self.pack()
+
+    def get(self, h: int) -> Handle | None:
+        """The handle with this number, if there is one."""
+        return self._objects[h] if h in self._objects else self._opened(h)
+
+    def pop(self, h: int) -> bool:
+        """The handle has ended. True if there was one."""
+        if h not in self._objects and self._opened(h) is None:
+            return False
+        if self._open and self._open[-1] == h:
+            self._open.pop()  # as is usual: so locks that are soon released push no other out
+        del self._objects[h]
+        return True
+
+    def numbers(self) -> list[int]:
+        """Return the numbers of all."""
+        found = list(self._objects)
+        for packed in self._packed.values():
+            found += packed
+        return sorted(found) if len(found) <= IN_ORDER else found
+
+    def busy(self, prefix: bytes = b"") -> list[Handle]:
+        """Return those that are objects, in one lockspace or in all. Nothing is under way about the others."""
+        if not prefix:
+            return list(self._objects.values())
+        return [each for each in self._objects.values() if each.key.startswith(prefix)]
+
+    def holds(self, prefix: bytes) -> bool:
+        """True if the client may rely on a lock in one lockspace, or in any."""
+        packed = any(each.startswith(prefix) for each in self._packed)
+        return packed or any(each.mode != NONE and not each.ending for each in self.busy(prefix))
+
+    def held(self, prefix: bytes) -> set[int]:
+        """Return the numbers of these locks."""
+        found = {each.h for each in self.busy(prefix) if each.mode != NONE and not each.ending}
+        return found.union(*(packed for each, packed in self._packed.items() if each.startswith(prefix)))
+
+    def packed_in(self, prefix: bytes) -> bool:
+        """True if a handle in this lockspace is packed."""
+        return prefix in self._packed
+
+    def peek(self, h: int) -> Handle | None:
+        """Return a copy of the handle if it is packed."""
+        prefix = self._space_of(h)
+        return None if prefix is None else _unpacked(self.session, h, self._packed[prefix][h])
+
+    def take(self, prefix: bytes, *, busy: bool) -> Handles:
+        """Remove and return the packed ones of a lockspace, or of all; with ``busy`` also the objects."""
+        taken = Handles(self.session)
+        taken._packed = {each: self._packed.pop(each) for each in list(self._packed) if each.startswith(prefix)}
+        if busy:
+            taken._objects = {each.h: self._objects.pop(each.h) for each in self.busy(prefix)}
+        return taken
+
+    def drain(self) -> Iterator[Handle]:
+        """Remove and yield all, one by one. Of many, the objects come first: others may wait for them."""
+        for h in self.numbers() if len(self) <= IN_ORDER else list(self._objects):
+            if handle := self.get(h):
+                self.pop(h)
+                yield handle
+        while self._packed:
+            prefix, packed = next(iter(self._packed.items()))
+            handle = _unpacked(self.session, *packed.popitem())
+            if not packed:
+                del self._packed[prefix]
+            yield handle
+
+    def pack(self) -> None:
+        """Pack some of those at rest, the oldest first. See ``add``."""
+        for _ in range(min(len(self._open) - OPEN, AT_ONCE)):
+            h = self._open.popleft()
+            handle = self._objects.get(h)
+            if handle is None:
+                continue
+            if handle.resting:
+                prefix = handle.key[: handle.key.index(0) + 1]
+                packed = self._packed.setdefault(prefix, {})
+                packed[h] = _packed(handle)
+                if len(packed) > MAX_PLAIN:
+                    self._packed[prefix] = sharded(packed)
+                del self._objects[h]
+            else:
+                self._open.append(h)
+        self.many = len(self._open) > OPEN
+
+    def _space_of(self, h: int) -> bytes | None:
+        for prefix, packed in self._packed.items():
+            if h in packed:
+                return prefix
+        return None
+
+    def _opened(self, h: int) -> Handle | None:
+        prefix = self._space_of(h)
+        if prefix is None:
+            return None
+        handle = self._objects[h] = _unpacked(self.session, h, self._packed[prefix].pop(h))
+        if not self._packed[prefix]:
+            del self._packed[prefix]
+        self._open.append(h)
+        self.many = len(self._open) > OPEN
+        return handle
+
+
+def _packed(handle: Handle) -> bytes:
+    """The name; then the lock; then the length of that."""
+    whose = handle.xid, handle.owner, handle.persistent, handle.cached
+    lock: bytes = _PACK((*whose, handle.mode, handle.fence, handle.weight, handle.advised, handle.uid, handle.size))
+    return b"%b%b%c" % (handle.key, lock, len(lock))
+
+
+def _unpacked(session: int, h: int, packed: bytes) -> Handle:
+    start = len(packed) - 1 - packed[-1]
+    handle = Handle(session, h, packed[:start], None, *msgpack.unpackb(packed[start:-1]))
+    handle.sent = True
+    return handle
+
+
+class HandleCounts:
+    """How many locks this node has on each name, as far as a limit needs to know.
+
+    An exact counter for each name would be a second index of all names, and most counters would be 1. So locks are
+    counted in hash buckets, and single handles are looked at only when a bucket exceeds the limit.
+    """
+
+    __slots__ = ("_buckets", "size", "size_by_user", "total")
+
+    def __init__(self) -> None:
+        self._buckets = array("L", bytes(BUCKETS * array("L").itemsize))
+        self.total = 0
+        self.size = 0  #: the sum of ``Handle.size``
+        self.size_by_user = defaultdict[int, int](int)
+
+    def add(self, handle: Handle) -> None:
+        """One more."""
+        self._buckets[crc32(handle.key) % BUCKETS] += handle.weight
+        self.total += handle.weight
+        self.size += handle.size
+        self.size_by_user[handle.uid] += handle.size
+
+    def remove(self, handle: Handle) -> None:
+        """One less."""
+        self._buckets[crc32(handle.key) % BUCKETS] -= handle.weight
+        self.total -= handle.weight
+        self.size -= handle.size
+        self.size_by_user[handle.uid] -= handle.size
+
+    def has_room(self, handle: Handle, limit: int, known: Callable[[], Iterable[Handle]]) -> bool:
+        """True if the name of this handle would not have more than ``limit`` locks with it.
+
+        ``known``: all handles on this name, and perhaps others. They are looked at only if the bucket is that full.
+        """
+        after = self._buckets[crc32(handle.key) % BUCKETS] + handle.weight
+        if after > limit:
+            after = handle.weight + sum(each.weight for each in known() if each.key == handle.key)
+        return after <= limit
+
+
+class Session:
+    """A local client."""
+
+    __slots__ = ("closing", "dropped", "handles", "left_orphans", "reads_marks", "spaces", "who")
+
+    def __init__(self, number: int, who: Credentials) -> None:
+        self.who = who
+        self.spaces: dict[str, Space] = {DEFAULT.name: DEFAULT}  #: the lockspaces that it has open
+        self.handles = Handles(number)
+        self.reads_marks = False  #: it looks for broken locks in the idle page
+        self.dropped: dict[int, bytes] = {}  #: by number: names of closed handles that may still get an outcome
+        self.closing: list[Handles] = []  #: of lockspaces that it has closed: those that are not released yet
+        self.left_orphans = False  #: orphans may have some of its handle numbers
+
+
+class Sessions(dict[int, Session]):
+    """Sessions by number."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.orphans = Orphans()
+        self.dropping: set[tuple[int, int]] = set()  #: orphans of connected clients whose release is on the way
+        self.closing: dict[Handles, None] = {}  #: handles whose locks are still to be released
+        self.counts = HandleCounts()  #: of all handles, also those of sessions that are being closed
+
+    def busy(self, prefix: bytes = b"") -> Iterator[Handle]:
+        """All about which something is under way, and perhaps some others, in a fixed order."""
+        return (handle for number in sorted(self) for handle in self[number].handles.busy(prefix))
+
+    def find(self, session: int, h: int) -> Handle | None:
+        """The handle with this number in a session, if there are both."""
+        return self[session].handles.get(h) if session in self else None
+
+    def on_name(self, table: TableState, key: bytes) -> Iterator[Handle]:
+        """Yield the handles on a name, to be looked at only; also those that are being closed."""
+        numbers = table.own_locks(key)
+        for handles in (*(session.handles for session in self.values()), *self.closing):
+            packed = map(handles.peek, numbers.get(handles.session, ()))
+            yield from (each for each in (*handles.busy(key), *packed) if each is not None and each.key == key)
+
+    def add(self, handles: Sequence[Handle], table: TableState) -> bool:
+        """Take new handles, which share a request; or none of them, if there would be too many on a name."""
+        for handle in handles:
+            many = self.counts.total + handle.weight > LOCKS_PER_NAME
+            if many and not self.counts.has_room(handle, LOCKS_PER_NAME, partial(self.on_name, table, handle.key)):
+                return False
+        for handle in handles:
+            self[handle.session].handles.add(handle)
+            self.counts.add(handle)
+        return True
+
+    def remove(self, handle: Handle) -> None:
+        """The handle has ended."""
+        if handle.session in self and self[handle.session].handles.pop(handle.h):
+            self.counts.remove(handle)

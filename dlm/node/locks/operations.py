@@ -1,0 +1,228 @@
+"""What clients do with their locks: lock, convert, unlock, cancel, time out.
+
+``private_names`` carries out an operation at once if this node decides about the name alone; else it is an ordered
+message. ``replies`` says what the clients hear of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from dlm.modes import FORCEUNLOCK, IVVALBLK, NONE, NOQUEUE, PERSISTENT, PW, TIMEOUT, VALBLK
+from dlm.node.locks.closings import Closings
+from dlm.node.locks.handles import LOCKS_PER_NAME, Handle, Request, Sessions
+from dlm.node.locks.multilocks import MultiLocks
+from dlm.node.locks.private_names import PrivateNames
+from dlm.node.locks.replies import Replies
+from dlm.node.locks.request_timeouts import Timeouts
+from dlm.replication.replica import Replica
+from dlm.table import budget
+from dlm.table.budget import ITEM_COST
+from dlm.table.grants.lock import EffectKind
+from dlm.table.messages import LOCK, UNLOCK, Kind
+
+__all__ = ["Operations"]
+
+
+class Operations:
+    """Carries out what the clients of one node ask for."""
+
+    def __init__(self, replica: Replica, sessions: Sessions, replies: Replies, private: PrivateNames) -> None:
+        self._replica = replica
+        self._host = replica.host
+        self._sessions = sessions
+        self._replies = replies
+        self._private = private
+        self.timeouts = Timeouts()
+        self.multilocks = MultiLocks(replica, sessions, replies, private)
+        self.closings = Closings(replica, sessions, replies, private)
+
+    # -- requests --------------------------------------------------------------------------------------------
+
+    def lock(self, *handles: Handle) -> None:
+        """New handles with one request: a single lock, or a multi-lock."""
+        first, request = handles[0], handles[0].request
+        assert request is not None
+        if self._replica.frozen and self._fails(first, request):
+            return
+        if not self._sessions.add(handles, self._replica.table):
+            text = f"this node has {LOCKS_PER_NAME} locks on this name already"
+            self._host.refuse(first.session, request.rid, "too_many", text)
+            return
+        self.ask(first)
+        if request.deadline:
+            self.timeouts.add(first)
+
+    def _fails(self, handle: Handle, request: Request) -> bool:
+        """True if a request does not wait for a primary view; then it is refused, as there is none."""
+        if not request.fails and not request.flags & NOQUEUE:
+            return False
+        self._host.refuse(handle.session, request.rid, "no_quorum", "this node is not in a primary view")
+        return True
+
+    def ask(self, handle: Handle) -> None:
+        """Make the lock request of a handle, or keep it until this node may send operations."""
+        request = handle.request
+        if request is None or not self._replica.complete:
+            return
+        if handle.multilock is not None:
+            self.multilocks.ask(handle.multilock)
+            return
+        handle.sent = True
+        who = self._sessions[handle.session].who
+        self._private.operate(
+            LOCK, handle.key, handle.session, handle.h, request.mode, request.flags, request.value,
+            who.pid, who.name, handle.xid, handle.owner,
+        )  # fmt: skip
+
+    def convert(self, handle: Handle, request: Request) -> None:
+        """Another mode for a handle that is granted, and about which nothing is under way."""
+        if self._replica.frozen and self._fails(handle, request):
+            return
+        handle.request = request
+        handle.persistent = handle.persistent or bool(request.flags & PERSISTENT)
+        wanted = request.mode, request.flags, request.value
+        self._private.operate(Kind.CONVERT, handle.key, handle.session, handle.h, *wanted)
+        if request.deadline:
+            self.timeouts.add(handle)
+
+    def unlock(self, handle: Handle, rid: int, flags: int, value: bytes | None) -> None:
+        """End a handle, whatever is under way about it. For the client it has ended already."""
+        if handle.multilock is not None:
+            self.multilocks.withdraw(handle.multilock, handle, rid)
+            return
+        handle.unlock_rid, handle.ending = rid, True
+        handle.writes = handle.mode >= PW and bool(flags & IVVALBLK or (flags & VALBLK and value is not None))
+        if not handle.sent:
+            self._replies.ended(handle)
+            return
+        self._private.operate(UNLOCK, handle.key, handle.session, handle.h, 0, flags | FORCEUNLOCK, value)
+        if self._replica.frozen and not handle.writes:
+            self._host.reply(handle.session, rid, {})  # it leaves in the next primary view
+            handle.unlock_rid = 0
+
+    def cancel(self, handle: Handle, rid: int) -> None:
+        """Withdraw the operation in progress. What was granted already stays, unless the client has no reply
+        yet.
+        """
+        handle = handle.multilock.first if handle.multilock is not None else handle
+        request, outcome = handle.request, handle.outcome
+        if request is None or handle.ending:
+            self._host.reply(handle.session, rid, {"canceled": False})
+        elif request.kind is LOCK and (not handle.sent or (outcome and outcome.what is EffectKind.GRANTED)):
+            self._host.reply(handle.session, rid, {"canceled": True})
+            self.end_request(handle)
+        elif outcome is not None or handle.cancel_rid:
+            self._host.reply(handle.session, rid, {"canceled": False})
+        else:
+            handle.cancel_rid = rid
+            self._withdraw(handle, 0)
+
+    def end_request(self, handle: Handle, code: str = "", text: str = "") -> None:
+        """End a lock request; with a code refuse it at once. What it gets is released, or is an orphan again."""
+        adopting = handle.adopting
+        if code:
+            self._replies.refuse(handle, code, text)
+        if adopting:
+            self.closings.leave_orphan(handle, 0)
+        else:
+            self.unlock(handle, 0, 0, None)
+
+    def _withdraw(self, handle: Handle, flags: int) -> None:
+        """Cancel the operation in progress, here or in the order; with TIMEOUT because its time is over."""
+        if handle.multilock is not None:
+            self.multilocks.cancel(handle.multilock, flags)
+        else:
+            self._private.operate(Kind.CANCEL, handle.key, handle.session, handle.h, 0, flags, None)
+
+    # -- time-outs -------------------------------------------------------------------------------------------
+
+    def run_timeouts(self) -> None:
+        """Give up some of what has waited long enough; the next turn goes on."""
+        for handle in self.timeouts.due(self._replica.now, budget.TURN_BUDGET // ITEM_COST):
+            self._time_out(handle)
+
+    def _time_out(self, handle: Handle) -> None:
+        """The time of a request is over: cancel it, and let the order say whether the grant came first.
+
+        A lock request can be refused without knowing that if its client cannot have heard of a grant: nothing of it
+        is sent, or no message can be ordered now, or its grant is deferred.
+        A conversion is answered when the order has decided which mode there is.
+        """
+        request, outcome = handle.request, handle.outcome
+        if request is None or handle.ending:
+            return
+        request.timed_out = True
+        granted = outcome is not None and outcome.what is EffectKind.GRANTED
+        if request.kind is LOCK and (not handle.sent or self._replica.frozen or granted):
+            self.end_request(handle, "timeout")
+        elif outcome is None and not handle.cancel_rid:
+            self._withdraw(handle, TIMEOUT)
+
+    # -- locks that end without their client -----------------------------------------------------------------
+
+    def drop_orphan(self, session: int, h: int) -> bool:
+        """A persistent lock that a former session has left goes. False if it has gone already."""
+        orphan = self._sessions.orphans.pop(session, h)
+        if orphan is not None:
+            if session in self._sessions:
+                self._sessions.dropping.add((session, h))
+            self._private.operate(UNLOCK, orphan.key, session, h, 0, FORCEUNLOCK | IVVALBLK, None)
+        return orphan is not None
+
+    # -- views -----------------------------------------------------------------------------------------------
+
+    def freeze(self) -> Iterator[int]:
+        """A job: the primary view is gone. Clients who prefer an error to waiting get one; all hear of it."""
+        for handle in self._sessions.busy():
+            yield ITEM_COST
+            if self._sessions.find(handle.session, handle.h) is not handle:
+                continue  # the last messages of the old ring have ended it
+            request = handle.request
+            if handle.ending and handle.unlock_rid and not handle.writes:
+                self._host.reply(handle.session, handle.unlock_rid, {})  # as those that begin from now on
+                handle.unlock_rid = 0
+            if request is None or request.kind is not LOCK or handle.ending:
+                continue
+            if request.timed_out:
+                self.end_request(handle, "timeout")  # its cancel cannot be ordered now
+            elif request.fails:
+                self.end_request(handle, "no_quorum", "the primary view is gone")
+        self._replies.tell_suspended(True)
+
+    def begin_anew(self, reason: str) -> None:
+        """This node's membership has ended: what was held is lost, what waits will be asked for again."""
+        self._sessions.dropping.clear()
+        self.closings.lose_packed(b"", reason)  # the new lease generation has ended them all
+        self._replica.backlog.start(self._end_busy(reason))
+
+    def _end_busy(self, reason: str) -> Iterator[int]:
+        for handle in self._sessions.busy():
+            yield ITEM_COST
+            handle.outcome = None
+            if handle.ending or (handle.cancel_rid and handle.mode == NONE):
+                self._replies.ended_with_membership(handle)
+            elif handle.mode != NONE:
+                self._replies.lose(handle, reason)
+            elif handle.request is not None and handle.request.timed_out:
+                self._replies.refuse(handle, "timeout")
+                self._replies.forget(handle)
+            else:
+                handle.sent = False
+
+    def ask_again(self) -> Iterator[int]:
+        """A job: this node may send operations, and first sends the requests that wait."""
+        for handle in self._sessions.busy():
+            if not handle.sent:
+                self.ask(handle)
+            yield ITEM_COST
+        if not self._replica.installing:
+            self._replies.tell_suspended(False)
+
+    def leave(self) -> Iterator[int]:
+        """A job: end every handle and every request, on purpose: the node is leaving."""
+        self.closings.clear()  # all locks end with the membership
+        self.closings.lose_packed(b"", "leaving")
+        for handle in self._sessions.busy():
+            self._replies.lose(handle, "leaving")
+            yield ITEM_COST

@@ -1,0 +1,49 @@
+"""Which users may drop or adopt *orphans*: persistent locks whose sessions have ended.
+
+The lock table does not record users. So the node whose clients they were decides, and asks no other: what it drops,
+it drops by the release of each single lock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from dlm.node.locks.handles import Handle, Sessions
+from dlm.node.locks.orphans import Orphan
+from dlm.replication.replica import Replica
+from dlm.table.messages import Kind, split_key
+
+__all__ = ["administers", "may_adopt", "may_drop"]
+
+
+def administers(replica: Replica, uid: int) -> bool:
+    """True if what is for administrators is for this user: root, or the user that the daemon runs as."""
+    return uid in (0, replica.host.config.uid)
+
+
+def may_drop(replica: Replica, uid: int, lock: Orphan | Handle) -> bool:
+    """True if the lock was this user's, or the user owns its lockspace or is an administrator."""
+    if uid == lock.uid or administers(replica, uid):
+        return True
+    space = replica.table.spaces.get(split_key(lock.key)[0])
+    return space is not None and space.owned_by(uid)
+
+
+def may_adopt(replica: Replica, sessions: Sessions, uid: int, key: bytes) -> bool:
+    """True if a request for the orphan on this name can only get one that this user may have.
+
+    Which one it gets is decided in the order, perhaps after changes that are still on their way: so all count.
+    """
+    return all(may_drop(replica, uid, orphan) for orphan in _on(replica, sessions, key))
+
+
+def _on(replica: Replica, sessions: Sessions, key: bytes) -> Iterator[Orphan]:
+    """Yield the orphans on a name: in the table, behind its handover, and in messages that are on their way."""
+    entry = replica.table.find(key)
+    locks = [(session, h) for session, numbers in replica.table.own_locks(key).items() for h in numbers]
+    locks += [(op.session, op.h) for op in (entry.postponed if entry else ())]
+    locks += [(session, h) for session, ended in replica.outbox.bodies(Kind.END, key) for _, h in ended]
+    for session, h in locks:
+        orphan = sessions.orphans.get(session, h)
+        if orphan is not None and orphan.key == key:
+            yield orphan

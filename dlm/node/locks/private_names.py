@@ -1,0 +1,213 @@
+"""Names that are private to this node: it decides about them without a message; for others ``operate`` sends one.
+
+A private name should not stay so for long if other nodes need it, or if it is not used. This node sees that first,
+since only it knows which requests wait there. What it does about that are ordered messages, so the table changes at
+one position everywhere.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import islice
+from typing import Any
+
+from dlm.modes import NONE
+from dlm.node.locks.handles import Handle
+from dlm.node.locks.replies import Replies
+from dlm.node.locks.unused_names import UnusedNames
+from dlm.replication.replica import Replica
+from dlm.table import multilock
+from dlm.table.deadlocks.breaking import break_private_cycle, mark_in_use
+from dlm.table.effects import Effects, ReviewName
+from dlm.table.grants.conversions import convert
+from dlm.table.grants.lock import Effect, EffectKind, Lock
+from dlm.table.grants.resource import Resource
+from dlm.table.messages import LOCK, UNLOCK, Kind
+
+__all__ = ["YIELD_AFTER_US", "PrivateNames"]
+
+YIELD_AFTER_US = 200_000  #: a private name where a request has waited for so long becomes shared
+AT_ONCE = 128  #: names with waiters that are looked at in one turn
+FEW_QUEUED = 16  #: more names with waiters are not looked at after each input ..
+LOOK_EVERY_US = 5_000  #: .. but in turns, so often
+
+
+class PrivateNames:
+    """The private names of one node."""
+
+    def __init__(self, replica: Replica, replies: Replies) -> None:
+        self._replica = replica
+        self._replies = replies
+        self.queued: dict[bytes, None] = {}  #: names where requests wait
+        self.unused = UnusedNames(replica)
+        self._looked = 0  #: when names with waiters were looked at
+        self.fast = 0  #: operations done without a message
+        self.yield_after = YIELD_AFTER_US  #: µs; the simulator draws others
+
+    # -- operations ------------------------------------------------------------------------------------------
+
+    def operate(self, kind: Kind, *operation: Any) -> None:
+        """Carry out an operation on a lock: at once if this node may, else by a message.
+
+        ``operation``: name, session, handle, mode, flags, value block, and for a new lock process, program,
+        transaction and owner.
+        """
+        replica, key = self._replica, operation[0]
+        if replica.table.own(key) is None or not self.operate_here(kind, *operation):
+            replica.send(kind, operation, (key,))
+
+    def operate_here(
+        self, kind: Kind, key: bytes, session: int, h: int, mode: int, flags: int, value: bytes | None, *who: Any
+    ) -> bool:
+        """Carry out an operation without a message, with the replies that follow. False if this node may not."""
+        resource = self.local(key)
+        if resource is None:
+            return False
+        replica, lock = self._replica, (self._replica.me, session, h)
+        effects: list[Effect] = []
+        if kind is LOCK:
+            pid, program, xid, owner = who
+            resource.lock(Lock(lock, mode, flags, value, pid, program, replica.now, xid, owner), effects)
+        elif kind is UNLOCK:
+            resource.unlock(lock, flags, value, effects)
+        elif kind is Kind.CONVERT:
+            convert(resource, lock, mode, flags, value, replica.now, effects)
+        elif kind is Kind.END:
+            resource.session_ended(lock, effects)
+        elif kind is Kind.IN_USE:
+            mark_in_use(replica.table, resource, lock, effects)
+        else:
+            done = resource.cancel(lock, effects, flags)
+            effects.append(Effect(EffectKind.CANCEL_DONE, lock, mode=int(done)))
+        if resource.waiting or resource.converting:
+            break_private_cycle(replica.table, resource, lock, effects)
+        if resource.queued_multilock:
+            self.done_in_all((key,), list(effects))
+            return True
+        self.fast += 1
+        for effect in effects:
+            self._replies.outcome(effect)
+        if self._replies.callbacks.waiting:
+            self._replies.send_callbacks()
+        self.note_use(key)
+        return True
+
+    def local(self, key: bytes) -> Resource | None:
+        """Return the locks of a name if this node may change them without a message, else ``None``.
+
+        That needs all of these: the name is private to this node; the lease is valid; none of this node's own
+        messages about the name is on its way, as this operation would overtake it; and there are more fence numbers
+        left than one operation can need.
+        """
+        replica = self._replica
+        entry = replica.table.own(key)
+        if entry is None or replica.frozen or replica.installing or key in replica.outbox.under_way:
+            return None
+        resource, fences = entry.resource or replica.table.local(key), entry.fences
+        assert resource is not None
+        queued = resource.queued if resource.waiting or resource.converting else 0
+        enough = fences is not None and fences.left > queued + 1
+        return resource if enough and replica.now < replica.lease.deadline else None
+
+    def all_local(self, keys: Iterable[bytes]) -> bool:
+        """True if this node may change all these names without a message."""
+        return all(self.local(key) is not None for key in keys)
+
+    def done_in_all(self, keys: Iterable[bytes], out: Effects) -> None:
+        """An operation was carried out where multi-locks wait: they may be granted now, also in other names."""
+        self.fast += 1
+        table = self._replica.table
+        for key in keys:
+            multilock.settle(table, key, out)
+        table.finish_event(out)
+        out.extend(ReviewName(key, give_up=False) for key in keys)
+        for effect in out:
+            if isinstance(effect, ReviewName):
+                self.look(effect)
+            elif isinstance(effect, Effect) and effect.key[0] == self._replica.me:
+                self._replies.outcome(effect)
+        self._replies.send_callbacks()
+
+    # -- what has become of a name ---------------------------------------------------------------------------
+
+    def note_use(self, key: bytes) -> None:
+        """After an operation: if the name is private to this node, does a request wait there, is it without locks,
+        does it need fence numbers?
+        """
+        replica = self._replica
+        entry = replica.table.own(key)
+        if entry is None or entry.resource is None or entry.fences is None:
+            return
+        if entry.resource.waiting or entry.resource.converting:
+            self.queued[key] = None
+        elif not entry.resource.locks:
+            self.unused.add(key)
+        if entry.fences.is_low and not entry.fences.refill_requested:
+            entry.fences.refill_requested = True
+            replica.send(Kind.REFILL, (key, entry.epoch))  # it may be overtaken: it changes no lock
+        lately = replica.table.recently_used
+        if lately.last != key:
+            lately.used(key)  # last, as it packs names
+
+    def look(self, look: ReviewName) -> None:
+        """A multi-lock has changed a private name, or the name has to become shared."""
+        if not look.give_up:
+            self.note_use(look.key)
+        elif (entry := self._replica.table.own(look.key)) is not None:
+            self._replica.send(Kind.YIELD, (look.key, entry.epoch), (look.key,))
+
+    # -- cached locks ----------------------------------------------------------------------------------------
+
+    def confirm_in_use(self, handle: Handle) -> None:
+        """Make a cached lock an ordinary one, unless it is one already."""
+        if handle.cached and not handle.ending and handle.mode != NONE:
+            handle.cached = False
+            self.operate(Kind.IN_USE, handle.key, handle.session, handle.h, 0, 0, None)
+
+    # -- time ------------------------------------------------------------------------------------------------
+
+    def run(self, now: int) -> None:
+        """Do what is due. Called only while messages may leave."""
+        self._looked = now
+        if self.queued:
+            self._yield_contended(now)
+        self.unused.run(now)
+
+    def next_deadline(self) -> int | None:
+        """When ``run`` has something to do."""
+        give_back = self.unused.next_deadline()
+        if not self.queued:
+            return give_back
+        return min((time for time in (self._next_yield(), give_back) if time is not None), default=None)
+
+    def _next_yield(self) -> int | None:
+        if len(self.queued) > FEW_QUEUED:
+            return self._looked + LOOK_EVERY_US
+        waiting = map(self._waiting_since, self.queued)
+        return min((since + self.yield_after for since in waiting if since is not None), default=None)
+
+    def _yield_contended(self, now: int) -> None:
+        """A name where a request has waited for ``yield_after`` becomes shared: deadlocks are searched there."""
+        for key in list(islice(self.queued, AT_ONCE)):
+            del self.queued[key]
+            oldest = self._waiting_since(key)
+            if oldest is None:
+                continue
+            if now - oldest < self.yield_after:
+                self.queued[key] = None  # at the end: the others are next
+            else:
+                self.look(ReviewName(key, give_up=True))
+
+    def _waiting_since(self, key: bytes) -> int | None:
+        resource = self._resource(key)
+        return resource.oldest_wait() if resource is not None else None
+
+    def _resource(self, key: bytes) -> Resource | None:
+        """The contents of a private name, unless they are packed: then it has locks, and no request waits."""
+        entry = self._replica.table.own(key)
+        return entry.resource if entry is not None else None
+
+    def clear(self) -> None:
+        """This node's membership has ended, and with it all that it owned."""
+        self.queued.clear()
+        self.unused.clear()

@@ -1,0 +1,378 @@
+"""What clients hear about their locks: replies to their requests, losses, and blocking callbacks.
+
+The reply to a decided request is sent when it may be (``deferred_replies``). Until then the client still waits. So
+if this node's membership ends, the request can be made again in the next one, and no promise is broken.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any
+
+from dlm.modes import DEMOTED, NAMES, NONE, NOTIFY, VALNOTVALID
+from dlm.node.locks.blocking_callbacks import BlockingCallbacks
+from dlm.node.locks.deferred_replies import LEASE, STABLE, DeferredReplies, Waiting, stable_after, why_deferred
+from dlm.node.locks.handles import Handle, MultiLock, Sessions
+from dlm.node.locks.lockspace_visibility import hidden_wait, may_see
+from dlm.replication.replica import Replica
+from dlm.table.budget import ITEM_COST
+from dlm.table.grants.lock import GONE, GRANTED, Effect, EffectKind, Step
+from dlm.table.messages import split_key
+
+__all__ = ["Replies"]
+
+_BLOCKING, _CANCEL_DONE = EffectKind.BLOCKING, EffectKind.CANCEL_DONE  # Python 3.11 is slow to look these up
+_TEXTS = {
+    "again": "not available at once",
+    "canceled": "the request was cancelled",
+    "timeout": "not granted in time",
+    "unknown": "no such lock",
+    "busy": "an operation on this lock is in progress",
+    "deadlock": "waiting for it would never end",
+    "exists": "this handle number is in use",
+    "no_space": "its lockspace has been released",
+    "closing": "its lockspace is being released: no new locks",
+}
+
+
+class Replies:
+    """Turns what the table has decided about locks of this node into replies and pushes."""
+
+    def __init__(self, replica: Replica, sessions: Sessions, ahead: Mapping[int, int]) -> None:
+        self._replica = replica
+        self._sessions = sessions
+        self._host = replica.host
+        self._ahead = ahead
+        self.before_grant: Callable[[int], None] = lambda session: None  #: for a session with a lease of its own
+        self.callbacks = BlockingCallbacks(replica.host)
+        self.deferred = DeferredReplies()
+        self.lost = 0  #: locks that have ended although their clients did not release them
+        self.grants = 0  #: of which clients were told
+        self.refusals = dict.fromkeys(("again", "timeout", "deadlock", "canceled", "other"), 0)  #: by code
+        self._suspended = False  #: clients have heard so, and not yet that it is over
+
+    # -- outcomes --------------------------------------------------------------------------------------------
+
+    def outcome(self, effect: Effect) -> None:
+        """The table has decided something about a lock of this node."""
+        _, session, h = effect.key
+        if effect.was is not None:
+            self._sessions.orphans.pop(*effect.was[1:])  # adopted
+        handle = self._sessions.find(session, h)
+        if handle is None:
+            self._outcome_of_orphan(session, h, effect.what)
+            return
+        if effect.what is _BLOCKING:
+            self.callbacks.note(handle, effect.mode)
+        elif handle.multilock is not None:
+            self._outcome_of_part(handle.multilock, handle, effect)
+        elif effect.what is GONE:
+            self.ended(handle)
+        elif effect.what is _CANCEL_DONE:
+            if not effect.mode:
+                self.answer_cancel(handle, False)
+        elif handle.request is not None and not handle.ending:
+            if self._nothing_waits():
+                self.send(handle, effect)
+            else:
+                handle.after = stable_after(self._replica, handle, effect)
+                self._send_or_defer(handle, effect)
+
+    def _outcome_of_orphan(self, session: int, h: int, what: EffectKind) -> None:
+        """A persistent request that ends without a grant, after its session, leaves no orphan."""
+        if what is GONE:
+            self._sessions.dropping.discard((session, h))
+            dropped = self._sessions[session].dropped if session in self._sessions else {}
+            if h in dropped and dropped[h] not in self._replica.outbox.under_way:
+                del dropped[h]
+        orphans = self._sessions.orphans
+        orphan = orphans.get(session, h) if what in (GONE, EffectKind.REFUSED, EffectKind.CANCELED) else None
+        if orphan and (what is GONE or h not in self._replica.table.own_locks(orphan.key).get(session, ())):
+            orphans.pop(session, h)
+
+    def _nothing_waits(self) -> bool:
+        """True if no reply has to wait, which is nearly always so. Else ``deferred_replies`` says which have to."""
+        replica, lease, table = self._replica, self._replica.lease, self._replica.table
+        if replica.installing or not replica.open or not lease.grace_until <= replica.now < lease.deadline:
+            return False
+        if table.spaces.last_change > replica.replay_log.stable:
+            return False
+        unusual = table.failures.all or table.history.written or table.spaces.special
+        return not (unusual or replica.former_holders.waits)
+
+    def _outcome_of_part(self, multilock: MultiLock, handle: Handle, effect: Effect) -> None:
+        if effect.what is GRANTED:
+            handle.outcome = effect
+            handle.after = stable_after(self._replica, handle, effect)
+            if all(each.outcome is not None for each in multilock.handles):
+                self._send_multilock(multilock)
+        elif effect.what is _CANCEL_DONE:
+            if not effect.mode:
+                self.answer_cancel(multilock.first, False)
+        elif effect.what is GONE:
+            self.all_ended(multilock)
+        elif multilock.first.outcome is None:  # what is decided of one part is decided of all
+            multilock.first.outcome = effect
+            self._send_multilock(multilock)
+
+    def _send_or_defer(self, handle: Handle, effect: Effect) -> None:
+        if self.may_send(handle, effect):
+            self.send(handle, effect)
+        else:
+            handle.outcome = effect
+            self._defer(handle, effect)
+
+    def may_send(self, handle: Handle, effect: Effect) -> bool:
+        """True if the client may hear of an outcome now."""
+        return not why_deferred(self._replica, handle, effect)
+
+    def _defer(self, handle: Handle, effect: Effect) -> None:
+        why = why_deferred(self._replica, handle, effect)
+        self.deferred.add(handle, why, self._replica.now)
+        if why in (STABLE, LEASE):
+            self._host.hurry()
+
+    # -- replies to lock and convert requests ----------------------------------------------------------------
+
+    def send(self, handle: Handle, effect: Effect) -> None:
+        """Reply to the request of a handle."""
+        request, handle.request, handle.outcome = handle.request, None, None
+        assert request is not None
+        handle.advised = NONE  # the next callback is not a repetition of the last one
+        if effect.what is GRANTED:
+            if handle.blocking != NONE and not request.flags & NOTIFY:
+                self.callbacks.forget(handle)  # from its place in the order on it wants no callbacks
+            self._host.reply(handle.session, request.rid, self._granted(handle, effect))
+            return
+        if handle.mode == NONE:
+            self.forget(handle)
+        more: dict[str, Any] = {}
+        if effect.flags & DEMOTED:
+            handle.mode = effect.mode  # the old mode was given up
+            more = {"mode": effect.mode, "flags": effect.flags}
+        if effect.cycle:
+            more["cycle"] = self._cycle(handle.session, effect.cycle)
+        code = effect.code or "canceled"
+        self.refusals[code if code in self.refusals else "other"] += 1
+        self._host.refuse(handle.session, request.rid, code, _TEXTS.get(code, code), **more)
+        if effect.what is EffectKind.CANCELED or handle.mode == NONE:  # the cancel's outcome finds no handle
+            self.answer_cancel(handle, code == "canceled")
+
+    def _cycle(self, session: int, steps: Sequence[Step]) -> list[dict[str, Any]]:
+        """The requests of a deadlock, as far as this client may see them."""
+        spaces, client = self._replica.table.spaces, self._sessions.get(session)
+        return [row if may_see(spaces, client, row["space"]) else hidden_wait() for row in map(_waiting, steps)]
+
+    def _send_multilock(self, multilock: MultiLock) -> None:
+        """It is decided: one reply for all its handles, now or later."""
+        decided = [(handle, handle.outcome) for handle in multilock.handles if handle.outcome is not None]
+        early = next((each for each in decided if not self.may_send(*each)), None)
+        if early is not None:
+            self._defer(*early)
+            return
+        first, *others = multilock.dissolve()
+        if first.outcome is None or first.outcome.what is GRANTED:
+            self.send_granted([first, *others])
+            return
+        self.send(first, first.outcome)
+        for other in others:
+            self.ended(other)
+
+    def send_granted(self, handles: Sequence[Handle]) -> None:
+        """Reply to the request for several handles, all of them granted."""
+        session, rid, rows = handles[0].session, 0, []
+        for handle in handles:
+            request, effect, handle.request, handle.outcome = handle.request, handle.outcome, None, None
+            assert request is not None
+            assert effect is not None
+            handle.advised = NONE
+            rows.append({"h": handle.h, **self._granted(handle, effect)})
+            rid = rid or request.rid
+        self._host.reply(session, rid, {"locks": rows})
+
+    def _granted(self, handle: Handle, effect: Effect) -> dict[str, Any]:
+        """The reply to a lock or convert request. ``value_read`` is false if the value block was not read;
+        ``fences`` is how many numbers from ``fence`` on are the handle's own, if there are several.
+
+        The handle is valid in this lease generation only, whatever the client finds in its page by now.
+        """
+        generation = self._replica.lease.generation
+        if handle.session in self._ahead:
+            self.before_grant(handle.session)
+            generation += self._ahead[handle.session]
+        handle.mode, handle.fence = effect.mode, effect.fence
+        self.grants += 1
+        reply: dict[str, Any] = {
+            "fence": effect.fence,
+            "mode": effect.mode,
+            "generation": generation,
+            "value": effect.value or b"",
+            "value_read": effect.value is not None,
+            "value_valid": not effect.flags & VALNOTVALID,
+            "flags": effect.flags,
+        }
+        if effect.fences > 1:
+            reply["fences"] = effect.fences
+        return reply
+
+    def refuse(self, handle: Handle, code: str, text: str = "") -> bool:
+        """Refuse the request of a handle, if there is one. The caller sees to the lock."""
+        request, handle.request, handle.outcome = handle.request, None, None
+        if request is not None:
+            self.refusals[code if code in self.refusals else "other"] += bool(request.rid)  # once for a multi-lock
+            self._host.refuse(handle.session, request.rid, code, text or _TEXTS[code])
+        return request is not None
+
+    # -- the end of a handle ---------------------------------------------------------------------------------
+
+    def ended(self, handle: Handle) -> None:
+        """The lock is no more: every request that still waits for something about it gets its reply.
+
+        If the release has written a value block, it gets that when all members have it.
+        """
+        if handle.request is not None or handle.outcome is not None or handle.cancel_rid:
+            self.answer_cancel(handle, self.refuse(handle, "canceled", "the lock was released"))
+        table = self._replica.table
+        wrote = handle.writes and table.history.last_write == table.applied
+        if wrote and handle.unlock_rid and table.applied > self._replica.replay_log.stable:
+            self.deferred.wrote(table.applied, handle.session, handle.unlock_rid, self._replica.now)
+        elif handle.unlock_rid:
+            self._host.reply(handle.session, handle.unlock_rid, {})
+        self.forget(handle)
+
+    def all_ended(self, multilock: MultiLock) -> None:
+        """The same for all handles of a multi-lock."""
+        for handle in multilock.dissolve():
+            self.ended(handle)
+
+    def ended_with_membership(self, handle: Handle) -> None:
+        """The lock has ended with this node's membership while its release was on the way."""
+        if handle.writes:
+            self._unwritten(handle.session, handle.unlock_rid)
+            handle.unlock_rid = 0
+        self.ended(handle)
+
+    def _unwritten(self, session: int, rid: int) -> None:
+        text = "the lock is released, but whether its value block was written is not known"
+        self._host.refuse(session, rid, "lost", text)
+
+    def closed(self, handle: Handle) -> None:
+        """The client has closed the lockspace of the lock, which confirms its end: it waits for nothing about it.
+
+        It hears of the end all the same. Libraries up to 0.2.0 miss a lock that another thread takes meanwhile.
+        """
+        if handle.mode != NONE and not handle.ending:
+            self._host.push(handle.session, "dlm", "lost", {"h": handle.h, "reason": "space_closed"})
+        self.answer_cancel(handle, self.refuse(handle, "canceled", "the lockspace was closed"))
+        if handle.unlock_rid:
+            self._host.reply(handle.session, handle.unlock_rid, {})
+
+    def lose(self, handle: Handle, reason: str) -> None:
+        """The lock has ended although its client did not release it."""
+        self.forget(handle)
+        if handle.mode != NONE and not handle.ending:
+            self.lost += 1
+            self._host.push(handle.session, "dlm", "lost", {"h": handle.h, "reason": reason})
+        what = "the node has ended the request" if handle.mode == NONE else "the lock was lost"
+        self.refuse(handle, "lost", f"{what}: {reason}")
+        self.answer_cancel(handle, False)
+        if handle.writes:
+            self._unwritten(handle.session, handle.unlock_rid)
+        elif handle.unlock_rid:
+            self._host.reply(handle.session, handle.unlock_rid, {})
+
+    def forget(self, handle: Handle) -> None:
+        """The handle has ended, and all that wait together with it."""
+        for each in handle.multilock.dissolve() if handle.multilock is not None else (handle,):
+            if each.blocking != NONE or self.callbacks.waiting:
+                self.callbacks.forget(each)
+            if self.deferred.soon or self.deferred.unstable or self.deferred.failed or self.deferred.released:
+                self.deferred.forget(each)
+            self._sessions.remove(each)
+
+    def answer_cancel(self, handle: Handle, done: bool) -> None:
+        """Reply to a cancel of the handle's request, if there is one: True if it withdrew something."""
+        if handle.cancel_rid:
+            self._host.reply(handle.session, handle.cancel_rid, {"canceled": done})
+            handle.cancel_rid = 0
+
+    # -- deferred replies: looked at again -------------------------------------------------------------------
+
+    def retry_all(self) -> None:
+        """After a view: give the replies that may be given by now, in their order."""
+        self._send_writes()
+        self._retry(self.deferred.take_all())
+
+    def retry(self, waiting: Waiting) -> None:
+        """Look again at some of the deferred replies, as what they wait for may be over."""
+        taken = list(waiting.values())
+        waiting.clear()
+        self._retry(taken)
+
+    def retry_stable(self) -> None:
+        """After all members have got more of the table."""
+        if self.deferred.writes:
+            self._send_writes()
+        if self.deferred.unstable or self.callbacks.waiting:
+            self._retry(self.deferred.take_stable(self._replica.replay_log.stable))
+
+    def _send_writes(self) -> None:
+        if self._replica.open and not self._replica.installing:
+            for session, rid in self.deferred.take_writes(self._replica.replay_log.stable):
+                self._host.reply(session, rid, {})
+
+    def _retry(self, waiting: Sequence[Handle]) -> None:
+        if waiting or self.callbacks.waiting:
+            self._replica.backlog.start(self._retrying(waiting))
+
+    def _retrying(self, waiting: Sequence[Handle]) -> Iterator[int]:
+        for handle in waiting:
+            yield ITEM_COST
+            effect = handle.outcome
+            if effect is None or handle.ending:
+                continue  # released, cancelled or ended meanwhile
+            if handle.multilock is not None:
+                self._send_multilock(handle.multilock)
+            else:
+                self._send_or_defer(handle, effect)
+        if self._replica.open and not self._replica.installing:
+            for which in list(self.callbacks.waiting):
+                self.callbacks.send((which,))
+                yield ITEM_COST // 4
+
+    def drop_all(self) -> None:
+        """This node's membership has ended: nothing that was decided in it will be told."""
+        for session, rid in self.deferred.take_writes(None):
+            self._unwritten(session, rid)
+        self.deferred.take_all()
+        self.callbacks.clear()
+
+    # -- pushes ----------------------------------------------------------------------------------------------
+
+    def send_callbacks(self) -> None:
+        """Tell holders what they block, if that may be told now."""
+        if self.callbacks.waiting and self._replica.open and not self._replica.installing:
+            self.callbacks.send()
+
+    def tell_suspended(self, suspended: bool) -> None:
+        """The primary view is gone, or back: clients with locks hear so. That it is back only if it was gone."""
+        if suspended or self._suspended:
+            self._suspended = suspended
+            for number, session in sorted(self._sessions.items()):
+                if session.handles:
+                    self._host.push(number, "dlm", "suspended" if suspended else "resumed", {})
+
+
+def _waiting(step: Step) -> dict[str, Any]:
+    """A row of ``cycle`` in the refusal of a deadlock."""
+    space, name = split_key(step.name)
+    return {
+        "name": name,
+        "space": space,
+        "node": step.key[0],
+        "session": step.key[1],
+        "pid": step.pid,
+        "program": step.program,
+        "mode": NAMES[step.mode] if step.mode != NONE else None,
+        "asked": NAMES[step.asked],
+    }

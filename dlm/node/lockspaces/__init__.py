@@ -1,0 +1,1 @@
+"""Which clients of this node may use which lockspaces."""

@@ -1,0 +1,429 @@
+"""Which clients may use which lockspaces at this node, and what the end of a lockspace means for them.
+
+A session has lockspaces *open*. The permission is checked once, when it opens one; after that a lock request costs
+one look into the session's dictionary. Changes of the registry are ordered messages (``dlm.table.lockspaces``). The
+node remembers each request under a *ticket* until it can reply.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from dlm import arguments
+from dlm.modes import FORCEUNLOCK, IVVALBLK, NONE
+from dlm.node.locks.cached_locks import CachedLocks
+from dlm.node.locks.handles import Handle, Sessions
+from dlm.node.locks.lockspace_visibility import may_see
+from dlm.node.locks.operations import Operations
+from dlm.node.locks.orphan_permissions import administers
+from dlm.node.locks.replies import Replies
+from dlm.node.locks.taken_locks import TakenLocks
+from dlm.node.lockspaces.owners import creation
+from dlm.node.present_rules import all_know_rules
+from dlm.replication.replica import Replica
+from dlm.table.budget import ITEM_COST
+from dlm.table.effects import AskForLocks, LockspaceEnded, LockspaceReply
+from dlm.table.lockspace_messages import VOID
+from dlm.table.lockspace_options import PLAIN, Changes, Configured, Options
+from dlm.table.lockspaces import CREATE, DEFAULT, EXCLUSIVE, FORCE_OTHERS, Space
+from dlm.table.messages import Kind
+from vsync.types import RingId, View
+
+__all__ = ["LockspaceAccess", "refusal"]
+
+Made = tuple[int, int, Options]  #: permissions, value limit, options
+
+_WORDS = {
+    "no_space": "there is no lockspace {!r}: dlm.connect(space=...) makes it, and so does `dlm space create`",
+    "space_exists": "there is a lockspace {!r} already",
+    "space_busy": "there are locks in lockspace {!r}",
+    "space_waits": "lockspace {!r} waits for the fencing or recovery of a failed node: see `vsync status`",
+    "closing": "lockspace {!r} is being released: no new locks",
+    "too_many": "there are too many lockspaces to make {!r} as well",
+    "permission": "no permission for lockspace {!r}",
+    "lost": "this node's part in the cluster ended before the answer about lockspace {!r} was known",
+    "no_quorum": "this node is not in a primary view: nothing can be decided about lockspace {!r}",
+    "not_open": "lockspace {!r} is not open here: space_open opens it, and so does dlm.connect(space=...)",
+}
+_RULES = {"no_space": "E11", "closing": "E11", "not_open": "E11"}
+_CODES = {"not_open": "no_space", "space_waits": "space_busy"}  #: what clients get instead
+_IN_VIEW = {Kind.SPACE_SET: Kind.SPACE_SET_IN_VIEW, Kind.SPACE_RELEASE: Kind.SPACE_RELEASE_IN_VIEW}
+
+
+@dataclass(slots=True, eq=False)
+class Pending:
+    """A request about a lockspace that is on its way."""
+
+    session: int
+    rid: int
+    name: str
+    kind: Kind
+    body: tuple[Any, ...]
+    again: bool = False  #: it may be made twice
+    sent: bool = False
+    view: RingId | None = None  #: it counts only in this view (``dlm.node.present_rules``)
+
+
+class LockspaceAccess:
+    """The lockspaces of one node's clients."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        sessions: Sessions,
+        replies: Replies,
+        operations: Operations,
+        cached: CachedLocks,
+        taken: TakenLocks,
+        configured: Configured,
+    ) -> None:
+        self._taken = taken
+        self._cached = cached
+        self._configured = configured
+        self._replica = replica
+        self._sessions = sessions
+        self._replies = replies
+        self._operations = operations
+        self._pending: dict[int, Pending] = {}
+        self._given_up: dict[str, set[int]] = {}  #: by lockspace: sessions that were told ahead of the table
+        self._deferred: list[LockspaceReply] = []  #: replies that wait for the view that is being installed
+        self._ticket = 0
+        self.leaving = False  #: this node's locks have no handles any more, but they last until its goodbye
+        self._view: RingId | None = None  #: the last primary view, unless it has an older member
+
+    # -- looked at by every request
+
+    def seen(self, session: int, args: Mapping[str, Any]) -> str:
+        """Return the lockspace that a client wants to look into: an open one, or one that it may open."""
+        name, spaces = arguments.space(args), self._replica.table.spaces
+        if not may_see(spaces, self._sessions[session], name):
+            raise refusal("no_space" if spaces.get(name) is None else "permission", name)
+        return name
+
+    def limit(self, key: bytes) -> int:
+        """How long the value block of this name may be."""
+        space = self._replica.table.spaces.get(key[: key.index(0)].decode()) if key[0] else DEFAULT
+        return arguments.VALUE_LIMIT if space is None else space.value_limit
+
+    # -- requests
+
+    def open(
+        self, session: int, rid: int, name: str, how: int, made: Made = (0, 0, PLAIN), fails: bool = False
+    ) -> None:
+        """Open a lockspace, making it as ``how`` says, with permissions, value limit and options ``made``.
+
+        What is there already needs no message. ``fails``: an error is better than to wait for quorum.
+        """
+        space = self._replica.table.spaces.get(name)
+        if space is not None and space.release is None and how != EXCLUSIVE:
+            self._opened(session, rid, space)
+            return
+        if how == EXCLUSIVE and name in self._configured.owners:
+            self._refuse(session, rid, "space_exists", name)
+            return
+        if fails and self._replica.frozen:
+            self._refuse(session, rid, "no_quorum", name)
+            return
+        who = self._sessions[session].who
+        body = creation(self._configured, name) or (how, who.uid, who.gid, *made)
+        self._start(Pending(session, rid, name, Kind.SPACE_CREATE, body, again=how != EXCLUSIVE))
+
+    def close(self, session: int, rid: int, name: str) -> None:
+        """Free the session's locks in a lockspace as if the session had ended, and forget that it was open."""
+        opened = self._sessions[session].spaces
+        space = opened.get(name)
+        self._taken.closed_space(session, Space(name).prefix)
+        if space is None:
+            self._refuse(session, rid, "not_open", name)
+            return
+        if name != DEFAULT.name:
+            del opened[name]
+        self._cached.of_session(session)
+        self._operations.closings.close_space(session, space, rid)
+
+    def release(self, session: int, rid: int, name: str, force: int) -> None:
+        """Release a lockspace: of one's own, or as root. It waits for no quorum."""
+        self._operations.closings.start(self._release_later(session, rid, name, force))
+
+    def _release_later(self, session: int, rid: int, name: str, force: int) -> Iterator[int]:
+        """A job: locks that are only waiting to be removed must not keep the lockspace."""
+        if force <= FORCE_OTHERS:
+            yield from self._cached.of_lockspace(Space(name).prefix)
+            yield from self._operations.closings.finish(Space(name).prefix)
+        while not force and self._replica.table.pending_up_to:
+            yield ITEM_COST - self._replica.table.apply_some(ITEM_COST)
+        if session in self._sessions:
+            self._release(session, rid, name, force)
+
+    def _release(self, session: int, rid: int, name: str, force: int) -> None:
+        replica = self._replica
+        space = replica.table.spaces.get(name)
+        if not replica.open:
+            code = "no_quorum"
+        elif space is None:
+            code = "no_space"
+        elif not space.owned_by(self._sessions[session].who.uid):
+            code = "permission"
+        elif space.shut:
+            code = "closing"
+        elif force <= FORCE_OTHERS and self._own_locks(space):
+            code = "space_busy"
+        elif not force and replica.table.failures.keep(name):
+            code = "space_waits"
+        else:
+            space.leaving = space.shut = True  # so that this stays so
+            view = None if force else self._view
+            self._start(Pending(session, rid, name, Kind.SPACE_RELEASE, (force,), view=view))
+            return
+        self._refuse(session, rid, code, name)
+
+    def set_options(self, session: int, rid: int, name: str, changes: Changes) -> None:
+        """Other options for a lockspace: of one's own, or as root, and for ``default`` as the daemon's user."""
+        replica = self._replica
+        space, uid = replica.table.spaces.get(name), self._sessions[session].who.uid
+        if not replica.open:
+            code = "no_quorum"
+        elif space is None:
+            code = "no_space"
+        elif not (space.owned_by(uid) or (name == DEFAULT.name and administers(replica, uid))):
+            code = "permission"
+        else:
+            view = self._view if PLAIN.changed(changes).fencing else None
+            self._start(Pending(session, rid, name, Kind.SPACE_SET, (changes,), view=view))
+            return
+        self._refuse(session, rid, code, name)
+
+    def _own_locks(self, space: Space) -> bool:
+        return self.leaving or self._has_handles(space.prefix, lambda handle: not handle.ending)
+
+    def _has_handles(self, prefix: bytes, counts: Callable[[Handle], bool]) -> bool:
+        """True if this node has an orphan in the lockspace, a packed handle, or another one that ``counts``."""
+        sessions = self._sessions
+        return prefix in sessions.orphans.by_space or any(
+            handles.packed_in(prefix) or any(map(counts, handles.busy(prefix)))
+            for handles in (*(session.handles for session in sessions.values()), *sessions.closing)
+        )
+
+    def _start(self, pending: Pending) -> None:
+        self._ticket += 1
+        self._pending[self._ticket] = pending
+        if self._replica.complete:
+            self._send(self._ticket, pending)
+
+    def _send(self, ticket: int, pending: Pending) -> None:
+        pending.sent = True
+        kind = pending.kind if pending.view is None else _IN_VIEW[pending.kind]
+        self._replica.send(kind, (pending.name, pending.session, ticket, *pending.body, *(pending.view or ())))
+
+    # -- what the table has decided
+
+    def outcome(self, effect: LockspaceReply | AskForLocks | LockspaceEnded) -> None:
+        """Something about a lockspace, in its place in the order."""
+        if isinstance(effect, LockspaceEnded):
+            self._ended(effect.space)
+        elif isinstance(effect, AskForLocks):
+            if self._replica.me in effect.nodes and not self.leaving:  # else the goodbye is the answer
+                self._operations.closings.start(self._answer(effect))
+        elif effect.node == self._replica.me:
+            self._deferred.append(effect)
+            self.tell_deferred()
+
+    def tell_deferred(self) -> None:
+        """Give the answers that may be given by now."""
+        if not self._replica.open or self._replica.installing:
+            return
+        told, self._deferred = self._deferred, []
+        for effect in told:
+            self._tell(effect)
+
+    def _tell(self, effect: LockspaceReply) -> None:
+        space = self._replica.table.spaces.get(effect.space)
+        pending = self._pending.pop(effect.ticket, None)
+        kind = None if pending is None else pending.kind
+        if space is not None and kind is Kind.SPACE_RELEASE:
+            space.leaving, space.shut = False, space.release is not None
+        if pending is None:
+            self._bound(effect.space, space)
+        elif pending.session not in self._sessions:
+            return
+        elif effect.code == VOID:
+            repeat = self.release if kind is Kind.SPACE_RELEASE else self.set_options
+            repeat(pending.session, pending.rid, pending.name, *pending.body)
+        elif effect.code:
+            self._refuse(pending.session, pending.rid, effect.code, effect.space)
+        elif kind is Kind.SPACE_RELEASE:
+            self._replica.host.reply(pending.session, pending.rid, {})
+        elif space is None:
+            self._refuse(pending.session, pending.rid, "no_space", effect.space)
+        elif kind is Kind.SPACE_SET:
+            self._replica.host.reply(pending.session, pending.rid, space.row())
+        else:
+            self._opened(pending.session, pending.rid, space)
+
+    def _opened(self, session: int, rid: int, space: Space) -> None:
+        owner = self._sessions[session]
+        if not space.permits(owner.who.uid, owner.who.gid):
+            self._refuse(session, rid, "permission", space.name)
+            return
+        owner.spaces[space.name] = space
+        self._replica.host.reply(session, rid, space.row())
+
+    def _answer(self, asked: AskForLocks) -> Iterator[int]:
+        """A job: tell all members whether this node has locks in a lockspace that is being released."""
+        replica, prefix = self._replica, Space(asked.space).prefix
+        membership = replica.outbox.ring
+        yield from self._cached.of_lockspace(prefix)
+        yield from self._operations.closings.finish(prefix)
+        if replica.outbox.ring == membership:
+            busy = self._has_handles(prefix, lambda handle: bool(replica.table.own_locks(handle.key)))
+            replica.send(Kind.SPACE_ANSWER, (asked.space, asked.position, busy))
+
+    def give_up(self, name: str) -> None:
+        """A forced release waits in the backlog. Holders hear of it now, as other nodes may grant their names."""
+        self._cached.forbid_uses(Space(name).prefix)
+        users = [number for number, each in self._sessions.items() if name in each.spaces and each.handles]
+        if users:
+            self._given_up.setdefault(name, set()).update(users)
+        self._tell_holders(name, users)
+
+    def _tell_holders(self, name: str, others: Iterable[int] = ()) -> None:
+        """Take all locks in a lockspace from this node's clients. ``others``: sessions that hear of it anyway."""
+        prefix = Space(name).prefix
+        holders = self._taken.holders(prefix)
+        for session in sorted({*holders, *others}):
+            self._replica.host.push(session, "dlm", "space_lost", {"space": name, "reason": "released"})
+            if session in holders:
+                self._taken.give_notice(session, prefix, holders[session])
+
+    def end_given_up(self) -> None:
+        """End the locks that were given up in vain, because the table has refused the forced release."""
+        while self._given_up:
+            name, numbers = self._given_up.popitem()
+            self._replica.backlog.start(self._break_all(Space(name).prefix, numbers))
+
+    def _break_all(self, prefix: bytes, sessions: set[int]) -> Iterator[int]:
+        """A job: cancel requests and break locks. A release would not do: a holder may not have read the push."""
+        yield from self._cached.of_lockspace(prefix)
+        for number in sorted(sessions & self._sessions.keys()):
+            handles = self._sessions[number].handles
+            for h in handles.numbers():
+                yield ITEM_COST
+                handle = handles.peek(h) or handles.get(h)
+                if handle is None or handle.ending or not handle.key.startswith(prefix):
+                    continue
+                if handle.mode == NONE:
+                    self._operations.end_request(handle, "canceled")
+                elif (number, h) not in self._taken.unreleased:
+                    self._taken.begin(handle)
+
+    def _ended(self, name: str) -> None:
+        """The lockspace is no more: its locks are lost, and waiting requests are refused."""
+        space = Space(name)
+        self._given_up.pop(name, None)
+        self._cached.gone(space.prefix)
+        backlog, sessions = self._replica.backlog, self._sessions
+        self._tell_holders(name)
+        if space.prefix in sessions.orphans.by_space:  # one that is on its way would stay in a new lockspace
+            for which in self._replica.outbox.lock_requests(space.prefix):
+                self._operations.drop_orphan(*which)
+        self._operations.closings.lose_packed(space.prefix, "released")
+        backlog.start(self._drop_all(sessions.busy(), "no_space", name))
+        for session in sessions.values():
+            session.spaces.pop(name, None)
+        backlog.then(partial(self._create_configured, name))
+
+    def _drop_all(self, handles: Iterable[Handle], code: str, name: str) -> Iterator[int]:
+        """A job: ``_drop`` those of these handles that are in the lockspace."""
+        prefix = Space(name).prefix
+        for handle in handles:
+            if handle.key.startswith(prefix):
+                self._drop(handle, code, name)
+                yield ITEM_COST
+            yield 1
+
+    def _create_configured(self, name: str) -> None:
+        """Create a lockspace that is missing, if the file names its owner."""
+        made = creation(self._configured, name)
+        if made is not None and self._replica.table.spaces.get(name) is None:
+            self._replica.send(Kind.SPACE_CREATE, (name, 0, 0, *made))
+
+    def _drop(self, handle: Handle, code: str, name: str) -> None:
+        """The lock's name is gone. What this node has still on its way for it must not bring it back."""
+        replica = self._replica
+        if handle.multilock is not None:
+            handle.multilock.dissolve()
+        if handle.mode == NONE and handle.request is not None:
+            self._refuse(handle.session, handle.request.rid, code, name)
+            handle.request = None
+        self._replies.lose(handle, "released")
+        if handle.key in replica.outbox.under_way:
+            flags = FORCEUNLOCK | IVVALBLK
+            replica.send(Kind.UNLOCK, (handle.key, handle.session, handle.h, 0, flags, None), (handle.key,))
+            if handle.session in self._sessions:  # a new handle with its number would take the outcomes for its own
+                self._sessions[handle.session].dropped[handle.h] = handle.key
+
+    # -- lives
+
+    def entered(self, view: View) -> None:
+        """The table is in this primary view."""
+        self._view = view.id if all_know_rules(view) else None
+
+    def begin_anew(self) -> None:
+        """What is on its way will be asked again, but for what must not happen twice."""
+        self._deferred.clear()
+        for ticket, pending in list(self._pending.items()):
+            if pending.sent and not pending.again:
+                del self._pending[ticket]
+                self._refuse(pending.session, pending.rid, "lost", pending.name)
+            pending.sent = False
+
+    def ask_again(self) -> None:
+        """The table is complete: find the open lockspaces in it, or bring them back as they were.
+
+        They are missing if the cluster has lost its state; or if they were released while this node was away, which
+        it cannot tell from that. The owners in the file go first.
+        """
+        for name in sorted(self._configured.owners):
+            self._create_configured(name)
+        opened = {name: space for session in self._sessions.values() for name, space in session.spaces.items()}
+        for name, old in sorted(opened.items()):
+            space = self._replica.table.spaces.get(name)
+            if space is not None:
+                self._bound(name, space)
+                continue
+            old.shut = False
+            if name not in self._configured.owners:
+                made = (CREATE, old.uid, old.gid, old.permissions, old.value_limit, old.options)
+                self._replica.send(Kind.SPACE_CREATE, (name, 0, 0, *made))
+        for ticket, pending in self._pending.items():
+            self._send(ticket, pending)
+
+    def _bound(self, name: str, space: Space | None) -> None:
+        """Who had it open has this one open now, if it may."""
+        for _, session in sorted(self._sessions.items()):
+            if name not in session.spaces:
+                continue
+            if space is not None and space.permits(session.who.uid, session.who.gid):
+                session.spaces[name] = space
+                continue
+            del session.spaces[name]
+            handles = session.handles.busy()  # a new membership has no handles at rest yet
+            self._replica.backlog.start(
+                self._drop_all(handles, "no_space" if space is None else "permission", name)
+            )
+
+    # -- refusals
+
+    def _refuse(self, session: int, rid: int, code: str, name: str) -> None:
+        refused = refusal(code, name)
+        more = {"rule": refused.rule} if refused.rule else {}
+        self._replica.host.refuse(session, rid, refused.code, str(refused), space=name, **more)
+
+
+def refusal(code: str, name: str) -> arguments.BadArgument:
+    """The exception that becomes the refusal of a request about this lockspace."""
+    rule = _RULES.get(code, "")
+    return arguments.BadArgument(_WORDS[code].format(name), rule, _CODES.get(code, code))

@@ -1,0 +1,33 @@
+"""Lockspaces that have an owner in the configuration, so that they do not belong to whoever names them first.
+
+A node creates them with an ordinary ordered message whenever its table lacks one. The file decides only what the
+node sends, never what it does with a message. So all tables stay equal when files differ: the first message wins.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from dlm.table.lockspace_options import Configured, Ownership
+from dlm.table.lockspaces import CREATE, Spaces
+from vsync.helpers.text import as_word, shell_words
+
+__all__ = ["creation", "other_owners"]
+
+
+def creation(configured: Configured, name: str) -> tuple[Any, ...] | None:
+    """Return the end of the message that creates a lockspace as the file says; ``None`` if that names no owner."""
+    owner = configured.owners.get(name)
+    return None if owner is None else (CREATE, *owner, configured.options(name))
+
+
+def other_owners(configured: Configured, spaces: Spaces) -> Iterator[str]:
+    """What this node's file says about owners, and is not in force."""
+    for name, file in sorted(configured.owners.items()):
+        space = spaces.get(name)
+        if space and (force := Ownership(space.uid, space.gid, space.permissions, space.value_limit)) != file:
+            yield (
+                f"lockspace {as_word(name)} has {force}, this node's file says {file}: make all files alike, "
+                f"then dlm space release {shell_words(name)} creates it anew"
+            )

@@ -1,0 +1,1 @@
+"""What an operator does to locks: break one, or drain the node."""

@@ -1,0 +1,156 @@
+"""Requests to break a lock, and their way to the holder's node.
+
+Only that node knows the lock's user, and can end the handle (``dlm.node.locks.taken_locks``). So the caller's node
+sends a BREAK, and the holder's node a BROKEN. Both are like questions: they do not change the table, and older
+nodes pass over them. The table sees an ordinary release later.
+
+A request names one grant, so a repeated or late one cannot hit the next holder. Its outcome is ``broken``, ``gone``
+(nothing to break), ``denied``, or ``again``: the client has to repeat it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from dlm.arguments import BadArgument
+from dlm.modes import NONE
+from dlm.node.inspection import listing
+from dlm.node.locks.cached_locks import CachedLocks
+from dlm.node.locks.handles import Sessions
+from dlm.node.locks.operations import Operations
+from dlm.node.locks.orphan_permissions import administers, may_drop
+from dlm.node.locks.taken_locks import TakenLocks
+from dlm.replication.replica import Replica, State
+from dlm.table.grants.lock import Key
+from dlm.table.messages import TAG, Kind, Message, split_key
+from dlm.table.names.directory import Placement
+from dlm.table.names.history import Held
+from dlm.types.names import name_text
+from vsync.helpers.text import as_word
+from vsync.service import Credentials, Host
+from vsync.types import Member, View
+
+__all__ = ["BREAKS_ASIDE", "Breaks", "caller_text"]
+
+BREAKS_ASIDE = 0x200 | TAG  #: in the commit token: this member answers a BREAK
+
+DENIED = "another user holds it: that user may break it, the lockspace's owner, root, or the daemon's user"
+TOO_OLD = "the daemon of node {} is too old to break locks: upgrade it, or end the holder's process there"
+
+Send = Callable[[Kind, tuple[Any, ...]], None]
+
+
+def caller_text(host: Host, who: Credentials) -> str:
+    """Return who a client of this node is, for the log and for people."""
+    return f"uid {who.uid} ({as_word(who.name)}, pid {who.pid}) at {host.config.name(host.me.node)}"
+
+
+class Breaks:
+    """Both ends of the way: the caller's node and the holder's."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        sessions: Sessions,
+        operations: Operations,
+        cached: CachedLocks,
+        locks: TakenLocks,
+        send: Send,
+    ) -> None:
+        self._locks = locks
+        self._replica = replica
+        self._host = replica.host
+        self._sessions = sessions
+        self._closings = operations.closings
+        self._cached = cached
+        self._send = send
+        self._waiting: dict[int, tuple[int, int]] = {}  #: by ticket: session and request
+        self._ticket = 0
+        self._answers: dict[int, bool] = {}  #: by member: whether it answers a BREAK
+
+    # -- at the caller's node
+
+    def ask(self, session: int, rid: int, key: bytes, lock: Key, fence: int) -> None:
+        """Break a lock, unless it was granted after ``fence``. Raises ``BadArgument``."""
+        if self._replica.state is State.NO_QUORUM:
+            raise BadArgument("this node is not in a primary view", code="no_quorum")
+        if not self._replica.open or lock[0] not in self._answers:
+            self._host.reply(session, rid, {"outcome": "gone" if self._replica.open else "again"})
+            return
+        if not self._answers[lock[0]]:
+            raise BadArgument(TOO_OLD.format(self._host.config.name(lock[0])), code="not_supported")
+        who = self._sessions[session].who
+        uid = 0 if administers(self._replica, who.uid) else who.uid
+        self._ticket += 1
+        self._waiting[self._ticket] = session, rid
+        self._send(Kind.BREAK, (self._ticket, key, lock, fence, uid, caller_text(self._host, who)))
+
+    def entered(self, view: View) -> None:
+        """A regular view. It may have dropped messages."""
+        self._answers = {node: BREAKS_ASIDE in entry.announcements for node, entry in view.entries.items()}
+        for ticket in list(self._waiting):
+            self._reply(ticket, "again")
+
+    def _reply(self, ticket: int, outcome: str) -> None:
+        session, rid = self._waiting.pop(ticket)
+        if outcome == "denied":
+            self._host.refuse(session, rid, "permission", DENIED)
+        else:
+            self._host.reply(session, rid, {"outcome": outcome})
+
+    # -- at all nodes
+
+    def deliver(self, origin: Member, message: Message) -> None:
+        """A BREAK or a BROKEN. Later releases may append fields."""
+        if message.kind == Kind.BROKEN:
+            node, incarnation, ticket, outcome, note, *_ = message.body
+            if note is not None and origin != self._host.me:
+                self._note(note[0], note[1], Held(*note[2]), note[3])
+            if Member(node, incarnation) == self._host.me and ticket in self._waiting:
+                self._reply(ticket, outcome)
+            return
+        ticket, key, lock, fence, uid, by, *_ = message.body
+        if lock[0] == self._replica.me:
+            outcome, held = self._break(key, lock, fence, uid)
+            if held is not None:
+                self._note(key, lock, held, by)
+            self._send(Kind.BROKEN, (*origin, ticket, outcome, held and (key, lock, held, by)))
+
+    def _note(self, key: bytes, lock: Key, held: Held, by: str) -> None:
+        self._replica.table.history.broke(key, lock, held, by)
+        space, name = split_key(key)
+        holder = f"pid {held.pid} ({as_word(held.program)}) at {self._host.config.name(lock[0])}"
+        self._host.event(
+            "dlm.lock_broken", space=space, lock=name_text(name), holder=holder, fence=held.fence, by=by
+        )
+
+    # -- at the holder's node
+
+    def _break(self, key: bytes, who: Key, fence: int, uid: int) -> tuple[str, Held | None]:
+        """Return the outcome, and the lock if its break begins now."""
+        replica, which = self._replica, who[1:]
+        if not replica.open:
+            return "again", None
+        if which in self._locks.unreleased or replica.table.history.was_broken(key, who, fence):
+            return "broken", None
+        self._cached.take_back(which)
+        self._closings.finish_name(key)
+        entry, resource = listing.look(replica.table, key)
+        if entry is not None and entry.placement is Placement.HANDOVER:
+            return "again", None
+        lock = resource.locks.get(who) if resource is not None else None
+        handle = self._sessions.find(*which)
+        holder = handle or self._sessions.orphans.get(*which)
+        if lock is None or lock.mode == NONE or holder is None or holder.key != key:
+            return "gone", None
+        present = max(lock.fence, self._cached.uses.get((key, who), (0, 0))[0])
+        if present > fence or (handle is not None and (handle.mode == NONE or handle.ending)):
+            return "gone", None
+        if not may_drop(replica, uid, holder):
+            return "denied", None
+        if handle is None:
+            self._locks.begin_orphan(which, key)
+        else:
+            self._locks.begin(handle)
+        return "broken", Held(lock.mode, present, lock.pid, lock.program)

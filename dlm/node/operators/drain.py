@@ -1,0 +1,127 @@
+"""A node that is about to be restarted *drains*: it gives no new locks, and says who still holds one.
+
+Requests are refused as by a node that leaves, so clients treat the daemon as away and try again within their
+patience. NL locks exclude nobody. They are still given, and nobody waits for them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator, Mapping
+from typing import Any
+
+from dlm import arguments
+from dlm.modes import NAMES, NL, NONE, ORPHAN
+from dlm.node.locks.cached_locks import CachedLocks
+from dlm.node.locks.handles import Handle, Session, Sessions
+from dlm.node.locks.lockspace_visibility import may_see
+from dlm.node.locks.operations import Operations
+from dlm.node.locks.replies import Replies
+from dlm.replication.replica import Replica
+from dlm.table.budget import ITEM_COST
+from dlm.table.messages import LOCK, split_key
+from dlm.types.names import name_text
+from vsync.quorum.policy import evaluate_without
+
+__all__ = ["Drain"]
+
+REFUSAL = "this node is draining for a restart and gives no new locks; vsync drain --undo ends that"
+MAX_ROWS = 50  #: in one reply
+PER_SESSION = 3
+
+Row = dict[str, Any]
+
+
+class Drain:
+    """The drain of one node. It lasts until it is undone, or the node ends."""
+
+    def __init__(
+        self, replica: Replica, sessions: Sessions, replies: Replies, operations: Operations, cached: CachedLocks
+    ) -> None:
+        self._replica = replica
+        self._sessions = sessions
+        self._replies = replies
+        self._operations = operations
+        self._cached = cached
+        self.by = ""  #: who began it; empty if the node does not drain
+        self._since = 0
+
+    def switch(self, on: bool, by: str) -> None:
+        """Begin or undo it."""
+        if on != bool(self.by):
+            self.by, self._since = by if on else "", self._replica.now
+            self._replica.host.event("dlm.draining" if on else "dlm.drain_undone", by=by)
+
+    def status(self) -> Row | None:
+        """Return how long ago it began, and who began it."""
+        return {"since_us": self._replica.now - self._since, "by": self.by} if self.by else None
+
+    def check(self, session: int, verb: str, args: Mapping[str, Any]) -> None:
+        """Raise ``BadArgument`` for a request that would make a new holder."""
+        handle = self._sessions.find(session, arguments.number(args, "h", 1)) if verb == "convert" else None
+        new = verb == "lock" or (handle is not None and handle.mode == NL)
+        if verb == "lock_all" or (new and arguments.mode(args) != NL):
+            raise arguments.BadArgument(REFUSAL, code="lost")
+
+    def report(self, session: int, rid: int) -> None:
+        """End what needs no holder's consent. Then reply with the locks that are left."""
+        jobs = self._operations.closings
+        jobs.start(jobs.paced(self._report(session, rid)))
+
+    def _report(self, session: int, rid: int) -> Iterator[int]:
+        rows: list[Row] = []
+        more = False
+        if self.by:
+            yield from self._withdraw_requests()
+            yield from self._cached.of_lockspace()
+            more = yield from self._find_holders(self._sessions.get(session), rows)
+        host = self._replica.host
+        after = evaluate_without(host.view, host.me.node) if host.view is not None and host.view.primary else None
+        quorum = after and {"primary": after.primary, "why": after.why}
+        host.reply(session, rid, {"draining": self.status(), "held": rows, "more": more, "without_node": quorum})
+
+    def _withdraw_requests(self) -> Iterator[int]:
+        """Else a waiting request could be granted after the last holder has gone."""
+        for session in list(self._sessions.values()):
+            for each in session.handles.busy():
+                yield ITEM_COST
+                first = each.multilock.first if each.multilock else each
+                if self.by and _wants_new_lock(each) and self._sessions.find(each.session, each.h) is each:
+                    self._replies.refuse(first, "lost", REFUSAL)
+                    self._operations.unlock(first, 0, 0, None)
+
+    def _find_holders(self, caller: Session | None, rows: list[Row]) -> Generator[int, None, bool]:
+        """Add some locks of each session, and of each former one. Return True if there are more."""
+        more = False
+        for session in list(self._sessions.values()):
+            limit = min(len(rows) + PER_SESSION, MAX_ROWS)
+            for h in session.handles.numbers():
+                yield ITEM_COST
+                handle = session.handles.peek(h) or session.handles.get(h)
+                if handle is None or not handle.excludes:
+                    continue
+                if len(rows) == limit:
+                    more = True
+                    break
+                rows.append(self._row(caller, handle.key, session.who.pid, session.who.name, handle.mode))
+        yield from self._operations.closings.finish()  # they may leave orphans
+        for orphan in self._sessions.orphans.values():
+            if not orphan.excludes:
+                continue
+            if len(rows) == MAX_ROWS:
+                return True
+            rows.append({**self._row(caller, orphan.key, orphan.pid, "", NONE), "orphan": True})
+        return more
+
+    def _row(self, caller: Session | None, key: bytes, pid: int, program: str, mode: int) -> Row:
+        space, name = split_key(key)
+        shown = name_text(name) if may_see(self._replica.table.spaces, caller, space) else None
+        held = NAMES[mode] if mode != NONE else None
+        return {"space": space, "name": shown, "mode": held, "pid": pid, "program": program, "orphan": False}
+
+
+def _wants_new_lock(handle: Handle) -> bool:
+    """True if its request would add a holder. An adoption does not."""
+    request = handle.request
+    if request is None or handle.ending:
+        return False
+    return request.kind is LOCK and request.mode != NL and not request.flags & ORPHAN

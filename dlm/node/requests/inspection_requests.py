@@ -1,0 +1,171 @@
+"""Requests that only look: names, history, reasons for waits, recordings, status."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any
+
+from dlm import arguments
+from dlm.node.inspection.questions import Question
+from dlm.node.inspection.selection import Selection
+from dlm.node.locks.lockspace_visibility import history_begins
+from dlm.node.locks.orphan_permissions import administers
+from dlm.node.node import LockNode
+from dlm.node.notices import findings, notices
+from dlm.node.requests import wait_reasons as waiting
+from dlm.node.requests import why
+from dlm.node.requests.longest_waits import waits
+from dlm.table.messages import key_of
+from dlm.table.names import past
+from dlm.table.names.directory import Placement
+
+__all__ = ["VERBS", "status"]
+
+Args = Mapping[str, Any]
+
+MAX_EVENTS = 1000  #: in one answer
+
+
+def status(service: LockNode) -> dict[str, Any]:
+    """A snapshot for people and programs; msgpack-able."""
+    table = service.table
+    forms = table.placements
+    return {
+        "state": service.replica.state.value,
+        "notice": ". ".join(notices(service).values()),
+        "findings": findings(service),
+        "ring": str(table.ring),
+        "applied": table.applied,
+        "names": len(table.names),
+        "private": forms[Placement.PRIVATE],
+        "shared": forms[Placement.SHARED],
+        "handover": forms[Placement.HANDOVER],
+        "spaces": len(table.spaces.by_name),
+        "handles": sum(len(session.handles) for session in service.sessions.values()) - service.cached.count_idle(),
+        "cleaning": service.replica.backlog.busy
+        or service.operations.closings.unfinished
+        or bool(table.pending_up_to),
+        "outbox": len(service.replica.outbox),
+        "sent": service.replica.outbox.sent,
+        "fast": service.private.fast,
+        "ignored": table.ignored,
+        "checksum": f"{table.history.rolling.value:08x}",
+        "checked": service.replica.checker.checked,
+        "diverged": service.replica.checker.found,
+        "deadlock_searches": table.waits.searches,
+        "deadlocks": table.waits.found,
+        "grants": service.replies.grants,
+        "refusals": dict(service.replies.refusals),
+        **service.waiters.status(service.replica.now),
+        "lost": service.replies.lost,
+        "broken": service.taken.breaks,
+        "draining": service.drain.status(),
+        "deferred": len(service.replies.deferred),
+        "waiting": waiting.records(service),
+        "fences": service.fencing.rows(),
+        "generation": service.replica.lease.generation,
+        "lease_left_ms": max(0, service.replica.lease.deadline - service.replica.now) // 1000,
+        "grants_wait_ms": max(0, service.replica.lease.grace_until - service.replica.now) // 1000,
+    }
+
+
+def _ls(service: LockNode, session: int, rid: int, args: Args, fresh: bool = False) -> None:
+    space, limit = service.lockspaces.seen(session, args), arguments.number(args, "limit", 0, 1000)
+    prefix, after = key_of(space, arguments.prefix(args)), key_of(space, arguments.prefix(args, "after"))
+    service.questions.ls(Question(session, rid, space, fresh, Selection.read(args)), prefix, after, limit)
+
+
+def _find(service: LockNode, session: int, rid: int, args: Args) -> None:
+    _ls(service, session, rid, args, bool(args.get("fresh")))
+
+
+def _show(service: LockNode, session: int, rid: int, args: Args, fresh: bool = False) -> None:
+    space = service.lockspaces.seen(session, args)
+    show = service.questions.show_local if args.get("local") and not fresh else service.questions.show
+    show(Question(session, rid, space, fresh), key_of(space, arguments.name(args)))
+
+
+def _history(service: LockNode, session: int, rid: int, args: Args) -> None:
+    space, table = service.lockspaces.seen(session, args), service.table
+    key, first = key_of(space, arguments.name(args)), history_begins(table.spaces, service.sessions[session], space)
+    service.cached.make_way(key)
+    position = arguments.number(args, "position", 0, table.applied)
+    limit = arguments.number(args, "limit", 1, 100)
+    answer = past.recent(table, key, position, min(limit, MAX_EVENTS))
+    answer["events"] = [event for event in answer["events"] if event["position"] >= first]
+    service.host.reply(session, rid, answer)
+
+
+def _held_at(service: LockNode, session: int, rid: int, args: Args) -> None:
+    space = service.lockspaces.seen(session, args)
+    key, position = key_of(space, arguments.name(args)), arguments.number(args, "position", 0)
+    service.cached.make_way(key)
+    try:
+        answer = past.past(service.table, key, position)
+    except ValueError as known:
+        service.host.refuse(session, rid, "position", f"who held it at position {position} is not known: {known}")
+        return
+    if position < history_begins(service.table.spaces, service.sessions[session], space):
+        answer.update(state="free", owner=None, holders=[])
+    service.host.reply(session, rid, answer)
+
+
+def _why(service: LockNode, session: int, rid: int, args: Args) -> None:
+    question = Question(session, rid, service.lockspaces.seen(session, args), False)
+    service.questions.add(question, why.explain(service, question, key_of(question.space, arguments.name(args))))
+
+
+def _waiting(service: LockNode, session: int, rid: int, args: Args) -> None:
+    """What answers in a lockspace wait for, at this node."""
+    service.host.reply(session, rid, waiting.records(service, service.lockspaces.seen(session, args)))
+
+
+def _check_recorder(service: LockNode, session: int) -> None:
+    """For administrators only: a recording has the names, programs and value blocks of all users."""
+    if not administers(service.replica, service.sessions[session].who.uid):
+        raise arguments.BadArgument("only root and the daemon's user may record", code="permission")
+
+
+def _record(service: LockNode, session: int, rid: int, args: Args) -> None:
+    _check_recorder(service, session)
+    if not service.replica.complete:
+        service.host.refuse(session, rid, "joining", "this node has not got the lock table from the others yet")
+    elif service.recorders.full(session):
+        service.host.refuse(session, rid, "busy", "this node is being recorded already")
+    else:
+        service.host.reply(session, rid, service.recorders.begin(session))
+
+
+def _record_read(service: LockNode, session: int, rid: int, args: Args) -> None:
+    """The next piece of the table, when it is there; an empty one at its end."""
+    _check_recorder(service, session)
+    if not service.recorders.piece(session, rid):
+        service.host.refuse(session, rid, "unknown", "this session records nothing")
+
+
+def _record_end(service: LockNode, session: int, rid: int, args: Args) -> None:
+    _check_recorder(service, session)
+    service.recorders.end(session, rid)
+
+
+def _stats(service: LockNode, session: int, rid: int, args: Args) -> None:
+    service.host.reply(session, rid, status(service))
+
+
+VERBS: dict[str, Callable[[LockNode, int, int, Args], None]] = {
+    "ls": _ls,
+    "show": _show,
+    "ls_fresh": partial(_ls, fresh=True),  # verbs of their own: an older daemon would pass over an argument
+    "show_fresh": partial(_show, fresh=True),
+    "find": _find,
+    "waits": waits,
+    "history": _history,
+    "held_at": _held_at,
+    "why": _why,
+    "waiting": _waiting,
+    "record": _record,
+    "record_read": _record_read,
+    "record_end": _record_end,
+    "stats": _stats,
+}

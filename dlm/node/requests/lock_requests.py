@@ -1,0 +1,355 @@
+"""What a client may ask for about its locks: one function for each request, and the table of all requests.
+
+Wrong arguments are refused at once, with the rule of docs/locks.md that they break. What happens to a lock is told
+when it has happened.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from dlm import arguments
+from dlm.arguments import BadArgument
+from dlm.modes import CACHE, CANCEL, EX, IVVALBLK, NL, NONE, NOQUEUE, NOTIFY, ORPHAN, PERSISTENT, PW, VALBLK
+from dlm.node.locks import multilocks
+from dlm.node.locks.handles import Handle, MultiLock, Request, Session
+from dlm.node.locks.lock_shares import lock_size
+from dlm.node.locks.orphan_permissions import administers, may_adopt
+from dlm.node.lockspaces import access
+from dlm.node.node import LockNode
+from dlm.node.requests import failure_requests, inspection_requests, lockspace_requests, operator_requests
+from dlm.table.lockspaces import Space
+from dlm.table.messages import LOCK, Kind, split_key
+from dlm.types.names import name_text
+from vsync import limits
+
+__all__ = ["VERBS", "handle"]
+
+UNSAFE = (
+    "[quorum] policy = {policy!r} lets both parts of a cut cluster grant the same lock, and there is no agent for "
+    "{nodes} in [dlm.fencing] here (docs/stonith.md): use 'majority' with a third node, or set unsafe = true if "
+    "nothing depends on it (docs/quorum.md)"
+)
+
+ELSEWHERE = (
+    "only node {} knows whose persistent locks it has, so connect to it and purge there; from here only root and "
+    "the user that the daemon runs as may purge them"
+)
+
+ADOPTERS = (
+    "{!r} has a persistent lock that another user's process has left: that user may adopt it, the lockspace's "
+    "owner, root, or the user that the daemon runs as"
+)
+
+#: The arguments of a plain lock request, each with its default, or with a wrong value of the right type.
+_PLAIN: dict[str, Any] = {
+    "h": 0, "space": "default", "name": b"", "mode": NONE, "valblk": False, "xid": 0, "owner": 0, "timeout_us": 0,
+    "cache": "", "fences": 1,
+}  # fmt: skip
+_PLAIN_TYPES = tuple(map(type, _PLAIN.values()))
+
+Args = Mapping[str, Any]
+Verb = Callable[[LockNode, int, int, Args], None]
+
+
+def handle(service: LockNode, session: int, rid: int, verb: str, args: Args) -> None:
+    """Carry out one request; whatever is wrong with it becomes a refusal."""
+    if verb not in VERBS:
+        service.host.refuse(session, rid, "unknown_verb", f"the dlm service has no verb {verb!r}")
+        return
+    caller = service.sessions.get(session)
+    if caller is not None and caller.handles.many:
+        caller.handles.pack()
+    try:
+        if service.drain.by:
+            service.drain.check(session, verb, args)
+        VERBS[verb](service, session, rid, args)
+    except BadArgument as bad:
+        service.host.refuse(session, rid, bad.code, str(bad), **({"rule": bad.rule} if bad.rule else {}))
+
+
+def _lock(service: LockNode, session: int, rid: int, args: Args) -> None:
+    plain = _plain_lock(service, session, rid, args)
+    if plain is None:
+        _any_lock(service, session, rid, args)
+    else:
+        _check_locking(service, session, 1, plain.size)
+        service.operations.lock(plain)
+
+
+def _plain_lock(service: LockNode, session: int, rid: int, args: Args) -> Handle | None:
+    """The short way: return the handle for a correct request with only the usual arguments, which has nothing to do
+    with cached locks. Else return ``None``; ``_any_lock`` says what is wrong, if anything.
+    """
+    values = {**_PLAIN, **args}.values()
+    if tuple(map(type, values)) != _PLAIN_TYPES or session not in service.sessions:
+        return None
+    h, space, name, mode, valblk, xid, owner, timeout, cache, fences = values
+    if not h or (h | xid | owner | timeout) >> 63 or not NL <= mode <= EX:  # the shift finds negative numbers, too
+        return None
+    caller = service.sessions[session]
+    entered = caller.spaces.get(space)
+    if entered is None or entered.shut or not 0 < len(name) <= arguments.MAX_NAME or h in caller.handles:
+        return None
+    key = entered.prefix + name
+    caching = service.cached.may_cache(session, key, False) if cache == "private" else cache or fences != 1
+    if caching or key in service.cached.names:
+        return None
+    if service.taken.used or caller.left_orphans or caller.dropped or caller.closing:
+        _take_number(service, session, h)
+    deadline = service.replica.now + timeout if timeout else 0
+    made = Handle(session, h, key, Request(LOCK, rid, mode, VALBLK * valblk, None, False, deadline), xid, owner)
+    made.uid, made.size = caller.who.uid, lock_size(entered, key)
+    return made
+
+
+def _any_lock(service: LockNode, session: int, rid: int, args: Args) -> None:
+    h, space = arguments.number(args, "h", 1), _entered(service, session, args)
+    key, cache = space.prefix + arguments.name(args), args.get("cache")
+    if cache == "private":
+        args = arguments.cached(args, key in service.cached.names or service.cached.may_cache(session, key, False))
+    mode, flags, fails = arguments.mode(args), arguments.flags(args), arguments.fails(args)
+    arguments.check_lock(args, mode, flags)
+    if "fences" in args:
+        flags |= arguments.fences(args, flags)
+    arguments.value(args, space.value_limit)  # accepted for symmetry: a new lock reads the block
+    owner = arguments.number(args, "xid", 0, 0), arguments.number(args, "owner", 0, 0)
+    request = Request(LOCK, rid, mode, flags, None, fails, arguments.deadline(args, service.replica.now))
+    caller = _session(service, session)
+    if h in caller.handles:
+        raise BadArgument(f"handle {h} is in use", code="exists")
+    if service.taken.used or caller.left_orphans or caller.dropped or caller.closing:
+        _take_number(service, session, h)
+    uid, size = service.sessions[session].who.uid, lock_size(space, key)
+    _check_locking(service, session, 0 if flags & ORPHAN else 1, size)
+    if key in service.cached.names:
+        service.cached.make_way(key, mode)
+    cached = bool(flags & CACHE) and _caches(service, session, h, key, request, cache != "private")
+    if _adopts(service, session, rid, flags, key):
+        stays = bool(flags & (PERSISTENT | ORPHAN))
+        service.operations.lock(Handle(session, h, key, request, *owner, stays, cached, uid=uid, size=size))
+
+
+def _take_number(service: LockNode, session: int, h: int) -> None:
+    """A number without a handle gets a new lock. The end of a former lock with that number must not hit it.
+
+    So a break of that one is finished now. Raises ``BadArgument`` if an orphan or a closed handle has the number.
+    """
+    service.taken.released(session, h)
+    sessions = service.sessions
+    if sessions[session].left_orphans and (sessions.orphans.get(session, h) or (session, h) in sessions.dropping):
+        raise BadArgument(f"handle {h} is in use by an orphan", code="exists")
+    if service.operations.closings.awaits_outcome(session, h):
+        raise BadArgument(f"handle {h} is still being closed: use another number", code="exists")
+    sessions[session].dropped.pop(h, None)
+
+
+def _caches(service: LockNode, session: int, h: int, key: bytes, request: Request, on_purpose: bool) -> bool:
+    """True if the client may cache this lock. Else the request becomes an ordinary one."""
+    if service.cached.may_cache(session, key, on_purpose):
+        service.cached.offer(session, h, key, request, on_purpose)
+        return True
+    request.flags &= NOQUEUE | VALBLK | NOTIFY
+    if on_purpose:
+        service.cached.decline(session, h)
+    return False
+
+
+def _adopts(service: LockNode, session: int, rid: int, flags: int, key: bytes) -> bool:
+    """False if the request is for a persistent lock that this user may not have; then it is refused."""
+    if not flags & ORPHAN:
+        return True
+    service.operations.closings.finish_name(key)  # to find what a session has left a moment ago
+    if may_adopt(service.replica, service.sessions, service.sessions[session].who.uid, key):
+        return True
+    space, name = split_key(key)
+    text = ADOPTERS.format(name_text(name))
+    service.host.refuse(session, rid, "permission", text, rule="P3", space=space)
+    return False
+
+
+def _lock_all(service: LockNode, session: int, rid: int, args: Args) -> None:
+    """All of these names or none; the handles are h, h+1, .. in the order of the names, as bytes."""
+    h, flags, space = arguments.number(args, "h", 1), arguments.flags(args), _entered(service, session, args)
+    asked = arguments.locks(args, multilocks.MAX_BATCH)
+    for _, mode in asked:
+        arguments.check_lock(args, mode, flags)
+    arguments.check_together(flags)
+    owner = arguments.number(args, "xid", 0, 0), arguments.number(args, "owner", 0, 0)
+    fails, deadline = arguments.fails(args), arguments.deadline(args, service.replica.now)
+    caller = _session(service, session)
+    if any(h + index in caller.handles for index in range(len(asked))):
+        raise BadArgument(f"a handle from {h} on is in use", code="exists")
+    if service.taken.used or caller.left_orphans or caller.dropped or caller.closing:
+        for index in range(len(asked)):
+            _take_number(service, session, h + index)
+    keys = [space.prefix + name for name, _ in asked]
+    uid, sizes = service.sessions[session].who.uid, [lock_size(space, key) for key in keys]
+    _check_locking(service, session, len(asked), sum(sizes))
+    handles: list[Handle] = []
+    weight = multilocks.weight(keys)
+    for index, (key, size, (_, mode)) in enumerate(zip(keys, sizes, asked, strict=True)):
+        service.cached.make_way(key, mode)
+        request = Request(LOCK, 0 if index else rid, mode, flags, None, fails, 0 if index else deadline)
+        handles.append(Handle(session, h + index, key, request, *owner, weight=weight, uid=uid, size=size))
+    service.operations.lock(*MultiLock(handles).handles)
+
+
+def _check_locking(service: LockNode, session: int, count: int, size: int) -> None:
+    """Raise ``BadArgument`` if this node gives no new locks, or not ``count`` more of ``size`` bytes in all."""
+    if service.leaving_now:
+        raise BadArgument("this node is leaving", code="lost")
+    if not service.host.config.quorum.excludes and (nodes := service.fencing.uncovered()):
+        text = UNSAFE.format(policy=service.host.config.quorum.policy, nodes=", ".join(nodes))
+        raise BadArgument(text, code="unsafe")
+    sessions = service.sessions
+    if count and sessions.counts.size + sessions.orphans.size + size > limits.LOCK_MEMORY.user:
+        service.lock_shares.check_memory(sessions[session].who.uid, size)
+    if count and sessions.counts.total + sessions.orphans.total + count > limits.LOCKS.user:
+        service.lock_shares.take(sessions[session].who.uid, count, service.replica.now)
+
+
+def _convert(service: LockNode, session: int, rid: int, args: Args) -> None:
+    mode, flags = arguments.mode(args), arguments.flags(args)
+    service.cached.take_back((session, arguments.number(args, "h", 1)))
+    found = _handle(service, session, args)
+    value = _value(service, found, args)
+    if found is None or (found.mode == NONE and found.request is None):
+        raise BadArgument("no such lock", "E8", "unknown")
+    if (session, found.h) in service.taken.unreleased:
+        raise BadArgument("the lock was taken away", "E8", "unknown")
+    if found.request is not None:
+        raise BadArgument("an operation on this lock is in progress", "E10", "busy")
+    arguments.check_convert(args, found.mode, mode, flags)
+    value = value if found.mode >= PW else None
+    deadline = arguments.deadline(args, service.replica.now)
+    service.operations.convert(found, Request(Kind.CONVERT, rid, mode, flags, value, deadline=deadline))
+
+
+def _unlock(service: LockNode, session: int, rid: int, args: Args) -> None:
+    flags = arguments.flags(args)
+    if flags:
+        arguments.check_unlock(flags)
+    if service.taken.used and not flags & CANCEL:
+        service.taken.released(session, arguments.number(args, "h", 1))
+    found = _handle(service, session, args)
+    value = _value(service, found, args) if "value" in args else None
+    if found is None:
+        raise BadArgument("no such lock", "E21", "unknown")
+    if flags & CANCEL:
+        _cancel(service, session, rid, args)
+    elif found.persistent and _stays(found, args):
+        service.operations.closings.leave_orphan(found, rid)
+    else:
+        service.operations.unlock(found, rid, flags & (VALBLK | IVVALBLK), value)
+
+
+def _stays(found: Handle, args: Args) -> bool:
+    """True if an unlock only withdraws an adoption. ``keep`` says that the client has not used the grant."""
+    return found.adopting or (args.get("keep") is True and found.request is None)
+
+
+def _unlock_all(service: LockNode, session: int, rid: int, args: Args) -> None:
+    """Several handles end, those that there are; answered when all have ended."""
+    rows = args.get("locks")
+    if not isinstance(rows, list | tuple) or not all(isinstance(row, Mapping) for row in rows):
+        raise BadArgument("locks must be a list of the arguments of unlock")
+    if len(rows) > multilocks.MAX_BATCH:
+        raise BadArgument(f"at most {multilocks.MAX_BATCH} locks end together")
+    asked: dict[int, tuple[Handle, int, bytes | None]] = {}
+    staying: set[int] = set()
+    for row in rows:
+        flags = arguments.flags(row)
+        arguments.check_unlock(flags)
+        if service.taken.used:
+            service.taken.released(session, arguments.number(row, "h", 1))
+        found = _handle(service, session, row)
+        if found is not None:
+            asked[found.h] = found, flags & (VALBLK | IVVALBLK), _value(service, found, row)
+            if found.persistent and _stays(found, row):
+                staying.add(found.h)
+    for h in sorted(staying):
+        service.operations.closings.leave_orphan(asked.pop(h)[0], 0)
+    service.operations.multilocks.unlock(session, rid, asked.values())
+
+
+def _in_use(service: LockNode, session: int, rid: int, args: Args) -> None:
+    """Clients without shared memory send this when they hear that a lock is wanted. The node knows it already."""
+    service.host.reply(session, rid, {})
+
+
+def _cancel(service: LockNode, session: int, rid: int, args: Args) -> None:
+    found = _handle(service, session, args)
+    if found is None:
+        service.host.reply(session, rid, {"canceled": False})
+    elif (found if found.multilock is None else found.multilock.first).cancel_rid:
+        raise BadArgument("a cancel of this lock is in progress", "E23")
+    else:
+        service.operations.cancel(found, rid)
+
+
+def _purge(service: LockNode, session: int, rid: int, args: Args) -> None:
+    """Purge the orphans of a process of a node (0: of all), or all locks of the caller itself.
+
+    Only the node that an orphan is of knows whose it was. So a purge of another node is for those who may drop
+    everybody's; the answer says only that it has its place in the order.
+    """
+    me = service.replica.me
+    target, pid = arguments.number(args, "node", 1, me), arguments.number(args, "pid", 0, 0)
+    caller = _session(service, session)
+    uid = caller.who.uid
+    if target != me and not administers(service.replica, uid):
+        raise BadArgument(ELSEWHERE.format(service.host.config.name(target)), "P4", "permission")
+    if target != me:
+        service.replica.send(Kind.PURGE, (target, pid))
+        service.host.reply(session, rid, {"purged": None})
+    elif pid not in (0, caller.who.pid) and any(other.who.pid == pid for other in service.sessions.values()):
+        raise BadArgument(f"process {pid} is connected: its locks are its own", "P4")
+    else:
+        service.cached.of_session(session)
+        service.purges.start(pid, uid, session, rid)
+
+
+def _entered(service: LockNode, session: int, args: Args) -> Space:
+    """The open lockspace that a lock request names. Raises ``BadArgument`` if it is not open."""
+    name = args.get("space", "default")
+    space = _session(service, session).spaces.get(name) if isinstance(name, str) else None
+    if space is None or space.shut:
+        raise access.refusal("not_open" if space is None else "closing", arguments.space(args))
+    return space
+
+
+def _value(service: LockNode, handle: Handle | None, args: Args) -> bytes | None:
+    """The value block that comes with an operation on a lock."""
+    if args.get("value") is None:
+        return None
+    limit = arguments.MAX_VALUE_LIMIT if handle is None else service.lockspaces.limit(handle.key)
+    return arguments.value(args, limit)
+
+
+def _session(service: LockNode, session: int) -> Session:
+    if session not in service.sessions:
+        raise BadArgument("no such session", "E11")
+    return service.sessions[session]
+
+
+def _handle(service: LockNode, session: int, args: Args) -> Handle | None:
+    found = _session(service, session).handles.get(arguments.number(args, "h", 1))
+    return None if found is None or found.ending else found
+
+
+VERBS: dict[str, Verb] = {
+    "lock": _lock,
+    "lock_all": _lock_all,
+    "unlock_all": _unlock_all,
+    "convert": _convert,
+    "unlock": _unlock,
+    "cancel": _cancel,
+    "in_use": _in_use,
+    "purge": _purge,
+    **lockspace_requests.VERBS,
+    **failure_requests.VERBS,
+    **operator_requests.VERBS,
+    **inspection_requests.VERBS,
+}

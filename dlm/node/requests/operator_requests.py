@@ -1,0 +1,52 @@
+"""Requests about locks in trouble: breaking one, and draining the node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from dlm import arguments
+from dlm.node.locks.orphan_permissions import administers
+from dlm.node.node import LockNode
+from dlm.node.operators.breaks import caller_text
+from dlm.table.messages import key_of
+
+__all__ = ["VERBS"]
+
+Args = Mapping[str, Any]
+
+
+def _break(service: LockNode, session: int, rid: int, args: Args) -> None:
+    operator = administers(service.replica, service.sessions[session].who.uid)
+    space = arguments.space(args) if operator else service.lockspaces.seen(session, args)
+    node, holder, h, fence = (arguments.number(args, key, 0) for key in ("node", "session", "h", "fence"))
+    service.breaks.ask(session, rid, key_of(space, arguments.name(args)), (node, holder, h), fence)
+
+
+def _confirm_break(service: LockNode, session: int, rid: int, args: Args) -> None:
+    service.taken.confirmed(session, arguments.number(args, "h", -(1 << 63)))
+    service.host.reply(session, rid, {})
+
+
+def _reads_marks(service: LockNode, session: int, rid: int, args: Args) -> None:
+    service.sessions[session].reads_marks = True
+    service.host.reply(session, rid, {})
+
+
+def _drain(service: LockNode, session: int, rid: int, args: Args) -> None:
+    who, on = service.sessions[session].who, args.get("on")
+    if not administers(service.replica, who.uid):
+        raise arguments.BadArgument("only root and the daemon's user may drain a node", code="permission")
+    if isinstance(on, bool):
+        service.drain.switch(on, caller_text(service.host, who))
+    elif on is not None:
+        raise arguments.BadArgument("on must be true, false or nil")
+    service.drain.report(session, rid)
+
+
+VERBS: dict[str, Callable[[LockNode, int, int, Args], None]] = {
+    "break": _break,
+    "confirm_break": _confirm_break,
+    "reads_marks": _reads_marks,
+    "drain": _drain,
+}

@@ -1,0 +1,162 @@
+"""Why this node defers replies: one record for each reason, the most important first.
+
+A record has ``for`` (one of ``FOR``), ``node`` (the node that it is about, or ``None``), ``nodes``, ``space``
+(``None``: all lockspaces), ``since_us`` and ``until_us`` (µs ago, and from now; ``None``: not known), ``text``, and
+``remedy``: what can be done about it. ``vsync status``, ``dlm show --why`` and ``dlm ls`` print the same records.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from dlm.node.locks.deferred_replies import known_here
+from dlm.node.node import LockNode
+from dlm.table.failures import EVERYWHERE, Failure
+from dlm.table.lockspace_options import DELAY, FENCING, RECOVERY
+from dlm.table.messages import split_key
+from vsync.helpers.text import as_word, shell_words
+
+__all__ = ["FOR", "records"]
+
+FOR = (
+    "quorum", "catch-up", "transfer", "lease", "leaving", "draining", "horizon", "fencing", "recovery", "delay",
+    "stable",
+)  # fmt: skip
+
+Row = dict[str, Any]
+
+
+def records(service: LockNode, space: str | None = None, key: bytes | None = None) -> list[Row]:
+    """All of them; or those that concern a lockspace, or one name."""
+    space = split_key(key)[0] if key is not None else space
+    failures = service.table.failures
+    waiting = failures.blocking(key) if key is not None else [each for each in failures.all if each.affects_any]
+    wanted = [each for each in waiting if space is None or each.space in (space, EVERYWHERE)]
+    found = [*_node(service), *_grace_period(service, key), *_fencing(service, wanted), *_recovery(service, wanted)]
+    return [*found, *_former_holders(service, key), *_delay(service, wanted), *_stable(service, key)]
+
+
+def _node(service: LockNode) -> Iterator[Row]:
+    """What this node lacks."""
+    lease = service.replica.lease
+    since, state = service.replica.now - lease.entered, service.replica.state.value
+    if state == "no quorum":
+        absent = ", ".join(_absent(service)) or "none"
+        remedy = f"start the missing nodes ({absent}) or repair what is between them; vsync status says why"
+        text = f"no quorum since {_span(since)}: this node is not in a primary view, so it grants no locks"
+        yield _row("quorum", text, remedy, since)
+    elif state == "catching up":
+        text = f"catching up since {_span(since)}: this node is still receiving what it has missed"
+        yield _row("catch-up", text, "nothing to do: the other nodes are sending it", since)
+    elif state == "joining":
+        text = f"joining since {_span(since)}: this node is still receiving the lock table"
+        yield _row("transfer", text, "nothing to do: the other nodes are sending it", since)
+    elif service.replica.now >= lease.deadline and not service.leaving_now:
+        since = service.replica.now - max(lease.deadline, lease.entered)
+        text = f"no lease since {_span(since)}: this node does not hear from the ring, so grants wait"
+        yield _row("lease", text, "see vsync status: a member does not answer, or this host is overloaded", since)
+    if service.leaving_now:
+        yield _row("leaving", "this node is leaving the cluster: no new locks", "ask another node")
+    elif drain := service.drain.status():
+        text = f"draining since {_span(drain['since_us'])}, by {drain['by']}: this node gives no new locks"
+        yield _row("draining", text, "restart vsyncd as planned, or: vsync drain --undo", drain["since_us"])
+
+
+def _grace_period(service: LockNode, key: bytes | None) -> Iterator[Row]:
+    """The leases of nodes that vanished."""
+    lease, left = service.replica.lease, service.replica.lease.grace_until - service.replica.now
+    if left <= 0 or (key is not None and known_here(service.replica, key)):
+        return
+    nodes = sorted(lease.vanished)
+    who = f"node{'s' if len(nodes) > 1 else ''} {', '.join(map(str, nodes))} vanished" if nodes else lease.why
+    text = f"answers wait for the grace period because {who}: {left / 1e6:.1f} s left"
+    row = _row("horizon", text, "nothing to do: it ends by itself", service.replica.now - lease.grace_since, left)
+    yield {**row, "nodes": nodes, "node": nodes[0] if len(nodes) == 1 else None}
+
+
+def _former_holders(service: LockNode, key: bytes | None) -> Iterator[Row]:
+    """The leases of clients whose lockspace may have been released by force."""
+    former = service.replica.former_holders
+    if former.waits and (key is None or former.may_hold(key)):
+        left = former.left(service.replica.now)
+        text = f"answers in some lockspaces wait for the leases of former holders: {left / 1e6:.1f} s left"
+        yield _row("horizon", text, "nothing to do: it ends by itself", None, left)
+
+
+def _fencing(service: LockNode, failures: list[Failure]) -> Iterator[Row]:
+    """One for each life, however many lockspaces want it."""
+    for member in sorted({each.member for each in failures if each.needs & FENCING}):
+        mine = [each for each in failures if each.member == member and each.needs & FENCING]
+        since = service.replica.now - min(each.since for each in mine)
+        name, row = service.host.config.name(member.node), service.fencing.row(member)
+        text = f"waiting for fencing of node {member.node} since {_span(since)}; {service.fencing.words(member)}"
+        remedy = f"if the node is certainly down: dlm fence-ack {name}"
+        if row["actor"] is None:
+            remedy = f"configure an agent, [dlm.fencing.{name}], at some node; or {remedy}"
+        elif row["exit"] is not None or row["attempts"] or row["given_up"]:
+            remedy = f"repair the agent or its device; or {remedy}"
+        spaces = {each.space for each in mine}
+        yield _about(_row("fencing", text, remedy, since), member.node, spaces.pop() if len(spaces) == 1 else None)
+
+
+def _recovery(service: LockNode, failures: list[Failure]) -> Iterator[Row]:
+    for each in failures:
+        if each.needs & RECOVERY:
+            since = service.replica.now - each.since
+            text = f"waiting for recovery of lockspace {as_word(each.space)} from the failure of node {each.node}"
+            later = "" if service.recovery.ready(each) else " (it is too early for that)"
+            remedy = f"an application recovers and says so, or: dlm recovered {shell_words(each.space)} {each.node}"
+            row = _row("recovery", f"{text} since {_span(since)}{later}", remedy, since)
+            yield _about(row, each.node, each.space)
+
+
+def _delay(service: LockNode, failures: list[Failure]) -> Iterator[Row]:
+    """By this node's clock: the one that decides may have learnt of it a little later."""
+    for each in failures:
+        if each.needs & DELAY:
+            since, left = service.replica.now - each.since, max(0, service.recovery.due(each) - service.replica.now)
+            where = f"lockspace {as_word(each.space)}"
+            text = f"waiting for the lock_delay of {where} after the failure of node {each.node}"
+            command = f"dlm space set {shell_words(each.space, '--lock-delay 0')}"
+            remedy = f"nothing to do: it ends by itself; or {command}"
+            row = _row("delay", f"{text} since {_span(since)}: {left / 1e6:.1f} s left", remedy, since, left)
+            yield _about(row, each.node, each.space)
+
+
+def _stable(service: LockNode, key: bytes | None) -> Iterator[Row]:
+    """Members that do not keep up."""
+    backlog = service.replies.deferred
+    waiting = [each for each in backlog.unstable.values() if key is None or each.key == key]
+    count = len(waiting) + (len(backlog.writes) if key is None else 0)
+    if count:
+        since = service.replica.now - backlog.unstable_since
+        text = f"{count} answer{'s' if count > 1 else ''} wait until all members have what decided them"
+        remedy = "nothing to do: it takes two rotations of the token; if it lasts, vsync status shows who is slow"
+        yield _row("stable", f"{text}, since {_span(since)}", remedy, since)
+
+
+def _row(why: str, text: str, remedy: str, since: int | None = None, until: int | None = None) -> Row:
+    times = {"since_us": since, "until_us": until}
+    return {"for": why, "node": None, "nodes": [], "space": None, **times, "text": text, "remedy": remedy}
+
+
+def _about(row: Row, node: int, space: str | None) -> Row:
+    return {**row, "node": node, "nodes": [node], "space": None if space == EVERYWHERE else space}
+
+
+def _absent(service: LockNode) -> list[str]:
+    view, config = service.host.view, service.host.config
+    present = view.nodes if view is not None else ()
+    return [peer.name for peer in config.peers if peer.node not in present]
+
+
+def _span(us: int) -> str:
+    """For people: ``0.3 s``, ``41 s``, ``12 min``, ``3 h``."""
+    seconds = max(0, us) / 1e6
+    if seconds < 10:
+        return f"{seconds:.1f} s"
+    for limit, unit, name in ((120, 1, "s"), (7200, 60, "min"), (172_800, 3600, "h")):
+        if seconds < limit:
+            return f"{seconds / unit:.0f} {name}"
+    return f"{seconds / 86_400:.0f} days"

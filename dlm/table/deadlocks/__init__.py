@@ -1,0 +1,1 @@
+"""Deadlocks among the requests that wait: find them, and break them."""

@@ -1,0 +1,170 @@
+"""The locks and waiting requests in shared names, by owner: deadlock detection searches in them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, MutableMapping
+
+from dlm.modes import NL
+from dlm.table.deadlocks.search import has_cycle
+from dlm.table.deadlocks.wait_summaries import Summaries
+from dlm.table.grants.lock import Key, Lock, State
+from dlm.table.grants.resource import Resource
+from dlm.table.names.sharded import MAX_PLAIN, sharded
+
+__all__ = ["MANY", "WaitIndex"]
+
+MANY = 256  #: an owner with more locks is searched without a look at each of them first
+
+
+class WaitIndex:
+    """The locks of shared names, and which of them wait, by owner. The resources keep it up to date.
+
+    ``changed_owners`` are the owners that may have become part of a deadlock in the current event.
+    """
+
+    __slots__ = (
+        "awaited", "changed_owners", "found", "locks", "members", "new_requests", "queued", "searches", "summaries",
+    )  # fmt: skip
+
+    def __init__(self) -> None:
+        self.locks: MutableMapping[Key, MutableMapping[Lock, Resource]] = {}  #: no result depends on their order
+        self.queued: dict[Key, dict[Lock, Resource]] = {}
+        self.changed_owners: dict[Key, None] = {}
+        self.new_requests: list[Lock] = []  #: requests that were queued in the current event
+        self.awaited: dict[Key, None] = {}  #: changed owners for which older requests may have begun to wait
+        self.members: dict[tuple[bytes, Key], Lock] = {}  #: the waiting members of multi-locks, by name and key
+        self.summaries = Summaries()
+        self.searches = 0  #: for status: how often deadlocks were searched
+        self.found = 0  #: for status: how many there were
+
+    # -- what the resources tell -----------------------------------------------------------------------------
+
+    def remove_resource(self, resource: Resource) -> None:
+        """A name is removed or becomes private: its locks are no longer known to all."""
+        for lock in resource.locks.values():
+            self.remove(lock)
+            if lock.state is not State.GRANTED:
+                self.unqueue(lock)
+
+    def add(self, lock: Lock, resource: Resource) -> None:
+        """A lock was added."""
+        if lock.waiter in self.locks:
+            mine = self.locks[lock.waiter]
+            mine[lock] = resource
+            if len(mine) > MAX_PLAIN:
+                self.locks[lock.waiter] = sharded(mine, id)
+        else:
+            self.locks[lock.waiter] = {lock: resource}
+            if len(self.locks) > MAX_PLAIN:
+                self.locks = sharded(self.locks)
+
+    def remove(self, lock: Lock) -> None:
+        """A lock was removed."""
+        mine = self.locks[lock.waiter]
+        if self.summaries:
+            self.summaries.changed(mine[lock])
+        if len(mine) > 1:
+            del mine[lock]
+        else:
+            del self.locks[lock.waiter]
+
+    def queue(self, lock: Lock, resource: Resource) -> None:
+        """A lock begins to wait."""
+        self.queued.setdefault(lock.waiter, {})[lock] = resource
+        self.changed_owners[lock.waiter] = None
+        self.new_requests.append(lock)
+        if lock.multilock:
+            self.members[resource.name, lock.key] = lock
+        if lock.waiter in self.summaries:
+            self.summaries[lock.waiter].forget(lock)
+        if not resource.waiting or resource.waiting[-1] is not lock:  # nobody waits for the last in the queue
+            self.awaited[lock.waiter] = None
+            self.summaries.changed(resource)
+
+    def unqueue(self, lock: Lock) -> None:
+        """A lock no longer waits."""
+        mine = self.queued[lock.waiter]
+        if lock.multilock:
+            del self.members[mine[lock].name, lock.key]
+        if self.summaries:
+            self.summaries.unqueue(lock, mine[lock])
+        if len(mine) > 1:
+            del mine[lock]
+        else:
+            del self.queued[lock.waiter]
+
+    def holds_on(self, lock: Lock) -> None:
+        """A lock holds a mode in a name where others wait: it was granted, or its conversion has failed.
+
+        They may now wait for its owner, which may wait for them elsewhere.
+        """
+        if self.summaries:
+            self.summaries.changed(self.locks[lock.waiter][lock])
+        if lock.waiter in self.queued:
+            self.changed_owners[lock.waiter] = self.awaited[lock.waiter] = None
+
+    def only_new_request(self) -> Lock | None:
+        """Return the request queued in this event, if nothing else in it could close a cycle."""
+        if not self.new_requests:
+            return None
+        lock = self.new_requests[0]
+        others = (other for other in self.new_requests[1:] if other.waiter != lock.waiter or not other.multilock)
+        alone = len(self.changed_owners) == 1 and lock in self.queued.get(lock.waiter, ()) and not any(others)
+        return lock if alone else None
+
+    def event_done(self) -> None:
+        """The event is over, and its deadlocks are broken."""
+        self.changed_owners.clear()
+        self.awaited.clear()
+        self.new_requests.clear()
+
+    def drop_requests(self) -> None:
+        """The table is given up: keep none of its waiting requests alive."""
+        self.queued.clear()
+        self.members.clear()
+        self.summaries = Summaries()
+
+    # -- questions -------------------------------------------------------------------------------------------
+
+    def contended(self) -> Iterator[Resource]:
+        """Yield the resource of each waiting request. No lock may change meanwhile."""
+        for mine in self.queued.values():
+            yield from mine.values()
+
+    def may_be_in_cycle(self, owner: Key) -> bool:
+        """True if the owner waits and somebody may wait for it. Much cheaper than a search."""
+        if owner not in self.queued:
+            return False
+        mine = self.locks[owner]
+        if len(mine) > MANY:
+            return True
+        for lock, resource in mine.items():
+            if lock.state is State.WAITING:
+                if resource.waiting[-1] is not lock:
+                    return True
+            elif lock.state is State.CONVERTING:
+                if resource.waiting or len(resource.converting) > 1:
+                    return True
+            elif (resource.waiting or resource.converting) and lock.mode != NL:
+                return True
+        return False
+
+    def invariants(self, resources: Iterable[Resource | None]) -> None:
+        """Assert that this is what the shared names hold, and that there is no deadlock. For tests."""
+        entries: dict[Key, dict[Lock, Resource]] = {}
+        queued: dict[Key, dict[Lock, Resource]] = {}
+        for resource in resources:
+            assert resource is not None
+            assert resource.context.waits is self, f"{resource.name!r}: nobody keeps account of it"
+            for lock in resource.locks.values():
+                entries.setdefault(lock.waiter, {})[lock] = resource
+                if lock.state is not State.GRANTED:
+                    queued.setdefault(lock.waiter, {})[lock] = resource
+        assert entries == self.locks, "locks by owner are wrong"
+        assert queued == self.queued, "waiting locks by owner are wrong"
+        members = {lock for mine in queued.values() for lock in mine if lock.multilock}
+        assert members == set(self.members.values()), "waiting members of multi-locks are wrong"
+        for owner, summary in self.summaries.items():
+            assert summary.known.keys() ^ summary.unknown.keys() == set(queued.get(owner, ())), "a summary is wrong"
+        assert not self.changed_owners, "it was not looked for cycles at the end of the event"
+        assert not has_cycle(self.queued), "a cycle is left"

@@ -1,0 +1,1 @@
+"""The locks of one name: who is granted, who waits, and who is told that it blocks another."""

@@ -1,0 +1,122 @@
+"""Private names that were not used recently, packed into bytes.
+
+A node may be master of a million names, most with one lock that somebody holds for long. As objects, a name with
+its queues, counts and fencing tokens takes about 2.4 kB; packed it takes some hundred bytes. So the locks of the
+names used last stay objects, and those of all others are packed.
+
+Nobody sees a difference: ``TableState.find`` and ``TableState.local`` unpack a name, and names are packed between
+events only. Code that looks at many names uses ``contents``, which leaves them packed. Names in which somebody
+waits are never packed.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Mapping
+from typing import Any
+
+import msgpack
+
+from dlm.table.grants.resource import Context, Resource
+from dlm.table.names.directory import DirectoryEntry, FenceReserve, Placement
+from dlm.table.names.history import History
+
+__all__ = ["MAX_UNPACKED", "RecentlyUsed", "contents", "unpack"]
+
+MAX_UNPACKED = 1024  #: private names that stay objects
+
+_FENCE, _HEAD = 7, 10  # in ``Lock.encode``: index of the fence, and of the first of
+_TAIL = (0, 0, 0, 0, 0, 0, ())  # these values, which most locks have at the end
+_PACK = msgpack.Packer().pack
+
+
+class RecentlyUsed:
+    """The private names of one node that are not packed, the one used last at the end."""
+
+    __slots__ = ("_keys", "full", "last", "names")
+
+    def __init__(self, names: Mapping[bytes, DirectoryEntry]) -> None:
+        self.last = b""  #: the name used last
+        self.full = False  #: some names are to be packed
+        self.names = names
+        self._keys: OrderedDict[bytes, None] = OrderedDict()
+
+    def used(self, key: bytes) -> None:
+        """A name was used: pack others. The caller must not hold the locks of any name."""
+        self.last = key
+        self.opened(key)
+        if self.full:
+            self.pack()
+
+    def opened(self, key: bytes) -> None:
+        """A name was unpacked or looked at."""
+        if key in self._keys:
+            self._keys.move_to_end(key)
+        else:
+            self._keys[key] = None
+        self.full = len(self._keys) > MAX_UNPACKED
+
+    def pack(self) -> None:
+        """Pack the names that were not used recently. The caller must not hold the locks of any name."""
+        self.full = False
+        while len(self._keys) > MAX_UNPACKED:
+            key, _ = self._keys.popitem(last=False)
+            if key == self.last:
+                self.last = b""
+            entry = self.names.get(key)
+            if entry is not None:
+                _pack(entry)
+
+
+def _pack(entry: DirectoryEntry) -> None:
+    """Pack a name, unless it has no locks, somebody waits in it, or it is no longer private."""
+    resource, fences = entry.resource, entry.fences
+    if (
+        resource is None
+        or not resource.locks
+        or fences is None
+        or entry.placement is not Placement.PRIVATE
+        or resource.queued
+    ):
+        return
+    since = [lock.since for _, lock in sorted(resource.locks.items())]
+    value, valid, granted, *_ = resource.encode()
+    entry.packed = _PACK((fences.encode(granted[0][_FENCE]), since, value, valid, list(map(_short, granted))))
+    entry.resource = entry.fences = None
+
+
+def unpack(history: History, lately: RecentlyUsed, key: bytes, entry: DirectoryEntry) -> None:
+    """Turn a packed name into objects again."""
+    fences, resource = _unpacked(key, entry)
+    resource.context.history = history
+    entry.resource, entry.fences, entry.packed = resource, fences, None
+    lately.opened(key)
+
+
+def contents(key: bytes, entry: DirectoryEntry) -> Resource | None:
+    """Return the locks of a name as far as this node knows them, to be looked at and not to be kept."""
+    return entry.resource if entry.packed is None else _unpacked(key, entry)[1]
+
+
+def _unpacked(key: bytes, entry: DirectoryEntry) -> tuple[FenceReserve, Resource]:
+    numbers, since, value, valid, granted = msgpack.unpackb(entry.packed, use_list=False)
+    fences = FenceReserve.decode(numbers, granted[0][_FENCE])
+    resource = Resource.decode(
+        (value, valid, map(_long, granted), (), ()), Context(fences.take, fences.take_more), 0, key
+    )
+    for lock, at in zip(resource.locks.values(), since, strict=True):
+        lock.since = at
+    return fences, resource
+
+
+def _short(row: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Return the row of a lock without the usual values at its end."""
+    end = len(row)
+    while end > _HEAD and not row[end - 1]:
+        end -= 1
+    return row[:end]
+
+
+def _long(row: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Reverse ``_short``."""
+    return row + _TAIL[len(row) - _HEAD :]

@@ -1,0 +1,1 @@
+"""Small helpers that many packages use. They know nothing of rings and locks."""

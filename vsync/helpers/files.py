@@ -1,0 +1,47 @@
+"""Reads a file that a user has named. It may be huge, a device without an end, or a pipe that nothing writes to."""
+
+from __future__ import annotations
+
+import errno
+import os
+import select
+import stat
+
+from vsync.helpers.polling import new_poll
+
+__all__ = ["MAX_RECORDING_MIB", "read_file"]
+
+MAX_RECORDING_MIB = 8192  #: twice the largest flight recorder
+SILENT_S = 60  #: a pipe may be silent for this time
+_PIECE = 1 << 20
+
+
+def read_file(path: str | os.PathLike[str], limit_mib: int) -> bytes:
+    """Return the contents of a file or pipe. Raises ``OSError``, whose ``strerror`` tells people why not."""
+    too_large = OSError(errno.EFBIG, f"it is larger than the limit of {limit_mib} MiB")
+    fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY)
+    try:
+        state = os.fstat(fd)
+        if stat.S_ISCHR(state.st_mode) or stat.S_ISBLK(state.st_mode):
+            raise OSError(errno.EINVAL, "it is a device, not a file")
+        pieces, left = [], limit_mib << 20
+        if state.st_size > left:
+            raise too_large
+        while piece := _read(fd, max(_PIECE, state.st_size)):
+            pieces.append(piece)
+            left -= len(piece)
+            if left < 0:
+                raise too_large
+        return b"".join(pieces)
+    except MemoryError:
+        raise OSError(errno.ENOMEM, "it does not fit into memory") from None
+    finally:
+        os.close(fd)
+
+
+def _read(fd: int, size: int) -> bytes:
+    poller = new_poll()
+    poller.register(fd, select.POLLIN)
+    if not poller.poll(SILENT_S * 1000):
+        raise OSError(errno.ETIMEDOUT, f"it is a pipe, and nothing was written to it for {SILENT_S} s")
+    return os.read(fd, size)

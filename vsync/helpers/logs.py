@@ -1,0 +1,191 @@
+"""Logging: structlog events on top of the standard ``logging``.
+
+A library must not decide where logs go, so loggers made here pass their lines to the standard logger of the same
+name. An embedding program sees nothing below WARNING until it configures logging itself. The daemon calls
+``configure``: one line for each event on stderr, JSON unless that is a terminal.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import logging
+import os
+import sys
+import threading
+import time
+from collections.abc import MutableMapping
+from queue import Full, Queue
+from typing import Any, TextIO, cast
+
+import structlog
+
+from vsync.helpers.text import as_word, one_line
+
+__all__ = ["configure", "get_logger", "print_error", "set_format"]
+
+WAITING = 4096  #: texts for standard error, most of them lines of the log, that may wait for its reader
+CLOSE_S = 1.0  #: how long the end of the process waits for the reader
+
+_PRIORITIES = ((logging.CRITICAL, 2), (logging.ERROR, 3), (logging.WARNING, 4), (logging.INFO, 6))  # of syslog
+
+_Event = MutableMapping[str, Any]
+
+
+def _to_text(logger: Any, name: str, event: _Event) -> str:
+    """Return one line. The lines of a traceback follow it, indented, so that text of users in one cannot pass for a
+    line of the log.
+    """
+    head = f"{event.pop('timestamp')} {event.pop('level'):<7} {event.pop('event')}"
+    trace = event.pop("exception", None) or ""
+    pairs = " ".join(f"{key}={_value(value)}" for key, value in event.items())
+    below = [f"  {one_line(line)}" for line in trace.split("\n") if line]
+    return "\n".join([one_line(f"{head} {pairs}".rstrip()), *below])
+
+
+def _value(value: Any) -> str:
+    return as_word(value) if isinstance(value, str) else repr(value)
+
+
+_renderer: Any = _to_text
+
+
+def _render(logger: Any, name: str, event: _Event) -> Any:
+    return _renderer(logger, name, event)
+
+
+_PROCESSORS: list[Any] = [
+    structlog.stdlib.filter_by_level,
+    structlog.contextvars.merge_contextvars,
+    structlog.processors.add_log_level,
+    structlog.processors.TimeStamper(fmt="iso", utc=True),
+    structlog.processors.format_exc_info,
+    _render,
+]
+
+
+class _Logger(structlog.stdlib.BoundLogger):
+    """A handler or a filter of the program that raises costs one line of the log, and not the node."""
+
+    def _proxy_to_logger(
+        self, method_name: str, event: str | None = None, *event_args: str, **event_kw: Any
+    ) -> Any:
+        try:
+            return super()._proxy_to_logger(method_name, event, *event_args, **event_kw)
+        except Exception as error:  # noqa: BLE001 - the program's code may raise anything
+            with contextlib.suppress(Exception):
+                sys.stderr.write(
+                    one_line(f"vsync: a log handler has raised {error!r} for the event {event}") + "\n"
+                )
+
+
+def get_logger(name: str) -> Any:
+    """Return a structlog logger (``log.info("view_installed", ring="1.7b1")``) over ``logging.getLogger(name)``."""
+    return structlog.wrap_logger(
+        logging.getLogger(name),
+        processors=_PROCESSORS,
+        wrapper_class=_Logger,
+        context_class=dict,
+    )
+
+
+class _StandardError:
+    """Takes the place of ``sys.stderr`` in a process whose threads must not wait for the reader: a thread writes.
+
+    The reader may stand still, as a pager, a stopped terminal or a full disk does. Then what does not fit into the
+    queue is dropped, and the log says how much that was.
+    """
+
+    def __init__(self, fd: int) -> None:
+        self._fd = fd
+        self._waiting: Queue[str] = Queue(WAITING)
+        self._dropped = 0
+        self._thread = threading.Thread(target=self._work, name="vsync-log", daemon=True)
+        self._thread.start()
+
+    def write(self, text: str) -> int:
+        """Queue a text. Never blocks."""
+        if threading.current_thread() is self._thread:
+            self._write(text)
+            return len(text)
+        try:
+            self._waiting.put_nowait(text)
+        except Full:
+            self._dropped += 1
+        return len(text)
+
+    def flush(self) -> None:
+        """Nothing to do: the thread writes as soon as it can."""
+
+    def close(self) -> None:
+        """Wait until all is written, but not for long. To be called before the process ends."""
+        limit = time.monotonic() + CLOSE_S
+        while self._waiting.unfinished_tasks and time.monotonic() < limit:
+            time.sleep(0.001)
+
+    def fileno(self) -> int:
+        """Return the descriptor that is written to."""
+        return self._fd
+
+    def isatty(self) -> bool:
+        """True if that is a terminal."""
+        return os.isatty(self._fd)
+
+    def _work(self) -> None:
+        while True:
+            self._write(self._waiting.get())
+            if self._dropped and self._waiting.empty():
+                dropped, self._dropped = self._dropped, 0
+                get_logger(__name__).warning("log_lines_dropped", lines=dropped)
+            self._waiting.task_done()
+
+    def _write(self, text: str) -> None:
+        data = text.encode(errors="backslashreplace")
+        with contextlib.suppress(OSError):  # nobody reads any more, or the disk is full
+            while data:
+                data = data[os.write(self._fd, data) :]
+
+
+class _JournalFormatter(logging.Formatter):
+    """Begins each line with its priority, as in ``<4>``. journald takes that off again (sd-daemon(3))."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        priority = next((number for level, number in _PRIORITIES if record.levelno >= level), 7)
+        return "\n".join(f"<{priority}>{line}" for line in super().format(record).split("\n"))
+
+
+def _is_journal() -> bool:
+    """True if stderr goes to journald. The variable alone does not say so: children with other files inherit it."""
+    try:
+        stream = os.fstat(2)
+    except OSError:
+        return False
+    return os.environ.get("JOURNAL_STREAM") == f"{stream.st_dev}:{stream.st_ino}"
+
+
+def print_error(text: str) -> None:
+    """Write the sentence with which a daemon ends. It is no event, but journald gets its priority."""
+    sys.stderr.write(f"{'<3>' if _is_journal() else ''}{one_line(text)}\n")
+
+
+def set_format(log_format: str) -> None:
+    """Write events from now on as ``json``, as ``text``, or ``auto``: as text on a terminal only."""
+    global _renderer
+    json = log_format == "json" or (log_format == "auto" and not sys.stderr.isatty())
+    _renderer = structlog.processors.JSONRenderer(default=str) if json else _to_text
+
+
+def configure(level: str = "info", log_format: str = "auto") -> None:
+    """For programs that are daemons: log ``level`` and above to stderr. ``log_format``: auto, json, text.
+
+    From now on nothing that is written to ``sys.stderr`` makes its writer wait.
+    """
+    set_format(log_format)
+    stream = _StandardError(sys.stderr.fileno())
+    sys.stderr = cast(TextIO, stream)
+    atexit.register(stream.close)
+    handler = logging.StreamHandler(sys.stderr)
+    handler.setFormatter(_JournalFormatter() if _is_journal() else logging.Formatter())
+    root = logging.getLogger()
+    root.handlers[:] = [handler]
+    root.setLevel(level.upper())

@@ -1,0 +1,59 @@
+"""Text of users for people: names, programs, and whatever else comes from clients, disks and other hosts.
+
+It may contain line feeds, codes that a terminal obeys, and characters that cannot be seen. Code that prints or logs
+such text passes it through here. JSON keeps the exact text.
+"""
+
+from __future__ import annotations
+
+import shlex
+
+__all__ = ["as_word", "duration", "one_line", "setting", "shell_words"]
+
+#: Python takes these for printable, and they look like nothing or like a blank.
+_UNSEEN = frozenset("\u034f\u115f\u1160\u17b4\u17b5\u2800\u3164\uffa0")
+
+
+def one_line(text: str) -> str:
+    """Return ``text`` as one line that is nothing but text. Letters of all scripts stay.
+
+    What breaks lines, moves the cursor, turns the direction of writing or cannot be seen appears as ``\\n``,
+    ``\\x1b`` or ``\\u202e``.
+    """
+    if text.isascii() and text.isprintable():
+        return text
+    # Not the codec unicode_escape: its first use opens a file, and a daemon may have no descriptor left.
+    return "".join(c if c.isprintable() and c not in _UNSEEN else ascii(c)[1:-1] for c in text)
+
+
+def as_word(text: str) -> str:
+    """Return the same for a place among other words: in quotes, unless it is one word itself."""
+    line = one_line(text)
+    return line if line and line == text and " " not in text else one_line(repr(text))
+
+
+def shell_words(name: str, options: str = "") -> str:
+    """Return ``name`` as an argument of a command that people paste into a shell, and its ``options``.
+
+    A name that looks like an option comes last, behind ``--``.
+    """
+    if one_line(name) == name:
+        quoted = shlex.quote(name)
+    else:
+        data = name.encode(errors="surrogateescape")
+        quoted = "$'" + "".join(chr(c) if bytes([c]).isalnum() else f"\\{c:03o}" for c in data) + "'"
+    return " ".join(filter(None, (options, "--", quoted) if name.startswith("-") else (quoted, options)))
+
+
+def duration(us: int) -> str:
+    """Return a time roughly: ``0.4 s``, ``3 s``, ``54 min``, ``5 h``, ``12 d``."""
+    seconds = us / 1_000_000
+    for unit, size in (("d", 86_400), ("h", 3600), ("min", 60)):
+        if seconds >= 2 * size:
+            return f"{seconds / size:.0f} {unit}"
+    return f"{seconds:.1f} s" if seconds < 2.95 else f"{seconds:.0f} s"
+
+
+def setting(value: object) -> str:
+    """Return a value as the configuration file has it, without quotes."""
+    return str(value).lower() if isinstance(value, bool) else str(value)
