@@ -1,4 +1,8 @@
-"""Background jobs that send messages. They wait for the ring, so that others need not queue behind them."""
+"""The scheduler of a node's background jobs: the ends of sessions, purges, drains, releases of lockspaces.
+
+A job that sends messages waits for the ring, so that others need not queue behind it. Work that must be done before
+the next event of the table does not belong here, but into ``dlm.replication.backlog``.
+"""
 
 from __future__ import annotations
 

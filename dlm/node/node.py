@@ -17,6 +17,7 @@ from dlm.node.inspection.master_answers import Answers
 from dlm.node.inspection.questions import Questions
 from dlm.node.inspection.recording import Recorders
 from dlm.node.inspection.waiters import Waiters
+from dlm.node.jobs import PacedJobs
 from dlm.node.locks.cached_locks import CachedLocks
 from dlm.node.locks.handles import Sessions
 from dlm.node.locks.lock_shares import LockShares
@@ -33,7 +34,7 @@ from dlm.node.present_rules import all_know_rules
 from dlm.replication.backlog import Delivered, Installed
 from dlm.replication.catch_up import MissedMessages
 from dlm.replication.forecast import Forecast
-from dlm.replication.former_holders import Cause, cause_of
+from dlm.replication.former_holders import cause_of
 from dlm.replication.lease import Lease
 from dlm.replication.replica import Replica, State
 from dlm.replication.state_transfer import Donor
@@ -45,7 +46,7 @@ from dlm.replication.surviving_state import (
     empty_view,
     summaries_of,
 )
-from dlm.table import budget
+from dlm.table import bodies, budget
 from dlm.table.effects import (
     AskForLocks,
     Effects,
@@ -59,7 +60,7 @@ from dlm.table.effects import (
 )
 from dlm.table.grants.lock import Effect
 from dlm.table.lockspace_options import Configured
-from dlm.table.messages import Kind, Message, keys_of, prefix_of
+from dlm.table.messages import Kind, Message, is_forced_release, keys_of, prefix_of, released_space
 from dlm.table.snapshot import Damage
 from dlm.table.table import Table
 from vsync.service import Host
@@ -90,7 +91,9 @@ class LockNode:
         self.ahead: dict[int, int] = {}  #: by session with a lease of its own: the generations that it is ahead
         self._noticed: dict[str, str] = {}  #: what the log has been told to correct
         self.last_view: View | None = None  #: the last regular view
-        self.overtaken = 0  #: views and forced releases that have come, and that the table has not reached
+        #: Views and forced releases that have come, and that the table has not reached. While there are any,
+        #: ``replica.installing`` is true, so that no client hears of a grant that they will take away.
+        self.overtaken = 0
         self.after_view: Forecast | None = None  #: while the table is in the middle of a view
         self._damaged = 0  #: transfers in a row
         self._left = budget.TURN_BUDGET  #: of what may be done in this turn
@@ -103,20 +106,22 @@ class LockNode:
         lease = Lease(timing.lease, timing.least_lease, host.config.former_lease, now)
         self.host = host
         self.replica = Replica(host, lease, self.config.history, now)
+        self.jobs = PacedJobs(self.replica.outbox)  #: all long work in the background: closings, purges, drains
         self.sessions = Sessions()
         self.lock_shares = LockShares(self.sessions, host.config.uid)
         self.replies = Replies(self.replica, self.sessions, self.ahead)
         self.private = PrivateNames(self.replica, self.replies)
-        self.operations = Operations(self.replica, self.sessions, self.replies, self.private)
+        self.operations = Operations(self.replica, self.sessions, self.replies, self.private, self.jobs)
         self.cached = CachedLocks(self.replica, self.sessions, self.replies, self.private, self.operations)
         self.taken = TakenLocks(
             self.replica, self.sessions, self.operations, self.cached, self.lease_ends, self.ahead
         )
         self.replies.before_grant = self.taken.before_grant
         self.lockspaces = LockspaceAccess(
-            self.replica, self.sessions, self.replies, self.operations, self.cached, self.taken, self.configured
-        )
-        self.purges = Purges(self.replica, self.sessions, self.operations, self.cached, self.taken)
+            self.replica, self.sessions, self.replies, self.operations, self.cached, self.taken, self.jobs,
+            self.configured,
+        )  # fmt: skip
+        self.purges = Purges(self.replica, self.sessions, self.operations, self.cached, self.taken, self.jobs)
         self.replica.in_background = self._free_table
         self.recovery = FailureRecovery(self.replica)
         self.fencing = Fencing(self.replica, self.agents)
@@ -127,7 +132,7 @@ class LockNode:
         self.breaks = Breaks(
             self.replica, self.sessions, self.operations, self.cached, self.taken, self.questions.send
         )
-        self.drain = Drain(self.replica, self.sessions, self.replies, self.operations, self.cached)
+        self.drain = Drain(self.replica, self.sessions, self.replies, self.operations, self.cached, self.jobs)
 
     @property
     def table(self) -> Table:
@@ -160,7 +165,7 @@ class LockNode:
         elif message.kind in _BREAKS:
             self.breaks.deliver(origin, message)
         elif message.kind == Kind.NO_HOLDERS:
-            replica.former_holders.no_holders(origin.node, message.body[:4])
+            replica.former_holders.no_holders(origin.node, bodies.read(bodies.Cause, message.body))
             self._retry_released(replica.now)
         else:
             self.questions.deliver(origin, message)
@@ -194,7 +199,7 @@ class LockNode:
         """Apply a message that may take several turns (``dlm.replication.backlog``)."""
         backlog, goodbye = self.replica.backlog, message.kind == Kind.GOODBYE
         jobs: list[Iterator[int]] = []
-        forced = message.kind == Kind.SPACE_RELEASE and message.body[3]
+        forced = is_forced_release(message)
         effects = self.replica.apply(origin, message, position, jobs.append if forced else backlog.start)
         if effects is None:
             return
@@ -205,14 +210,14 @@ class LockNode:
         else:
             self.outcomes(effects)  # first, so that holders hear of their loss in this turn
             confirmed = partial(self._no_holders, cause_of(origin, message))
-            self.taken.after_confirmations(prefix_of(message.body[0]), confirmed)
+            self.taken.after_confirmations(prefix_of(released_space(message)), confirmed)
         backlog.then(self.tidy)
         if self.recorders.open:
             backlog.then(partial(self.recorders.mark, self.table))
         for job in jobs:
             backlog.start(job)
 
-    def _no_holders(self, cause: Cause) -> None:
+    def _no_holders(self, cause: bodies.Cause) -> None:
         """Tell all members that they need not wait for leases (``dlm.replication.former_holders``).
 
         A node that leaves has ended its handles, so it does not know in which lockspaces its holders had locks.
@@ -238,7 +243,8 @@ class LockNode:
                 if effect.key[0] == me:
                     self.replies.outcome(effect)
             elif isinstance(effect, SendContents):
-                self.replica.send(Kind.PUBLISH, (effect.key, effect.epoch, effect.contents), (effect.key,))
+                body = bodies.Publish(effect.key, effect.epoch, effect.contents)
+                self.replica.send(Kind.PUBLISH, body, (effect.key,))
             elif isinstance(effect, PurgeOrphans):
                 if effect.node == me:
                     self.purges.start(effect.pid)
@@ -256,7 +262,7 @@ class LockNode:
 
     def _free_table(self, job: Iterator[int]) -> None:
         """Start the job that frees a table. It waits for the recorders' copies, so it shares their time."""
-        (self.recorders.chores.add if self.recorders.chores else self.operations.closings.start)(job)
+        (self.recorders.chores.add if self.recorders.chores else self.jobs.start)(job)
 
     def tidy(self) -> None:
         """Do some of what an event has left to be done."""
@@ -288,7 +294,7 @@ class LockNode:
         self.recovery.entered(leads)
         self.fencing.entered(decision, {node: summary.agents for node, (_, summary) in said.items()})
         if leads and decision.full and said.keys() - decision.full and not replica.former_holders.waits:
-            self._no_holders((0, *view.id, 0))
+            self._no_holders(bodies.Cause(0, *view.id, 0))
         if said.keys() - decision.continuing and leads and decision.full:
             replica.donor = Donor(view.id, replica.table, replica.now)
         if replica.complete and replica.state is State.JOINING:
@@ -359,7 +365,8 @@ class LockNode:
         replica, catcher, view = self.replica, self.replica.catch_up_receiver, self.last_view
         assert catcher is not None
         assert view is not None
-        replica.catch_up_receiver, replica.primary, replica.installing = None, view, True
+        replica.catch_up_receiver, replica.primary = None, view
+        replica.set_installing(True)
         since = [Delivered(origin, message, position) for position, origin, message in catcher.log]
         forecast = Forecast.of(replica)
         forecast.carry(view, missed[0] + missed[1])
@@ -416,7 +423,7 @@ class LockNode:
         reply."""
         replica = self.replica
         self._freeze(State.NO_QUORUM)
-        self.operations.closings.start(self.cached.of_lockspace(mode=NL))  # a request must hear of it
+        self.jobs.start(self.cached.of_lockspace(mode=NL))  # a request must hear of it
         replica.left()
         self.recovery.left()
         prefix, _ = installed.recovered(replica.table.ring)
@@ -424,7 +431,7 @@ class LockNode:
         replica.backlog.then(self._frozen)
 
     def _frozen(self) -> None:
-        self.replica.installing = bool(self.overtaken)
+        self.replica.set_installing(bool(self.overtaken))
 
     def _freeze(self, state: State) -> None:
         frozen, self.replica.state = self.replica.frozen, state
@@ -444,11 +451,13 @@ class LockNode:
     def replies_are_due(self) -> None:
         """A view is installed, and what it does to locks is known: look at all deferred replies."""
         if self.overtaken:
+            assert self.replica.installing
             return
         if self.replica.open:
             self.replies.tell_suspended(False)
         self.lockspaces.end_given_up()
-        self.replica.installing = self._had_lease = False
+        self.replica.set_installing(False)
+        self._had_lease = False
         self.replies.retry_all()
         self.lockspaces.tell_deferred()
 
@@ -467,7 +476,7 @@ class LockNode:
         if failures.all:
             self.recovery.run(now)
         self.fencing.run()
-        if not self.replies.deferred.soon or not replica.open or replica.installing:
+        if not self.replies.deferred.soon or not replica.may_reply:
             return
         if self._had_lease and (now >= lease.grace_until or not had_lease):
             self.replies.retry(self.replies.deferred.soon)
@@ -483,7 +492,7 @@ class LockNode:
     def waits_for_grace_period(self) -> bool:
         """True if there is something to be told when the grace period ends."""
         replica = self.replica
-        if not replica.open or replica.installing or self._retried >= replica.lease.grace_until:
+        if not replica.may_reply or self._retried >= replica.lease.grace_until:
             return False
         return bool(self.replies.deferred.soon or replica.table.failures)
 

@@ -14,10 +14,10 @@ from dlm.replication.backlog import Delivered, HeldBack, Installed
 from dlm.replication.forecast import Forecast
 from dlm.replication.remote_holders import wait_for_remote
 from dlm.replication.surviving_state import decide_view, summaries_of
-from dlm.table.messages import Kind, Message
+from dlm.table.messages import Message, is_forced_release, released_space
 from vsync.types import NO_RING, Member, View
 
-__all__ = ["OrderedInputs", "takes_locks"]
+__all__ = ["OrderedInputs"]
 
 
 class OrderedInputs:
@@ -41,17 +41,17 @@ class OrderedInputs:
     def message(self, delivered: Delivered) -> None:
         """A message has come while the table is busy."""
         node = self._node
-        if not takes_locks(delivered.message):
+        if not is_forced_release(delivered.message):
             node.replica.backlog.add_ordered(delivered, partial(node.ordered, *delivered))
             return
         self._overtake()
         if self.forecast().count(delivered.origin, delivered.message):
-            node.lockspaces.give_up(delivered.message.body[0])
+            node.lockspaces.give_up(released_space(delivered.message))
         node.replica.backlog.add_ordered(delivered, partial(self._release, delivered))
 
     def _overtake(self) -> None:
         self._node.overtaken += 1
-        self._node.replica.installing = True
+        self._node.replica.set_installing(True)
 
     def _release(self, delivered: Delivered) -> None:
         self._node.ordered(*delivered)
@@ -79,8 +79,8 @@ class OrderedInputs:
         self._change_lease(installed, before, after.departed)
         backlog.add_ordered(installed, partial(self.enter, installed))
         if node.replica.installing:  # else the table has decided already
-            for message in filter(takes_locks, counted):
-                node.lockspaces.give_up(message.body[0])
+            for message in filter(is_forced_release, counted):
+                node.lockspaces.give_up(released_space(message))
         node.replica.lease.renew(node.host, node.replica.now)  # not for the holders of these: others count already
         if backlog.busy and not node.replica.lease.running:
             node.fencing.frozen()
@@ -118,8 +118,3 @@ class OrderedInputs:
         node.questions.entered(view)
         node.breaks.entered(view)
         node.log_notices()
-
-
-def takes_locks(message: Message) -> bool:
-    """True for the forced release of a lockspace."""
-    return message.kind == Kind.SPACE_RELEASE and bool(message.body[3])

@@ -8,7 +8,7 @@ What comes from the ring is one ordered sequence. This module decides which part
 
 Inputs wait while an event takes several turns (``ordered_inputs``).
 
-``node`` has the parts that do the work, ``lock_requests`` what a client may ask for.
+``node`` has the parts that do the work, ``requests`` what a client may ask for.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.node import LockNode
 from dlm.node.notices import EVENTS, without_agent
 from dlm.node.operators.breaks import BREAKS_ASIDE
-from dlm.node.ordered_inputs import OrderedInputs, takes_locks
+from dlm.node.ordered_inputs import OrderedInputs
 from dlm.node.present_rules import RULES_ASIDE
-from dlm.node.requests import lock_requests
+from dlm.node.requests import verbs
 from dlm.node.requests.inspection_requests import status
 from dlm.replication.backlog import Delivered
 from dlm.replication.lease import ASIDE
@@ -43,7 +43,7 @@ from dlm.replication.remote_holders import report
 from dlm.replication.state_transfer import Donor
 from dlm.replication.surviving_state import NOTHING, StateSummary, summary_if_installed
 from dlm.table import budget
-from dlm.table.messages import ANSWER_START, ANSWER_TO, TAG, Kind, answers, decode
+from dlm.table.messages import ANSWER_START, ANSWER_TO, TAG, Kind, answers, decode, is_forced_release
 from vsync.errors import MessageTooLarge, RequestFailed
 from vsync.service import Credentials, Host, Service
 from vsync.types import NO_RING, ClusterConfig, Member, View
@@ -133,7 +133,7 @@ class DlmService(LockNode, Service):
         except (ValueError, TypeError, msgpack.exceptions.UnpackException):
             self.host.event("dlm.garbage", origin=origin.node)
             return
-        if message.kind == _SPACE_RELEASE and takes_locks(message):
+        if message.kind == _SPACE_RELEASE and is_forced_release(message):
             members = [each.node for each in self.last_view.members] if self.last_view and not installing else []
             self.replica.former_holders.released(origin, message, position, members, now)
         if installing:
@@ -194,12 +194,12 @@ class DlmService(LockNode, Service):
         if self.replica.backlog.busy:
             self.replica.backlog.add_input(partial(self._late_request, session, rid, verb, args))
         else:
-            lock_requests.handle(self, session, rid, verb, args)
+            verbs.handle(self, session, rid, verb, args)
 
     def _late_request(self, session: int, rid: int, verb: str, args: Mapping[str, Any]) -> None:
         """A request from the backlog. The host is not there to turn its exceptions into refusals."""
         try:
-            lock_requests.handle(self, session, rid, verb, args)
+            verbs.handle(self, session, rid, verb, args)
         except MessageTooLarge as error:
             self.host.refuse(session, rid, "too_large", str(error))
         except RequestFailed as error:
@@ -236,14 +236,14 @@ class DlmService(LockNode, Service):
         """Time has passed: replies after the grace period, time-outs, names that are given back, long work."""
         self._at(now)
         self._left = budget.TURN_BUDGET
-        replica, closings = self.replica, self.operations.closings
+        replica = self.replica
         if replica.backlog.busy:
             replica.lease.renew(self.host, now)
             replica.backlog.run(replica.backlog.portion)
             if replica.backlog.busy:
                 return
-        if closings.unfinished:
-            self._left = closings.run(self._left)
+        if self.jobs.unfinished:
+            self._left = self.jobs.run(self._left)
         if replica.table.deferred:
             self.tidy()
         if replica.joiner is not None:
@@ -262,7 +262,7 @@ class DlmService(LockNode, Service):
             replica.feed()
         if self.operations.timeouts.watching and not replica.installing:
             self.operations.run_timeouts()
-        if replica.open and not replica.installing:
+        if replica.may_reply:
             self.private.run(now)
             if self.cached.names or self.cached.in_the_way:
                 self.cached.run(now)
@@ -276,7 +276,7 @@ class DlmService(LockNode, Service):
         replica, operations = self.replica, self.operations
         if (
             (replica.table.deferred and replica.table.pending_up_to)
-            or (operations.closings.unfinished and operations.closings)
+            or (self.jobs.unfinished and self.jobs)
             or (replica.joiner is not None and replica.joiner.busy)
             or (self._goodbye_due and replica.open and self._holders_know())
             or self.recorders.chores
@@ -291,7 +291,7 @@ class DlmService(LockNode, Service):
         timed: tuple[_Timed, ...] = ()
         if operations.timeouts.watching and not replica.installing:
             timed += (operations.timeouts,)
-        if replica.open and not replica.installing:
+        if replica.may_reply:
             if self.private.queued or self.private.unused.since:
                 timed += (self.private,)
             if self.cached.names or self.cached.in_the_way:

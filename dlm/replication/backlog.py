@@ -56,7 +56,7 @@ class Backlog:
     """The rest of the present event, then what the ring has brought since, then the inputs of clients."""
 
     def __init__(self) -> None:
-        self.busy = False  #: something waits here
+        self.busy = False  #: something waits here; then all new inputs must wait, or they would overtake it
         self.portion = PORTION
         self.event: deque[Iterator[int] | Call] = deque()  #: until it is empty, the table may be half changed
         self.ordered: deque[tuple[Delivered | Installed, Call]] = deque()

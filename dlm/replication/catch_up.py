@@ -23,6 +23,7 @@ from collections.abc import Iterable, Iterator, Sequence
 import msgpack
 
 from dlm.replication.surviving_state import HeldMessage
+from dlm.table import bodies
 from dlm.table.messages import Kind, Message, decode, encode
 from vsync.helpers.shapes import unpacked
 from vsync.types import Member, RingId
@@ -124,12 +125,14 @@ class CatchUpSender:
         """Yield the messages that may be submitted now. One counts as sent when the next is asked for."""
         total = len(self._pieces)
         while self._sent < min(total, self._delivered + WINDOW):
-            yield encode(Kind.CATCH_UP, self.ring, 0, (*self.ring, self._sent, total, self._pieces[self._sent]))
+            piece = bodies.CatchUp(*self.ring, self._sent, total, self._pieces[self._sent])
+            yield encode(Kind.CATCH_UP, self.ring, 0, piece)
             self._sent += 1
 
     def on_piece(self, message: Message) -> None:
         """A piece was delivered."""
-        if message.body[:2] == tuple(self.ring) and message.body[2] == self._delivered:
+        piece = bodies.CatchUp(*message.body)
+        if (piece.view_seq, piece.view_rep) == self.ring and piece.number == self._delivered:
             self._delivered += 1
 
 
@@ -147,7 +150,7 @@ class CatchUpReceiver:
 
         Raise ``ValueError`` if they cannot be used.
         """
-        seq, rep, index, total, piece = message.body
+        seq, rep, index, total, piece = bodies.CatchUp(*message.body)
         if (seq, rep) != tuple(self.ring) or index != len(self._pieces):
             return None
         self._pieces.append(piece)

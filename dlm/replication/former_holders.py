@@ -17,19 +17,19 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from dlm.replication.lease import Lease
-from dlm.table.messages import Message, prefix_of
+from dlm.table.bodies import Cause
+from dlm.table.messages import Message, prefix_of, released_space
 from vsync.types import Member, View
 
 __all__ = ["Cause", "FormerHolders", "cause_of"]
 
-Cause = tuple[int, int, int, int]  #: node, membership and serial number of a release; or 0, a view, and 0
 _ALL = b""
 _NOBODY = 0  #: no node has this id
 
 
 def cause_of(origin: Member, message: Message) -> Cause:
     """Return what identifies a forced release at all members."""
-    return origin.node, *message.ring, message.serial
+    return Cause(origin.node, *message.ring, message.serial)
 
 
 @dataclass(slots=True)
@@ -51,7 +51,8 @@ class FormerHolders:
     def released(self, origin: Member, message: Message, position: int, members: Iterable[int], now: int) -> None:
         """A forced release has come, at this position of a ring with these members."""
         unstable = None if self._lease.alone else position
-        wait = _Wait(prefix_of(message.body[0]), self._lease.all_over(now), set(members) or {_NOBODY}, unstable)
+        prefix = prefix_of(released_space(message))
+        wait = _Wait(prefix, self._lease.all_over(now), set(members) or {_NOBODY}, unstable)
         self.waits[cause_of(origin, message)] = wait
 
     def installed(self, view: View, witnesses: frozenset[int], now: int) -> None:
@@ -60,7 +61,7 @@ class FormerHolders:
             wait.silent = {_NOBODY}
             self._all_have(wait, now)
         if witnesses:
-            self.waits[0, *view.id, 0] = _Wait(_ALL, self._lease.all_over(now), {min(witnesses)})
+            self.waits[Cause(0, *view.id, 0)] = _Wait(_ALL, self._lease.all_over(now), {min(witnesses)})
 
     def no_holders(self, node: int, cause: Cause) -> None:
         """A member has sent NO_HOLDERS."""

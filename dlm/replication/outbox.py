@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Any
 
+from dlm.table.bodies import Operation
 from dlm.table.messages import Kind, Message, encode, message_of
 from vsync.errors import Backpressure
 from vsync.types import NO_RING, RingId
@@ -29,11 +30,11 @@ class Outbox:
 
     def __init__(self) -> None:
         self.ring = NO_RING  #: the primary ring that admitted this membership
-        self.under_way: dict[bytes, int] = {}
+        self.under_way: dict[bytes, int] = {}  #: never 0: a name without messages has no entry
         self.sent = 0  #: messages handed to the ring, for counters
         self._entries: deque[_Entry] = deque()
         self._serial = 0
-        self.unsent = 0  #: so many of the last entries are still to be submitted
+        self.unsent = 0  #: so many of the last entries are still to be submitted; never more than there are
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -80,8 +81,8 @@ class Outbox:
 
     def lock_requests(self, prefix: bytes) -> list[tuple[int, int]]:
         """Return session and handle of the requests for single locks in a lockspace that are not applied yet."""
-        bodies = (message.body for message, _, _ in self._entries if message.kind == Kind.LOCK)
-        return [(body[1], body[2]) for body in bodies if body[0].startswith(prefix)]
+        requests = (Operation(*message.body) for message, _, _ in self._entries if message.kind == Kind.LOCK)
+        return [(each.session, each.h) for each in requests if each.key.startswith(prefix)]
 
     def rewind(self) -> None:
         """At a primary view: submit all messages again that are not applied."""

@@ -28,7 +28,7 @@ from dlm.replication.surviving_state import (
     primary_view,
     summaries_of,
 )
-from dlm.table import protocol
+from dlm.table import bodies, protocol
 from dlm.table.budget import Start
 from dlm.table.checksum import DivergenceCheck
 from dlm.table.effects import Effects
@@ -62,9 +62,12 @@ class Replica:
         self.former_holders = FormerHolders(lease)
         self.now = now
         self._state = State.NO_QUORUM
-        self.open = False  #: messages may leave and replies may be given
+        self.open = False  #: the state is RUNNING: messages may leave. It implies ``complete``
         self.frozen = True  #: this node has no primary view, or is behind the state of the one that it has
-        self.installing = False  #: no client gets a reply before a view, or a late forced release, is applied
+        #: A view or a forced release has come and is not applied yet, so the table may grant what that will take
+        #: away. Only ``set_installing`` changes it.
+        self.installing = False
+        self.may_reply = False  #: open and not installing. An attribute, as each grant reads it
         self.complete = False  #: the table is a full copy, in which this node is a member: it may send operations
         self.primary: View | None = None  #: the last view in which the copy was up to date
         self.outbox = Outbox()
@@ -83,7 +86,7 @@ class Replica:
 
     @property
     def state(self) -> State:
-        """What this node is to the others. ``open`` and ``frozen`` follow from it."""
+        """What this node is to the others. ``open``, ``frozen`` and ``may_reply`` follow from it."""
         return self._state
 
     @state.setter
@@ -91,6 +94,13 @@ class Replica:
         self._state = state
         self.open = state is State.RUNNING
         self.frozen = state in (State.NO_QUORUM, State.CATCHING_UP)
+        self.set_installing(self.installing)
+        assert self.complete or not self.open, "a node that decides about locks needs the whole table"
+
+    def set_installing(self, installing: bool) -> None:
+        """Say whether an event that can end locks waits to be applied."""
+        self.installing = installing
+        self.may_reply = self.open and not installing
 
     # -- messages of this node -------------------------------------------------------------------------------
 
@@ -120,7 +130,7 @@ class Replica:
         if not self.table.applied % protocol.MARK_EVERY:
             names = self.checker.applied(self.table)
             if names:
-                self.send(Kind.LOOK, (names,))
+                self.send(Kind.LOOK, bodies.Look(names))
         if origin == self.host.me:
             self.outbox.applied(message.serial)
         if self.table.last_fence > NUMBERS_LIMIT and not self._reforming:

@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Iterator
 
 from dlm.replication.catch_up import ReplayLog
-from dlm.table import budget
+from dlm.table import bodies, budget
 from dlm.table.budget import ITEM_COST
 from dlm.table.messages import Kind, Message, encode
 from dlm.table.snapshot import Damage, StateCopy, StateReader
@@ -80,7 +80,7 @@ class Donor:
         """
         while self._sent < self._delivered + WINDOW and (self._next if made else self._fill()):
             last = self._last and len(self._next) <= LARGEST
-            yield encode(Kind.CHUNK, self.ring, 0, (*self.ring, self._sent, last, self._next[:LARGEST]))
+            yield encode(Kind.CHUNK, self.ring, 0, bodies.Chunk(*self.ring, self._sent, last, self._next[:LARGEST]))
             self._sent += 1
             self._next = self._next[LARGEST:]
 
@@ -111,7 +111,8 @@ class Donor:
 
     def on_chunk(self, message: Message) -> None:
         """A chunk was delivered."""
-        if message.body[:2] == tuple(self.ring) and message.body[2] == self._delivered:
+        chunk = bodies.Chunk(*message.body)
+        if (chunk.view_seq, chunk.view_rep) == self.ring and chunk.number == self._delivered:
             self._delivered += 1
 
 
@@ -144,7 +145,7 @@ class Joiner:
 
     def on_chunk(self, message: Message) -> None:
         """Take a chunk; it is read by ``catch_up``."""
-        seq, rep, index, last, piece = message.body
+        seq, rep, index, last, piece = bodies.Chunk(*message.body)
         if (seq, rep) != tuple(self.ring) or index != self.received:
             return
         self.received += 1

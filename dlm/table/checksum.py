@@ -25,7 +25,7 @@ from zlib import crc32
 
 import msgpack
 
-from dlm.table import protocol
+from dlm.table import bodies, protocol
 from dlm.table.effects import Effects
 from dlm.table.members import Membership
 from dlm.table.messages import Kind, Message, encode
@@ -58,7 +58,7 @@ def take_mark(table: TableState) -> None:
 
 def on_look(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
     """LOOK: add the state of these names to the checksum."""
-    for key in body[0]:
+    for key in bodies.Look(*body).keys:
         entry = table.find(key)
         table.history.rolling.add((key, None if entry is None else entry.encode(key)))
 
@@ -136,7 +136,7 @@ class DivergenceCheck:
 
     def deliver(self, origin: Member, message: Message, table: TableState | None) -> bool:
         """Take a CHECK or VOTE. True: this node has diverged. ``table``: only if it is complete."""
-        seq, rep, position, value = message.body
+        seq, rep, position, value = bodies.Mark(*message.body)
         if (seq, rep) != tuple(self._ring):
             return False
         mine = None if table is None else _own(table, position)
@@ -172,7 +172,7 @@ class DivergenceCheck:
             self._send(Kind.VOTE, position, mine)
 
     def _send(self, kind: Kind, position: int, value: int | None) -> None:
-        self.unsent.append(encode(kind, self._ring, 0, (*self._ring, position, value)))
+        self.unsent.append(encode(kind, self._ring, 0, bodies.Mark(*self._ring, position, value)))
         self.flush()
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from dlm.table import bodies
 from dlm.table.budget import ITEM_COST, Steps
 from dlm.table.deferred_changes import DeferredChange
 from dlm.table.effects import AskForLocks, Effects, LockspaceEnded, LockspaceReply
@@ -24,7 +25,7 @@ _PAGE = 64  #: names that are listed in one step
 
 
 def on_create(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
-    name, session, ticket, how, uid, gid, permissions, value_limit, options = body
+    name, session, ticket, how, uid, gid, permissions, value_limit, options = bodies.SpaceCreate(*body)
     space = Space(name, uid, gid, permissions, value_limit, table.applied, Options(*options))
     out.append(LockspaceReply(sender.node, session, ticket, name, table.spaces.create(space, how)))
     if table.spaces.get(name) is space:
@@ -33,7 +34,7 @@ def on_create(table: TableState, sender: Membership, body: tuple[Any, ...], out:
 
 
 def on_set(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
-    name, session, ticket, changes = body
+    name, session, ticket, changes = bodies.read(bodies.SpaceSet, body)
     space = table.spaces.get(name)
     if space is not None:
         if (options := space.options.changed(changes)) != space.options:
@@ -47,28 +48,28 @@ def on_set(table: TableState, sender: Membership, body: tuple[Any, ...], out: Ef
 def on_set_in_view(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
     """Change options. With fencing, nodes that were absent when the table began count as failed."""
     if _is_in_view(table, sender, body, out):
-        on_set(table, sender, body[:-2], out)
-        if (space := table.spaces.get(body[0])) is not None:
+        on_set(table, sender, body, out)
+        if (space := table.spaces.get(bodies.read(bodies.SpaceSet, body).space)) is not None:
             out.extend(table.failures.lockspace_created(space, table.applied, table.now))
 
 
 def on_release_in_view(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> Iterator[int]:
     """A job: the first step of a release that holds only while the members stay the same."""
     if _is_in_view(table, sender, body, out):
-        yield from on_release(table, sender, body[:-2], out, in_view=True)
+        yield from on_release(table, sender, body, out, in_view=True)
 
 
 def _is_in_view(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> bool:
     """True if the message names the present view. Else it is void: an older node may have joined since."""
-    name, session, ticket, *_ = body
-    if body[-2:] != table.ring:
+    name, session, ticket, _, view_seq, view_rep = body
+    if (view_seq, view_rep) != table.ring:
         out.append(LockspaceReply(sender.node, session, ticket, name, VOID))
-    return body[-2:] == table.ring
+    return (view_seq, view_rep) == table.ring
 
 
 def _to_release(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> Space | None:
     """Return the lockspace that a release names, or refuse the release."""
-    name, session, ticket, _ = body
+    name, session, ticket, _ = bodies.read(bodies.SpaceRelease, body)
     space = table.spaces.get(name)
     if space is None or space.release is not None:
         out.append(LockspaceReply(sender.node, session, ticket, name, "no_space" if space is None else "closing"))
@@ -78,7 +79,7 @@ def _to_release(table: TableState, sender: Membership, body: tuple[Any, ...], ou
 
 def on_forced_release(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
     """A release with ``force`` asks nobody."""
-    name, session, ticket, _ = body
+    name, session, ticket, _ = bodies.read(bodies.SpaceRelease, body)
     if (space := _to_release(table, sender, body, out)) is not None:
         _end(table, space, out)
         out.append(LockspaceReply(sender.node, session, ticket, name))
@@ -88,7 +89,7 @@ def on_release(
     table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects, in_view: bool = False
 ) -> Iterator[int]:
     """A job: the first step of a release without ``force``."""
-    name, session, ticket, _ = body
+    name, session, ticket, _ = bodies.read(bodies.SpaceRelease, body)
     if (space := _to_release(table, sender, body, out)) is None:
         return
     # The releasing node has looked at its own names before it sent this.
@@ -102,7 +103,7 @@ def on_release(
 
 def on_answer(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> Iterator[int]:
     """A job, the second step: a master says whether its private names have locks."""
-    name, position, busy = body
+    name, position, busy = bodies.SpaceAnswer(*body)
     space = table.spaces.get(name)
     if space is None or space.release is None or space.release.position != position:
         return

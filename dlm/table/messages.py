@@ -4,40 +4,7 @@ The array is ``(kind, ring seq, ring rep, serial, *body)``. The ring admitted th
 numbers have no gaps: so messages of an earlier membership do not count, and repeated ones count once. CHUNK,
 CATCH_UP, CHECK, VOTE and the kinds from QUESTION to BROKEN have neither, because they do not change the table.
 
-| kind | body |
-|---|---|
-| LOCK | name, session, h, mode, flags, value, pid, program, xid, owner |
-| CONVERT, UNLOCK, CANCEL | name, session, h, mode, flags, value |
-| IN_USE | name, session, h, 0, 0, nil – a cached lock is in use (``dlm.table.grants.cached_locks``) |
-| END | session, ((name, h), ..) – a session has ended: its locks are released, or become orphans |
-| LOCK_ALL | session, h, ((name, mode, flags), ..), pid, program, xid, owner – all or none; handles h, h+1, .. |
-| UNLOCK_ALL | session, ((name, h, flags, value), ..) |
-| CANCEL_ALL | session, flags, ((name, h), ..) |
-| PUBLISH | name, epoch, locks – from the former master, which ends the handover |
-| YIELD | name, epoch – the master asks to make the name shared |
-| GIVE_BACK | ((name, epoch), ..) – private names that their master does not use any more |
-| REFILL | name, epoch – another block of fencing tokens |
-| GOODBYE | – the sender leaves and has released its locks |
-| PURGE | node, pid – the orphans of a node are to be released; the sender has checked the permission |
-| SPACE_CREATE | lockspace, session, ticket, how, uid, gid, permissions, value limit, options |
-| SPACE_RELEASE | lockspace, session, ticket, force |
-| SPACE_ANSWER | lockspace, position of its release, whether the sender's private names there have locks |
-| SPACE_SET | lockspace, session, ticket, changes of its options (``dlm.table.lockspace_options``) |
-| SPACE_SET_IN_VIEW | as SPACE_SET, then view seq, view rep – absent nodes are fenced as at a creation |
-| SPACE_RELEASE_IN_VIEW | as SPACE_RELEASE with force 0, then view seq, view rep – void if the members change |
-| CLEARED | node, incarnation, lockspace or "*", bits, who says so [, position of the last failure it is about] – |
-| | what a failure needed has happened (``dlm.table.failures``) |
-| FENCE_TRIED | node, incarnation, attempts, exit code or nil, text, gave up (``dlm.table.node_fencing``) |
-| CHUNK | view seq, view rep, index, whether it is the last, bytes (``dlm.replication.state_transfer``) |
-| CATCH_UP | view seq, view rep, index, total, bytes (``dlm.replication.catch_up``) |
-| LOOK | names – whose state goes into the rolling checksum (``dlm.table.checksum``) |
-| CHECK | view seq, view rep, position, mark – of the lowest full member (``dlm.table.checksum``) |
-| VOTE | view seq, view rep, position, mark or nil – of the sender |
-| QUESTION | ticket, fresh, its age, ((node, names), ..) [, pid, may deflate] (``dlm.node.inspection``) |
-| ANSWER | node that asked, its incarnation, ticket, sender's time, ((name, row or nil, times), ..) or deflated |
-| BREAK | ticket, name, (node, session, h), fence, uid or 0 for an operator, who asks (``dlm.node.operators``) |
-| BROKEN | node that asked, its incarnation, ticket, outcome, nil or (name, lock, what it held, who asked) |
-| NO_HOLDERS | four numbers that name a forced release or a view (``dlm.replication.former_holders``) |
+``dlm.table.bodies`` names the fields of each body. GOODBYE has none: its sender leaves and has released its locks.
 
 Names in messages are *keys*: the lockspace and the name in one byte string (``key_of``).
 """
@@ -53,12 +20,14 @@ from typing import Any, NamedTuple
 import msgpack
 
 from dlm.modes import EX, NL, NONE
+from dlm.table import bodies
 from vsync.helpers.shapes import either, fits
 from vsync.types import NO_RING, RingId
 
 __all__ = [
     "ANSWER_START", "ANSWER_TO", "LOCK", "OPERATIONS", "TAG", "UNLOCK", "Kind", "Message", "Op", "answers",
-    "decode", "deflated", "encode", "key_of", "keys_of", "message_of", "prefix_of", "split_key",
+    "decode", "deflated", "encode", "is_forced_release", "key_of", "keys_of", "message_of", "prefix_of",
+    "released_space", "split_key",
 ]  # fmt: skip
 
 TAG = 1  #: of the ``dlm`` service
@@ -236,6 +205,10 @@ _BODIES: dict[int, Any] = {
     Kind.BREAK: (int, _is_key, (int, int, int), int, int, str, ...),
     Kind.BROKEN: (int, int, int, str, either(None, _BROKEN), ...),
 }
+_WITH_LOCKS: dict[int, type[bodies.End | bodies.LockAll | bodies.UnlockAll | bodies.CancelAll]] = {
+    Kind.END: bodies.End, Kind.LOCK_ALL: bodies.LockAll, Kind.UNLOCK_ALL: bodies.UnlockAll,
+    Kind.CANCEL_ALL: bodies.CancelAll,
+}  # fmt: skip
 
 
 def encode(kind: int, ring: RingId, serial: int, body: tuple[Any, ...]) -> bytes:
@@ -279,7 +252,7 @@ def decode(payload: bytes) -> Message:
     """Reverse ``encode``. Raise ``ValueError`` for anything else."""
     row = msgpack.unpackb(payload[1:], use_list=False)
     if type(row) is tuple and tuple(map(type, row)) in _OPERATION_TYPES and row[0] in OPERATIONS:
-        key, mode, flags = row[4], row[7], row[8]
+        key, _, _, mode, flags = row[4:9]
         sound = (key[:1] == _SEPARATOR or _is_key(key)) and NL <= mode <= EX and flags in _FLAGS
     else:
         row = _inflated(row)
@@ -300,12 +273,21 @@ def keys_of(message: Message) -> list[bytes]:
     """Return the names of the locks that a message is about; empty if it is about none."""
     kind, body = message.kind, message.body
     if kind in OPERATIONS:
-        return [body[0]]
-    if kind in (Kind.END, Kind.UNLOCK_ALL):
-        return [row[0] for row in body[1]]
-    if kind in (Kind.LOCK_ALL, Kind.CANCEL_ALL):
-        return [row[0] for row in body[2]]
+        key, *_ = body
+        return [key]
+    if kind in _WITH_LOCKS:
+        return [key for key, *_ in _WITH_LOCKS[kind](*body).locks]
     return []
+
+
+def is_forced_release(message: Message) -> bool:
+    """True for the release of a lockspace that takes its locks from their holders."""
+    return message.kind == Kind.SPACE_RELEASE and bool(bodies.SpaceRelease(*message.body).force)
+
+
+def released_space(message: Message) -> str:
+    """Return the lockspace that a SPACE_RELEASE names."""
+    return bodies.SpaceRelease(*message.body).space
 
 
 def key_of(space: str, name: bytes) -> bytes:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from dlm.table import multilock
+from dlm.table import bodies, multilock
 from dlm.table.deadlocks import breaking as deadlock
 from dlm.table.effects import Effects
 from dlm.table.grants.lock import Effect, EffectKind, Lock
@@ -21,7 +21,7 @@ __all__ = ["on_cancel_all", "on_lock_all", "on_unlock_all"]
 
 def on_lock_all(table: Table, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
     """Make all names private to the sender, or all shared: nobody can decide about queues that only others see."""
-    session, h, asked, pid, program, xid, owner = body
+    session, h, asked, pid, program, xid, owner = bodies.LockAll(*body)
     batch = tuple(key for key, _, _ in asked)
     code = next(filter(None, map(table.spaces.refuses, batch)), "")
     if code:
@@ -60,13 +60,13 @@ def _prepare(table: Table, key: bytes, node: int, own: bool, out: Effects) -> Di
 
 
 def on_unlock_all(table: Table, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
-    session, locks = body
+    session, locks = bodies.UnlockAll(*body)
     for key, h, flags, value in locks:
         table.operate(key, Op(Kind.UNLOCK, sender.node, sender.ring, session, h, 0, flags, value), out)
 
 
 def on_cancel_all(table: Table, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
-    session, flags, locks = body
+    session, flags, locks = bodies.CancelAll(*body)
     for key, h in locks:
         table.operate(key, Op(Kind.CANCEL, sender.node, sender.ring, session, h, 0, flags, None), out)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from dlm.table import bodies
 from dlm.table.effects import Effects
 from dlm.table.members import Membership
 from dlm.table.state import TableState
@@ -48,7 +49,7 @@ def fencer_of(order: tuple[int, ...], last: FenceAttempt | None) -> int | None:
 
 def on_fence_tried(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
     """FENCE_TRIED: a member takes the task (no attempts yet), has failed, or gives up."""
-    node, incarnation, attempts, code, text, over = body
+    node, incarnation, attempts, code, text, over = bodies.FenceTried(*body)
     target, tries = Member(node, incarnation), table.failures.attempts
     if table.failures.needs_fencing(target):
         before = last_attempt(table, target)

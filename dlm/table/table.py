@@ -22,6 +22,7 @@ from typing import Any
 
 from dlm.modes import ORPHAN
 from dlm.table import (
+    bodies,
     checksum,
     invariants,
     lockspace_messages,
@@ -36,10 +37,10 @@ from dlm.table.deadlocks.breaking import break_cycles, break_private_cycle, ente
 from dlm.table.deferred_changes import MembersRemoved
 from dlm.table.effects import Effects, LockspaceEnded, PurgeOrphans, ReviewName, SendContents
 from dlm.table.grants.conversions import convert
-from dlm.table.grants.resource import Effect, EffectKind, Key, Lock, Resource
+from dlm.table.grants.resource import Effect, EffectKind, Lock, Resource
 from dlm.table.lockspace_messages import nodes_gone
 from dlm.table.members import Membership
-from dlm.table.messages import LOCK, OPERATIONS, UNLOCK, Kind, Message, Op
+from dlm.table.messages import LOCK, OPERATIONS, UNLOCK, Kind, Message, Op, is_forced_release, released_space
 from dlm.table.names.directory import HANDOVER, PRIVATE, SHARED, DirectoryEntry
 from dlm.table.state import TableState
 from vsync.types import Member
@@ -73,14 +74,15 @@ class Table(TableState):
         out: Effects = []
         kind, body = message.kind, message.body
         if kind in OPERATIONS:
-            if not self._short_way(kind, sender.node, body, out):
-                self.operate(body[0], Op(kind, sender.node, sender.ring, *body[1:]), out)
+            if not self._short_way(kind, sender.node, out, *body):
+                key, *fields = body
+                self.operate(key, Op(kind, sender.node, sender.ring, *fields), out)
         elif kind in _HANDLERS:
             _HANDLERS[kind](self, sender, body, out)
-        elif kind == Kind.SPACE_RELEASE and body[3]:
+        elif is_forced_release(message):
             lockspace_messages.on_forced_release(self, sender, body, out)
             if isinstance(out[0], LockspaceEnded):
-                start(lockspace_messages.remove_contended(self, body[0]))
+                start(lockspace_messages.remove_contended(self, released_space(message)))
         elif kind in _JOBS:
             sender.said_goodbye = kind == Kind.GOODBYE  # before the job, as a forecast may be made meanwhile
             start(self._long_event(_JOBS[kind](self, sender, body, out), out))
@@ -100,17 +102,20 @@ class Table(TableState):
         if not self.applied % protocol.MARK_EVERY:
             checksum.take_mark(self)
 
-    def _short_way(self, kind: int, node: int, body: tuple[Any, ...], out: Effects) -> bool:
+    def _short_way(
+        self, kind: int, node: int, out: Effects, key: bytes, session: int, h: int, mode: int, flags: int,
+        value: bytes | None, pid: int = 0, program: str = "", xid: int = 0, owner: int = 0,
+    ) -> bool:  # fmt: skip
         """Do what ``operate`` does for the first lock of a name, and for a lock or unlock of a shared name where no
         multi-lock waits. Return False for all else, with nothing done.
         """
-        key, who = body[0], (node, body[1], body[2])
+        who = node, session, h
         if key not in self.names:
-            if kind != LOCK or body[4] & ORPHAN or self.spaces.refuses(key):
+            if kind != LOCK or flags & ORPHAN or self.spaces.refuses(key):
                 return False
             resource = self.make_private(key, node).resource
             if resource is not None:
-                resource.lock(_new_lock(who, self.now, *body[3:]), out)
+                resource.lock(Lock(who, mode, flags, value, pid, program, self.now, xid, owner), out)
             return True
         entry = self.names[key]
         resource = entry.resource
@@ -119,8 +124,8 @@ class Table(TableState):
         if entry.change_number != self.change_number:
             return False
         if kind == LOCK and not self.spaces.closing:
-            resource.lock(_new_lock(who, self.now, *body[3:]), out)
-        elif kind != UNLOCK or not resource.unlock(who, body[4], body[5], out):
+            resource.lock(Lock(who, mode, flags, value, pid, program, self.now, xid, owner), out)
+        elif kind != UNLOCK or not resource.unlock(who, flags, value, out):
             return False
         self._review_shared(key, resource, node)
         return True
@@ -260,32 +265,32 @@ class Table(TableState):
 
     def _on_end(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
         """A session has ended: its locks are released, wherever they are."""
-        session, locks = body
+        session, locks = bodies.End(*body)
         for key, h in locks:
             self.operate(key, Op(Kind.END, sender.node, sender.ring, session, h, 0, 0, None), out)
 
     def _on_purge(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
-        out.append(PurgeOrphans(body[0], body[1]))
+        out.append(PurgeOrphans(*bodies.read(bodies.Purge, body)))
 
     def _on_publish(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
-        key, epoch, contents = body
+        key, epoch, contents = bodies.Publish(*body)
         entry = self.find(key)
         if entry and entry.placement is HANDOVER and entry.owner == sender.node and entry.epoch == epoch:
             sum(self.end_handover(key, entry, Resource.decode(contents, self.context, self.now, key), out))
 
     def _on_yield(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
-        key, epoch = body
-        entry = self._owned(sender, key, epoch)
+        key, epoch = bodies.Ownership(*body)
+        entry = self._private_since(sender, key, epoch)
         if entry is not None:
             self.begin_handover(key, entry, out)
 
     def _on_give_back(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
-        for key, epoch in body[0]:
-            if self._owned(sender, key, epoch) is not None:
+        for key, epoch in bodies.GiveBack(*body).names:
+            if self._private_since(sender, key, epoch) is not None:
                 self.history.placed(key, "free", sender.node, self.drop(key).resource, "private")
 
     def _on_refill(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
-        entry = self._owned(sender, *body)
+        entry = self._private_since(sender, *bodies.Ownership(*body))
         if entry is not None:
             self.reserve_fences(entry)
 
@@ -295,10 +300,10 @@ class Table(TableState):
 
     def _on_cleared(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
         """Something that failures had to wait for has happened."""
-        freed = self.failures.clear(*body)
+        freed = self.failures.clear(*bodies.ClearedUpTo(*body))
         out.extend([freed] if freed is not None else [])
 
-    def _owned(self, member: Membership, key: bytes, epoch: int) -> DirectoryEntry | None:
+    def _private_since(self, member: Membership, key: bytes, epoch: int) -> DirectoryEntry | None:
         """Return the entry if the name has been private to this member since ``epoch``.
 
         The message may be older than the present ownership, and must not touch that.
@@ -387,14 +392,6 @@ class Table(TableState):
     def invariants(self) -> None:
         """Assert what must hold after every event. For tests: it looks at everything."""
         invariants.check(self)
-
-
-def _new_lock(
-    who: Key, now: int, mode: int, flags: int, value: bytes | None,
-    pid: int = 0, program: str = "", xid: int = 0, owner: int = 0,
-) -> Lock:  # fmt: skip
-    """Return the lock that a message asks for. The arguments from ``mode`` on are the end of its body."""
-    return Lock(who, mode, flags, value, pid, program, now, xid, owner)
 
 
 _HANDLERS: dict[int, Callable[[Table, Membership, tuple[Any, ...], Effects], None]] = {

@@ -39,7 +39,7 @@ def check_losses(node: int, service: DlmService, clients: Iterable[Client]) -> N
         if client.node.id != node or not client.connected or client.inbox:
             continue
         for handle in client.handles.values():
-            if handle.generation < service.replica.lease.generation and service.operations.closings.unfinished:
+            if handle.generation < service.replica.lease.generation and service.jobs.unfinished:
                 continue  # its page tells it, and the push is still to come
             if handle.held and handle.operation is None and not handle.canceling:
                 _check_loss(node, service, handle)

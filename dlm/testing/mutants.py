@@ -197,7 +197,8 @@ MUTANTS = (
     grace, lease.grace_until = lease.grace_until, 0
     replica.backlog.start(self._resume(done))
     lease.grace_until = grace"""),
-        (deferred_replies.why_deferred, "replica.installing or ", ""), stress=CALM_5, plugins=unheard, seed=18),
+        (deferred_replies.why_deferred, "replica.may_reply", "replica.open"),
+        stress=CALM_5, plugins=unheard, seed=18),
     _mutant("a lease counts from the reception of the token", "K10, D2",
         (Lease.renew, "else host.lease_basis", "else host.lease_basis and now"),
         seed=17, stress=SLOW_TOKEN, plugins=holding),
@@ -234,9 +235,10 @@ MUTANTS = (
         (DlmService.leaving, "self.fencing.leaving()", "self._goodbye_due = True; return"), stress=LEAVES),
     _mutant("a purge takes what is held, at its delivery", "K11, D7",
         (Table._on_purge, FIRST, """
+    node, _ = body
     for key, entry in sorted(self.names.items()):
-        if entry.placement is SHARED and entry.resource and body[0] in entry.resource.locks_per_node:
-            entry.resource.remove_nodes([body[0]], out)
+        if entry.placement is SHARED and entry.resource and node in entry.resource.locks_per_node:
+            entry.resource.remove_nodes([node], out)
             self.changed_names[key] = None
     return"""), stress=LEAVES, plugins=flagged),
     _mutant("an owner overtakes its own messages", "K12, A1",
@@ -244,8 +246,8 @@ MUTANTS = (
         seed=13, stress=PAUSES, plugins=sharing),
     _mutant("a publication is composed when the name is yielded", "K13, A3",
         (Replica.send, FIRST, """
-    if kind is Kind.YIELD and (resource := self.table.local(body[0])):
-        vars(self).setdefault("early", {})[body[0], body[1]] = resource.encode()"""),
+    if kind is Kind.YIELD and (resource := self.table.local(body.key)):
+        vars(self).setdefault("early", {})[body.key, body.epoch] = resource.encode()"""),
         (LockNode.outcomes, "effect.contents)",
             "vars(self.replica).get('early', {}).get((effect.key, effect.epoch), effect.contents))"),
         seed=35, stress=BLIPS, plugins=queueing),
@@ -253,7 +255,7 @@ MUTANTS = (
         (Table.operate, "HANDOVER:\n        entry", "HANDOVER:\n        op.kind == Kind.END or entry"),
         seed=2, stress=PAUSES, plugins=ending),
     _mutant("a name is given back whoever owns it by then", "A2",
-        (Table._on_give_back, "self._private(sender, key, epoch) is not None", "key in self.names"),
+        (Table._on_give_back, "self._private_since(sender, key, epoch) is not None", "key in self.names"),
         seed=105, stress=PAUSES, plugins=claiming),
     _mutant("a name has its own fence counter", "K14",
         (Table.reserve_fences, FIRST, "self.last_fence = 0"), stress=CALM, plugins=visiting),

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from dlm.modes import COMPATIBLE, MODES, NAMES, NOORDER, NOQUEUE, PW
 from dlm.replication.backlog import HeldBack, Installed
-from dlm.table import multilock
+from dlm.table import bodies, multilock
 from dlm.table.deadlocks import breaking as deadlock
 from dlm.table.grants.lock import Key, Lock, LockEffects, State, Step
 from dlm.table.grants.resource import Resource
@@ -268,16 +268,21 @@ def _refusals(refused: set[Key]) -> Iterator[None]:
         deadlock.refuse_request = inner  # type: ignore[attr-defined]
 
 
+_ON_SEVERAL: dict[int, type[bodies.End | bodies.UnlockAll | bodies.CancelAll]] = {
+    Kind.END: bodies.End, Kind.UNLOCK_ALL: bodies.UnlockAll, Kind.CANCEL_ALL: bodies.CancelAll,
+}  # fmt: skip
+
+
 def _asked(held: HeldBack) -> set[Key]:
     """Return the locks that are named in the messages which were held back until the view."""
     found: set[Key] = set()
     for _, origin, message in held:
         if message.kind <= Kind.CANCEL or message.kind == Kind.IN_USE:
-            found.add((origin.node, message.body[1], message.body[2]))
-        elif message.kind in (Kind.END, Kind.UNLOCK_ALL):
-            found |= {(origin.node, message.body[0], row[1]) for row in message.body[1]}
-        elif message.kind == Kind.CANCEL_ALL:
-            found |= {(origin.node, message.body[0], h) for _, h in message.body[2]}
+            operation = bodies.Operation(*message.body)
+            found.add((origin.node, operation.session, operation.h))
+        elif message.kind in _ON_SEVERAL:
+            several = _ON_SEVERAL[message.kind](*message.body)
+            found |= {(origin.node, several.session, h) for _, h, *_ in several.locks}
     return found
 
 

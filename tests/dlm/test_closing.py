@@ -45,7 +45,7 @@ def holding(nodes: int = 3, persistent: bool = False) -> Bus:
 def turns_to_close(bus: Bus) -> int:
     """Fire until nothing is left to be closed; not more than some locks go in a turn."""
     service, turns = bus[1].service, 0
-    while service.operations.closings:
+    while service.jobs:
         assert service.next_deadline() == bus.now
         ended = bus.kinds(1).count(Kind.END)
         before = locks_of(service.table, 1)
@@ -102,7 +102,7 @@ def test_a_session_with_few_locks_ends_at_once() -> None:
     bus.close(1)
     assert locks_of(bus[1].table, 1) == 0
     bus.run()
-    assert not bus[1].service.operations.closings
+    assert not bus[1].service.jobs
     bus.check_at_rest()
 
 
@@ -146,7 +146,7 @@ def test_the_life_ends_meanwhile() -> None:
     bus.advance(2 * LEASE)
     bus.view([1, 2, 3])
     bus.run()
-    assert not bus[1].service.operations.closings
+    assert not bus[1].service.jobs
     assert not bus[1].service.sessions.counts.total
     assert locks_of(bus[2].table, 1) == 0
     bus.check_at_rest()
@@ -160,7 +160,7 @@ def test_a_lockspace_that_is_closed_is_empty_when_the_client_is_told() -> None:
         bus[1].service.fire(bus.now)
         turns += 1
     assert turns >= MANY / SOME - 1
-    assert not bus[1].service.operations.closings
+    assert not bus[1].service.jobs
     bus.run()
     assert locks_of(bus[1].table, 1) == 0
     bus.check_at_rest()
@@ -191,7 +191,7 @@ def test_a_node_that_leaves_has_nothing_left_to_close() -> None:
     bus.close(1)
     bus[1].service.fire(bus.now)
     bus[1].service.leaving(bus.now)
-    assert not bus[1].service.operations.closings
+    assert not bus[1].service.jobs
     bus.run()
     assert bus[1].service.may_leave()
     assert locks_of(bus[2].table, 1) == 0

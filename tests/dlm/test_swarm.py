@@ -10,7 +10,7 @@ import pytest
 
 from dlm.arguments import FLAGS
 from dlm.modes import EX
-from dlm.node.requests.lock_requests import VERBS
+from dlm.node.requests.verbs import VERBS
 from dlm.session.janitor import do
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.testing.failure_rules import FailureRules

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from dlm.modes import EX, NL
-from dlm.node.requests import lock_requests
+from dlm.node.requests import verbs
 from tests.live.cores import Cores
 from vsync.service import Credentials
 from vsync.services import nodes, status
@@ -17,7 +17,7 @@ RULES = [
     for service, verbs, who in re.findall(r"^\| `(\w+)` \| (.+?) \| (.+?) \|", PAGE, re.MULTILINE)
     for verb in re.findall(r"`(\w+)`", verbs)
 ]
-VERBS = {"node": status.VERBS, "nodes": nodes.VERBS, "dlm": lock_requests.VERBS}
+VERBS = {"node": status.VERBS, "nodes": nodes.VERBS, "dlm": verbs.VERBS}
 
 #: User and group. The holder and the colleague are in the group of the owner's lockspace.
 USERS = {
@@ -72,7 +72,7 @@ def may(user, service, verb, who):
 def test_every_verb_has_one_rule():
     assert Cores(1)[1].by_name.keys() == {*VERBS, "group"}
     stated = sorted((service, verb) for service, verb, _ in RULES)
-    assert stated == sorted((service, verb) for service, verbs in VERBS.items() for verb in verbs)
+    assert stated == sorted((service, verb) for service, known in VERBS.items() for verb in known)
 
 
 @pytest.mark.parametrize(("service", "verb", "who"), RULES)

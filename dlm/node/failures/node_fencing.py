@@ -22,6 +22,7 @@ from typing import Any
 from dlm.node.failures.fence_agent_config import Agent, gist, unfenced_peers
 from dlm.replication.replica import Replica
 from dlm.replication.surviving_state import ViewDecision
+from dlm.table import bodies
 from dlm.table.failures import EVERYWHERE
 from dlm.table.lockspace_options import FENCING
 from dlm.table.messages import Kind
@@ -109,7 +110,7 @@ class Fencing:
 
     def look(self) -> None:
         """Something may have changed: take the work on, go on with it, or leave it."""
-        if not self._replica.open or self._replica.installing or self._leaving:
+        if not self._replica.may_reply or self._leaving:
             return
         pending = self._pending()
         for target in [target for target in self.jobs if target not in pending]:
@@ -122,7 +123,7 @@ class Fencing:
                 self._fenced[target] = True
                 agent = self.agents.get(target.node)
                 who = f"{agent.program if agent else 'an agent'} at {self._host.config.name(self._me)}"
-                self._replica.send(Kind.CLEARED, (*target, EVERYWHERE, FENCING, who))
+                self._replica.send(Kind.CLEARED, bodies.Cleared(*target, EVERYWHERE, FENCING, who))
         self._answer(pending)
 
     def run(self) -> None:
@@ -175,7 +176,7 @@ class Fencing:
         elif last is None or last.gave_up or last.fencer != self._me:
             if job is None:
                 self.jobs[target] = Job(0)
-                self._replica.send(Kind.FENCE_TRIED, (*target, 0, None, "", False))
+                self._replica.send(Kind.FENCE_TRIED, bodies.FenceTried(*target, 0, None, "", False))
         elif job is None or job.step is Step.CLAIM:
             job = self.jobs[target] = Job(last.attempts)
             job.step, job.due = Step.WAIT, self._replica.now + self._first_pause(target, last)
@@ -196,7 +197,7 @@ class Fencing:
         self._host.event(
             "dlm.fence_failed", **self._about(target), attempt=job.attempts, exit=code, said=text, over=over
         )
-        self._replica.send(Kind.FENCE_TRIED, (*target, job.attempts, code, text, over))
+        self._replica.send(Kind.FENCE_TRIED, bodies.FenceTried(*target, job.attempts, code, text, over))
 
     def _drop(self, target: Member) -> None:
         """It is not this node's work any more. An agent that ends well before it is killed counts all the same."""
@@ -228,7 +229,7 @@ class Fencing:
         """
         targets = [target for target in self._pending() if target.node == node]
         for target in targets:
-            self._replica.send(Kind.CLEARED, (*target, EVERYWHERE, FENCING, who))
+            self._replica.send(Kind.CLEARED, bodies.Cleared(*target, EVERYWHERE, FENCING, who))
         if targets:
             self._asked.append((session, rid, targets[-1]))
         return len(targets)

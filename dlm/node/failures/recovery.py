@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from dlm.replication.lease import stretched
 from dlm.replication.replica import Replica
+from dlm.table import bodies
 from dlm.table.effects import FailureEvent, FailureStarted
 from dlm.table.failures import Failure
 from dlm.table.lockspace_options import DELAY, FENCING, RECOVERY, words
@@ -81,7 +82,7 @@ class FailureRecovery:
     def run(self, now: int) -> None:
         """A token, or time has passed: say what can be said."""
         replica = self._replica
-        if not replica.table.failures or not replica.open or replica.installing:
+        if not replica.table.failures or not replica.may_reply:
             return
         for failure in list(replica.table.failures.all) if self._leads else ():
             if not failure.affects_any and not replica.table.failures_incomplete:
@@ -117,7 +118,8 @@ class FailureRecovery:
         if bits & ~said:
             self._said[failure.name] = said | bits
             space, node, incarnation, position = failure.name
-            self._replica.send(Kind.CLEARED, (node, incarnation, space, bits & ~said, who, position))
+            cleared = bodies.ClearedUpTo(node, incarnation, space, bits & ~said, who, position)
+            self._replica.send(Kind.CLEARED, cleared)
 
     # -- recovery by an application
 
@@ -153,7 +155,7 @@ class FailureRecovery:
     def recovered(self, session: int, rid: int, failures: list[Failure], who: str) -> None:
         """An application has recovered from these; the client hears so when all members know."""
         for space, node, incarnation, position in (failure.name for failure in failures):
-            self._replica.send(Kind.CLEARED, (node, incarnation, space, RECOVERY, who, position))
+            self._replica.send(Kind.CLEARED, bodies.ClearedUpTo(node, incarnation, space, RECOVERY, who, position))
         self._asked.append(Asked(session, rid, tuple(failure.name for failure in failures)))
 
     def _answer(self) -> None:

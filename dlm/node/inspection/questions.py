@@ -27,6 +27,7 @@ from dlm.node.locks.cached_locks import Uses
 from dlm.node.lockspaces.access import LockspaceAccess
 from dlm.replication.lease import ASIDE
 from dlm.replication.replica import Replica, State
+from dlm.table import bodies
 from dlm.table.messages import Kind, Message, deflated, encode
 from dlm.table.names.directory import Placement
 from vsync.errors import Backpressure
@@ -278,8 +279,9 @@ class Questions:
         """Send a QUESTION, and return until when to wait for the answers; without nodes, for its own delivery."""
         now = question.sent = self._replica.now
         question.awaited = set(wanted) or {self._replica.me}
-        body = question.ticket, question.fresh, now - question.began, tuple(wanted.items()), question.selection.pid
-        self.send(Kind.QUESTION, (*body, True), safe=not wanted)
+        age, pid = now - question.began, question.selection.pid
+        body = bodies.Question(question.ticket, question.fresh, age, tuple(wanted.items()), pid, may_deflate=True)
+        self.send(Kind.QUESTION, body, safe=not wanted)
         return now + PATIENCE_US
 
     def send(self, kind: Kind, body: tuple[Any, ...], safe: bool = False) -> None:
@@ -299,19 +301,19 @@ class Questions:
             self.unsent.popleft()
 
     def deliver(self, origin: Member, message: Message) -> None:
-        """A QUESTION or an ANSWER. Later releases may append fields."""
+        """A QUESTION or an ANSWER."""
         now, me = self._replica.now, self._host.me
         if message.kind == Kind.ANSWER:
-            node, incarnation, ticket, time, answers, *_ = message.body
+            node, incarnation, ticket, time, answers = bodies.read(bodies.Answer, message.body)
             if Member(node, incarnation) == me:
                 self._answered(ticket, origin.node, time, answers)
             return
-        ticket, _, age, wanted, pid, deflate, *_ = *message.body, 0, 0
+        ticket, _, age, wanted, pid, deflate = bodies.read(bodies.Question, message.body)
         if origin == me:
             self._answered(ticket, me.node, now, ())
         elif keys := dict(wanted).get(me.node):
             found = self._answers.about(keys, now - age, pid)
-            self.send(Kind.ANSWER, (*origin, ticket, now, deflated(found) if deflate else found))
+            self.send(Kind.ANSWER, bodies.Answer(*origin, ticket, now, deflated(found) if deflate else found))
 
     def _answered(self, ticket: int, node: int, time: int, answers: Sequence[Answer]) -> None:
         question = self.waiting.get(ticket)

@@ -14,6 +14,7 @@ from dlm.node.locks.orphans import Orphan
 from dlm.node.locks.private_names import PrivateNames
 from dlm.node.locks.replies import Replies
 from dlm.replication.replica import Replica
+from dlm.table import bodies
 from dlm.table.budget import ITEM_COST
 from dlm.table.lockspaces import Space
 from dlm.table.messages import Kind
@@ -35,11 +36,14 @@ class _Closing:
     unsent: list[tuple[bytes, int]] = field(default_factory=list)  #: for the next END message
 
 
-class Closings(PacedJobs):
+class Closings:
     """Sessions, and uses of lockspaces, that are being closed at this node."""
 
-    def __init__(self, replica: Replica, sessions: Sessions, replies: Replies, private: PrivateNames) -> None:
-        super().__init__(replica.outbox)
+    def __init__(
+        self, replica: Replica, sessions: Sessions, replies: Replies, private: PrivateNames, jobs: PacedJobs
+    ) -> None:
+        self._jobs = jobs
+        self._outbox = replica.outbox
         self._replica = replica
         self._host = replica.host
         self._sessions = sessions
@@ -50,7 +54,7 @@ class Closings(PacedJobs):
     def close(self, number: int, session: Session) -> None:
         """A client has gone: its locks go, here where this node decides alone, else by messages."""
         if session.handles:
-            self.start(self._close(session.handles, session.who))
+            self._jobs.start(self._close(session.handles, session.who))
 
     def close_space(self, session: int, space: Space, rid: int) -> None:
         """A client is done with a lockspace: its locks there go as if it had gone. Then it gets its reply."""
@@ -85,7 +89,7 @@ class Closings(PacedJobs):
             if handle.multilock is not None:
                 handle.multilock.dissolve()
             self._replies.closed(handle)
-        self.start(self._close(handles, owner.who, rid))
+        self._jobs.start(self._close(handles, owner.who, rid))
 
     def leave_orphan(self, handle: Handle, rid: int) -> None:
         """End the handle of a persistent lock as if its client had gone, and reply to ``rid``."""
@@ -121,13 +125,13 @@ class Closings(PacedJobs):
     def lose_packed(self, prefix: bytes, reason: str) -> None:
         """The locks of a lockspace, or all, are gone from the table: end the packed handles and the orphans."""
         lost = [session.handles.take(prefix, busy=False) for _, session in sorted(self._sessions.items())]
-        self.start(self._forget(lost, reason))
-        self.start(self._forget([handles.take(prefix, busy=False) for handles in self._open], ""))
-        self.start(self._sessions.orphans.forget(prefix))
+        self._jobs.start(self._forget(lost, reason))
+        self._jobs.start(self._forget([handles.take(prefix, busy=False) for handles in self._open], ""))
+        self._jobs.start(self._sessions.orphans.forget(prefix))
 
     def clear(self) -> None:
-        """Drop all jobs."""
-        super().clear()
+        """Forget all closings. Their jobs must have been dropped."""
+        assert not self._jobs.unfinished
         self._open.clear()
         self._sessions.closing.clear()
 
@@ -154,7 +158,7 @@ class Closings(PacedJobs):
             if len(closing.unsent) >= END_BATCH:
                 self._send(closing)
                 if len(closing.handles) > WINDOW:
-                    yield from self.delivered()
+                    yield from self._jobs.delivered()
             yield ITEM_COST
         self._send(closing)
 
@@ -181,4 +185,5 @@ class Closings(PacedJobs):
     def _send(self, closing: _Closing) -> None:
         locks, closing.unsent = tuple(closing.unsent), []
         if locks and self._outbox.ring == closing.membership:
-            self._replica.send(Kind.END, (closing.handles.session, locks), sorted({key for key, _ in locks}))
+            body = bodies.End(closing.handles.session, locks)
+            self._replica.send(Kind.END, body, sorted({key for key, _ in locks}))

@@ -46,7 +46,7 @@ def why_deferred(replica: Replica, handle: Handle, effect: Effect) -> str:
     Releases and refusals wait for no grace period. A grant is told only within a lease: a node that lags in a ring
     that others have left may still deliver one, but it is worth nothing.
     """
-    if replica.installing or not replica.open:
+    if not replica.may_reply:
         return VIEW
     if effect.what is not EffectKind.GRANTED:
         return ""

@@ -71,9 +71,9 @@ class Handle:
     advised: int = NONE  #: the blocked mode that the client heard of last, since its last completion
     uid: int = 0  #: the user of its session
     size: int = 0  #: the bytes that it takes of that user's share (``lock_shares``)
-    sent: bool = False  #: something of it is, or will be, in the table
-    ending: bool = False  #: its unlock is on the way
-    outcome: Effect | None = None  #: decided, but the client has no reply yet
+    sent: bool = False  #: something of it is, or will be, in the table; so its end must reach the table, too
+    ending: bool = False  #: its unlock is on the way; requests of its client no longer find it
+    outcome: Effect | None = None  #: decided, but not told: ``mode`` is still the one before
     after: int = 0  #: it gets none before all members have this position of the table
     writes: bool = False  #: its end writes the value block
     unlock_rid: int = 0

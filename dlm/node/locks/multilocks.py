@@ -10,6 +10,7 @@ from dlm.node.locks.handles import Handle, MultiLock, Sessions
 from dlm.node.locks.private_names import PrivateNames
 from dlm.node.locks.replies import Replies
 from dlm.replication.replica import Replica
+from dlm.table import bodies
 from dlm.table.deadlocks.breaking import enter_multilock
 from dlm.table.effects import Effects
 from dlm.table.grants.lock import Lock
@@ -49,7 +50,8 @@ class MultiLocks:
             asked.append((handle.key, handle.request.mode, handle.request.flags))
         if not self._private.all_local(multilock.keys):
             whose = who.pid, who.name, first.xid, first.owner
-            replica.send(Kind.LOCK_ALL, (first.session, first.h, tuple(asked), *whose), multilock.keys)
+            body = bodies.LockAll(first.session, first.h, tuple(asked), *whose)
+            replica.send(Kind.LOCK_ALL, body, multilock.keys)
             return
         entering: list[Part] = []
         for h, (key, mode, flags) in enumerate(asked, first.h):
@@ -71,7 +73,7 @@ class MultiLocks:
                 self._private.operate(Kind.CANCEL, handle.key, session, handle.h, 0, flags, None)
         else:
             locks = tuple((handle.key, handle.h) for handle in multilock.handles)
-            self._replica.send(Kind.CANCEL_ALL, (session, flags, locks), multilock.keys)
+            self._replica.send(Kind.CANCEL_ALL, bodies.CancelAll(session, flags, locks), multilock.keys)
 
     def withdraw(self, multilock: MultiLock, asked: Handle, rid: int) -> None:
         """One of the handles ends, and so all of them do, granted or not: the client has no reply yet."""
@@ -99,7 +101,7 @@ class MultiLocks:
         if last is not None:
             last.unlock_rid, last.writes = rid, writes
         for rows in split_by_size(rest, lambda row: len(row[3] or b"")):
-            replica.send(Kind.UNLOCK_ALL, (session, tuple(rows)), [key for key, *_ in rows])
+            replica.send(Kind.UNLOCK_ALL, bodies.UnlockAll(session, tuple(rows)), [key for key, *_ in rows])
         if last is None or (replica.frozen and not writes):
             replica.host.reply(session, rid, {})  # it leaves in the next primary view
             if last is not None:

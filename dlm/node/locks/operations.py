@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from dlm.modes import FORCEUNLOCK, IVVALBLK, NONE, NOQUEUE, PERSISTENT, PW, TIMEOUT, VALBLK
+from dlm.node.jobs import PacedJobs
 from dlm.node.locks.closings import Closings
 from dlm.node.locks.handles import LOCKS_PER_NAME, Handle, Request, Sessions
 from dlm.node.locks.multilocks import MultiLocks
@@ -27,7 +28,10 @@ __all__ = ["Operations"]
 class Operations:
     """Carries out what the clients of one node ask for."""
 
-    def __init__(self, replica: Replica, sessions: Sessions, replies: Replies, private: PrivateNames) -> None:
+    def __init__(
+        self, replica: Replica, sessions: Sessions, replies: Replies, private: PrivateNames, jobs: PacedJobs
+    ) -> None:
+        self._jobs = jobs
         self._replica = replica
         self._host = replica.host
         self._sessions = sessions
@@ -35,7 +39,7 @@ class Operations:
         self._private = private
         self.timeouts = Timeouts()
         self.multilocks = MultiLocks(replica, sessions, replies, private)
-        self.closings = Closings(replica, sessions, replies, private)
+        self.closings = Closings(replica, sessions, replies, private, jobs)
 
     # -- requests --------------------------------------------------------------------------------------------
 
@@ -221,7 +225,8 @@ class Operations:
 
     def leave(self) -> Iterator[int]:
         """A job: end every handle and every request, on purpose: the node is leaving."""
-        self.closings.clear()  # all locks end with the membership
+        self._jobs.clear()  # all locks end with the membership
+        self.closings.clear()
         self.closings.lose_packed(b"", "leaving")
         for handle in self._sessions.busy():
             self._replies.lose(handle, "leaving")

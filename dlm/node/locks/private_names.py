@@ -16,7 +16,7 @@ from dlm.node.locks.handles import Handle
 from dlm.node.locks.replies import Replies
 from dlm.node.locks.unused_names import UnusedNames
 from dlm.replication.replica import Replica
-from dlm.table import multilock
+from dlm.table import bodies, multilock
 from dlm.table.deadlocks.breaking import break_private_cycle, mark_in_use
 from dlm.table.effects import Effects, ReviewName
 from dlm.table.grants.conversions import convert
@@ -46,15 +46,16 @@ class PrivateNames:
 
     # -- operations ------------------------------------------------------------------------------------------
 
-    def operate(self, kind: Kind, *operation: Any) -> None:
+    def operate(
+        self, kind: Kind, key: bytes, session: int, h: int, mode: int, flags: int, value: bytes | None, *who: Any
+    ) -> None:
         """Carry out an operation on a lock: at once if this node may, else by a message.
 
-        ``operation``: name, session, handle, mode, flags, value block, and for a new lock process, program,
-        transaction and owner.
+        The arguments are the fields of ``bodies.Operation``; ``who`` has those that only a new lock has.
         """
-        replica, key = self._replica, operation[0]
-        if replica.table.own(key) is None or not self.operate_here(kind, *operation):
-            replica.send(kind, operation, (key,))
+        replica, operation = self._replica, (key, session, h, mode, flags, value)
+        if replica.table.own(key) is None or not self.operate_here(kind, *operation, *who):
+            replica.send(kind, operation + who, (key,))
 
     def operate_here(
         self, kind: Kind, key: bytes, session: int, h: int, mode: int, flags: int, value: bytes | None, *who: Any
@@ -144,7 +145,7 @@ class PrivateNames:
             self.unused.add(key)
         if entry.fences.is_low and not entry.fences.refill_requested:
             entry.fences.refill_requested = True
-            replica.send(Kind.REFILL, (key, entry.epoch))  # it may be overtaken: it changes no lock
+            replica.send(Kind.REFILL, bodies.Ownership(key, entry.epoch))  # it may be overtaken: it changes no lock
         lately = replica.table.recently_used
         if lately.last != key:
             lately.used(key)  # last, as it packs names
@@ -154,7 +155,7 @@ class PrivateNames:
         if not look.give_up:
             self.note_use(look.key)
         elif (entry := self._replica.table.own(look.key)) is not None:
-            self._replica.send(Kind.YIELD, (look.key, entry.epoch), (look.key,))
+            self._replica.send(Kind.YIELD, bodies.Ownership(look.key, entry.epoch), (look.key,))
 
     # -- cached locks ----------------------------------------------------------------------------------------
 

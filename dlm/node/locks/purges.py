@@ -6,6 +6,7 @@ from collections.abc import Generator, Iterator
 from functools import partial
 
 from dlm.modes import IVVALBLK, NONE
+from dlm.node.jobs import PacedJobs
 from dlm.node.locks.cached_locks import AT_ONCE, CachedLocks
 from dlm.node.locks.handles import Handle, Sessions
 from dlm.node.locks.operations import Operations
@@ -27,8 +28,10 @@ class Purges:
     """The purges of one node."""
 
     def __init__(
-        self, replica: Replica, sessions: Sessions, operations: Operations, cached: CachedLocks, taken: TakenLocks
-    ) -> None:
+        self, replica: Replica, sessions: Sessions, operations: Operations, cached: CachedLocks, taken: TakenLocks,
+        jobs: PacedJobs,
+    ) -> None:  # fmt: skip
+        self._jobs = jobs
         self._cached = cached
         self._taken = taken
         self._replica = replica
@@ -40,8 +43,7 @@ class Purges:
 
         If the process is that client's own, its locks are dropped as well.
         """
-        jobs = self._operations.closings
-        jobs.start(jobs.paced(self._purge(pid, uid, session, rid)))
+        self._jobs.start(self._jobs.paced(self._purge(pid, uid, session, rid)))
 
     def _purge(self, pid: int, uid: int, session: int, rid: int) -> Iterator[int]:
         own = bool(pid) and session in self._sessions and self._sessions[session].who.pid == pid

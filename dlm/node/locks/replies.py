@@ -93,7 +93,7 @@ class Replies:
     def _nothing_waits(self) -> bool:
         """True if no reply has to wait, which is nearly always so. Else ``deferred_replies`` says which have to."""
         replica, lease, table = self._replica, self._replica.lease, self._replica.table
-        if replica.installing or not replica.open or not lease.grace_until <= replica.now < lease.deadline:
+        if not replica.may_reply or not lease.grace_until <= replica.now < lease.deadline:
             return False
         if table.spaces.last_change > replica.replay_log.stable:
             return False
@@ -317,7 +317,7 @@ class Replies:
             self._retry(self.deferred.take_stable(self._replica.replay_log.stable))
 
     def _send_writes(self) -> None:
-        if self._replica.open and not self._replica.installing:
+        if self._replica.may_reply:
             for session, rid in self.deferred.take_writes(self._replica.replay_log.stable):
                 self._host.reply(session, rid, {})
 
@@ -335,7 +335,7 @@ class Replies:
                 self._send_multilock(handle.multilock)
             else:
                 self._send_or_defer(handle, effect)
-        if self._replica.open and not self._replica.installing:
+        if self._replica.may_reply:
             for which in list(self.callbacks.waiting):
                 self.callbacks.send((which,))
                 yield ITEM_COST // 4
@@ -351,7 +351,7 @@ class Replies:
 
     def send_callbacks(self) -> None:
         """Tell holders what they block, if that may be told now."""
-        if self.callbacks.waiting and self._replica.open and not self._replica.installing:
+        if self.callbacks.waiting and self._replica.may_reply:
             self.callbacks.send()
 
     def tell_suspended(self, suspended: bool) -> None:

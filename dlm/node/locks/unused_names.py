@@ -11,6 +11,7 @@ from collections import OrderedDict
 from itertools import islice
 
 from dlm.replication.replica import Replica
+from dlm.table import bodies
 from dlm.table.messages import Kind
 
 __all__ = ["GIVE_BACK_AFTER_US", "UnusedNames"]
@@ -115,7 +116,7 @@ class UnusedNames:
             else:
                 epochs[key] = entry.epoch
         if epochs:
-            replica.send(Kind.GIVE_BACK, (tuple(epochs.items()),), tuple(epochs))
+            replica.send(Kind.GIVE_BACK, bodies.GiveBack(tuple(epochs.items())), tuple(epochs))
         if len(epochs) >= LARGE:
             self._given_back = replica.outbox.mark()
 

@@ -14,6 +14,7 @@ from typing import Any
 
 from dlm import arguments
 from dlm.modes import FORCEUNLOCK, IVVALBLK, NONE
+from dlm.node.jobs import PacedJobs
 from dlm.node.locks.cached_locks import CachedLocks
 from dlm.node.locks.handles import Handle, Sessions
 from dlm.node.locks.lockspace_visibility import may_see
@@ -24,6 +25,7 @@ from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.lockspaces.owners import creation
 from dlm.node.present_rules import all_know_rules
 from dlm.replication.replica import Replica
+from dlm.table import bodies
 from dlm.table.budget import ITEM_COST
 from dlm.table.effects import AskForLocks, LockspaceEnded, LockspaceReply
 from dlm.table.lockspace_messages import VOID
@@ -78,8 +80,10 @@ class LockspaceAccess:
         operations: Operations,
         cached: CachedLocks,
         taken: TakenLocks,
+        jobs: PacedJobs,
         configured: Configured,
     ) -> None:
+        self._jobs = jobs
         self._taken = taken
         self._cached = cached
         self._configured = configured
@@ -146,7 +150,7 @@ class LockspaceAccess:
 
     def release(self, session: int, rid: int, name: str, force: int) -> None:
         """Release a lockspace: of one's own, or as root. It waits for no quorum."""
-        self._operations.closings.start(self._release_later(session, rid, name, force))
+        self._jobs.start(self._release_later(session, rid, name, force))
 
     def _release_later(self, session: int, rid: int, name: str, force: int) -> Iterator[int]:
         """A job: locks that are only waiting to be removed must not keep the lockspace."""
@@ -226,14 +230,14 @@ class LockspaceAccess:
             self._ended(effect.space)
         elif isinstance(effect, AskForLocks):
             if self._replica.me in effect.nodes and not self.leaving:  # else the goodbye is the answer
-                self._operations.closings.start(self._answer(effect))
+                self._jobs.start(self._answer(effect))
         elif effect.node == self._replica.me:
             self._deferred.append(effect)
             self.tell_deferred()
 
     def tell_deferred(self) -> None:
         """Give the answers that may be given by now."""
-        if not self._replica.open or self._replica.installing:
+        if not self._replica.may_reply:
             return
         told, self._deferred = self._deferred, []
         for effect in told:
@@ -279,7 +283,7 @@ class LockspaceAccess:
         yield from self._operations.closings.finish(prefix)
         if replica.outbox.ring == membership:
             busy = self._has_handles(prefix, lambda handle: bool(replica.table.own_locks(handle.key)))
-            replica.send(Kind.SPACE_ANSWER, (asked.space, asked.position, busy))
+            replica.send(Kind.SPACE_ANSWER, bodies.SpaceAnswer(asked.space, asked.position, busy))
 
     def give_up(self, name: str) -> None:
         """A forced release waits in the backlog. Holders hear of it now, as other nodes may grant their names."""
@@ -348,7 +352,7 @@ class LockspaceAccess:
         """Create a lockspace that is missing, if the file names its owner."""
         made = creation(self._configured, name)
         if made is not None and self._replica.table.spaces.get(name) is None:
-            self._replica.send(Kind.SPACE_CREATE, (name, 0, 0, *made))
+            self._replica.send(Kind.SPACE_CREATE, bodies.SpaceCreate(name, 0, 0, *made))
 
     def _drop(self, handle: Handle, code: str, name: str) -> None:
         """The lock's name is gone. What this node has still on its way for it must not bring it back."""
@@ -397,7 +401,7 @@ class LockspaceAccess:
             old.shut = False
             if name not in self._configured.owners:
                 made = (CREATE, old.uid, old.gid, old.permissions, old.value_limit, old.options)
-                self._replica.send(Kind.SPACE_CREATE, (name, 0, 0, *made))
+                self._replica.send(Kind.SPACE_CREATE, bodies.SpaceCreate(name, 0, 0, *made))
         for ticket, pending in self._pending.items():
             self._send(ticket, pending)
 

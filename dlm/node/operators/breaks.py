@@ -22,6 +22,7 @@ from dlm.node.locks.operations import Operations
 from dlm.node.locks.orphan_permissions import administers, may_drop
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.replication.replica import Replica, State
+from dlm.table import bodies
 from dlm.table.grants.lock import Key
 from dlm.table.messages import TAG, Kind, Message, split_key
 from dlm.table.names.directory import Placement
@@ -84,7 +85,7 @@ class Breaks:
         uid = 0 if administers(self._replica, who.uid) else who.uid
         self._ticket += 1
         self._waiting[self._ticket] = session, rid
-        self._send(Kind.BREAK, (self._ticket, key, lock, fence, uid, caller_text(self._host, who)))
+        self._send(Kind.BREAK, bodies.Break(self._ticket, key, lock, fence, uid, caller_text(self._host, who)))
 
     def entered(self, view: View) -> None:
         """A regular view. It may have dropped messages."""
@@ -102,20 +103,21 @@ class Breaks:
     # -- at all nodes
 
     def deliver(self, origin: Member, message: Message) -> None:
-        """A BREAK or a BROKEN. Later releases may append fields."""
+        """A BREAK or a BROKEN."""
         if message.kind == Kind.BROKEN:
-            node, incarnation, ticket, outcome, note, *_ = message.body
+            node, incarnation, ticket, outcome, note = bodies.read(bodies.Broken, message.body)
             if note is not None and origin != self._host.me:
-                self._note(note[0], note[1], Held(*note[2]), note[3])
+                key, lock, fields, by = note
+                self._note(key, lock, Held(*fields), by)
             if Member(node, incarnation) == self._host.me and ticket in self._waiting:
                 self._reply(ticket, outcome)
             return
-        ticket, key, lock, fence, uid, by, *_ = message.body
+        ticket, key, lock, fence, uid, by = bodies.read(bodies.Break, message.body)
         if lock[0] == self._replica.me:
             outcome, held = self._break(key, lock, fence, uid)
             if held is not None:
                 self._note(key, lock, held, by)
-            self._send(Kind.BROKEN, (*origin, ticket, outcome, held and (key, lock, held, by)))
+            self._send(Kind.BROKEN, bodies.Broken(*origin, ticket, outcome, held and (key, lock, held, by)))
 
     def _note(self, key: bytes, lock: Key, held: Held, by: str) -> None:
         self._replica.table.history.broke(key, lock, held, by)

@@ -11,6 +11,7 @@ from typing import Any
 
 from dlm import arguments
 from dlm.modes import NAMES, NL, NONE, ORPHAN
+from dlm.node.jobs import PacedJobs
 from dlm.node.locks.cached_locks import CachedLocks
 from dlm.node.locks.handles import Handle, Session, Sessions
 from dlm.node.locks.lockspace_visibility import may_see
@@ -35,8 +36,10 @@ class Drain:
     """The drain of one node. It lasts until it is undone, or the node ends."""
 
     def __init__(
-        self, replica: Replica, sessions: Sessions, replies: Replies, operations: Operations, cached: CachedLocks
-    ) -> None:
+        self, replica: Replica, sessions: Sessions, replies: Replies, operations: Operations, cached: CachedLocks,
+        jobs: PacedJobs,
+    ) -> None:  # fmt: skip
+        self._jobs = jobs
         self._replica = replica
         self._sessions = sessions
         self._replies = replies
@@ -64,8 +67,7 @@ class Drain:
 
     def report(self, session: int, rid: int) -> None:
         """End what needs no holder's consent. Then reply with the locks that are left."""
-        jobs = self._operations.closings
-        jobs.start(jobs.paced(self._report(session, rid)))
+        self._jobs.start(self._jobs.paced(self._report(session, rid)))
 
     def _report(self, session: int, rid: int) -> Iterator[int]:
         rows: list[Row] = []

@@ -44,7 +44,7 @@ def status(service: LockNode) -> dict[str, Any]:
         "spaces": len(table.spaces.by_name),
         "handles": sum(len(session.handles) for session in service.sessions.values()) - service.cached.count_idle(),
         "cleaning": service.replica.backlog.busy
-        or service.operations.closings.unfinished
+        or service.jobs.unfinished
         or bool(table.pending_up_to),
         "outbox": len(service.replica.outbox),
         "sent": service.replica.outbox.sent,

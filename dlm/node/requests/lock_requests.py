@@ -1,4 +1,4 @@
-"""What a client may ask for about its locks: one function for each request, and the table of all requests.
+"""What a client may ask for about its locks: one function for each request.
 
 Wrong arguments are refused at once, with the rule of docs/locks.md that they break. What happens to a lock is told
 when it has happened.
@@ -18,13 +18,13 @@ from dlm.node.locks.lock_shares import lock_size
 from dlm.node.locks.orphan_permissions import administers, may_adopt
 from dlm.node.lockspaces import access
 from dlm.node.node import LockNode
-from dlm.node.requests import failure_requests, inspection_requests, lockspace_requests, operator_requests
+from dlm.table import bodies
 from dlm.table.lockspaces import Space
 from dlm.table.messages import LOCK, Kind, split_key
 from dlm.types.names import name_text
 from vsync import limits
 
-__all__ = ["VERBS", "handle"]
+__all__ = ["VERBS"]
 
 UNSAFE = (
     "[quorum] policy = {policy!r} lets both parts of a cut cluster grant the same lock, and there is no agent for "
@@ -51,22 +51,6 @@ _PLAIN_TYPES = tuple(map(type, _PLAIN.values()))
 
 Args = Mapping[str, Any]
 Verb = Callable[[LockNode, int, int, Args], None]
-
-
-def handle(service: LockNode, session: int, rid: int, verb: str, args: Args) -> None:
-    """Carry out one request; whatever is wrong with it becomes a refusal."""
-    if verb not in VERBS:
-        service.host.refuse(session, rid, "unknown_verb", f"the dlm service has no verb {verb!r}")
-        return
-    caller = service.sessions.get(session)
-    if caller is not None and caller.handles.many:
-        caller.handles.pack()
-    try:
-        if service.drain.by:
-            service.drain.check(session, verb, args)
-        VERBS[verb](service, session, rid, args)
-    except BadArgument as bad:
-        service.host.refuse(session, rid, bad.code, str(bad), **({"rule": bad.rule} if bad.rule else {}))
 
 
 def _lock(service: LockNode, session: int, rid: int, args: Args) -> None:
@@ -302,7 +286,7 @@ def _purge(service: LockNode, session: int, rid: int, args: Args) -> None:
     if target != me and not administers(service.replica, uid):
         raise BadArgument(ELSEWHERE.format(service.host.config.name(target)), "P4", "permission")
     if target != me:
-        service.replica.send(Kind.PURGE, (target, pid))
+        service.replica.send(Kind.PURGE, bodies.Purge(target, pid))
         service.host.reply(session, rid, {"purged": None})
     elif pid not in (0, caller.who.pid) and any(other.who.pid == pid for other in service.sessions.values()):
         raise BadArgument(f"process {pid} is connected: its locks are its own", "P4")
@@ -348,8 +332,4 @@ VERBS: dict[str, Verb] = {
     "cancel": _cancel,
     "in_use": _in_use,
     "purge": _purge,
-    **lockspace_requests.VERBS,
-    **failure_requests.VERBS,
-    **operator_requests.VERBS,
-    **inspection_requests.VERBS,
 }

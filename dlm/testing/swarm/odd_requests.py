@@ -6,7 +6,7 @@ from random import Random
 from typing import Any
 
 from dlm.arguments import FLAGS
-from dlm.node.requests.lock_requests import VERBS
+from dlm.node.requests.verbs import VERBS
 
 __all__ = ["draw_request"]
 

@@ -1,0 +1,42 @@
+"""The table of all verbs of the lock service, and what happens to a request before its verb."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from dlm.arguments import BadArgument
+from dlm.node.node import LockNode
+from dlm.node.requests import (
+    failure_requests,
+    inspection_requests,
+    lock_requests,
+    lockspace_requests,
+    operator_requests,
+)
+
+__all__ = ["VERBS", "handle"]
+
+VERBS: dict[str, Callable[[LockNode, int, int, Mapping[str, Any]], None]] = {
+    **lock_requests.VERBS,
+    **lockspace_requests.VERBS,
+    **failure_requests.VERBS,
+    **operator_requests.VERBS,
+    **inspection_requests.VERBS,
+}
+
+
+def handle(service: LockNode, session: int, rid: int, verb: str, args: Mapping[str, Any]) -> None:
+    """Carry out one request; whatever is wrong with it becomes a refusal."""
+    if verb not in VERBS:
+        service.host.refuse(session, rid, "unknown_verb", f"the dlm service has no verb {verb!r}")
+        return
+    caller = service.sessions.get(session)
+    if caller is not None and caller.handles.many:
+        caller.handles.pack()
+    try:
+        if service.drain.by:
+            service.drain.check(session, verb, args)
+        VERBS[verb](service, session, rid, args)
+    except BadArgument as bad:
+        service.host.refuse(session, rid, bad.code, str(bad), **({"rule": bad.rule} if bad.rule else {}))

@@ -1,0 +1,279 @@
+"""The fields of each kind of message, in the order in which they travel (``dlm.table.messages``).
+
+A sender makes a body with its class. A receiver gets a plain tuple, and names its fields with ``read``. A *key* is
+a lockspace and a name in one byte string. ``h`` is the number of a lock handle in its session.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple, TypeVar
+
+__all__ = [
+    "Answer", "Break", "Broken", "CancelAll", "CatchUp", "Cause", "Chunk", "Cleared", "ClearedUpTo", "End",
+    "FenceTried", "GiveBack", "LockAll", "Look", "Mark", "Operation", "Ownership", "Publish", "Purge",
+    "Question", "SpaceAnswer", "SpaceCreate", "SpaceRelease", "SpaceSet", "UnlockAll", "read",
+]  # fmt: skip
+
+Body = TypeVar("Body", bound=NamedTuple)
+
+
+def read(fields: type[Body], body: tuple[Any, ...]) -> Body:
+    """Return a body with the names of its fields. What follows them is left out: later releases may append some."""
+    return fields(*body[: len(fields._fields)])
+
+
+# -- locks
+
+
+class Operation(NamedTuple):
+    """LOCK, CONVERT, UNLOCK, CANCEL and IN_USE. Only LOCK has the fields from ``pid`` on.
+
+    These are most of all messages, so senders and the table pass the fields as arguments and make no such object.
+    """
+
+    key: bytes
+    session: int
+    h: int
+    mode: int
+    flags: int
+    value: bytes | None
+    pid: int = 0
+    program: str = ""
+    xid: int = 0
+    owner: int = 0
+
+
+class End(NamedTuple):
+    """END: a session has ended. Its locks are released, or become orphans."""
+
+    session: int
+    locks: tuple[tuple[bytes, int], ...]  #: key, h
+
+
+class LockAll(NamedTuple):
+    """LOCK_ALL: all of these locks or none. Their handles are ``h``, ``h + 1`` and so on."""
+
+    session: int
+    h: int
+    locks: tuple[tuple[bytes, int, int], ...]  #: key, mode, flags
+    pid: int
+    program: str
+    xid: int
+    owner: int
+
+
+class UnlockAll(NamedTuple):
+    """UNLOCK_ALL."""
+
+    session: int
+    locks: tuple[tuple[bytes, int, int, bytes | None], ...]  #: key, h, flags, value block
+
+
+class CancelAll(NamedTuple):
+    """CANCEL_ALL."""
+
+    session: int
+    flags: int
+    locks: tuple[tuple[bytes, int], ...]  #: key, h
+
+
+class Purge(NamedTuple):
+    """PURGE: a node is to release the orphans of a process. The sender has checked the permission."""
+
+    node: int
+    pid: int
+
+
+# -- private names
+
+
+class Ownership(NamedTuple):
+    """YIELD: the master asks to make the name shared. REFILL: it asks for another block of fencing tokens."""
+
+    key: bytes
+    epoch: int
+
+
+class Publish(NamedTuple):
+    """PUBLISH: the former master ends the handover."""
+
+    key: bytes
+    epoch: int
+    contents: tuple[Any, ...]  #: of ``Resource.encode``
+
+
+class GiveBack(NamedTuple):
+    """GIVE_BACK: private names that their master does not use any more."""
+
+    names: tuple[tuple[bytes, int], ...]  #: key, epoch
+
+
+# -- lockspaces
+
+
+class SpaceCreate(NamedTuple):
+    """SPACE_CREATE. Session and ticket are 0 if no client waits for the result."""
+
+    space: str
+    session: int
+    ticket: int
+    how: int
+    uid: int
+    gid: int
+    permissions: int
+    value_limit: int
+    options: tuple[bool, int, bool, bool]  #: ``dlm.table.lockspace_options.Options``
+
+
+class SpaceSet(NamedTuple):
+    """SPACE_SET. SPACE_SET_IN_VIEW appends the id of a view; with it absent nodes are fenced as at a creation."""
+
+    space: str
+    session: int
+    ticket: int
+    changes: tuple[bool | None, int | None, bool | None, bool | None]
+
+
+class SpaceRelease(NamedTuple):
+    """SPACE_RELEASE. SPACE_RELEASE_IN_VIEW has no force and appends the id of a view; it is void in another one."""
+
+    space: str
+    session: int
+    ticket: int
+    force: int
+
+
+class SpaceAnswer(NamedTuple):
+    """SPACE_ANSWER: whether the sender's private names have locks in a lockspace that is being released."""
+
+    space: str
+    position: int  #: of the release
+    busy: bool
+
+
+# -- failed nodes
+
+
+class Cleared(NamedTuple):
+    """CLEARED: what the failures of a node needed has happened (``dlm.table.failures``)."""
+
+    node: int
+    incarnation: int
+    space: str  #: or "*"
+    bits: int
+    who: str
+
+
+class ClearedUpTo(NamedTuple):
+    """CLEARED with the position of the last failure that it is about."""
+
+    node: int
+    incarnation: int
+    space: str
+    bits: int
+    who: str
+    position: int | None = None
+
+
+class FenceTried(NamedTuple):
+    """FENCE_TRIED (``dlm.table.node_fencing``)."""
+
+    node: int
+    incarnation: int
+    attempts: int
+    exit_code: int | None
+    text: str
+    gave_up: bool
+
+
+class Cause(NamedTuple):
+    """NO_HOLDERS: the sender, membership and serial number of a forced release; or 0, the id of a view, and 0."""
+
+    node: int
+    ring_seq: int
+    ring_rep: int
+    serial: int
+
+
+# -- copies of the table
+
+
+class Chunk(NamedTuple):
+    """CHUNK: a piece of the table for a node that joins (``dlm.replication.state_transfer``)."""
+
+    view_seq: int
+    view_rep: int
+    number: int
+    last: bool
+    data: bytes
+
+
+class CatchUp(NamedTuple):
+    """CATCH_UP: a piece of what a member has missed (``dlm.replication.catch_up``)."""
+
+    view_seq: int
+    view_rep: int
+    number: int
+    total: int
+    data: bytes
+
+
+class Look(NamedTuple):
+    """LOOK: names whose state goes into the rolling checksum (``dlm.table.checksum``)."""
+
+    keys: Sequence[bytes]
+
+
+class Mark(NamedTuple):
+    """CHECK: the checksum of the lowest full member. VOTE: that of the sender, if it has one."""
+
+    view_seq: int
+    view_rep: int
+    position: int
+    value: int | None
+
+
+# -- questions and breaks
+
+
+class Question(NamedTuple):
+    """QUESTION (``dlm.node.inspection.questions``)."""
+
+    ticket: int
+    fresh: bool
+    age: int
+    wanted: tuple[tuple[int, Sequence[bytes]], ...]  #: node, keys
+    pid: int = 0
+    may_deflate: bool = False
+
+
+class Answer(NamedTuple):
+    """ANSWER to the node that has asked."""
+
+    node: int
+    incarnation: int
+    ticket: int
+    time: int  #: by the sender's clock
+    answers: Any  #: key, row or nil, times; deflated while they travel
+
+
+class Break(NamedTuple):
+    """BREAK (``dlm.node.operators.breaks``)."""
+
+    ticket: int
+    key: bytes
+    lock: tuple[int, int, int]  #: node, session, h
+    fence: int
+    uid: int  #: 0 for an operator
+    by: str
+
+
+class Broken(NamedTuple):
+    """BROKEN: the outcome for the node that has asked."""
+
+    node: int
+    incarnation: int
+    ticket: int
+    outcome: str
+    note: tuple[bytes, tuple[int, int, int], tuple[int, int, int, str], str] | None  #: key, lock, what it held, by
