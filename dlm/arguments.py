@@ -44,7 +44,7 @@ __all__ = [
     "split_by_size", "value", "value_limit",
 ]  # fmt: skip
 
-#: Bytes. Nodes of release 78ab309 keep any name, but their reply to ``ls`` has no room for much longer ones.
+#: Bytes.
 MAX_NAME = 300
 MAX_RECIPE_NAME = 255  #: bytes; a recipe appends to it for the names of its locks
 MAX_SPACE_NAME = 64  #: bytes

@@ -102,8 +102,7 @@ class LockNode:
 
     def attach(self, host: Host, now: int) -> None:
         """Called once, before anything else."""
-        timing = host.config.timing
-        lease = Lease(timing.lease, timing.least_lease, host.config.former_lease, now)
+        lease = Lease(host.config.timing.lease, host.config.former_lease, now)
         self.host = host
         self.replica = Replica(host, lease, self.config.history, now)
         self.jobs = PacedJobs(self.replica.outbox)  #: all long work in the background: closings, purges, drains

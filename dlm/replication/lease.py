@@ -17,13 +17,7 @@ prevent that a lock has two valid holders:
 * **A node stores the longest lease that it knows.** After a restart it does not remember the ring, but it still
   reports that lease.
 
-The reports have a key of their own (``ASIDE``), beside the ``StateSummary``. An older release ignores that key and
-reports nothing: it is *silent*. Its lease can be anything that a configuration allows, so other nodes assume the
-worst in both directions:
-
-* it waits for a short time only, so they give no longer lease than the shortest one that its other timers allow;
-* it gives long leases, so they wait for ``SILENT``. That is a guess, as a configuration may say up to an hour.
-  While there are silent nodes, a lease longer than this and than all reported ones is not safe.
+The reports have a key of their own (``ASIDE``), beside the ``StateSummary``.
 """
 
 from __future__ import annotations
@@ -40,13 +34,12 @@ from vsync.quorum.policy import newest_primary
 from vsync.service import Host
 from vsync.types import Entry, Member, RingId, View
 
-__all__ = ["ASIDE", "DRIFT", "SILENT", "Lease", "LeaseReport", "Leases", "leases_of", "stretched"]
+__all__ = ["ASIDE", "DRIFT", "Lease", "LeaseReport", "Leases", "leases_of", "stretched"]
 
 DRIFT = (101, 99)  #: clocks may drift by 1 % in either direction: L·(1+ρ)/(1−ρ)
 COLD_START = "the cluster has just started, and locks from before may still be held"
 GRANULARITY_US = 1_000  #: timers may fire this much too early
 ASIDE = 0x100 | TAG  #: beside the tags of services, which are single bytes
-SILENT = 10_000_000  #: µs: how long locks of a silent node may be valid
 
 
 def stretched(lease: int) -> int:
@@ -67,7 +60,7 @@ class LeaseReport(NamedTuple):
 
     @classmethod
     def decode(cls, data: bytes) -> LeaseReport | None:
-        """Reverse ``encode``. Return ``None`` for nonsense, which counts as silence."""
+        """Reverse ``encode``. Return ``None`` for nonsense."""
         try:
             lease, known, *_ = msgpack.unpackb(data)
         except Exception:  # noqa: BLE001 - whatever a peer's bytes do to the decoder
@@ -77,17 +70,16 @@ class LeaseReport(NamedTuple):
 
 
 class Leases(NamedTuple):
-    """What the members of a view have reported. ``by_node`` has no silent ones."""
+    """What the members of a view have reported."""
 
     by_node: dict[int, int]
-    silent: bool  #: some members are silent
     known: int  #: the longest of all that may still matter; 0 if nobody has locks
 
-    def given(self, own: int, least: int) -> int:
+    def given(self, own: int) -> int:
         """Return how long locks are valid in this view. All members wait for that long, whatever their
         configuration.
         """
-        return min(own, *self.by_node.values(), least if self.silent else own)
+        return min([own, *self.by_node.values()])
 
     def notice(self, name: Callable[[int], str]) -> str:
         """Return a line for people if configurations differ, else nothing."""
@@ -115,25 +107,20 @@ def leases_of(entries: Iterable[Entry]) -> Leases:
         if TAG in entry.announcements
     }
     reports = {node: report for node, report in sorted(found.items()) if report is not None}
-    silent = len(reports) < len(found)
     known = max((report.known for report in reports.values()), default=0)
     known = max([known, *(settings.timing.lease for settings in agreed if settings is not None)])
-    return Leases(
-        {node: report.lease for node, report in reports.items()}, silent, max(known, SILENT if silent else 0)
-    )
+    return Leases({node: report.lease for node, report in reports.items()}, known)
 
 
 class Lease:
     """The lease and the grace period of one node. All times are µs of its boot-time clock."""
 
-    def __init__(self, lease: int, least: int = 0, former: int = 0, now: int = 0) -> None:
-        """``lease``: from the configuration. ``least``: the shortest one that the other timers allow. ``former``:
-        what this node stored before a restart, if that was longer and may still matter.
+    def __init__(self, lease: int, former: int = 0, now: int = 0) -> None:
+        """``lease``: from the configuration. ``former``: what this node stored before a restart, if that was longer
+        and may still matter.
         """
-        self._own = lease
-        self._least = least or lease
+        self._own = lease  #: no member of the present ring gives a longer one
         self._lease = lease  #: of the present ring: how long handles are valid
-        self._theirs = lease  #: the longest that another member of it may give
         self._known = former  #: the longest that was given in earlier rings
         self._older = now + stretched(former)  #: until then leases of earlier rings may be valid
         self._stored = lease  #: what the state directory has
@@ -182,7 +169,7 @@ class Lease:
 
     def _longest(self, now: int) -> int:
         """Return the longest lease that a lock may still have, as far as this node knows."""
-        return max(self._theirs, self._known) if now < self._older else self._theirs
+        return max(self._own, self._known) if now < self._older else self._own
 
     def on_token(self, host: Host, now: int) -> None:
         """A token was accepted. Tokens of a ring that is being formed do not count for the one that was left."""
@@ -194,7 +181,7 @@ class Lease:
         """Store the longest lease, and extend this node's if that is allowed. A ring of one node needs nobody's
         confirmation.
         """
-        longest = self._longest(now) if now < self._older else self._theirs
+        longest = self._longest(now) if now < self._older else self._own
         if longest != self._stored:
             self._stored = longest
             host.store_lease(longest)
@@ -215,7 +202,7 @@ class Lease:
         came = {entry.member for entry in view.entries.values() if entry.old_ring == old.id}
         gone = tuple(member.node for member in old.members if member not in came and member not in clean)
         if gone:
-            until = max(self._last_token + stretched(self._theirs), self._older)
+            until = max(self._last_token + stretched(self._own), self._older)
             self._wait(until, applied, now, gone)
 
     def entered_primary(self, mine: RingId, summaries: Mapping[int, tuple[Entry, StateSummary]], now: int) -> None:
@@ -257,12 +244,10 @@ class Lease:
         leases = leases_of(view.entries.values())
         node_list = node_list_of(view.entries)
         if node_list is not None and node_list.settings is not None:
-            timing = node_list.settings.timing  # all members have stored it before any of them installs the view
-            self._own, self._least = timing.lease, timing.least_lease
-            self._lease = self._theirs = self._own
+            # All members have stored it before any of them installs the view.
+            self._own = self._lease = node_list.settings.timing.lease
         else:
-            self._lease = leases.given(self._own, self._least)
-            self._theirs = max(self._own, SILENT) if leases.silent else self._own
+            self._lease = leases.given(self._own)
         self._known, self._older = leases.known, now + stretched(leases.known)
         self._before_view = self.given_until
         self.deadline = min(self.deadline, now + self._lease)  # so longer leases of earlier rings end soon

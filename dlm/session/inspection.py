@@ -133,7 +133,7 @@ def _too_old(what: str) -> NotSupported:
 
 
 async def _completed(self: LockClient[Any], info: LockInfo, fresh: bool) -> LockInfo | None:
-    """Make up for nodes of release 78ab309: they answer no other node, and they list names without locks."""
+    """Return ``None`` for a name without locks. Get the queues of a fresh answer whose master has not replied."""
     if info.holders is None:
         return await _show_under_lock(self, info.name) if fresh else info
     return info if info.holders or info.converting or info.waiters else None

@@ -21,7 +21,7 @@ __all__ = [
 ]  # fmt: skip
 
 SILENT = "the daemon does not answer; is the process stopped or overloaded? (systemctl status vsyncd)"
-FORMER_LIMIT = "name must be 1..64 bytes"  #: the words of a daemon of release 78ab309
+FORMER_LIMIT = "name must be 1..64 bytes"  #: the words of a daemon of release 0.1.0
 UPGRADE = "this host's daemon takes names of up to 64 bytes: upgrade it, or shorten the name"
 
 #: reason of a loss -> its text in exceptions

@@ -89,8 +89,6 @@ DRIFT = _stress(
     timing=replace(scaled(0.2), hold=1_000, linger=200), drift_ppm=10_000, crash=1, evidence=1.0,
     fault_interval=200_000, links=LinkOptions(50, 100),
 )  # fmt: skip
-#: Nodes of a former release are upgraded one after another, some to another lease.
-UPGRADES = _stress(pause=1, crash=1, evidence=1.0, fault_interval=300_000, chaos=2_000_000, upgrade=300_000)
 #: An operator changes the settings, and daemons crash while clients still rely on their leases.
 CONFIGURED = _stress(crash=1, evidence=1.0, fault_interval=500_000, chaos=3_000_000, settings_interval=300_000)
 #: Few faults besides those that come with the clients (``unheard``, ``claiming``).
@@ -205,11 +203,8 @@ MUTANTS = (
     _mutant("each gives out the lease that its own file says", "K10, D1",
         (Leases.given, FIRST, "return own"), (Lease.installed, "node_list_of(view.entries)", "None"),
         seed=17, stress=UNEQUAL, plugins=holding),
-    _mutant("a former release has the same lease as this node", "K10, D1",
-        (Lease.installed, "max(self._own, SILENT) if leases.silent else self._own", "self._own"),
-        seed=4, stress=UPGRADES, plugins=holding),
     _mutant("a lease that has shrunk ends the wait for the longer one", "K10, D1",
-        (Lease.installed, "self._lease = self._theirs = self._own", """self._lease = self._theirs = self._own
+        (Lease.installed, "timing.lease", """timing.lease
         self.grace_until = min(self.grace_until, now + stretched(self._own))"""),
         seed=4, stress=CONFIGURED, plugins=holding),
     _mutant("a lease that has grown is waited for as before", "K10, D1",

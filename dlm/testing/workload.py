@@ -16,7 +16,6 @@ from dlm.modes import COMPATIBLE, NAMES, NONE
 from dlm.node.failures.node_fencing import STARTUP_US
 from dlm.node.service import DlmService
 from dlm.plugin import service as make_service
-from dlm.replication import lease
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.testing.client_requests import ClientRequests
 from dlm.testing.failure_rules import FailureRules
@@ -39,8 +38,6 @@ from vsync.types import ClusterConfig
 
 __all__ = ["LockOptions", "LockPlugin", "lock_plugins"]
 
-SILENT = lease.SILENT
-SILENT_LEASES = 5  #: that many of the usual length are assumed for a former release, as with the default timers
 PAGE_STEP = 40  #: the page is written when the deadline has moved by 1/40 of a lease (50 ms of 2 s)
 
 
@@ -65,8 +62,6 @@ class LockPlugin(ClientRequests, Plugin):
     def begin(self, cluster: SimCluster) -> None:
         """Draw the options, if there are none, and start the random behavior of clients and nodes."""
         self.cluster = cluster
-        if cluster.options.upgrade:
-            lease.SILENT = SILENT_LEASES * cluster.options.timing.lease
         cluster.checkers.quorum.on_primary.append(self._chain.in_force)
         if self.options is None:
             options = cluster.options
@@ -245,12 +240,7 @@ class LockPlugin(ClientRequests, Plugin):
         start.
         """
         assert self.options is not None
-        startup = 2 * STARTUP_US if cluster.options.nodes_interval and self.options.space.fencing else 0
-        return startup + (2 * lease.SILENT if cluster.options.upgrade else 0)
-
-    def close(self) -> None:
-        """Leave the module as it was."""
-        lease.SILENT = SILENT
+        return 2 * STARTUP_US if cluster.options.nodes_interval and self.options.space.fencing else 0
 
     def settled(self, cluster: SimCluster) -> str:
         """Return what is still missing: replies, and after ``settle`` releases and tables at equal positions."""

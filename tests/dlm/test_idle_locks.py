@@ -100,7 +100,7 @@ def test_every_node_shows_the_present_use_of_a_shared_name(first: int, met_by: s
         holder = ask(bus, node, "show")["holders"][0]
         assert (holder["fence"], holder["since_us"], holder["cached"]) == (fence + 5, began, False)
     copies = [listing.local_row(bus[node].table, key_of("default", b"R")) for node in (1, 2, 3)]
-    assert [row["holders"][0]["fence"] for row in copies] == [fence] * 3, "as at a node of release 78ab309"
+    assert [row["holders"][0]["fence"] for row in copies] == [fence] * 3, "that of the first use"
     done(bus, bus.call(1, "convert", h=h, mode=NL))
     higher = done(bus, bus.call(1, "convert", h=h, mode=EX))["fence"]
     assert holders(bus, first)[-1]["fence"] == higher

@@ -2,42 +2,35 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import msgpack
 import pytest
 
-from dlm.node.operators.breaks import BREAKS_ASIDE
-from dlm.node.present_rules import RULES_ASIDE
-from dlm.replication.lease import ASIDE, SILENT, Lease, LeaseReport, Leases, leases_of, stretched
+from dlm.replication.lease import ASIDE, Lease, LeaseReport, Leases, leases_of, stretched
 from dlm.replication.surviving_state import StateSummary
 from dlm.table.messages import TAG
-from tests.dlm.bus import Bus, said
 from tests.dlm.test_lease import OLD, A, B, C, host
-from vsync.core.commit_entry import decode_payload
-from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, Timing, View
+from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
 
 SHORT, LONG = 2_000_000, 10_000_000
-LEAST = Timing().least_lease
 
 
-def view(seq: int, words: dict[Member, LeaseReport | None], old: RingId = OLD, primary: bool = True) -> View:
-    """Its members say this; ``None``: nothing, as earlier releases do."""
+def view(seq: int, words: dict[Member, LeaseReport], old: RingId = OLD, primary: bool = True) -> View:
+    """Its members say this."""
     entries = {
-        member.node: Entry(member, old, 1, {TAG: b"", **({ASIDE: word.encode()} if word else {})})
+        member.node: Entry(member, old, 1, {TAG: b"", ASIDE: word.encode()})
         for member, word in words.items()
     }
     return View(RingId(seq, 1), tuple(words), (), (), QuorumResult(primary), False, "", entries)
 
 
 def in_ring(lease: int, present: View, now: int) -> Lease:
-    clock = Lease(lease, LEAST)
+    clock = Lease(lease)
     clock.installed(present, True, now)
     clock.renew(host(now, now), now)
     return clock
 
 
-def unclean(clock: Lease, old: View, members: dict[Member, LeaseReport | None], now: int) -> int:
+def unclean(clock: Lease, old: View, members: dict[Member, LeaseReport], now: int) -> int:
     """How long it waits from now on, after only these have come along into the next view."""
     clock.left_primary(old, view(old.id.seq + 1, members, old.id), frozenset(), 7, now)
     return clock.grace_until - now
@@ -53,10 +46,6 @@ class TestWhatIsGivenOut:
 
     def test_a_ring_of_one_goes_by_its_own(self) -> None:
         assert in_ring(LONG, view(20, {C: LeaseReport(LONG, LONG)}), 100).deadline == 100 + LONG
-
-    def test_a_silent_node_may_wait_as_short_as_its_other_timers_allow(self) -> None:
-        assert in_ring(LONG, view(20, {A: None, C: LeaseReport(LONG, LONG)}), 100).deadline == 100 + LEAST
-        assert max(Timing().hold * 4, Timing().token + Timing().consensus) == LEAST
 
     def test_a_longer_lease_shrinks_when_a_shorter_one_joins(self) -> None:
         clock = in_ring(LONG, view(20, {C: LeaseReport(LONG, LONG)}), 100)
@@ -79,25 +68,18 @@ class TestTheWait:
         old = view(20, ONE_LONG)
         assert unclean(in_ring(SHORT, old, 100), old, {A: LeaseReport(SHORT, SHORT)}, 100) == stretched(LONG)
 
-    def test_of_a_silent_node(self) -> None:
-        old = view(20, {A: LeaseReport(SHORT, SHORT), B: None})
-        clock = in_ring(SHORT, old, 100)
-        now = 100 + 3 * SILENT
-        clock.on_token(host(now, now), now)
-        assert unclean(clock, old, {A: LeaseReport(SHORT, SHORT)}, now) == stretched(SILENT)
-
     def test_of_a_newcomer_is_the_longest_that_anybody_knows_of(self) -> None:
         """It has never been in a ring with the node that is away; the others say what there was."""
         there = StateSummary(OLD, 5, True, OLD, False, (A, B, C))
         entries = view(20, {A: LeaseReport(SHORT, LONG), B: LeaseReport(SHORT, SHORT)}).entries
-        clock = Lease(SHORT, LEAST)
+        clock = Lease(SHORT)
         clock.entered_primary(NO_RING, {1: (entries[1], there), 2: (entries[2], StateSummary())}, 1_000)
         assert clock.grace_until == 1_000 + stretched(LONG)
 
     def test_of_a_cold_start_is_the_longest_lease_of_those_who_are_there(self) -> None:
         for own, other in ((SHORT, LONG), (LONG, SHORT)):
             entries = view(20, {A: LeaseReport(own, own), B: LeaseReport(other, other)}).entries
-            clock = Lease(own, LEAST)
+            clock = Lease(own)
             clock.entered_primary(NO_RING, {n: (entry, StateSummary()) for n, entry in entries.items()}, 1_000)
             assert clock.grace_until == 1_000 + stretched(LONG)
 
@@ -115,7 +97,7 @@ class TestWhatIsSaid:
         assert clock.report((), over) == LeaseReport(SHORT, SHORT)
 
     def test_a_longer_lease_of_a_former_life_is_said_until_its_locks_have_ended(self) -> None:
-        clock = Lease(SHORT, LEAST, LONG, 1_000)
+        clock = Lease(SHORT, LONG, 1_000)
         over = 1_000 + stretched(LONG)
         assert clock.report((), over - 1) == LeaseReport(SHORT, LONG)
         assert clock.report((), over) == LeaseReport(SHORT, SHORT)
@@ -127,44 +109,13 @@ class TestWhatIsSaid:
     def test_one_line_for_people(self) -> None:
         names = {1: "a", 2: "b", 3: "c"}.__getitem__
         assert leases_of(view(20, ALIKE).entries.values()).notice(names) == ""
-        assert Leases({}, True, SILENT).notice(names) == ""
+        assert Leases({}, 0).notice(names) == ""
         line = leases_of(view(20, ONE_LONG).entries.values()).notice(names)
         assert line.startswith("[timing] lease_ms differs: 2000 at a, b; 10000 at c.")
 
     @pytest.mark.parametrize("raw", [b"", b"\xc1", b"\x05", *map(msgpack.packb, [(0, 0), (5, 4), ("a", 5), (5,)])])
-    def test_nonsense_is_silence(self, raw: bytes) -> None:
+    def test_nonsense_is_no_report(self, raw: bytes) -> None:
         assert LeaseReport.decode(raw) is None
 
     def test_later_releases_may_say_more(self) -> None:
         assert LeaseReport.decode(msgpack.packb((5, 6, "more"))) == LeaseReport(5, 6)
-
-
-def earlier_decode_payload(raw: bytes) -> tuple[Any, ...]:
-    """As it was, word for word, in the last release that says nothing of leases."""
-    try:
-        row = msgpack.unpackb(raw, strict_map_key=False)
-        votes, announcements, expected, (seq, rep), lineage, bases, *rest, names, pending = row
-        read = tuple((RingId(*ring), tuple((node, vote) for node, vote in base)) for ring, base in bases)
-        pairs = (number for ring, base in read for pair in (ring, *base) for number in pair)
-        named = tuple((RingId(*ring), bytes(digest)) for ring, digest in names)
-        marks = (number for ring, _ in named for number in ring)
-        numbers = (votes, expected, seq, rep, lineage, *rest, *pairs, *marks, pending)
-        if len(rest) == 4 and named and all(type(n) is int and n >= 0 for n in numbers):
-            said = {int(k): bytes(v) for k, v in announcements.items()}
-            return votes, said, expected, RingId(seq, rep), lineage, read, *rest, named, pending
-    except Exception:  # noqa: BLE001 - as it was
-        pass
-    return (0, {})
-
-
-def test_earlier_releases_read_the_entry_and_pass_over_the_lease() -> None:
-    """The announcement that they look at has the fields that it had."""
-    node = Bus()[1].service
-    row = 1, said(node), 3, (5, 1), 7, (), 3, 1, 0, 0, (((5, 1), b"digest"),), 0
-    raw = msgpack.packb(row)
-    read = earlier_decode_payload(raw)
-    assert read == decode_payload(raw)
-    assert read[0] == 1
-    assert set(read[1]) == {TAG, ASIDE, BREAKS_ASIDE, RULES_ASIDE}
-    assert read[1][TAG] == node.announce()
-    assert len(msgpack.unpackb(read[1][TAG])) == 11

@@ -15,7 +15,6 @@ pytestmark = pytest.mark.long
 #: By option: the value that switches it off, and its mutant.
 DIMENSIONS = {
     "leases": ((), "each gives out the lease that its own file says"),
-    "upgrade": (0, "a former release has the same lease as this node"),
     "settings_interval": (0, "a lease that has grown is waited for as before"),
     "other_clocks": (0.0, "a client reads its daemon's deadline by its own clock"),
     "unknown": (0.0, "an agent whose result is unknown has fenced the node"),

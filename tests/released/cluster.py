@@ -28,9 +28,12 @@ CONFIGS = ("cluster.toml", "remote.toml")
 PORT = re.compile(r'(?<=:)\d+(?=")')
 RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/cluster.toml"))
 FIRST = Path(__file__).with_name("78ab309")
-#: For tests of what the first release lacks, and of what only its folder has.
+LAST = Path(__file__).with_name("4fc77d6")
+#: For tests of what only the folder of the first release has.
 first_release = pytest.mark.parametrize("release", [FIRST], indirect=True, ids=lambda path: path.name)
-#: For tests of what came after it.
+#: For tests of mixed rings: only the last release forms one with today's.
+last_release = pytest.mark.parametrize("release", [LAST], indirect=True, ids=lambda path: path.name)
+#: For tests of what came after the first one.
 later_releases = pytest.mark.parametrize(
     "release", [path for path in RELEASES if path != FIRST], indirect=True, ids=lambda path: path.name
 )

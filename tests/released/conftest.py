@@ -1,7 +1,7 @@
 """What former releases promised, kept by every later one: stored data opens, programs run, clusters are upgraded.
 
 Each release has a folder here, named by its commit; a test runs once for each, unless it is marked
-``first_release`` or ``later_releases``. All keys are throw-away test data. A folder holds::
+``first_release``, ``later_releases`` or ``last_release``. All keys are throw-away test data. A folder holds::
 
     *.whl                       the release itself, by ``pip wheel --no-deps .``
     cluster.toml, cluster.key   three nodes a, b and c, with relative paths
@@ -38,7 +38,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.cluster import NAMES, RELEASES, Cluster, Package
+from tests.released.cluster import LAST, NAMES, RELEASES, Cluster, Package
 
 collect_ignore_glob = ["*/tests"]  # ``test_programs.py`` runs them, apart from the tests of today
 
@@ -74,10 +74,10 @@ def fresh(release: Path) -> Iterator[Cluster]:
 
 @pytest.fixture(scope="module")
 def mixed(release: Path, old: Package, today: Package) -> Iterator[Cluster]:
-    """A running cluster whose node a is of the release."""
+    """A running cluster whose node a is of the release, if that is the last one. Else all nodes are today's."""
     with Cluster(release, states=False) as cluster:
         for node in NAMES:
-            cluster.start(node, old if node == "a" else today)
+            cluster.start(node, old if node == "a" and release == LAST else today)
         cluster.together()
         yield cluster
         cluster.together()

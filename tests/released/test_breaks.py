@@ -1,4 +1,4 @@
-"""Breaks beside a release that does not know them: node a is old, b and c are new."""
+"""The lock of a program is broken whose library knows no breaks."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import pytest
 import dlm
 from tests.live.test_break_and_drain import python
 from tests.released.cluster import LIMIT_S, first_release
-from vsync import cli
 
 pytestmark = [pytest.mark.live, pytest.mark.long, first_release]
 
@@ -26,7 +25,7 @@ with dlm.connect(sys.argv[1]) as locks:
 """
 
 
-def test_an_old_client_loses_its_lock_to_a_client_of_an_old_node(mixed, old):
+def test_an_old_client_loses_its_lock(mixed, old):
     with (
         python("-c", STOPPING, mixed.url("b"), env=old.env, cwd=mixed.folder) as process,
         dlm.connect(mixed.url("a")) as rival,
@@ -40,13 +39,3 @@ def test_an_old_client_loses_its_lock_to_a_client_of_an_old_node(mixed, old):
             process.send_signal(signal.SIGCONT)
             assert process.stdout.read() == "False\nTrue\n"
     assert "dlm.lock_broken" in (mixed.folder / "b.log").read_text()
-
-
-def test_an_old_daemon_is_named(mixed, capsys):
-    with dlm.connect(mixed.url("a")) as there, dlm.connect(mixed.url("b")) as locks, there.lock("old"):
-        with pytest.raises(dlm.NotSupported, match="node a is too old"):
-            locks.break_lock("old")
-        with pytest.raises(dlm.NotSupported, match="this host's daemon is too old"):
-            there.break_lock("old")
-    assert cli.run(["drain", "--url", mixed.url("a")]) == 1
-    assert "too old" in capsys.readouterr().err

@@ -1,4 +1,4 @@
-"""``cache=True`` between a release without shared memory and today's: node a is old, b and c are new."""
+"""``cache=True`` between the libraries and daemons of a release and today's."""
 
 from __future__ import annotations
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 import vsync
-from tests.released.cluster import LIMIT_S, NAMES, later_releases
+from tests.released.cluster import LIMIT_S, NAMES, last_release
 
-pytestmark = [pytest.mark.live, pytest.mark.long, later_releases]
+pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
 
 
 def next_message(group):

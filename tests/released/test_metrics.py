@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from tests.monitoring.stage import becomes, exporter, get, samples
+from tests.released.cluster import last_release
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
 
 
 def test_old_and_new_daemons_have_metrics_and_probes(mixed):

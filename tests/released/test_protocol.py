@@ -18,7 +18,6 @@ OTHERS = {
     "dlm.arguments:PERMISSIONS": (0o660, "every member makes lockspaces with it"),
     "dlm.arguments:VALUE_LIMIT": (1024, "every member makes the lockspace default with it"),
     "dlm.replication.lease:DRIFT": ((101, 99), "every member waits so much longer than a lost node's lease"),
-    "dlm.replication.lease:SILENT": (10_000_000, "every member waits so long for a lease that it does not know"),
     "vsync.node_list:MAX_BYTES": (8192, "every member decides by it whether a change of the nodes is made"),
     "vsync.node_list:MAX_LINKS": (8, "a node refuses a node list with more addresses"),
     "vsync.node_list:MAX_VOTES": (1000, "a node refuses a node list with more votes"),

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from tests.released.cluster import Cluster, Package, first_release, until
+from tests.released.cluster import Cluster, Package, last_release, until
 
-pytestmark = [pytest.mark.live, pytest.mark.long, first_release]
+pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
 
 
-@pytest.mark.parametrize(("node", "words"), [("a", "too old to show locks"), ("b", "No request waits")])
-def test_top_in_a_mixed_cluster(mixed: Cluster, today: Package, node: str, words: str) -> None:
+@pytest.mark.parametrize("node", "ab")
+def test_top_in_a_mixed_cluster(mixed: Cluster, today: Package, node: str) -> None:
+    words = "No request waits"
     text = until(lambda: words in (out := today.run("vsync", "top", "-u", mixed.url(node)).stdout) and out, words)
     assert "3 of 3 members" in text
     assert "  not " not in text

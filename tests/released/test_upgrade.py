@@ -15,7 +15,7 @@ import pytest
 
 import dlm
 from dlm import Flag, Mode
-from tests.released.cluster import FIRST, NAMES, Cluster, Package, until
+from tests.released.cluster import NAMES, Cluster, Package, first_release, last_release, until
 from vsync.testing.local_cluster import die_with_parent
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -102,19 +102,11 @@ def operate_across_releases(cluster: Cluster, upgraded: str, old: Package, today
         assert done.returncode == 0, done.stderr
 
 
-def misreads(release: Path, worker: Worker, upgraded: str) -> bool:
-    """True if both the library and the daemon of a worker are of 0.1.0.
-
-    That library sees no lease while that daemon waits for a CPU in the middle of writing one. A lease that really
-    runs out shows at the other worker of the same node.
-    """
-    return release == FIRST and worker.name.startswith("old") and worker.node > upgraded
-
-
+@last_release
 @pytest.mark.alone  # a disk that others keep busy may delay a view change beyond the lease
 @pytest.mark.timeout(400)
 def test_a_rolling_upgrade_costs_only_the_clients_of_the_node_that_restarts(
-    release: Path, fresh: Cluster, old: Package, today: Package
+    fresh: Cluster, old: Package, today: Package
 ) -> None:
     for node in NAMES:
         fresh.start(node, old)
@@ -131,13 +123,11 @@ def test_a_rolling_upgrade_costs_only_the_clients_of_the_node_that_restarts(
             fresh.leave(upgraded)
             fresh.start(upgraded, today)
             fresh.together()
-            if release != FIRST and upgraded != NAMES[-1]:
+            if upgraded != NAMES[-1]:
                 operate_across_releases(fresh, upgraded, old, today)
             all_take_turns(workers)
             for worker in workers:
                 lost = worker.said("loses")[losses[worker.name] :]
-                if worker.node != upgraded and misreads(release, worker, upgraded):
-                    lost = [each for each in lost if not each[0].startswith("LockSuspended")]
                 assert bool(lost) == (worker.node == upgraded), (worker.name, lost)
             for node in NAMES:
                 there = set(NAMES) - {upgraded}  # a node's own end with it
@@ -159,3 +149,26 @@ def test_a_rolling_upgrade_costs_only_the_clients_of_the_node_that_restarts(
             assert fence < next_fence
     with dlm.connect(fresh.url("c")) as locks:
         locks.acquire("orphan/c", flags=Flag.ORPHAN, timeout=20).release(wait=True)
+
+
+@first_release
+def test_a_ring_with_the_first_release_is_refused_with_advice(fresh: Cluster, old: Package, today: Package) -> None:
+    """The old nodes go on undisturbed, and all form one ring once they have been stopped and upgraded."""
+    for node in NAMES:
+        fresh.start(node, old)
+    fresh.together()
+    with dlm.connect(fresh.url("a")) as locks, locks.lock("plan", timeout=20) as held:
+        fresh.leave("c")
+        fresh.start("c", today)
+        advice = "runs release 0.1.0, which forms no ring with this one: upgrade all nodes to 0.2.0 first"
+        until(lambda: advice in (fresh.folder / "c.log").read_text(), "the advice in the log")
+        until(lambda: advice in str(fresh.status("c")), "the advice in the status")
+        assert not until(lambda: fresh.status("c")["view"], "a view")["primary"]
+        assert held.wait_valid(20)
+    for node in "ab":
+        fresh.leave(node)
+    for node in "ab":
+        fresh.start(node, today)
+    fresh.together()
+    with dlm.connect(fresh.url("c")) as locks, locks.lock("plan", timeout=20) as after:
+        assert after.fence > held.fence

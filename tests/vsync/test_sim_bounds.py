@@ -5,18 +5,18 @@ from __future__ import annotations
 import importlib
 from dataclasses import replace
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from vsync.ring.engine_state import EngineState
-from vsync.ring.membership import gather, recovery
+from vsync.ring.membership import gather, recovery, survey
 from vsync.ring.membership import merge_detect as merging
 from vsync.ring.ordering import token_visit as operational
 from vsync.ring.states import Reason, Timer
 from vsync.testing import Options, SimCluster, Violation, run
 from vsync.testing.bounds import convergence, delivery
 from vsync.testing.liveness_rules import LivenessRules
-from vsync.testing.simulator.former_release import FormerCore
 from vsync.testing.simulator.options import scaled
 from vsync.testing.simulator.plugin import no_plugins
 from vsync.testing.tools.seeds import bounds, hunt
@@ -86,10 +86,10 @@ class TestDelivery:
 def apart_for(tokens: int) -> float:
     """Nodes 1 and 3 do not hear each other for so long, 2 hears both: the share of E26 until all are one ring.
 
-    They are of the former release, so they try again and again.
+    They make no survey of the paths, so they try again and again.
     """
     options = Options(seed=1, nodes=3, timing=scaled(0.2))
-    with SimCluster(options=options, core_factory=FormerCore) as cluster:
+    with mock.patch.object(survey, "keeps_out", return_value=False), SimCluster(options=options) as cluster:
         cluster.settle()
         cluster.network.cut(1, 3)
         cluster.network.cut(3, 1)

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from vsync.testing import Options, SimCluster, quiet, run
-from vsync.testing.faults.node_changes import NodeChanges
-from vsync.testing.simulator.host import SESSION
+from vsync.testing import Options, SimCluster, run
 from vsync.testing.simulator.options import LinkOptions, scaled
 
 NEVER = 10**15  #: an interval for an operator who draws no command
@@ -71,20 +69,3 @@ def test_conversations_end_with_the_traffic() -> None:
     for seed in range(1, 6):
         result = run(replace(slow, seed=seed))
         assert result.violation is None, f"seed {seed}: {result.violation}"
-
-
-def test_the_operator_upgrades_a_removed_node_before_it_comes_back() -> None:
-    """A false alarm: the others had agreed on settings without the node, and rightly refused its former release."""
-    cluster = SimCluster(options=quiet(1, 3, scaled(0.1)), plugins=[NodeChanges(1, NEVER)])
-    cluster[3].former = True
-    with cluster:
-        cluster.settle()
-        cluster[1].request(SESSION, 0, "nodes", "remove", {"node": 3})
-        cluster.run_until(lambda: 3 not in cluster.nodes, 5)
-        cluster.crash(2)
-        cluster.restart(2)  # the view of a change takes no settings from the files; the next one does
-        cluster.settle()
-        assert cluster[1].core.node_list.settings is not None
-        cluster[1].request(SESSION, 0, "nodes", "add", {"node": 3, "name": "n3", "addresses": ["127.0.0.1:7003"]})
-        cluster.run_until(lambda: 3 in cluster.nodes, 5)
-        cluster.settle()

@@ -87,7 +87,7 @@ def troubles(status: Row) -> Iterator[str]:
 
 def _links(fresh: Sequence[Row], status: Row) -> Iterator[str]:
     """Yield each link that is down once, at the end that has most of them."""
-    running = [row for row in status.get("facts", ()) if row["fresh"] or row["age_us"] is None]  # None: old release
+    running = [row for row in status.get("facts", ()) if row["fresh"] or row["age_us"] is None]  # None: no news yet
     named: set[tuple[int, int, int]] = set()
     for row in sorted(fresh, key=lambda row: -len(row["links_down"])):
         ends: dict[int, list[str]] = {}

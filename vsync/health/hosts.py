@@ -96,10 +96,6 @@ def _versions(status: Status) -> Iterator[Finding]:
     by_version: dict[str, list[int]] = {}
     for row in fresh_facts(status):
         by_version.setdefault(row["version"], []).append(row["id"])
-    members = {row["id"] for row in status["nodes"] if row["member"]}
-    mute = [row["id"] for row in status.get("facts", ()) if row["age_us"] is None and row["id"] in members]
-    if mute and status["since_us"] > REPORTED_US:
-        by_version["an older release"] = mute
     if len(by_version) > 1:
         each = (f"{version} at {names(status, nodes)}" for version, nodes in sorted(by_version.items()))
         yield warning("versions", f"versions differ: {'; '.join(each)}", "finish the upgrade, node by node")

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from vsync.health.finding import Finding, Level, Status, advice, fresh_facts, names, warning
-from vsync.health.hosts import REPORTED_US
+from vsync.health.finding import Finding, Status, advice, fresh_facts, names, warning
 
 __all__ = ["check"]
 
@@ -26,14 +25,3 @@ def check(status: Status) -> Iterator[Finding]:
         each = "; ".join(f"{which} at {names(status, nodes)}" for which, nodes in by_list.items())
         cause = f"the key lists differ, so a revoked client key may still work: {each}"
         yield warning("keys", cause, "copy the newest list to all nodes (vsync clients ls shows its fingerprint)")
-    if by_list and status["since_us"] > REPORTED_US:
-        yield from _older_members(status)
-
-
-def _older_members(status: Status) -> Iterator[Finding]:
-    members = {row["id"] for row in status["nodes"] if row["member"]}
-    if older := [row["id"] for row in status["facts"] if row["id"] in members and "key_list" not in row]:
-        cause = (
-            f"a lock can get two holders: the release at {names(status, older)} does not wait for remote clients"
-        )
-        yield Finding(Level.CRITICAL, "versions", cause, "finish the upgrade, or remove [remote] until then")

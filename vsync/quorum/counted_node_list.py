@@ -15,8 +15,7 @@ the view is not primary, and the result says whose file differs in what.
 Settings (``vsync.settings``) go with the list. Each member reports those of its file, and a view in which no node
 is absent can take them from there: at first, and whenever all files have the same new value. Nobody can go on
 elsewhere with the former ones then, unless the policy lets a minority be primary: such a policy ends one view
-later. A file that differs alone changes nothing. Releases that report nothing cannot read a list with settings, so
-there are none until all nodes have been upgraded.
+later. A file that differs alone changes nothing.
 """
 
 from __future__ import annotations
@@ -88,7 +87,7 @@ def node_list_of(entries: Mapping[int, Entry]) -> NodeList | None:
 
 
 def file_settings(entries: Mapping[int, Entry]) -> dict[int, Settings | None]:
-    """Return by node what its configuration file says; ``None`` for an older release, which does not report it."""
+    """Return by node what its configuration file says; ``None`` if its report cannot be read."""
     return {node: Settings.decode(entry.announcements.get(FILE_SETTINGS, b"")) for node, entry in entries.items()}
 
 

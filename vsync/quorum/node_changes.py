@@ -181,15 +181,14 @@ RULES: tuple[tuple[tuple[str, ...], Callable[[_Case], object], str], ...] = (
     (("add_link",), _all_differ, "an address would be used twice; each node needs its own on each link"),
     (LINK_KINDS, lambda c: all(0 < len(peer.addresses) <= MAX_LINKS for peer in c.after.peers),
      "a cluster has 1 to 8 links"),
-    (LINK_KINDS, lambda c: c.node_list.settings is not None, NOT_AGREED),  # an older release would ignore it
+    (LINK_KINDS, lambda c: c.node_list.settings is not None, NOT_AGREED),
     (("set",), lambda c: c.new != c.old, "node {node} is so already"),
     (("configure",), lambda c: c.after.settings != c.node_list.settings, "it is so already"),
     (("configure",), lambda c: _may_split(c.node_list) == _may_split(c.after),
      "policies two_node and none go with fence agents, which are read at the start: change the policy in all "
      "files, and restart the daemons one after another"),
     (("configure",), lambda c: c.node_list.word or not c.after.word or c.situation.manual_files,
-     "a node of an older release could not follow policy manual: set it in all files, and restart the daemons one "
-     "after another"),
+     "policy manual begins in the files: set it in all of them, and restart the daemons one after another"),
     (("remove", "replace"), lambda c: not c.node_list.word or c.change.node not in c.node_list.word.nodes,
      "the word names node {node}: first run vsync view set without it"),
     (("configure",), _keeps_policy,

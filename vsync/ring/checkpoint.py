@@ -44,6 +44,7 @@ _ADDED: dict[type, dict[str, Any]] = {
     Engine: {"left_out": frozenset(), "parting": None, "counts_passed_aru": False},
     node_list.NodeList: {"word": None},
 }
+_REMOVED: dict[type, set[str]] = {paths.Paths: {"understood_by"}}  #: by class: attributes of older recordings
 _PLAIN = frozenset({type(None), bool, int, float, str, bytes})
 
 
@@ -167,6 +168,7 @@ def decode_state(raw: Any) -> dict[str, Any]:
 def _object(cls: Any, items: list[Any]) -> Any:
     made = cls.__new__(cls)
     values = _ADDED.get(cls, {}) | {name: decode(inner) for name, inner in items}
+    values = {name: inner for name, inner in values.items() if name not in _REMOVED.get(cls, ())}
     if sorted(values) != sorted(getattr(cls, "__slots__", ())):
         raise ValueError(f"a checkpoint has another {cls.__name__} than this release")
     for name, inner in values.items():

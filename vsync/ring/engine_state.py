@@ -20,7 +20,7 @@ from vsync.ring.outputs import LogEvent, Output, Persist, Send, UpdatePeers
 from vsync.ring.state_record import StateRecord
 from vsync.ring.states import TIMERS, TRANSITIONS, Reason, State, Timer
 from vsync.types import NO_RING, ClusterConfig, Member, RingId
-from vsync.wire.frames import WIRE_VERSION, WITH_PATHS, WITH_SETTINGS, FrameType, Packet, cluster_tag, encode_header
+from vsync.wire.frames import SPOKEN_VERSION, FrameType, Packet, cluster_tag, encode_header
 from vsync.wire.membership_frames import CommitEntry, NodeInfo, Row
 
 __all__ = ["DELIVERIES", "ComposePayload", "DecodePayload", "EngineState", "Forming", "Gathering"]
@@ -104,7 +104,8 @@ class EngineState:
         if self.record.pending_lease > config.timing.lease:
             self.config = replace(config, former_lease=max(config.former_lease, self.record.pending_lease))
         self.peers = Peers(own, config.peers, self.record)
-        self.info = NodeInfo(config.cluster, own.addresses[0], WIRE_VERSION, WITH_PATHS, rules, self.record.cluster)
+        versions = SPOKEN_VERSION, SPOKEN_VERSION
+        self.info = NodeInfo(config.cluster, own.addresses[0], *versions, rules, self.record.cluster)
         self.recovered: list[Forming] = []  #: pending views whose recovery this member completed (``interrupted``)
         self.not_recovered: tuple[RingId, ...] = ()  #: pending views whose recovery it did not complete
         #: of the last ring committed to; a restarted node begins with the next one
@@ -172,7 +173,6 @@ class EngineState:
         known = self.node_list
         self.info = replace(
             self.info,
-            wire_min=WITH_SETTINGS if known.settings is not None else WIRE_VERSION,
             last_primary=self.record.last_primary,
             node_list=known.version,
             digest=known.digest,

@@ -188,7 +188,6 @@ NODES_HURRY = replace(
     nodes_interval=20_000,
 )  # fmt: skip
 FOREIGN = Options(nodes=3, timing=scaled(0.2), partition=2, foreign=2)
-UPGRADES = Options(nodes=3, timing=scaled(0.2), chaos=2_000_000, upgrade=300_000)
 CONFIGURED = Options(nodes=3, timing=scaled(0.2), chaos=2_000_000, partition=1, settings_interval=100_000)
 
 MUTANTS = (
@@ -278,8 +277,6 @@ MUTANTS = (
     Mutant("the nodes change while a view is installed", "CHAIN-C8",
         (NodesService.deliver, "installing or view is None or not self.host.in_view()", "view is None"),
         seed=38, stress=NODES_HURRY),
-    Mutant("nodes agree on settings that a former release cannot read", "",
-        (counted_node_list._with_settings, "len(files) < len(reports)", "not files"), stress=UPGRADES),
     Mutant("who missed a change of the quorum counts by the former one", "QUO-Q1",
         (counted_node_list.assign_votes, "if node_list.settings else", "if False else"), stress=CONFIGURED),
     Mutant("who missed a change of the timers keeps the former ones", "SETTINGS",

@@ -29,16 +29,37 @@ from vsync.node_list import MAX_NODE
 from vsync.types import Member, RingId
 
 __all__ = [
-    "DATA", "HEADER_SIZE", "SAFE", "TOKEN", "WIRE_VERSION", "WITH_PATHS", "WITH_SETTINGS",
-    "FrameType", "Packet", "PacketFlag", "Token", "bad", "claimed_sender",
-    "cluster_tag", "decode_data", "decode_header", "decode_hold_cancel", "decode_messages", "decode_packet",
-    "decode_token", "encode_data", "encode_header", "encode_hold_cancel", "encode_packet", "encode_token", "pack",
-    "read_ring", "unpack",
+    "DATA",
+    "HEADER_SIZE",
+    "SAFE",
+    "SPOKEN_VERSION",
+    "TOKEN",
+    "WIRE_VERSION",
+    "FrameType",
+    "Packet",
+    "PacketFlag",
+    "Token",
+    "bad",
+    "claimed_sender",
+    "cluster_tag",
+    "decode_data",
+    "decode_header",
+    "decode_hold_cancel",
+    "decode_messages",
+    "decode_packet",
+    "decode_token",
+    "encode_data",
+    "encode_header",
+    "encode_hold_cancel",
+    "encode_packet",
+    "encode_token",
+    "pack",
+    "read_ring",
+    "unpack",
 ]  # fmt: skip
 
 WIRE_VERSION = 1  #: in the header of each frame
-WITH_SETTINGS = 2  #: node lists have settings
-WITH_PATHS = 3  #: the newest version that this release speaks: it knows PATHS frames. No node demands it
+SPOKEN_VERSION = 3  #: what nodes offer and demand in JOIN frames: node lists with settings, and PATHS frames
 MAGIC = b"VS"
 MAX_REQUESTS = 64  #: retransmission requests one token carries
 MAX_RING_SEQ = (1 << 31) - 1  #: fencing tokens have 31 bits for it

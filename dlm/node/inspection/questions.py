@@ -2,8 +2,7 @@
 
 This node's table has the shared names. For the rest it sends a QUESTION, and the nodes that know more send an
 ANSWER (``dlm.node.inspection.master_answers``). Neither changes the table, so a private name stays private. They
-have no serial number, so nodes of release 78ab309 pass over them. A view change may drop them; then the question is
-asked again.
+have no serial number. A view change may drop them; then the question is asked again.
 
 A fresh question begins with a QUESTION to nobody, in safe order. At its delivery this node has applied all that was
 ordered before, and no member had gone on to another view when the client asked.
@@ -25,7 +24,6 @@ from dlm.node.inspection.master_answers import Answer, Answers
 from dlm.node.inspection.selection import EVERYTHING, Selection
 from dlm.node.locks.cached_locks import Uses
 from dlm.node.lockspaces.access import LockspaceAccess
-from dlm.replication.lease import ASIDE
 from dlm.replication.replica import Replica, State
 from dlm.table import bodies
 from dlm.table.messages import Kind, Message, deflated, encode
@@ -80,7 +78,7 @@ class Questions:
         self._queued: dict[int, deque[Question]] = {}  #: those that have not begun, by session
         self._small_rows: set[int] = set()  #: sessions whose last page had room for all names
         self._ticket = 0
-        self.others: set[int] = set()  #: members that answer questions
+        self.others: set[int] = set()  #: members
         self._offsets: dict[int, int] = {}  #: this node's clock minus that of another node
 
     # -- requests
@@ -266,9 +264,8 @@ class Questions:
         return min((each.due for each in self.waiting.values()), default=None)
 
     def entered(self, view: View) -> None:
-        """A regular view: ask again. A member that reports no lease is of release 78ab309, and would not answer."""
-        self.others = {node for node, entry in view.entries.items() if ASIDE in entry.announcements}
-        self.others.discard(self._replica.me)
+        """A regular view: ask again."""
+        self.others = set(view.nodes) - {self._replica.me}
         self.unsent.clear()
         for question in self.waiting.values():
             question.due = self._replica.now

@@ -34,10 +34,9 @@ from vsync.types import Member, View
 
 __all__ = ["BREAKS_ASIDE", "Breaks", "caller_text"]
 
-BREAKS_ASIDE = 0x200 | TAG  #: in the commit token: this member answers a BREAK
+BREAKS_ASIDE = 0x200 | TAG  #: in the commit token: this member answers a BREAK. Release 0.2.0 looks for it
 
 DENIED = "another user holds it: that user may break it, the lockspace's owner, root, or the daemon's user"
-TOO_OLD = "the daemon of node {} is too old to break locks: upgrade it, or end the holder's process there"
 
 Send = Callable[[Kind, tuple[Any, ...]], None]
 
@@ -68,7 +67,7 @@ class Breaks:
         self._send = send
         self._waiting: dict[int, tuple[int, int]] = {}  #: by ticket: session and request
         self._ticket = 0
-        self._answers: dict[int, bool] = {}  #: by member: whether it answers a BREAK
+        self._members: set[int] = set()
 
     # -- at the caller's node
 
@@ -76,11 +75,9 @@ class Breaks:
         """Break a lock, unless it was granted after ``fence``. Raises ``BadArgument``."""
         if self._replica.state is State.NO_QUORUM:
             raise BadArgument("this node is not in a primary view", code="no_quorum")
-        if not self._replica.open or lock[0] not in self._answers:
+        if not self._replica.open or lock[0] not in self._members:
             self._host.reply(session, rid, {"outcome": "gone" if self._replica.open else "again"})
             return
-        if not self._answers[lock[0]]:
-            raise BadArgument(TOO_OLD.format(self._host.config.name(lock[0])), code="not_supported")
         who = self._sessions[session].who
         uid = 0 if administers(self._replica, who.uid) else who.uid
         self._ticket += 1
@@ -89,7 +86,7 @@ class Breaks:
 
     def entered(self, view: View) -> None:
         """A regular view. It may have dropped messages."""
-        self._answers = {node: BREAKS_ASIDE in entry.announcements for node, entry in view.entries.items()}
+        self._members = set(view.nodes)
         for ticket in list(self._waiting):
             self._reply(ticket, "again")
 

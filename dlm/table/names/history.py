@@ -219,7 +219,7 @@ class History:
     # -- what the node tells ---------------------------------------------------------------------------------
 
     def broke(self, key: bytes, lock: Key, held: Held, by: str) -> None:
-        """Somebody has broken a lock. Older nodes do not hear of that, so it is not in the checksum."""
+        """Somebody has broken a lock. That changes no table, so it is not in the checksum."""
         mode, fence, pid, program = held
         row = (self._table.applied, key, "broken", lock, mode, mode, fence, mode, fence, pid, program, f"by {by}")
         self.breaks.append((row, self._table.now, True))

@@ -106,9 +106,9 @@ class Programs(Plugin):
     # -- hooks of the simulator
 
     def begin(self, cluster: SimCluster) -> None:
-        """Keep the cluster. A former release knows no remote clients, so a run with an upgrade has none."""
+        """Keep the cluster."""
         self.cluster = cluster
-        self.serves_remote = bool(self.habits.remote) and not cluster.options.upgrade
+        self.serves_remote = bool(self.habits.remote)
         self._rng = Random(f"programs/{cluster.options.seed}")
 
     def started(self, node: SimNode) -> None:

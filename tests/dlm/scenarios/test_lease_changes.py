@@ -4,29 +4,24 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-import pytest
-
-from dlm.replication import lease
 from dlm.testing.simulated_clients import Handle
 from dlm.testing.workload import LockPlugin
 from tests.dlm.test_sim import IDLE, Stage
 from vsync.testing import SimCluster, quiet
 from vsync.testing.simulator.host import SESSION
 from vsync.testing.simulator.options import scaled
-from vsync.testing.violation import Violation
 
 TIMING = scaled(0.2)
 SHORT, LONG = TIMING.lease, 8 * TIMING.lease
 
 
 class Operated(Stage):
-    """Three nodes with these leases in their files, and their operator. ``former`` nodes run release 78ab309."""
+    """Three nodes with these leases in their files, and their operator."""
 
-    def __init__(self, leases: tuple[int, ...] = (), former: tuple[int, ...] = ()) -> None:
+    def __init__(self, leases: tuple[int, ...] = ()) -> None:
         self.locks = LockPlugin(1, IDLE)
         self.cluster = SimCluster(options=replace(quiet(1, 3, TIMING), leases=leases), plugins=[self.locks])
         for node in self.cluster:
-            node.former = node.id in former
             node.start()
         self.cluster.settle()
 
@@ -51,11 +46,6 @@ class Operated(Stage):
         assert held.valid()
         self.granted(self.locks.lock(self.client(node), held.name), within=10)
         assert not held.valid()
-
-
-@pytest.fixture(autouse=True)
-def _silent_lease(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(lease, "SILENT", LONG)
 
 
 def test_a_newcomer_waits_for_a_longer_lease_that_only_the_vanished_node_has_installed() -> None:
@@ -89,32 +79,12 @@ def test_nodes_that_have_only_heard_of_a_longer_lease_remember_it_after_a_restar
     stage.takes_over(2, held)
 
 
-def test_nodes_remember_after_a_restart_that_a_former_release_was_a_member() -> None:
-    stage = Operated(leases=(SHORT, SHORT, LONG), former=(3,))
-    _, held = stage.holding(3)
-    stage.cluster[3].pause()
-    stage.restart(1, 2)
-    stage.takes_over(1, held)
-
-
 def test_a_longer_lease_is_forgotten_when_its_locks_have_ended() -> None:
     stage = Operated(leases=(2 * SHORT,) * 3)
     stage.change_lease(SHORT)
     stage.cluster.advance(7 * SHORT / 1e6)
     stage.restart(1, 2, 3)
     assert [node.core.config.former_lease for node in stage.cluster] == [0, 0, 0]
-
-
-def test_a_former_release_does_not_wait_for_a_longer_lease_that_was_given_in_its_absence() -> None:
-    """This is why ``docs/failures.md`` forbids to change the lease during an upgrade."""
-    stage = Operated(leases=(LONG, LONG, SHORT), former=(3,))
-    stage.cluster.crash(3)
-    stage.cluster.settle()
-    _, held = stage.holding(1)
-    stage.cluster[1].pause()
-    stage.cluster.restart(3)
-    with pytest.raises(Violation, match="GRANT-Q2"):
-        stage.takes_over(3, held)
 
 
 def test_the_last_disk_that_knows_a_longer_lease_is_lost() -> None:

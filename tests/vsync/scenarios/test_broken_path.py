@@ -12,11 +12,10 @@ from vsync.testing.simulator.cluster import SimCluster
 from vsync.wire.frames import FrameType
 
 
-def broken(nodes, *paths, seed=1, former=()):
+def broken(nodes, *paths, seed=1):
     """A cluster that has had its first pause."""
     cluster = SimCluster(nodes, seed)
     for node in cluster:
-        node.former = node.id in former
         node.start()
     cluster.settle()
     cluster.advance(Random(seed).random())
@@ -128,14 +127,6 @@ def test_nothing_is_sent_or_said_about_a_node_that_has_died():
     cluster.network.drop = lambda source, target, frame: kinds.add(frame[3])
     cluster.advance(1)
     assert kinds == {FrameType.TOKEN}
-
-
-@pytest.mark.parametrize("former", [(1,), (2,), (3,), (1, 2), (1, 3), (2, 3)], ids=str)
-def test_nodes_of_the_former_release_merge(former):
-    cluster = broken(3, *both(1, 3), former=former)
-    cluster.advance(5)
-    cluster.heal()
-    cluster.settle()
 
 
 @pytest.mark.parametrize(("nodes", "paths"), [(3, [(2, 1)]), (4, both(3, 1))], ids=str)

@@ -6,7 +6,7 @@ from vsync.errors import FrameError
 from vsync.ring.engine_state import EngineState
 from vsync.ring.membership import node_lists, outdated
 from vsync.types import Member
-from vsync.wire.frames import MAX_RING_SEQ, WITH_PATHS
+from vsync.wire.frames import MAX_RING_SEQ
 from vsync.wire.membership_frames import NodeInfo
 
 __all__ = ["HIGHEST_LEAP", "RING_MARGIN", "acceptable", "check_ring_seq"]
@@ -52,7 +52,12 @@ def acceptable(e: EngineState, sender: Member, info: NodeInfo, ring_seq: int) ->
             f"node id {sender.node} is used twice: {info.address} claims it, "
             f"but it is configured at {peer.addresses[0]}; stop the wrong one, or correct id or address"
         )
-    if info.wire_max < e.info.wire_min or e.info.wire_max < info.wire_min:
+    if info.wire_max < e.info.wire_min:
+        raise FrameError(
+            f"node {sender.node} at {info.address} runs release 0.1.0, which forms no ring with this one: upgrade "
+            "all nodes to 0.2.0 first, or stop all nodes for the upgrade"
+        )
+    if e.info.wire_max < info.wire_min:
         raise FrameError(
             f"node {sender.node} at {info.address} speaks wire versions {info.wire_min}..{info.wire_max}, "
             f"not {e.info.wire_min}..{e.info.wire_max}: run releases that fit together"
@@ -73,6 +78,6 @@ def acceptable(e: EngineState, sender: Member, info: NodeInfo, ring_seq: int) ->
             return False
         e.left_out -= {sender.node}  # for one view, so that it stores the word and cannot act on an older one
     e.youngest[sender.node] = sender.incarnation
-    e.paths.introduced(sender, info.wire_max >= WITH_PATHS, e.now)
+    e.paths.introduced(sender, e.now)
     e.highest_ring_seq = max(e.highest_ring_seq, ring_seq)
     return True

@@ -26,19 +26,14 @@ class Report(NamedTuple):
 class Paths:
     """What one node knows. The argument ``after`` is the time before which news count as old."""
 
-    understood_by: set[int] = field(default_factory=set)  #: nodes whose release knows PATHS frames
     outside: dict[Member, int] = field(default_factory=dict)  #: alive and not in this ring: when last heard of
     welcome: set[Member] = field(default_factory=set)  #: those of them with which a merge would make a larger ring
     heard: dict[Member, int] = field(default_factory=dict)  #: when the last PATHS frame of each arrived
     reports: dict[int, Report] = field(default_factory=dict)  #: by node
     broken: list[tuple[int, int]] = field(default_factory=list)  #: the second node does not hear the first
 
-    def introduced(self, member: Member, understands: bool, now: int) -> None:
-        """A frame has shown that this member is alive, and whether it knows PATHS frames."""
-        if not understands:
-            self.understood_by.discard(member.node)
-            return
-        self.understood_by.add(member.node)
+    def introduced(self, member: Member, now: int) -> None:
+        """A frame has shown that this member is alive."""
         if member in self.outside:
             self.outside[member] = now
 

@@ -34,7 +34,6 @@ def keeps_out(e: EngineState, member: Member) -> bool:
         and member not in paths.welcome
         and member.node not in e.ring.by_node  # a member has restarted: the ring is broken anyway
         and e.record.last_primary == e.ring.id
-        and paths.understood_by >= {member.node, *e.ring.others}
     )
 
 
@@ -49,7 +48,7 @@ def on_merge_interval(e: EngineState) -> None:
     paths, after = e.paths, e.now - _window(e)
     if not paths.outside:
         return
-    if receivers := tuple(node for node in e.others() if node in paths.understood_by):
+    if receivers := tuple(e.others()):
         e.counters["memb_paths_tx"] += 1
         paths.heard = {member: at for member, at in paths.heard.items() if at > after}
         paths.note(e.me, (e.counters["memb_paths_tx"], frozenset({e.me, *paths.heard})), e.now, _window(e))
@@ -64,7 +63,6 @@ def on_paths(e: EngineState, sender: Member, frame: PathsFrame) -> None:
     for member, row in frame.rows.items():
         if member.node in others and (member == sender or paths.is_news(member, row)) and _is_youngest(e, member):
             paths.note(member, row, e.now, _window(e))
-            paths.understood_by.add(member.node)
             if member.node not in e.ring.by_node:
                 paths.outside[member] = e.now
 

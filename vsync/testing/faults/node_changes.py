@@ -173,12 +173,7 @@ class NodeChanges(Plugin):
             host.start()
 
     def _host(self, peer: Peer, node_list: NodeList) -> SimNode:
-        """Set up a host with the present release, as ``docs/nodes.md`` demands. The others may have agreed on
-        settings since it was removed, and refuse a former release then.
-        """
-        host = self.cluster.enlist(peer, node_list.peers, self._retired.pop(peer.node, None))
-        host.former = False
-        return host
+        return self.cluster.enlist(peer, node_list.peers, self._retired.pop(peer.node, None))
 
     def _replace(self, node: int, node_list: NodeList) -> None:
         """The machine dies, if the others are still a majority. Another one gets its id, now or when they know."""

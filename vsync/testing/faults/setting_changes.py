@@ -12,7 +12,6 @@ from typing import Any
 
 from vsync.settings import Settings
 from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.former_release import FormerCore
 from vsync.testing.simulator.host import SESSION, SimNode
 from vsync.testing.simulator.options import other_leases
 from vsync.testing.simulator.plugin import Plugin
@@ -82,10 +81,10 @@ class SettingChanges(Plugin):
     def _edit(self, nodes: list[SimNode], settings: Settings) -> None:
         """Write the settings into the files of these nodes, and restart one after another.
 
-        The files stay as they are during an upgrade (``docs/failures.md``). So does ``[quorum]`` at a node that
-        knows no agreed settings: it would count votes by a rule of its own (``docs/configuration.md``).
+        ``[quorum]`` stays as it is at a node that knows no agreed settings: it would count votes by a rule of its
+        own (``docs/configuration.md``).
         """
-        if not self._active or not nodes or any(map(_is_former, self.cluster.nodes.values())):
+        if not self._active or not nodes:
             return
         node, *rest = nodes
         if node.incarnation:
@@ -95,7 +94,3 @@ class SettingChanges(Plugin):
             node.restart(cleanly=self._rng.random() < 0.5, wanted=lambda: self._active)
         pause = self.cluster.options.timing.consensus
         self.cluster.scheduler.sometime(self._rng, pause, self._edit, rest, settings)
-
-
-def _is_former(node: SimNode) -> bool:
-    return node.former or (node.up and isinstance(node.core, FormerCore))

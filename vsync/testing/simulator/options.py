@@ -77,7 +77,7 @@ class Options:
     @property
     def longest_lease(self) -> int:
         """The longest lease that a node may have in this run, in µs."""
-        changes = self.settings_interval or self.upgrade
+        changes = self.settings_interval
         return max((self.timing.lease, *self.leases, *(other_leases(self.timing) if changes else ())))
 
     def lines(self) -> list[str]:
@@ -154,13 +154,12 @@ def _draw(seed: int, nodes: int) -> Options:
     drawn = int(rng.choice([2, 4, 6]) * SECOND * max(factor, 0.25) * 2)
     quorum, votes, bootstrap = _quorum(seed, nodes)
     lingers, chat = _lingering(seed, nodes, int(Timing().hold * factor))
-    upgrade = _upgrades(seed, nodes, drawn)
     return Options(
         seed=seed,
         nodes=nodes,
         chaos=drawn,
         timing=replace(scaled(factor), linger=lingers),
-        leases=() if upgrade else _leases(seed, nodes, scaled(factor)),
+        leases=_leases(seed, nodes, scaled(factor)),
         links=links,
         drift_ppm=rng.choice([0, 0, 100, 10_000]),
         fault_interval=int(rng.choice([0.15, 0.4, 1.0, 2.0]) * SECOND * factor),
@@ -187,7 +186,7 @@ def _draw(seed: int, nodes: int) -> Options:
         bootstrap=bootstrap,
         foreign=0 if (changes := _changes(seed, nodes)) else _foreign(seed, nodes),
         nodes_interval=int(changes * SECOND * factor),
-        upgrade=upgrade,
+        upgrade=_upgrades(seed, nodes, drawn),
         settings_interval=int(_setting_changes(seed, nodes) * SECOND * factor),
         **weights,
     )
@@ -212,7 +211,7 @@ def _upgrades(seed: int, nodes: int, chaos: int) -> int:
 
 
 def _leases(seed: int, nodes: int, timing: Timing) -> tuple[int, ...]:
-    """Return the leases in the files at the first start. Nodes of a former release need them alike."""
+    """Return the leases in the files at the first start."""
     rng = Random(f"options/leases/{seed}/{nodes}")
     return tuple(rng.choice(other_leases(timing)) for _ in range(nodes)) if rng.random() < 0.15 else ()
 
