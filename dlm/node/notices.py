@@ -13,6 +13,7 @@ from dlm.node.lockspaces.owners import other_owners
 from dlm.replication.lease import leases_of
 from dlm.table.lockspace_options import ANSWERS, Options
 from vsync.helpers.text import as_word, shell_words
+from vsync.status.locks import ServiceFinding
 
 if TYPE_CHECKING:
     from dlm.node.node import LockNode
@@ -20,11 +21,7 @@ if TYPE_CHECKING:
 __all__ = ["EVENTS", "findings", "notices", "without_agent"]
 
 LEASES, OPTIONS, AGENTS = EVENTS = "dlm.leases_differ", "dlm.options_differ", "dlm.no_fence_agent"
-_FINDINGS = {
-    LEASES: {"check": "configuration"},
-    OPTIONS: {"check": "configuration"},
-    AGENTS: {"check": "fencing", "remedy": "add [dlm.fencing.NODE] to the files, and restart node by node"},
-}
+
 
 
 def notices(service: LockNode) -> dict[str, str]:
@@ -40,14 +37,21 @@ def notices(service: LockNode) -> dict[str, str]:
     return {event: text for event, text in found.items() if text}
 
 
-def findings(service: LockNode) -> list[dict[str, str]]:
+def findings(service: LockNode) -> list[ServiceFinding]:
     """Return the same for ``vsync check``, and whether all locks are refused for lack of fence agents."""
-    rows = [{"level": "warning", "cause": text, **_FINDINGS[event]} for event, text in notices(service).items()]
+    rows = [_finding("warning", text, event) for event, text in notices(service).items()]
     quorum = service.host.config.quorum
     if not quorum.excludes and (nodes := ", ".join(service.fencing.uncovered())):
         cause = f"all locks are refused: policy {quorum.policy} needs fencing, and there is no agent for {nodes}"
-        rows.append({"level": "critical", "cause": cause, **_FINDINGS[AGENTS]})
+        rows.append(_finding("critical", cause, AGENTS))
     return rows
+
+
+def _finding(level: str, cause: str, event: str) -> ServiceFinding:
+    if event != AGENTS:
+        return {"level": level, "cause": cause, "check": "configuration"}
+    remedy = "add [dlm.fencing.NODE] to the files, and restart node by node"
+    return {"level": level, "cause": cause, "check": "fencing", "remedy": remedy}
 
 
 def _other_options(service: LockNode) -> Iterator[str]:

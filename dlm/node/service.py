@@ -223,7 +223,7 @@ class DlmService(LockNode, Service):
 
     def status(self) -> dict[str, Any]:
         """A snapshot for people and programs."""
-        return status(self)
+        return dict(status(self))
 
     # -- time ------------------------------------------------------------------------------------------------
 

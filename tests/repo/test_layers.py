@@ -15,7 +15,7 @@ ROOT = Path(__file__).parents[2]
 #: What each package may import of its own distribution, besides itself. ``base``: the other files at the top.
 BASE = "base"
 VSYNC = (
-    "errors", "helpers", BASE, "health",
+    "errors", "helpers", "status", BASE, "health",
     "wire", "quorum", "ring", "services", "core", "transport", "config", "ipc", "client", "replication", "runtime",
     "config_check", "daemon",
     "metrics", "web", "testing", "bench", "demo", "install", "report", "cli",
@@ -49,6 +49,7 @@ PURE = (
     "vsync.wire", "vsync.quorum", "vsync.ring", "vsync.services", "vsync.core", "vsync.config.table",
     "vsync.errors", "vsync.node_list", "vsync.service", "vsync.settings", "vsync.helpers.text", "vsync.timing",
     "vsync.types", "vsync.limits", "vsync.helpers.shapes", "vsync.manual_membership", "vsync.health",
+    "vsync.status",
     "dlm.idle_page", "vsync.ipc.remote.lease",
     "dlm.modes", "dlm.types", "dlm.errors", "dlm.arguments", "dlm.table", "dlm.replication", "dlm.node",
 )  # fmt: skip

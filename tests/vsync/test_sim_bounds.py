@@ -89,7 +89,11 @@ def apart_for(tokens: int) -> float:
     They make no survey of the paths, so they try again and again.
     """
     options = Options(seed=1, nodes=3, timing=scaled(0.2))
-    with mock.patch.object(survey, "keeps_out", return_value=False), SimCluster(options=options) as cluster:
+    with (
+        mock.patch.object(survey, "keeps_out", return_value=False),
+        mock.patch.object(survey, "on_merge_interval"),
+        SimCluster(options=options) as cluster,
+    ):
         cluster.settle()
         cluster.network.cut(1, 3)
         cluster.network.cut(3, 1)

@@ -13,8 +13,8 @@ from vsync.cli.options import daemon_options, print_json
 from vsync.client.probe import probe
 from vsync.errors import VsyncError
 from vsync.health import Finding, Level, findings, level, longest_wait, unreachable
-from vsync.health.finding import Status
 from vsync.helpers.text import one_line
+from vsync.status.node import Status
 
 __all__ = ["check"]
 

@@ -10,7 +10,7 @@ import struct
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, cast
 
 from vsync.client import process_state
 from vsync.errors import ProtocolError, VsyncError
@@ -19,6 +19,7 @@ from vsync.helpers.url import parse
 from vsync.ipc.framing import PROTOCOL_VERSION, Decoder, encode
 from vsync.ipc.listener import second_socket
 from vsync.ipc.socket_channel import CONNECT_S, RECEIVE, connect, socket_path, url_of
+from vsync.status.node import Status
 
 __all__ = ["Probe", "Trouble", "probe"]
 
@@ -46,7 +47,7 @@ class Trouble:
 class Probe:
     """Exactly one of the two is set."""
 
-    status: dict[str, Any] | None = None
+    status: Status | None = None
     trouble: Trouble | None = None
 
 
@@ -107,7 +108,7 @@ class _Question:
             kind, text, remedy = self._why_refused(error)
         return Probe(trouble=Trouble(kind, f"the daemon at {self._url} {text}", remedy, self._pid))
 
-    def _status(self, deadline: float) -> dict[str, Any]:
+    def _status(self, deadline: float) -> Status:
         if not self._connected:
             self._connect(deadline)
         while True:
@@ -115,7 +116,7 @@ class _Question:
                 case ["welcome", int(), dict()]:
                     self._send([1, "node", "status", {"brief": self._brief}])
                 case [1, True, dict(status)]:
-                    return status
+                    return cast(Status, status)
                 case ["error", str(code), str(text)] | [1, False, {"code": str(code), "message": str(text)}]:
                     raise ProtocolError(f"{text} ({code})")
                 case [0, *_]:

@@ -6,9 +6,10 @@ A status of an older release has fewer facts, and gives fewer findings.
 from __future__ import annotations
 
 from vsync.health import hosts, membership, network, remote, services
-from vsync.health.finding import CHECKS, Finding, Level, Status, level
+from vsync.health.finding import CHECKS, Finding, Level, level
 from vsync.health.hosts import unreachable
 from vsync.health.services import longest_wait
+from vsync.status.node import Status
 
 __all__ = ["CHECKS", "Finding", "Level", "findings", "level", "longest_wait", "unreachable"]
 

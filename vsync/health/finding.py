@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Any
 
-__all__ = ["CHECKS", "LOG", "Finding", "Level", "Status", "advice", "fresh_facts", "level", "names", "warning"]
+from vsync.status.node import NodeFacts, Status
 
-Status = Mapping[str, Any]
+__all__ = ["CHECKS", "LOG", "Finding", "Level", "advice", "fresh_facts", "level", "names", "warning"]
 
 #: What findings are about. Causes stand before their effects.
 CHECKS = (
@@ -69,6 +68,6 @@ def names(status: Status, nodes: Iterable[int]) -> str:
     return ", ".join(known.get(node, f"node {node}") for node in sorted(set(nodes)))
 
 
-def fresh_facts(status: Status) -> list[Status]:
+def fresh_facts(status: Status) -> list[NodeFacts]:
     """Return what nodes say of themselves now."""
     return [row for row in status.get("facts", ()) if row["fresh"]]

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Protocol
 
-from vsync.health.finding import LOG, Finding, Level, Status, fresh_facts, names, warning
+from vsync.health.finding import LOG, Finding, Level, fresh_facts, names, warning
 from vsync.helpers.text import duration
+from vsync.status.node import NodeFacts, Status
 
 __all__ = ["check", "unreachable"]
 
 LATELY_US = 300_000_000  #: a pause is a finding for this time, so that a monitoring system sees it
-REPORTED_US = 5_000_000  #: a member that has told no facts after this time cannot tell them
 CLOCK_US = 10_000_000  #: by which wall clocks may differ
 
 
@@ -50,14 +50,14 @@ def check(status: Status) -> Iterator[Finding]:
     yield from _versions(status)
 
 
-def _pauses(row: Status) -> Iterator[Finding]:
+def _pauses(row: NodeFacts) -> Iterator[Finding]:
     name, pauses = row["name"], row["pauses"]
     if pauses["last_ago_us"] is not None and pauses["last_ago_us"] < LATELY_US:
         cause = f"{name} stood still for {duration(pauses['last_us'])}, {duration(pauses['last_ago_us'])} ago"
         yield warning("pauses", cause, f"look on {name} for overload, swapping, a CPU quota or a paused machine")
 
 
-def _disk(row: Status) -> Iterator[Finding]:
+def _disk(row: NodeFacts) -> Iterator[Finding]:
     name, disk = row["name"], row["disk"]
     which = f"the disk of {name}'s state directory"
     if disk["state"] == "slow":
@@ -72,7 +72,7 @@ def _disk(row: Status) -> Iterator[Finding]:
         yield warning("disk", f"{which} has failed", f"repair that disk (dmesg on {name}), and start vsyncd")
 
 
-def _descriptors(row: Status) -> Iterator[Finding]:
+def _descriptors(row: NodeFacts) -> Iterator[Finding]:
     name, descriptors = row["name"], row["descriptors"]
     if descriptors["short"]:
         used = f"{descriptors['open']} of {descriptors['limit']} are open"
@@ -80,7 +80,7 @@ def _descriptors(row: Status) -> Iterator[Finding]:
         yield warning("descriptors", f"{name} is short of file descriptors for new clients: {used}", remedy)
 
 
-def _clocks(facts: list[Status]) -> Iterator[Finding]:
+def _clocks(facts: list[NodeFacts]) -> Iterator[Finding]:
     """The median counts as right, so a node whose own clock is wrong does not blame the others."""
     ordered = sorted(facts, key=lambda row: row["clock_offset_us"])
     for row in ordered:

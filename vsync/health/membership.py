@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from vsync.health.finding import LOG, Finding, Level, Status, advice, names, warning
+from vsync.health.finding import LOG, Finding, Level, advice, names, warning
 from vsync.health.network import broken_paths, refused_nodes
+from vsync.status.node import Status
 
 __all__ = ["check"]
 
@@ -49,20 +50,20 @@ def _absent(status: Status) -> Iterator[Finding]:
     """One finding for all nodes that are absent for one cause."""
     if status["view"] is None:
         return
-    told = {row["id"]: row for row in status.get("absent", ())}
+    told = {row["id"]: (row["cause"], row["text"]) for row in status.get("absent", ())}
     refused, cut = refused_nodes(status), broken_paths(status)
     by_remedy: dict[str, dict[int, str]] = {}
     spare = status["services"].get("nodes", {}).get("manual", {}).get("not_named", ())  # absent on purpose
     if status["node"]["name"] in spare:
         return
     for node in (row["id"] for row in status["nodes"] if not row["member"] and row["name"] not in spare):
-        row = told.get(node, {"cause": "silent", "text": "for a cause that this daemon does not tell"})
-        remedy, text = _REMEDIES.get(row["cause"], _LOOK), row["text"]
+        cause, text = told.get(node, ("silent", "for a cause that this daemon does not tell"))
+        remedy = _REMEDIES.get(cause, _LOOK)
         if node in refused:
             remedy, text = "correct the side that differs from the rest, and restart it", "refused"
-        elif cut and row["cause"] in ("cut", "apart"):
+        elif cut and cause in ("cut", "apart"):
             remedy = "repair the broken path; the nodes then join by themselves"
-        elif row["cause"] == "never_heard" and "corosync" in status.get("transport", {}):
+        elif cause == "never_heard" and "corosync" in status.get("transport", {}):
             remedy = "run vsync check on {}; if vsyncd runs there, compare the names of the cluster"
         by_remedy.setdefault(remedy, {})[node] = f"{names(status, [node])}, {text}"
     for remedy, texts in by_remedy.items():

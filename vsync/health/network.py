@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from vsync.health.finding import Finding, Level, Status, advice, fresh_facts, names, warning
+from vsync.health.finding import Finding, Level, advice, fresh_facts, names, warning
+from vsync.status.node import Corosync, Refusal, Status
 
 __all__ = ["broken_paths", "check", "refused_nodes"]
 
@@ -15,7 +16,8 @@ STARTED_US = 5_000_000  #: a younger daemon may not have its connections yet
 def check(status: Status) -> Iterator[Finding]:
     """Return the findings."""
     transport = status.get("transport", {})
-    yield from _corosync(transport.get("corosync", {}))
+    if "corosync" in transport:
+        yield from _corosync(transport["corosync"])
     yield from _refused(status)
     yield from _paths(status)
     yield from _links(status)
@@ -40,15 +42,13 @@ def broken_paths(status: Status) -> set[tuple[int, int]]:
     return {path for path in found if refused.isdisjoint(path)}
 
 
-def _corosync(said: Status) -> Iterator[Finding]:
-    for key, level in (("problem", Level.CRITICAL), ("timers", Level.WARNING)):
-        if said.get(key):
-            yield Finding(
-                level, "corosync", *advice(said[key], "read its log (journalctl -u corosync), or restart it")
-            )
+def _corosync(said: Corosync) -> Iterator[Finding]:
+    for text, level in ((said["problem"], Level.CRITICAL), (said["timers"], Level.WARNING)):
+        if text:
+            yield Finding(level, "corosync", *advice(text, "read its log (journalctl -u corosync), or restart it"))
 
 
-def _refusals(status: Status) -> list[Status]:
+def _refusals(status: Status) -> list[Refusal]:
     return [*status["ring"]["refused"], *status.get("transport", {}).get("refused", ())]
 
 
@@ -57,7 +57,7 @@ def _refused(status: Status) -> Iterator[Finding]:
     for row in _refusals(status):
         cause, remedy = advice(row["why"], "correct the configuration of the sender, or stop it")
         # A sender with the id of a member is another process: nobody must be sent to stop the member.
-        who = absent.get(row["node"]) or row.get("source", "a sender")
+        who = absent.get(row["node"] or 0) or row.get("source", "a sender")
         yield warning("refused", f"{who} is refused: {cause}", remedy)
 
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from vsync.health.finding import Finding, Status, advice, fresh_facts, names, warning
+from vsync.health.finding import Finding, advice, fresh_facts, names, warning
+from vsync.status.node import Status
 
 __all__ = ["check"]
 
@@ -12,8 +13,8 @@ __all__ = ["check"]
 def check(status: Status) -> Iterator[Finding]:
     """Return the findings. A refused connection is none: anybody who reaches the port could raise the alarm."""
     remote = status.get("remote", {})
-    if remote.get("keys_error"):
-        cause, remedy = advice(remote["keys_error"], "copy it from another node")
+    if error := remote.get("keys_error"):
+        cause, remedy = advice(error, "copy it from another node")
         yield warning("keys", f"the former client keys stay in force: {cause}", remedy)
     if remote.get("off"):
         yield warning("configuration", remote["off"], "choose another policy, or remove [remote]")

@@ -7,9 +7,13 @@ Any service may have ``findings`` in its status: rows with ``level``, ``cause``,
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from typing import Any, cast
 
-from vsync.health.finding import CHECKS, LOG, Finding, Level, Status, advice, names, warning
+from vsync.health.finding import CHECKS, LOG, Finding, Level, advice, names, warning
 from vsync.helpers.text import as_word, duration, setting, shell_words
+from vsync.status.locks import LockStatus, ServiceFinding
+from vsync.status.node import NodeListStatus, Status
+from vsync.status.rows import WaitReason
 
 __all__ = ["check", "longest_wait"]
 
@@ -29,8 +33,10 @@ _READ_LOG = f"read the log ({LOG})"
 
 def check(status: Status) -> Iterator[Finding]:
     """Return the findings."""
-    yield from _files(status, status["services"].get("nodes", {}))
-    for name, service in status["services"].items():
+    if "nodes" in status["services"]:
+        yield from _files(status, status["services"]["nodes"])
+    # Any service may use these keys of the lock service.
+    for name, service in cast("dict[str, LockStatus]", status["services"]).items():
         if name != "group":  # its keys are users' names
             yield from _reported(service)
             yield from _waiting(service)
@@ -55,7 +61,7 @@ def longest_wait(status: Status, limit_us: float | None = None) -> Finding | Non
     return Finding(level, "locks", f"{waited} for {as_word(wait['name'])}, held by {who}", remedy)
 
 
-def _files(status: Status, nodes: Status) -> Iterator[Finding]:
+def _files(status: Status, nodes: NodeListStatus) -> Iterator[Finding]:
     if nodes.get("remedy"):
         yield warning("configuration", *advice(nodes["remedy"], "see vsync nodes"))
     alike: dict[tuple[str, str, str], list[int]] = {}
@@ -67,8 +73,9 @@ def _files(status: Status, nodes: Status) -> Iterator[Finding]:
         yield warning("configuration", cause, remedy)
 
 
-def _reported(service: Status) -> Iterator[Finding]:
-    for row in _rows(service, "findings", "level", "cause"):
+def _reported(service: LockStatus) -> Iterator[Finding]:
+    rows: list[ServiceFinding] = _rows(service.get("findings"), "level", "cause")
+    for row in rows:
         level = Level.CRITICAL if row["level"] == "critical" else Level.WARNING
         cause, remedy = (row["cause"], row["remedy"]) if row.get("remedy") else advice(row["cause"], _READ_LOG)
         yield Finding(level, row["check"] if row.get("check") in CHECKS else "locks", cause, remedy)
@@ -76,17 +83,17 @@ def _reported(service: Status) -> Iterator[Finding]:
         yield warning("configuration", *advice(notice, _READ_LOG))
 
 
-def _waiting(service: Status) -> Iterator[Finding]:
-    for row in _rows(service, "waiting", "for", "since_us", "text", "remedy"):
+def _waiting(service: LockStatus) -> Iterator[Finding]:
+    rows: list[WaitReason] = _rows(service.get("waiting"), "for", "since_us", "text", "remedy")
+    for row in rows:
         if row["for"] in _WAITS:
             about, level, normal_s = _WAITS[row["for"]]
             if (row["since_us"] or 0) >= normal_s * 1_000_000:
                 yield Finding(level, about, row["text"], row["remedy"])
 
 
-def _rows(service: Status, key: str, *fields: str) -> list[Status]:
+def _rows(rows: object, *fields: str) -> list[Any]:
     """A service of another package may use the key for something else."""
-    rows = service.get(key)
     if not isinstance(rows, list | tuple):
         return []
     return [row for row in rows if isinstance(row, Mapping) and set(fields) <= row.keys()]

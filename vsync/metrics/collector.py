@@ -58,7 +58,8 @@ class StatusCollector(Collector):
         if status is not None:
             yield from _families(CHECK, findings(status))
             yield from _families(NODE, status)
-            yield from _families(LOCKS, status["services"].get("dlm", {}))
+            if "dlm" in status["services"]:
+                yield from _families(LOCKS, status["services"]["dlm"])
 
 
 def _families(metrics: Iterable[Metric[Source]], source: Source) -> Iterator[core.Metric]:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from vsync.metrics.metric import Metric, Status, one_of, seconds
+from vsync.metrics.metric import Metric, one_of, seconds
+from vsync.status.locks import LockStatus
 
 __all__ = ["LOCKS"]
 
@@ -13,7 +14,7 @@ REASONS = (
 )  # fmt: skip
 
 
-def _deferred_since(locks: Status) -> dict[str, float | None]:
+def _deferred_since(locks: LockStatus) -> dict[str, float | None]:
     return {
         reason: seconds(max((row["since_us"] or 0 for row in locks["waiting"] if row["for"] == reason), default=0))
         for reason in REASONS
@@ -21,7 +22,7 @@ def _deferred_since(locks: Status) -> dict[str, float | None]:
 
 
 # fmt: off
-LOCKS: tuple[Metric[Status], ...] = (
+LOCKS: tuple[Metric[LockStatus], ...] = (
     Metric("dlm_state", "1 for the present state of the lock service.",
            lambda s: one_of(STATES, s["state"].replace(" ", "_")), ("state",)),
     Metric("dlm_draining", "1 after vsync drain.",
@@ -46,7 +47,7 @@ LOCKS: tuple[Metric[Status], ...] = (
            lambda s: s["diverged"]),
 
     Metric("dlm_cluster_names", "Names in the lock table.",
-           lambda s: {each: s[each] for each in ("private", "shared", "handover")}, ("placement",)),
+           lambda s: {"private": s["private"], "shared": s["shared"], "handover": s["handover"]}, ("placement",)),
     Metric("dlm_cluster_lockspaces", "Lockspaces in the lock table.",
            lambda s: s["spaces"]),
     Metric("dlm_cluster_waiters", "Requests that wait for a lock.",

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
-__all__ = ["Metric", "Status", "one_of", "seconds"]
+__all__ = ["Metric", "one_of", "seconds"]
 
-Status = Mapping[str, Any]
 Source = TypeVar("Source")
 
 

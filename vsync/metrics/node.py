@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from vsync.metrics.metric import Metric, Status, one_of, seconds
+from vsync.metrics.metric import Metric, one_of, seconds
+from vsync.status.node import Link, NodeFacts, Status
 
 __all__ = ["NODE"]
 
@@ -14,13 +15,14 @@ DISK_STATES = ("ok", "slow", "hung", "full", "failed", "none")
 LINK = ("peer", "link")
 
 
-def _own(status: Status) -> Status:
-    """The facts of this node. Those of the others are left to their own exporters."""
-    return next((row for row in status.get("facts", ()) if row["local"]), {})
+def _own(status: Status) -> NodeFacts:
+    """The facts of this node. Those of the others are left to their own exporters. Raises ``KeyError``."""
+    return next(row for row in status["facts"] if row["local"])
 
 
 def _info(status: Status) -> dict[tuple[str, ...], int]:
-    return {(status["cluster"], status["node"]["name"], _own(status).get("version", "unknown")): 1}
+    version = _own(status)["version"] if "facts" in status else "unknown"
+    return {(status["cluster"], status["node"]["name"], version): 1}
 
 
 def _counted(*names: str) -> Callable[[Status], int]:
@@ -28,7 +30,7 @@ def _counted(*names: str) -> Callable[[Status], int]:
     return lambda status: sum(status["ring"]["counters"].get(name, 0) for name in names)
 
 
-def _each_link(read: Callable[[Status], Any]) -> Callable[[Status], Any]:
+def _each_link(read: Callable[[Link], Any]) -> Callable[[Status], Any]:
     return lambda status: {(row["name"], row["link"]): read(row) for row in status["transport"]["links"]}
 
 
@@ -90,7 +92,7 @@ NODE: tuple[Metric[Status], ...] = (
            _clock_offsets, ("peer",)),
 
     Metric("vsync_pauses_total", "Times that the ring's thread stood still.",
-           lambda s: _own(s)["pauses"]["count"] if _own(s) else _counted("process_pauses")(s)),
+           lambda s: _own(s)["pauses"]["count"] if "facts" in s else _counted("process_pauses")(s)),
     Metric("vsync_last_pause_seconds", "Length of the last pause.",
            lambda s: seconds(_own(s)["pauses"]["last_us"])),
     Metric("vsync_disk_state", "1 for the present condition of the state directory.",

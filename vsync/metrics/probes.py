@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from vsync.client.probe import Probe
-from vsync.metrics.metric import Status
+from vsync.status.locks import LockStatus
 
 __all__ = ["TROUBLES", "why_not_live", "why_not_ready"]
 
@@ -38,7 +38,7 @@ def why_not_ready(seen: Probe) -> str | None:
     return _why_no_locks(locks) if locks else None
 
 
-def _why_no_locks(locks: Status) -> str | None:
+def _why_no_locks(locks: LockStatus) -> str | None:
     """Fencing and recovery do not count: they concern all nodes alike, and recovery needs a client."""
     if locks.get("draining") is not None:
         return "the node is draining"

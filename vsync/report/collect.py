@@ -102,7 +102,7 @@ class Report:
                 return question(client)
 
         found = probe(url, name="vsync report", timeout=ANSWER_S)
-        status = found.status or {}
+        status: dict[str, Any] = dict(found.status or {})
         if pid := found.trouble.pid if found.trouble else status.get("pid"):
             self._add("process.txt", partial(host.process, pid))
         if found.trouble:

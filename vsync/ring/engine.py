@@ -18,7 +18,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 from functools import lru_cache
-from typing import Any
 
 from vsync.errors import Backpressure, FrameError, MessageTooLarge
 from vsync.node_list import NodeList
@@ -38,6 +37,7 @@ from vsync.ring.states import (
     State,
     Timer,
 )
+from vsync.status.node import Refusal, RingStatus
 from vsync.types import MAX_PAYLOAD, Member, RingId, VoterSet, VoterSets
 from vsync.wire.frames import (
     DATA,
@@ -261,7 +261,7 @@ class Engine(EngineState):
         out, self.outputs = self.outputs, []
         return out
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> RingStatus:
         """Return a snapshot for operators."""
         ring = self.ring
         return {
@@ -299,7 +299,7 @@ class Engine(EngineState):
         self.now = now
         self.budget = DELIVERIES
 
-    def _refused(self) -> list[dict[str, Any]]:
+    def _refused(self) -> list[Refusal]:
         """Return which nodes are refused and why, by node. One that still runs asks again and again."""
         since = self.now - max(REFUSED_US, 4 * self.timing.merge)
         latest = sorted((at, key) for key, at in self._refused_at.items() if at > since)[-REFUSED:]

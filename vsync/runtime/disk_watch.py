@@ -11,7 +11,6 @@ import socket
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 from vsync.errors import StateDirectoryError
 from vsync.helpers.clock import boot_us
@@ -20,6 +19,7 @@ from vsync.helpers.text import one_line
 from vsync.ipc.framing import encode
 from vsync.ipc.listener import listen, second_socket
 from vsync.runtime.state_directory import SLOW_US
+from vsync.status.node import Disk
 
 __all__ = ["DiskWatch"]
 
@@ -84,7 +84,7 @@ class DiskWatch:
             self._slow_writes += 1
             self._slow_us, self._slow_at = took, began + took
 
-    def facts(self, free_bytes: int | None, now: int) -> dict[str, Any]:
+    def facts(self, free_bytes: int | None, now: int) -> Disk:
         """Return ``disk`` of the status."""
         ago = now - self._slow_at if self._slow_writes else None
         states = {

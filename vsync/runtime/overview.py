@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 from vsync.helpers.text import duration
+from vsync.status.node import Absent, SaidFacts
 from vsync.transport.facts import FRESH_US, KEY_LIST, LEFT, TELL_US, FactExchange, Facts
 from vsync.types import ClusterConfig
 
@@ -13,10 +14,9 @@ __all__ = ["Overview"]
 
 Row = dict[str, Any]
 
-_AS_SAID = ("version", "incarnation", "view", "primary")
 _UNKNOWN = dict.fromkeys((
-    "age_us", "via", *_AS_SAID, "uptime_us", "members", "hears", "links_down", "clock_offset_us", "pauses", "disk",
-    "descriptors", "ended",
+    "age_us", "via", "version", "incarnation", "view", "primary", "uptime_us", "members", "hears", "links_down",
+    "clock_offset_us", "pauses", "disk", "descriptors", "ended",
 ))  # fmt: skip
 
 
@@ -47,9 +47,9 @@ class Overview:
         for node, row in self.rows.items():
             row["heard_by"] = [other["id"] for other in fresh if node in other["hears"]]
 
-    def absent(self, refused: Collection[int]) -> list[Row]:
+    def absent(self, refused: Collection[int | None]) -> list[Absent]:
         """Return for each node outside the view why it is absent now."""
-        found = []
+        found: list[Absent] = []
         for node in sorted(self._nodes - self._members):
             row = self.rows[node]
             if node in refused:
@@ -66,21 +66,23 @@ class Overview:
         row = {"id": node, "name": self._config.name(node), "local": local, "fresh": local, **_UNKNOWN}
         row["heard_ago_us"] = None if heard is None else self._now - heard
         if local:
-            return row | self._aged(self._own, 0)
+            return {**row, **self._aged(self._own, 0)}
         if said is None or self._exchange.members.get(node) not in (None, said.facts["incarnation"]):
             return row
         outlived = node in self._left and said.at < self._left[node][0] and said.facts["disk"]["state"] != "hung"
         fresh = self._exchange.fresh(node, self._now) and not outlived
-        return row | self._aged(said.facts, self._now - said.at) | {"fresh": fresh, "via": said.via}
+        return {**row, **self._aged(said.facts, self._now - said.at), "fresh": fresh, "via": said.via}
 
-    def _aged(self, facts: Facts, age: int) -> Row:
-        def older(part: Mapping[str, Any], key: str) -> Row:
+    def _aged(self, facts: Facts, age: int) -> SaidFacts:
+        def older(part: Mapping[str, Any], key: str) -> Any:
             return {**part, key: None if part[key] is None else part[key] + age}
 
-        return {
+        said: SaidFacts = {
             "age_us": age,
-            **{key: facts[key] for key in _AS_SAID},
-            **({KEY_LIST: facts[KEY_LIST]} if KEY_LIST in facts else {}),
+            "version": facts["version"],
+            "incarnation": facts["incarnation"],
+            "view": facts["view"],
+            "primary": facts["primary"],
             "uptime_us": facts["uptime_us"],
             "members": list(facts["members"]),
             "hears": list(facts["hears"]),
@@ -88,9 +90,12 @@ class Overview:
             "clock_offset_us": facts["wall_us"] + age - self._own["wall_us"],
             "pauses": older(facts["pauses"], "last_ago_us"),
             "disk": older(facts["disk"], "slow_ago_us"),
-            "descriptors": dict(facts["descriptors"]),
+            "descriptors": facts["descriptors"].copy(),
             "ended": None if facts["ended"] == LEFT else facts["ended"],
         }
+        if KEY_LIST in facts:
+            said["key_list"] = facts[KEY_LIST]
+        return said
 
     def _end(self, node: int) -> tuple[str, str] | None:
         """Return how the node's process has ended, unless there was a sign of life after that."""

@@ -29,6 +29,7 @@ from vsync.services.host import NodeHost, check_administrator
 from vsync.services.manual_commands import WordCommands
 from vsync.services.settings import file_differences, settings_listing
 from vsync.settings import Settings
+from vsync.status.node import NodeListStatus
 from vsync.types import ClusterConfig, Member, Peer, View
 
 __all__ = ["NodesService"]
@@ -286,7 +287,7 @@ class NodesService(Service):
         peers, me = self.host.engine.peers, self.host.me.node
         if peers.is_removed:
             remedy = REMOVED.format(node=me) if me in peers.newest.removed_ids else OUTSIDE
-        return {
+        status: NodeListStatus = {
             "version": node_list.version,
             "digest": node_list.digest.hex(),
             "under_way": len(self._commands),
@@ -294,8 +295,8 @@ class NodesService(Service):
             "differs": differs,
             "remedy": remedy,
             "settings": self._settings()["differ"],
-            **self.words.status(),
         }
+        return {**status, **self.words.status()}
 
     def _settings(self) -> dict[str, Any]:
         """Return the reply to ``settings``, and to a change of them that is in force."""

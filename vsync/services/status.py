@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 from vsync.errors import RequestFailed
 from vsync.quorum.manual import word_of
@@ -13,6 +13,7 @@ from vsync.ring import State
 from vsync.service import Service
 from vsync.services.host import NodeHost, check_administrator
 from vsync.services.view_history import ViewHistory
+from vsync.status.node import MemberRow, NodeRow, Quorum, Services, Status, ViewRow
 from vsync.types import ClusterConfig, Member, QuorumResult, View
 
 __all__ = ["StatusService"]
@@ -115,11 +116,12 @@ class StatusService(Service):
 
     def status(self) -> dict[str, Any]:
         """Return what is known of the node, its ring and its services."""
-        return self._status(self.host.groups.status())
+        return dict(self._status(self.host.groups.status()))
 
-    def _status(self, groups: dict[str, Any]) -> dict[str, Any]:
+    def _status(self, groups: dict[str, Any]) -> Status:
         host, view = self.host, self.host.view
         quorum = view.quorum if view is not None else QuorumResult(False, why="no view yet")
+        services = {each.name: groups if each is host.groups else each.status() for each in host.services}
         return {
             "node": _member_dict(host.me, host.config),
             "cluster": host.config.cluster,
@@ -131,7 +133,7 @@ class StatusService(Service):
             "nodes": [self._node_row(peer.node) for peer in host.config.peers],
             "history": self.history.rows(host.now),
             "ring": host.engine.status(),
-            "services": {each.name: groups if each is host.groups else each.status() for each in host.services},
+            "services": cast(Services, services),
             "bad_messages": self.host.bad_messages,
         }
 
@@ -144,7 +146,7 @@ class StatusService(Service):
         else:
             self.host.reply(session, rid, groups)
 
-    def _quorum(self, why: str) -> dict[str, Any]:
+    def _quorum(self, why: str) -> Quorum:
         record, config = self.host.engine.record, self.host.config.quorum
         return {
             "policy": config.policy,
@@ -155,7 +157,7 @@ class StatusService(Service):
             "lineage": f"{record.cluster_id:016x}" if record.cluster_id else None,
         }
 
-    def _node_row(self, node: int) -> dict[str, Any]:
+    def _node_row(self, node: int) -> NodeRow:
         host, engine = self.host, self.host.engine
         peer = host.config.peer(node)
         assert peer is not None
@@ -173,10 +175,10 @@ class StatusService(Service):
         }
 
 
-def _view_dict(view: View, config: ClusterConfig) -> dict[str, Any]:
+def _view_dict(view: View, config: ClusterConfig) -> ViewRow:
     """A view as sessions see it."""
 
-    def rows(members: Sequence[Member]) -> list[dict[str, Any]]:
+    def rows(members: Sequence[Member]) -> list[MemberRow]:
         return [_member_dict(member, config) for member in members]
 
     return {
@@ -192,5 +194,5 @@ def _view_dict(view: View, config: ClusterConfig) -> dict[str, Any]:
     }
 
 
-def _member_dict(member: Member, config: ClusterConfig) -> dict[str, Any]:
+def _member_dict(member: Member, config: ClusterConfig) -> MemberRow:
     return {"id": member.node, "name": config.name(member.node), "incarnation": member.incarnation}

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any
 
 from vsync.quorum.manual import is_guest
 from vsync.quorum.policy import vetoed_at
 from vsync.ring.states import Reason
+from vsync.status.node import PastView
 from vsync.types import ClusterConfig, View
 
 __all__ = ["VIEWS", "ViewHistory"]
@@ -39,7 +39,7 @@ class ViewHistory:
 
     def __init__(self) -> None:
         self.left: dict[int, tuple[int, str]] = {}  #: former members: when they left, and the cause
-        self._views: deque[tuple[int, dict[str, Any]]] = deque(maxlen=VIEWS)
+        self._views: deque[tuple[int, PastView]] = deque(maxlen=VIEWS)
         self._members: dict[int, int] = {}  # incarnations
         self._vetoed = False
         self._names: dict[int, str] = {}  # of removed nodes, too
@@ -64,10 +64,13 @@ class ViewHistory:
         was_vetoed, self._vetoed = self._vetoed, bool(vetoed_at(view.entries))
         if self._views and not causes and (was_vetoed or self._vetoed):
             text = "corosync gives no quorum" if self._vetoed else "corosync has quorum again"
-        row = {"id": str(view.id), "primary": view.primary, "members": list(view.nodes), "joined": joined}
-        self._views.append((now, {**row, "left": left, "reason": view.reason, "text": text}))
+        row: PastView = {
+            "id": str(view.id), "primary": view.primary, "members": list(view.nodes), "joined": joined,
+            "left": left, "reason": view.reason, "text": text, "ago_us": 0,
+        }  # fmt: skip
+        self._views.append((now, row))
 
-    def rows(self, now: int) -> list[dict[str, Any]]:
+    def rows(self, now: int) -> list[PastView]:
         """Return the views, the oldest first."""
         return [{**row, "ago_us": now - at} for at, row in self._views]
 

@@ -21,7 +21,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any
+
+from vsync.status.node import LinkHealth
 
 __all__ = ["NEVER", "Link", "LinkState", "LinkTiming", "PeerLinks"]
 
@@ -273,7 +274,7 @@ class PeerLinks:
         doubt, self._doubt = self._doubt, None
         return doubt
 
-    def rows(self) -> list[dict[str, Any]]:
+    def rows(self) -> list[LinkHealth]:
         """Return the links for the status: times in µs, loss in percent."""
         return [
             {

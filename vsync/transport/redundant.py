@@ -13,11 +13,12 @@ import struct
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict
-from typing import Any, ClassVar
+from typing import ClassVar
 
 from vsync.errors import ConfigError, FrameError
 from vsync.helpers.clock import boot_us
 from vsync.helpers.logs import get_logger
+from vsync.status.node import KeyStatus, Link, LinkStatus, NodeKeys
 from vsync.transport import new_counters
 from vsync.transport.bundles import Outgoing, by_receiver, decode_bundle, encode_bundle
 from vsync.transport.facts import FactExchange
@@ -171,20 +172,24 @@ class RedundantLinks(ABC):
         """Return them as node and link."""
         return [key for key in self._peer_addresses() if not self._link_up(*key)]
 
-    def link_status(self) -> dict[str, Any]:
+    def link_status(self) -> LinkStatus:
         """Return one row for each peer and link, who is refused, and what is wrong with addresses."""
-        links = [
+        links: list[Link] = [
             {"node": remote.node, "name": remote.peer.name, "address": remote.peer.addresses[row["link"]], **row}
             for remote in self._peers.values()
             for row in remote.links.rows()
         ]
         return {"links": links, "refused": self._refusals.rows(boot_us()), "warnings": self._routes.warnings}
 
-    def key_status(self) -> dict[str, Any]:
+    def key_status(self) -> KeyStatus:
         """Return the fingerprint of the key in use, and one row for each node with those of its keys."""
         now, own = boot_us(), self._fingerprints
         nodes = [(self.me, own), *((r.peer, r.keys(now) or Fingerprints()) for r in self._peers.values())]
-        rows = [{"node": peer.node, "name": peer.name, **asdict(keys)} for peer, keys in nodes if own.key]
+        rows = [
+            NodeKeys(node=peer.node, name=peer.name, key=of.key, next_key=of.next_key, previous_key=of.previous_key)
+            for peer, of in nodes
+            if own.key
+        ]
         return {"key": own.key, "keys": sorted(rows, key=lambda row: row["node"])}
 
     # ------------------------------------------------------------ for the subclass

@@ -7,9 +7,9 @@ answers it. These two datagrams are not authenticated; they cause nothing but a 
 from __future__ import annotations
 
 import struct
-from typing import Any
 
 from vsync.helpers.logs import get_logger
+from vsync.status.node import Refusal
 
 __all__ = ["USES_UDP", "USES_ZMQ", "Refusals", "other_transport", "transport_notice"]
 
@@ -55,9 +55,9 @@ class Refusals:
         if self._last.pop(node, None) is not None:
             self._last.pop(0, None)
 
-    def rows(self, now: int) -> list[dict[str, Any]]:
+    def rows(self, now: int) -> list[Refusal]:
         """Return the recent refusals. An unknown sender is left out beside nodes, as it is probably one of them."""
-        rows = [
+        rows: list[Refusal] = [
             {"node": node or None, "source": source, "why": why}
             for node, (at, source, why) in sorted(self._last.items())
             if now - at < SHOWN_US

@@ -1,18 +1,19 @@
-"""What page and screen show of a status: nodes, paths and views. Older daemons lack some of the fields."""
+"""What page and screen show of a status: nodes, paths and views."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Any
 
+from vsync.health.finding import fresh_facts
 from vsync.helpers.text import duration
+from vsync.status.node import Link, NodeFacts, NodeRow, Status
 
 __all__ = ["Row", "describe"]
 
-Row = dict[str, Any]
+Row = dict[str, Any]  #: for the page's script
 
 
-def describe(status: Mapping[str, Any]) -> Row:
+def describe(status: Status) -> Row:
     """Return the cluster as the node of ``status`` sees it."""
     view = status["view"]
     return {
@@ -20,7 +21,7 @@ def describe(status: Mapping[str, Any]) -> Row:
         "node": status["node"]["name"],
         "view": view and view["id"],
         "primary": bool(view and view["primary"]),
-        "since": view and duration(status["since_us"]),
+        "since": view and duration(status["since_us"] or 0),
         "votes": f"{status['votes']} of {status['expected_votes']} votes",
         "ring": status["ring"]["state"],
         "names": status["services"].get("dlm", {}).get("names"),
@@ -29,13 +30,18 @@ def describe(status: Mapping[str, Any]) -> Row:
     }
 
 
-def _node(status: Mapping[str, Any], row: Row) -> Row:
-    facts: Row = next((each for each in status.get("facts", ()) if each["id"] == row["id"] and each["fresh"]), {})
+def _node(status: Status, row: NodeRow) -> Row:
+    facts = next((each for each in fresh_facts(status) if each["id"] == row["id"]), None)
     links = [each for each in status.get("transport", {}).get("links", ()) if each["name"] == row["name"]]
     return {
-        **{key: row[key] for key in ("id", "name", "address", "member", "state", "local")},
+        "id": row["id"],
+        "name": row["name"],
+        "address": row["address"],
+        "member": row["member"],
+        "state": row["state"],
+        "local": row["local"],
         "why": next((each["text"] for each in status.get("absent", ()) if each["id"] == row["id"]), ""),
-        "version": facts.get("version"),
+        "version": facts["version"] if facts else None,
         "uptime": duration(facts["uptime_us"]) if facts else None,
         "pauses": facts["pauses"]["count"] if facts else None,
         "paths": {str(other["id"]): _path(facts, other["id"]) for other in status["nodes"] if other is not row},
@@ -43,7 +49,7 @@ def _node(status: Mapping[str, Any], row: Row) -> Row:
     }
 
 
-def _path(facts: Row, sender: int) -> str:
+def _path(facts: NodeFacts | None, sender: int) -> str:
     """Return how the node of ``facts`` hears ``sender``."""
     if not facts:
         return "unknown"
@@ -52,22 +58,22 @@ def _path(facts: Row, sender: int) -> str:
     return "degraded" if any(node == sender for node, _ in facts["links_down"]) else "fine"
 
 
-def _link(row: Row) -> Row:
+def _link(row: Link) -> Row:
     up = row["state"] == "up"
     text = f"{row['rtt_us'] / 1000:.1f} ms" if up and row["rtt_us"] is not None else row["state"]
     return {"up": up, "text": text, "detail": f"link {row['link']}, {row['address']}, {row['loss']:g} % lost"}
 
 
-def _history(status: Mapping[str, Any]) -> list[Row]:
+def _history(status: Status) -> list[Row]:
     """Return the views, the newest first."""
-    view = status["view"]
-    present = [{**view, "ago_us": status["since_us"], "text": view["reason"]}] if view else []
     return [
         {
-            **{key: row[key] for key in ("id", "primary", "text")},
+            "id": row["id"],
+            "primary": row["primary"],
+            "text": row["text"],
             "ago": duration(row["ago_us"]),
             "members": len(row["members"]),
             "left": len(row["left"]),
         }
-        for row in reversed(status.get("history", present))
+        for row in reversed(status.get("history", ()))
     ]

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple, TypeVar
 
 from vsync.errors import RequestFailed
 from vsync.helpers.clock import boot_us
 from vsync.helpers.text import duration
 from vsync.ipc.channel import Channel
+from vsync.status.rows import LockRow, NameRow, Party, SpaceRow, Wait, Waits
 from vsync.web.cluster import Row
 
 __all__ = ["LockReader", "Query"]
@@ -20,6 +21,8 @@ MAX_HOLDERS = 3  #: that are shown of one name
 ANSWER_S = 2.0
 SEARCH_S = 6.0  #: the daemon itself waits 5 s for other nodes
 OPEN_TO_ALL = 0o666
+
+InSpace = TypeVar("InSpace", Wait, NameRow)
 
 
 class Query(NamedTuple):
@@ -49,7 +52,7 @@ class LockReader:
     def waits(self) -> Row:
         """Return the longest waits, the number of all, and the lockspaces."""
         spaces = self._spaces()
-        answer = self._channel.call("dlm", "waits", {"limit": MAX_WAITS}, ANSWER_S)
+        answer: Waits = self._channel.call("dlm", "waits", {"limit": MAX_WAITS}, ANSWER_S)
         shown = self._permitted(answer["waits"], spaces)
         return {
             "waits": [self._wait(row) for row in shown],
@@ -64,7 +67,7 @@ class LockReader:
         used = sorted(name for name, row in spaces.items() if row["names"] and name >= first)
         wanted = [name for name in used if query.space in ("", name)]
         following = _position(wanted[PAGE_SPACES], b"") if len(wanted) > PAGE_SPACES else None
-        rows: list[Row] = []
+        rows: list[NameRow] = []
         closed = 0
         for space in wanted[:PAGE_SPACES]:
             try:
@@ -83,8 +86,8 @@ class LockReader:
             following = _position(rows[-1]["space"], rows[-1]["name"])
         return {"names": [self._name(row) for row in rows], "next": following, "closed": closed}
 
-    def _find_in(self, space: str, text: str, after: bytes, limit: int) -> list[Row]:
-        rows: list[Row] = []
+    def _find_in(self, space: str, text: str, after: bytes, limit: int) -> list[NameRow]:
+        rows: list[NameRow] = []
         while len(rows) < limit:
             args = {"space": space, "contains": text.encode(), "after": after, "limit": limit - len(rows)}
             if not (part := self._channel.call("dlm", "find", args, SEARCH_S)):
@@ -93,12 +96,12 @@ class LockReader:
             after = part[-1]["name"]
         return rows
 
-    def _spaces(self) -> dict[str, Row]:
+    def _spaces(self) -> dict[str, SpaceRow]:
         needed = OPEN_TO_ALL if self._public else 0
-        rows = self._channel.call("dlm", "space_ls", {}, ANSWER_S)
+        rows: list[SpaceRow] = self._channel.call("dlm", "space_ls", {}, ANSWER_S)
         return {row["name"]: row for row in rows if row["permissions"] & needed == needed}
 
-    def _permitted(self, rows: list[Row], before: Mapping[str, Row]) -> list[Row]:
+    def _permitted(self, rows: list[InSpace], before: Mapping[str, SpaceRow]) -> list[InSpace]:
         """Return the rows that viewers may see. A closed lockspace may just have taken the name of an open one."""
         if not self._public or not rows:
             return rows
@@ -106,19 +109,24 @@ class LockReader:
         same = {name for name in now.keys() & before.keys() if now[name]["created"] == before[name]["created"]}
         return [row for row in rows if row["space"] in same]
 
-    def _wait(self, row: Row) -> Row:
+    def _wait(self, row: Wait) -> Row:
         return {
             **self._program(row, row["program"]),
-            **{key: row[key] for key in ("space", "name", "asked", "others")},
+            "space": row["space"],
+            "name": row["name"],
+            "asked": row["asked"],
+            "others": row["others"],
             "waited": duration(row["waited_us"]),
             "by": [{**self._program(each, each["program"]), "how": each["how"]} for each in row["by"]],
         }
 
-    def _name(self, row: Row) -> Row:
+    def _name(self, row: NameRow) -> Row:
         holders = [*(row["holders"] or ()), *(row["converting"] or ())]
         since = min((each["since_us"] for each in row["holders"] or ()), default=None)
         return {
-            **{key: row[key] for key in ("space", "name", "mode")},
+            "space": row["space"],
+            "name": row["name"],
+            "mode": row["mode"],
             "known": row["holders"] is not None,
             "holders": [self._program(each, each["name"]) for each in holders[:MAX_HOLDERS]],
             "others": len(holders[MAX_HOLDERS:]),
@@ -127,9 +135,9 @@ class LockReader:
             "fence": str(row["fence"] or ""),  # JavaScript would round the number
         }
 
-    def _program(self, lock: Mapping[str, Any], program: str) -> Row:
+    def _program(self, lock: Party | LockRow, program: str) -> Row:
         node = self._nodes.get(lock["node"], f"node {lock['node']}")
-        label = (program or "?") + (" (ended)" if lock.get("orphan") else "")
+        label = (program or "?") + (" (ended)" if lock["orphan"] else "")
         return {"program": label, "pid": lock["pid"], "node": node}
 
 

@@ -13,6 +13,7 @@ from vsync.helpers.text import one_line
 from vsync.helpers.url import parse
 from vsync.ipc.channel import Channel
 from vsync.ipc.socket_channel import connect, url_of
+from vsync.status.node import Status
 from vsync.web.cluster import Row, describe
 from vsync.web.locks import LockReader, Query
 from vsync.web.wait_graph import wait_graph
@@ -76,15 +77,16 @@ class Monitor:
         if channel is not None:
             channel.close()
 
-    def _status(self) -> Row | None:
+    def _status(self) -> Status | None:
         if self._channel is not None:
             try:
-                return dict(self._channel.call("node", "status", {"brief": True}, STATUS_S))
+                status: Status = self._channel.call("node", "status", {"brief": True}, STATUS_S)
+                return status
             except (VsyncError, OSError):
                 self.close()
         return None
 
-    def _locks(self, status: Row) -> Row:
+    def _locks(self, status: Status) -> Row:
         if self._channel is None or "dlm" not in status["services"]:
             return {"problem": NO_ANSWER if self._channel is None else NO_SERVICE}
         self._reader = LockReader(self._channel, {row["id"]: row["name"] for row in status["nodes"]}, self._public)
@@ -94,7 +96,7 @@ class Monitor:
             return _problem(error)
         return {**locks, "graph": wait_graph(locks["waits"])}
 
-    def _rate(self, status: Row, now: int) -> int | None:
+    def _rate(self, status: Status, now: int) -> int | None:
         grants: int | None = status["services"].get("dlm", {}).get("grants")
         if grants is None:
             return None

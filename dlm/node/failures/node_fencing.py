@@ -27,6 +27,7 @@ from dlm.table.failures import EVERYWHERE
 from dlm.table.lockspace_options import FENCING
 from dlm.table.messages import Kind
 from dlm.table.node_fencing import FenceAttempt, fencer_of, last_attempt
+from vsync.status.locks import FencingRow
 from vsync.types import Member
 
 __all__ = ["Fencing"]
@@ -268,11 +269,11 @@ class Fencing:
         """The other nodes that no member could fence, by name."""
         return unfenced_peers(self._host.config, self._order)
 
-    def rows(self) -> list[dict[str, Any]]:
+    def rows(self) -> list[FencingRow]:
         """What has still to be fenced, and how far that is."""
         return [self.row(target) for target in self._pending()]
 
-    def row(self, target: Member) -> dict[str, Any]:
+    def row(self, target: Member) -> FencingRow:
         """Of one life that failed."""
         last, job = last_attempt(self._replica.table, target), self.jobs.get(target)
         actor = fencer_of(self._order.get(target.node, ()), last)

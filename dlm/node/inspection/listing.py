@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import msgpack
 
 from dlm.modes import NAMES, NONE
@@ -12,10 +10,10 @@ from dlm.table.messages import split_key
 from dlm.table.names.directory import DirectoryEntry, Placement
 from dlm.table.names.packing import contents
 from dlm.table.table import Table
+from vsync.status.rows import LockRow, NameRow
 
-__all__ = ["Row", "local_row", "look", "row", "size"]
+__all__ = ["local_row", "locks_of", "look", "row", "size"]
 
-Row = dict[str, Any]
 
 _FORMS = {Placement.PRIVATE: "private", Placement.SHARED: "shared", Placement.HANDOVER: "handover"}
 
@@ -27,10 +25,15 @@ def look(table: Table, key: bytes) -> tuple[DirectoryEntry | None, Resource | No
     return (entry, resource) if resource is None or resource.locks else (None, None)
 
 
-def local_row(table: Table, key: bytes) -> Row | None:
+def local_row(table: Table, key: bytes) -> NameRow | None:
     """Return what this table has about a name; ``None`` if it is free."""
     entry, resource = look(table, key)
     return None if entry is None else row(key, entry, resource)
+
+
+def locks_of(row: NameRow) -> list[LockRow]:
+    """Return the locks in all queues of a name."""
+    return [*(row["holders"] or ()), *(row["converting"] or ()), *(row["waiters"] or ())]
 
 
 def size(data: object) -> int:
@@ -38,10 +41,10 @@ def size(data: object) -> int:
     return len(msgpack.packb(data))
 
 
-def row(key: bytes, entry: DirectoryEntry, resource: Resource | None) -> Row:
+def row(key: bytes, entry: DirectoryEntry, resource: Resource | None) -> NameRow:
     """One name. Without ``resource`` the queues are ``None``: only another node knows them."""
     space, plain = split_key(key)
-    result: dict[str, Any] = {
+    result: NameRow = {
         "name": plain,
         "space": space,
         "state": _FORMS[entry.placement],
@@ -54,14 +57,14 @@ def row(key: bytes, entry: DirectoryEntry, resource: Resource | None) -> Row:
         "value_valid": None,
     }
     if resource is not None:
-        result.update(_contents(resource))
+        _add_contents(result, resource)
     return result
 
 
-def _contents(resource: Resource) -> dict[str, Any]:
+def _add_contents(row: NameRow, resource: Resource) -> None:
     granted = [lock for lock in resource.locks.values() if lock.state is State.GRANTED]
     top = resource.top_mode()
-    return {
+    row.update({
         "mode": NAMES[top] if top != NONE else None,
         "holders": [_lock(lock) for lock in sorted(granted, key=lambda lock: lock.fence)],
         "converting": [_lock(lock) for lock in resource.converting],
@@ -69,10 +72,10 @@ def _contents(resource: Resource) -> dict[str, Any]:
         "fence": max((lock.fence for lock in resource.locks.values()), default=0),
         "value_valid": resource.valid,
         "value": resource.value,
-    }
+    })  # fmt: skip
 
 
-def _lock(lock: Lock) -> dict[str, Any]:
+def _lock(lock: Lock) -> LockRow:
     node, session, h = lock.key
     return {
         "node": node,

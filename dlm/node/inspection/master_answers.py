@@ -6,12 +6,14 @@ It knows the locks of its private names, when its clients made their requests, a
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from typing import cast
 
 from dlm.node.inspection import listing
 from dlm.node.locks.cached_locks import CachedLocks, Uses
 from dlm.replication.replica import Replica
 from dlm.table.grants.resource import Key, Resource
 from dlm.table.names.directory import DirectoryEntry, Placement
+from vsync.status.rows import LockRow, NameRow
 
 __all__ = ["Answer", "Answers"]
 
@@ -19,7 +21,7 @@ ANSWER_BYTES = 1 << 16  #: of one message, unless its first name needs more
 
 #: A name; its row if it is private and has locks; if it is shared, when this node's locks were requested.
 #: Cached locks of a shared name that were used again are in a row instead, so every question asks for them.
-Answer = tuple[bytes, listing.Row | None, Sequence[tuple[Key, int]] | None]
+Answer = tuple[bytes, NameRow | None, Sequence[tuple[Key, int]] | None]
 
 
 class Answers:
@@ -60,9 +62,9 @@ class Answers:
             return key, None, times
         row = self.row(key, entry, resource, {})
         used = [lock for lock in _holding(row) if (key, _who(lock)) in self._cached.uses]
-        return key, {"holders": used, "converting": (), "waiters": ()}, times
+        return key, cast(NameRow, {"holders": used, "converting": (), "waiters": ()}), times  # only these are read
 
-    def row(self, key: bytes, entry: DirectoryEntry, resource: Resource | None, heard: Uses) -> listing.Row:
+    def row(self, key: bytes, entry: DirectoryEntry, resource: Resource | None, heard: Uses) -> NameRow:
         """Return the row of a name with the present uses of its cached locks: this node's, and those ``heard``."""
         row = listing.row(key, entry, resource)
         if resource is not None and (heard or self._cached.uses):
@@ -72,10 +74,10 @@ class Answers:
                     fence, began = use
                     lock["fence"] = max(lock["fence"], fence)  # a conversion may have come later
                     lock["since_us"] = began if which in heard else max(lock["since_us"], began)
-                    row["fence"] = max(row["fence"], fence)
+                    row["fence"] = max(row["fence"] or 0, fence)
         return row
 
-    def local_row(self, key: bytes) -> listing.Row | None:
+    def local_row(self, key: bytes) -> NameRow | None:
         """Return what this node alone knows of a name; ``None`` if it is free."""
         entry, resource = listing.look(self._replica.table, key)
         return None if entry is None else self.row(key, entry, resource, {})
@@ -104,9 +106,9 @@ class Answers:
         )
 
 
-def _holding(row: listing.Row) -> list[listing.Row]:
-    return [*row["holders"], *row["converting"]]
+def _holding(row: NameRow) -> list[LockRow]:
+    return [*(row["holders"] or ()), *(row["converting"] or ())]
 
 
-def _who(lock: listing.Row) -> Key:
+def _who(lock: LockRow) -> Key:
     return lock["node"], lock["session"], lock["h"]

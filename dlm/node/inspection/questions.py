@@ -19,7 +19,6 @@ from typing import Any
 
 from dlm.arguments import BadArgument
 from dlm.node.inspection import listing
-from dlm.node.inspection.listing import Row
 from dlm.node.inspection.master_answers import Answer, Answers
 from dlm.node.inspection.selection import EVERYTHING, Selection
 from dlm.node.locks.cached_locks import Uses
@@ -29,6 +28,7 @@ from dlm.table import bodies
 from dlm.table.messages import Kind, Message, deflated, encode
 from dlm.table.names.directory import Placement
 from vsync.errors import Backpressure
+from vsync.status.rows import NameRow
 from vsync.types import NO_RING, Member, View
 
 __all__ = ["PATIENCE_US", "Question", "Questions"]
@@ -60,7 +60,7 @@ class Question:
     ticket: int = 0  #: names its present step in messages, so late ones are dropped
     sent: int = 0  #: when its last QUESTION was made
     awaited: set[int] = field(default_factory=set)  #: nodes whose message is missing
-    rows: dict[bytes, Row | None] = field(default_factory=dict)  #: of the present batch; ``None``: free
+    rows: dict[bytes, NameRow | None] = field(default_factory=dict)  #: of the present batch; ``None``: free
     heard: set[tuple[bytes, int]] = field(default_factory=set)  #: shared names, and a node that has answered
     uses: Uses = field(default_factory=dict)  #: from those answers
 
@@ -120,8 +120,8 @@ class Questions:
             yield self._replica.now + PAUSE_US
         self._reply(question, page)
 
-    def _page(self, question: Question, keys: list[bytes], limit: int) -> Generator[int, None, list[Row]]:
-        page: list[Row] = []
+    def _page(self, question: Question, keys: list[bytes], limit: int) -> Generator[int, None, list[NameRow]]:
+        page: list[NameRow] = []
         size = start = 0
         expect_small = question.selection.pid or question.session in self._small_rows
         self._small_rows.discard(question.session)
@@ -170,7 +170,7 @@ class Questions:
                 raise BadArgument("this node is not in a primary view: it has no fresh answer", code="no_quorum")
             yield self._pause(question)
 
-    def rows(self, question: Question, keys: Sequence[bytes], end: int = 0) -> Generator[int, None, list[Row]]:
+    def rows(self, question: Question, keys: Sequence[bytes], end: int = 0) -> Generator[int, None, list[NameRow]]:
         """Return the rows of those names that have locks. Other nodes are not waited for beyond ``end``."""
         replica, rows = self._replica, question.rows
         rows.clear()
@@ -222,7 +222,7 @@ class Questions:
         now = self._replica.now
         return now + min(PAUSE_US + (now - question.began) // 4, LONGEST_PAUSE_US)
 
-    def _reply(self, question: Question, result: Row | list[Row] | None) -> None:
+    def _reply(self, question: Question, result: NameRow | list[NameRow] | None) -> None:
         self._lockspaces.seen(question.session, {"space": question.space})  # it may be another user's by now
         if result is None:
             raise BadArgument("no locks on this name", code="unknown")
@@ -320,11 +320,11 @@ class Questions:
         for key, row, times in answers:
             if times is None:
                 question.rows[key] = row
-                for lock in (*row["holders"], *row["converting"], *row["waiters"]) if row else ():
+                for lock in listing.locks_of(row) if row else ():
                     lock["since_us"] += offset
             else:
                 question.heard.add((key, node))
-                for lock in row["holders"] if row else ():
+                for lock in listing.locks_of(row) if row else ():
                     who = node, lock["session"], lock["h"]
                     question.uses[key, who] = lock["fence"], lock["since_us"] + offset
                 if (resource := listing.look(self._replica.table, key)[1]) is not None:

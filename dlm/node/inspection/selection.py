@@ -6,10 +6,11 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from dlm import arguments
-from dlm.node.inspection.listing import Row
+from dlm.node.inspection.listing import locks_of
 from dlm.table.grants.resource import Resource
 from dlm.table.names.directory import PRIVATE
 from dlm.table.table import Table
+from vsync.status.rows import NameRow
 
 __all__ = ["EVERYTHING", "Selection"]
 
@@ -40,11 +41,11 @@ class Selection(NamedTuple):
         """True if no process is selected, or if it has a lock on this name."""
         return not self.pid or any(lock.pid == self.pid for lock in resource.locks.values())
 
-    def has_row(self, row: Row) -> bool:
+    def has_row(self, row: NameRow) -> bool:
         """True if a name has a selected lock, or may have one: its master could not be asked."""
         if not (self.node or self.pid) or row["holders"] is None:
             return True
-        locks = (*row["holders"], *row["converting"], *row["waiters"])
+        locks = locks_of(row)
         return any(self.has_lock(lock.get("node"), lock.get("pid")) for lock in locks)
 
     def candidates(self, table: Table, keys: list[bytes]) -> list[bytes]:

@@ -8,15 +8,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import islice
+from typing import cast
 
 from dlm.modes import COMPATIBLE, NAMES, NONE
-from dlm.node.inspection.listing import Row
 from dlm.node.locks.private_names import PrivateNames
 from dlm.replication.replica import Replica
 from dlm.table.grants.lock import Lock, State
 from dlm.table.grants.resource import Resource
 from dlm.table.messages import split_key
 from dlm.types.names import name_text
+from vsync.status.locks import LongestWait, Waiting
+from vsync.status.rows import Blocker, Party, Wait
 
 __all__ = ["Waiter", "Waiters", "began"]
 
@@ -51,19 +53,20 @@ class Waiters:
             if entry is not None and entry.resource is not None:
                 yield entry.resource
 
-    def status(self, now: int) -> Row:
+    def status(self, now: int) -> Waiting:
         """Return their number and the longest wait. Everybody may read that, so only ``default`` has details."""
         count = sum(map(len, self._replica.table.waits.queued.values()))
         count += sum(resource.queued for resource in islice(self._in_private_names(), FOR_STATUS))
         oldest = min(islice(self.walk(FOR_STATUS // 16), FOR_STATUS), key=began, default=None)
         row = next(self.rows([oldest] if oldest else [], now), None)
+        longest: LongestWait | None = None
         if row is not None and row["space"] == "default":
-            row["name"] = name_text(row["name"])
+            longest = cast(LongestWait, {**row, "name": name_text(row["name"])})
         elif row is not None:
-            row = {"space": row["space"], "waited_us": row["waited_us"]}
-        return {"waiters": count, "longest_wait": row}
+            longest = {"space": row["space"], "waited_us": row["waited_us"]}
+        return {"waiters": count, "longest_wait": longest}
 
-    def rows(self, waiters: Iterable[Waiter], now: int) -> Iterator[Row]:
+    def rows(self, waiters: Iterable[Waiter], now: int) -> Iterator[Wait]:
         """Yield the rows of those that still wait. The table must not change in between."""
         holders: dict[tuple[Resource, int], list[Lock]] = {}
         for lock, resource in waiters:
@@ -74,16 +77,19 @@ class Waiters:
                     holders[resource, lock.asked] = _conflicting(resource, lock.asked)
                 yield self._row(lock, resource, holders[resource, lock.asked], now)
 
-    def _row(self, lock: Lock, resource: Resource, holders: list[Lock], now: int) -> Row:
+    def _row(self, lock: Lock, resource: Resource, holders: list[Lock], now: int) -> Wait:
         space, name = split_key(resource.name)
         queue = [*resource.converting, *resource.waiting]
-        by = [{**_party(one), "how": "holds"} for one in holders[: MAX_BLOCKERS + 1] if one is not lock]
+        first = holders[: MAX_BLOCKERS + 1]
+        by: list[Blocker] = [{**_party(one), "how": "holds"} for one in first if one is not lock]
         del by[MAX_BLOCKERS:]
         others = len(holders) - (lock in holders) - len(by)
         if not by and queue[0] is not lock:
             by = [{**_party(queue[0]), "how": "ahead"}]
-        wait = {"waited_us": max(0, now - lock.since), "ahead": queue.index(lock)}
-        return {"space": space, "name": name, **_party(lock), **wait, "by": by, "others": others}
+        return {
+            "space": space, "name": name, **_party(lock), "waited_us": max(0, now - lock.since),
+            "ahead": queue.index(lock), "by": by, "others": others,
+        }  # fmt: skip
 
 
 def _conflicting(resource: Resource, asked: int) -> list[Lock]:
@@ -92,7 +98,7 @@ def _conflicting(resource: Resource, asked: int) -> list[Lock]:
     return sorted(found, key=lambda one: one.fence)
 
 
-def _party(lock: Lock) -> Row:
+def _party(lock: Lock) -> Party:
     node, session, h = lock.key
     return {
         "node": node,

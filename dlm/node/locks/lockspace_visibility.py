@@ -6,10 +6,9 @@ reach into others, as a chain of waits does.
 
 from __future__ import annotations
 
-from typing import Any
-
 from dlm.node.locks.handles import Session
 from dlm.table.lockspaces import Spaces
+from vsync.status.rows import DeadlockStep
 
 __all__ = ["hidden_wait", "history_begins", "may_see", "may_see_group"]
 
@@ -37,6 +36,6 @@ def history_begins(spaces: Spaces, client: Session, name: str) -> int:
     return 0 if space is None or client.who.uid == 0 else space.created
 
 
-def hidden_wait() -> dict[str, Any]:
+def hidden_wait() -> DeadlockStep:
     """Return the row that stands for a request in a closed lockspace. No real lockspace has an empty name."""
     return {"name": b"", "space": "", "node": 0, "session": 0, "pid": 0, "program": "", "mode": None, "asked": None}

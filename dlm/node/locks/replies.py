@@ -18,6 +18,7 @@ from dlm.replication.replica import Replica
 from dlm.table.budget import ITEM_COST
 from dlm.table.grants.lock import GONE, GRANTED, Effect, EffectKind, Step
 from dlm.table.messages import split_key
+from vsync.status.rows import DeadlockStep
 
 __all__ = ["Replies"]
 
@@ -158,7 +159,7 @@ class Replies:
         if effect.what is EffectKind.CANCELED or handle.mode == NONE:  # the cancel's outcome finds no handle
             self.answer_cancel(handle, code == "canceled")
 
-    def _cycle(self, session: int, steps: Sequence[Step]) -> list[dict[str, Any]]:
+    def _cycle(self, session: int, steps: Sequence[Step]) -> list[DeadlockStep]:
         """The requests of a deadlock, as far as this client may see them."""
         spaces, client = self._replica.table.spaces, self._sessions.get(session)
         return [row if may_see(spaces, client, row["space"]) else hidden_wait() for row in map(_waiting, steps)]
@@ -363,7 +364,7 @@ class Replies:
                     self._host.push(number, "dlm", "suspended" if suspended else "resumed", {})
 
 
-def _waiting(step: Step) -> dict[str, Any]:
+def _waiting(step: Step) -> DeadlockStep:
     """A row of ``cycle`` in the refusal of a deadlock."""
     space, name = split_key(step.name)
     return {

@@ -22,6 +22,8 @@ from dlm.table.budget import ITEM_COST
 from dlm.table.messages import LOCK, split_key
 from dlm.types.names import name_text
 from vsync.quorum.policy import evaluate_without
+from vsync.status.locks import Draining
+from vsync.status.rows import HeldRow
 
 __all__ = ["Drain"]
 
@@ -29,7 +31,6 @@ REFUSAL = "this node is draining for a restart and gives no new locks; vsync dra
 MAX_ROWS = 50  #: in one reply
 PER_SESSION = 3
 
-Row = dict[str, Any]
 
 
 class Drain:
@@ -54,7 +55,7 @@ class Drain:
             self.by, self._since = by if on else "", self._replica.now
             self._replica.host.event("dlm.draining" if on else "dlm.drain_undone", by=by)
 
-    def status(self) -> Row | None:
+    def status(self) -> Draining | None:
         """Return how long ago it began, and who began it."""
         return {"since_us": self._replica.now - self._since, "by": self.by} if self.by else None
 
@@ -70,7 +71,7 @@ class Drain:
         self._jobs.start(self._jobs.paced(self._report(session, rid)))
 
     def _report(self, session: int, rid: int) -> Iterator[int]:
-        rows: list[Row] = []
+        rows: list[HeldRow] = []
         more = False
         if self.by:
             yield from self._withdraw_requests()
@@ -91,7 +92,7 @@ class Drain:
                     self._replies.refuse(first, "lost", REFUSAL)
                     self._operations.unlock(first, 0, 0, None)
 
-    def _find_holders(self, caller: Session | None, rows: list[Row]) -> Generator[int, None, bool]:
+    def _find_holders(self, caller: Session | None, rows: list[HeldRow]) -> Generator[int, None, bool]:
         """Add some locks of each session, and of each former one. Return True if there are more."""
         more = False
         for session in list(self._sessions.values()):
@@ -114,7 +115,7 @@ class Drain:
             rows.append({**self._row(caller, orphan.key, orphan.pid, "", NONE), "orphan": True})
         return more
 
-    def _row(self, caller: Session | None, key: bytes, pid: int, program: str, mode: int) -> Row:
+    def _row(self, caller: Session | None, key: bytes, pid: int, program: str, mode: int) -> HeldRow:
         space, name = split_key(key)
         shown = name_text(name) if may_see(self._replica.table.spaces, caller, space) else None
         held = NAMES[mode] if mode != NONE else None

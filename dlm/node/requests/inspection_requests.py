@@ -19,6 +19,7 @@ from dlm.node.requests.longest_waits import waits
 from dlm.table.messages import key_of
 from dlm.table.names import past
 from dlm.table.names.directory import Placement
+from vsync.status.locks import LockStatus
 
 __all__ = ["VERBS", "status"]
 
@@ -27,7 +28,7 @@ Args = Mapping[str, Any]
 MAX_EVENTS = 1000  #: in one answer
 
 
-def status(service: LockNode) -> dict[str, Any]:
+def status(service: LockNode) -> LockStatus:
     """A snapshot for people and programs; msgpack-able."""
     table = service.table
     forms = table.placements
@@ -43,9 +44,7 @@ def status(service: LockNode) -> dict[str, Any]:
         "handover": forms[Placement.HANDOVER],
         "spaces": len(table.spaces.by_name),
         "handles": sum(len(session.handles) for session in service.sessions.values()) - service.cached.count_idle(),
-        "cleaning": service.replica.backlog.busy
-        or service.jobs.unfinished
-        or bool(table.pending_up_to),
+        "cleaning": service.replica.backlog.busy or service.jobs.unfinished or bool(table.pending_up_to),
         "outbox": len(service.replica.outbox),
         "sent": service.replica.outbox.sent,
         "fast": service.private.fast,

@@ -15,6 +15,7 @@ from dlm.node.locks.lockspace_visibility import may_see
 from dlm.node.node import LockNode
 from dlm.node.requests import wait_reasons
 from dlm.table.messages import split_key
+from vsync.status.rows import Wait, Waits
 
 __all__ = ["MAX_WAITS", "waits"]
 
@@ -46,7 +47,7 @@ class _Search:
         longest = yield from self._longest()
         rows = yield from self._rows(longest)
         withheld = wait_reasons.records(service, question.space or None)
-        reply = {"waits": rows, "total": self._total, "hidden": self._hidden, "withheld": withheld}
+        reply: Waits = {"waits": rows, "total": self._total, "hidden": self._hidden, "withheld": withheld}
         service.host.reply(question.session, question.rid, reply)
 
     def _longest(self) -> Generator[int, None, list[Waiter]]:
@@ -84,8 +85,8 @@ class _Search:
             if replica.open and replica.now < end:
                 yield from questions.rows(self._question, keys[start : start + BATCH], end)
 
-    def _rows(self, waiters: list[Waiter]) -> Generator[int, None, list[listing.Row]]:
-        rows: list[listing.Row] = []
+    def _rows(self, waiters: list[Waiter]) -> Generator[int, None, list[Wait]]:
+        rows: list[Wait] = []
         size, now = 0, self._service.replica.now
         for start in range(0, len(waiters), ROWS):
             portion = waiters[start : start + ROWS]

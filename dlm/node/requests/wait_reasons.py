@@ -8,7 +8,6 @@ A record has ``for`` (one of ``FOR``), ``node`` (the node that it is about, or `
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
 
 from dlm.node.locks.deferred_replies import known_here
 from dlm.node.node import LockNode
@@ -16,6 +15,7 @@ from dlm.table.failures import EVERYWHERE, Failure
 from dlm.table.lockspace_options import DELAY, FENCING, RECOVERY
 from dlm.table.messages import split_key
 from vsync.helpers.text import as_word, shell_words
+from vsync.status.rows import WaitReason
 
 __all__ = ["FOR", "records"]
 
@@ -24,10 +24,9 @@ FOR = (
     "stable",
 )  # fmt: skip
 
-Row = dict[str, Any]
 
 
-def records(service: LockNode, space: str | None = None, key: bytes | None = None) -> list[Row]:
+def records(service: LockNode, space: str | None = None, key: bytes | None = None) -> list[WaitReason]:
     """All of them; or those that concern a lockspace, or one name."""
     space = split_key(key)[0] if key is not None else space
     failures = service.table.failures
@@ -37,7 +36,7 @@ def records(service: LockNode, space: str | None = None, key: bytes | None = Non
     return [*found, *_former_holders(service, key), *_delay(service, wanted), *_stable(service, key)]
 
 
-def _node(service: LockNode) -> Iterator[Row]:
+def _node(service: LockNode) -> Iterator[WaitReason]:
     """What this node lacks."""
     lease = service.replica.lease
     since, state = service.replica.now - lease.entered, service.replica.state.value
@@ -63,7 +62,7 @@ def _node(service: LockNode) -> Iterator[Row]:
         yield _row("draining", text, "restart vsyncd as planned, or: vsync drain --undo", drain["since_us"])
 
 
-def _grace_period(service: LockNode, key: bytes | None) -> Iterator[Row]:
+def _grace_period(service: LockNode, key: bytes | None) -> Iterator[WaitReason]:
     """The leases of nodes that vanished."""
     lease, left = service.replica.lease, service.replica.lease.grace_until - service.replica.now
     if left <= 0 or (key is not None and known_here(service.replica, key)):
@@ -75,7 +74,7 @@ def _grace_period(service: LockNode, key: bytes | None) -> Iterator[Row]:
     yield {**row, "nodes": nodes, "node": nodes[0] if len(nodes) == 1 else None}
 
 
-def _former_holders(service: LockNode, key: bytes | None) -> Iterator[Row]:
+def _former_holders(service: LockNode, key: bytes | None) -> Iterator[WaitReason]:
     """The leases of clients whose lockspace may have been released by force."""
     former = service.replica.former_holders
     if former.waits and (key is None or former.may_hold(key)):
@@ -84,7 +83,7 @@ def _former_holders(service: LockNode, key: bytes | None) -> Iterator[Row]:
         yield _row("horizon", text, "nothing to do: it ends by itself", None, left)
 
 
-def _fencing(service: LockNode, failures: list[Failure]) -> Iterator[Row]:
+def _fencing(service: LockNode, failures: list[Failure]) -> Iterator[WaitReason]:
     """One for each life, however many lockspaces want it."""
     for member in sorted({each.member for each in failures if each.needs & FENCING}):
         mine = [each for each in failures if each.member == member and each.needs & FENCING]
@@ -100,7 +99,7 @@ def _fencing(service: LockNode, failures: list[Failure]) -> Iterator[Row]:
         yield _about(_row("fencing", text, remedy, since), member.node, spaces.pop() if len(spaces) == 1 else None)
 
 
-def _recovery(service: LockNode, failures: list[Failure]) -> Iterator[Row]:
+def _recovery(service: LockNode, failures: list[Failure]) -> Iterator[WaitReason]:
     for each in failures:
         if each.needs & RECOVERY:
             since = service.replica.now - each.since
@@ -111,7 +110,7 @@ def _recovery(service: LockNode, failures: list[Failure]) -> Iterator[Row]:
             yield _about(row, each.node, each.space)
 
 
-def _delay(service: LockNode, failures: list[Failure]) -> Iterator[Row]:
+def _delay(service: LockNode, failures: list[Failure]) -> Iterator[WaitReason]:
     """By this node's clock: the one that decides may have learnt of it a little later."""
     for each in failures:
         if each.needs & DELAY:
@@ -124,7 +123,7 @@ def _delay(service: LockNode, failures: list[Failure]) -> Iterator[Row]:
             yield _about(row, each.node, each.space)
 
 
-def _stable(service: LockNode, key: bytes | None) -> Iterator[Row]:
+def _stable(service: LockNode, key: bytes | None) -> Iterator[WaitReason]:
     """Members that do not keep up."""
     backlog = service.replies.deferred
     waiting = [each for each in backlog.unstable.values() if key is None or each.key == key]
@@ -136,12 +135,14 @@ def _stable(service: LockNode, key: bytes | None) -> Iterator[Row]:
         yield _row("stable", f"{text}, since {_span(since)}", remedy, since)
 
 
-def _row(why: str, text: str, remedy: str, since: int | None = None, until: int | None = None) -> Row:
-    times = {"since_us": since, "until_us": until}
-    return {"for": why, "node": None, "nodes": [], "space": None, **times, "text": text, "remedy": remedy}
+def _row(why: str, text: str, remedy: str, since: int | None = None, until: int | None = None) -> WaitReason:
+    return {
+        "for": why, "node": None, "nodes": [], "space": None, "since_us": since, "until_us": until, "text": text,
+        "remedy": remedy,
+    }  # fmt: skip
 
 
-def _about(row: Row, node: int, space: str | None) -> Row:
+def _about(row: WaitReason, node: int, space: str | None) -> WaitReason:
     return {**row, "node": node, "nodes": [node], "space": None if space == EVERYWHERE else space}
 
 

@@ -11,7 +11,7 @@ Everything is bounded: people read the answer, and a queue of thousands has the 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Any
+from typing import Any, cast
 
 from dlm.modes import NAMES, NONE
 from dlm.node.inspection.questions import BATCH, Question
@@ -25,6 +25,7 @@ from dlm.table.grants.resource import Resource
 from dlm.table.messages import split_key
 from dlm.table.names.history import PLACEMENTS
 from dlm.table.table import Table
+from vsync.status.rows import Explained
 
 __all__ = ["MAX_BLOCKERS", "MAX_DEPTH", "MAX_WAITS", "explain"]
 
@@ -35,10 +36,8 @@ MAX_DEPTH = 20
 MAX_ROWS = 500  #: in one answer
 PATIENCE_US = 300_000  #: for other nodes: the answer is needed most when the ring stands still
 
-Row = dict[str, Any]
-
 #: The other fields of a hidden wait: every row has all fields.
-_NO_DETAILS: Row = {
+_NO_DETAILS: dict[str, Any] = {
     "h": 0, "xid": 0, "fence": 0, "held_us": None, "orphan": False, "waited_us": 0, "by": (), "others": 0,
     "together": (), "again": False,
 }  # fmt: skip
@@ -55,11 +54,11 @@ def explain(service: LockNode, question: Question, key: bytes) -> Iterator[int]:
     for name, lock, row in chain.holders:
         fence, began = question.uses.get((name, lock.key)) or service.cached.uses.get((name, lock.key), (0, 0))
         if fence > row["fence"]:  # else a conversion came later
-            row.update(fence=fence, held_us=max(0, now - began))
+            row.update({"fence": fence, "held_us": max(0, now - began)})
     service.host.reply(question.session, question.rid, answer)
 
 
-def _answer(service: LockNode, chain: _Chain, key: bytes) -> Row:
+def _answer(service: LockNode, chain: _Chain, key: bytes) -> dict[str, Any]:
     """The whole answer as this node knows it, msgpack-able."""
     table = service.table
     entry = None if key in table.vacant else table.find(key)
@@ -87,7 +86,7 @@ class _Chain:
     """One explanation in progress."""
 
     def __init__(self, table: Table, client: Session, private: Iterable[bytes]) -> None:
-        self.holders: list[tuple[bytes, Lock, Row]] = []  #: the rows of locks that hold a mode, with their names
+        self.holders: list[tuple[bytes, Lock, Explained]] = []  #: the locks that hold a mode, with their names
         self._client = client
         self._table = table
         self._told: set[tuple[bytes, Key]] = set()
@@ -100,11 +99,11 @@ class _Chain:
                 for lock in (*entry.resource.converting, *entry.resource.waiting):
                     self._private.setdefault(lock.waiter, []).append((lock, entry.resource))
 
-    def wait(self, lock: Lock, resource: Resource, depth: int) -> Row:
+    def wait(self, lock: Lock, resource: Resource, depth: int) -> Explained:
         """A lock that waits, and for what."""
         self._rows += 1
         row = self.party(lock, resource.name)
-        row |= {"waited_us": self._table.now - lock.since, "by": [], "others": 0}
+        row.update({"waited_us": self._table.now - lock.since, "by": [], "others": 0})
         row["together"] = [split_key(key)[1] for key in lock.multilock]
         row["again"] = (resource.name, lock.key) in self._told
         if row["again"] or depth >= MAX_DEPTH or self._rows >= MAX_ROWS:
@@ -115,7 +114,7 @@ class _Chain:
         row["others"] = len(found) - len(row["by"])
         return row
 
-    def _blocker(self, lock: Lock, resource: Resource, depth: int) -> Row:
+    def _blocker(self, lock: Lock, resource: Resource, depth: int) -> Explained:
         """One that it waits for. Who holds something does what its owner does; who is ahead waits as well."""
         row = self.party(lock, resource.name)
         row["how"] = "ahead" if lock.mode == NONE else "holds"
@@ -124,7 +123,7 @@ class _Chain:
         shown = [each for each in pending if may_see(self._table.spaces, self._client, split_key(each[1].name)[0])]
         row["then"] = [self.wait(other, where, depth + 1) for other, where in shown[:MAX_THEN]]
         if len(shown) < len(pending):
-            row["then"].append({**hidden_wait(), **_NO_DETAILS})
+            row["then"].append(cast(Explained, {**hidden_wait(), **_NO_DETAILS}))
         return row
 
     def _queued(self, owner: Key) -> list[tuple[Lock, Resource]]:
@@ -132,12 +131,12 @@ class _Chain:
         found = [*self._table.waits.queued.get(owner, {}).items(), *self._private.get(owner, ())]
         return sorted(found, key=lambda each: (each[1].name, each[0].key))
 
-    def party(self, lock: Lock, key: bytes) -> Row:
+    def party(self, lock: Lock, key: bytes) -> Explained:
         """Whose lock it is. ``since_us``: when it was granted what it holds, if that is known."""
         space, name = split_key(key)
         node, session, h = lock.key
         at = self._granted.get((key, lock.key)) if lock.mode != NONE else None
-        row: Row = {
+        row: Explained = {
             "name": name,
             "space": space,
             "node": node,

@@ -32,6 +32,7 @@ import msgpack
 from dlm.modes import IVVALBLK, NAMES, NONE, VALBLK
 from dlm.table.grants.lock import Key, Lock
 from dlm.table.messages import split_key
+from vsync.status.rows import Holder
 
 if TYPE_CHECKING:
     from dlm.table.grants.resource import Resource
@@ -291,10 +292,12 @@ def plain(event: Event) -> dict[str, Any]:
     }
 
 
-def _people(holders: Holders) -> Iterator[dict[str, Any]]:
+def _people(holders: Holders) -> Iterator[Holder]:
     for (node, session, h), held in sorted(holders.items(), key=itemgetter(0)):
-        row = {"node": node, "session": session, "h": h, "mode": NAMES[held.mode], "asked": NAMES[held.mode]}
-        yield {**row, "fence": held.fence, "pid": held.pid, "name": held.program}
+        yield {
+            "node": node, "session": session, "h": h, "mode": NAMES[held.mode], "asked": NAMES[held.mode],
+            "fence": held.fence, "pid": held.pid, "name": held.program,
+        }  # fmt: skip
 
 
 def _word(mode: int) -> str | None:

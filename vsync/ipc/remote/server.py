@@ -25,6 +25,7 @@ from vsync.ipc.server import SWEEP_US, Server, for_a_turn
 from vsync.ipc.sessions import SessionHost
 from vsync.ipc.socket_session import SocketSession
 from vsync.service import Credentials
+from vsync.status.node import ClientPort
 from vsync.types import ClusterConfig
 
 __all__ = ["RemoteServer"]
@@ -146,7 +147,7 @@ class RemoteServer(Server):
 
     def status(self) -> dict[str, Any]:
         door, admitted, last = self._door, self._keys.admitted, self._door.last_refusal
-        remote = {
+        remote: ClientPort = {
             "listen": self._options["listen"],
             "keys": len(admitted.keys),
             "fingerprint": admitted.fingerprint,

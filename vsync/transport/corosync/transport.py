@@ -16,6 +16,7 @@ from vsync.errors import FrameError, TransportError
 from vsync.helpers.clock import boot_us
 from vsync.helpers.forked import close_in_child
 from vsync.helpers.logs import get_logger
+from vsync.status.node import Corosync
 from vsync.timing import Timing
 from vsync.transport import Hosted
 from vsync.transport.bundles import Outgoing
@@ -131,7 +132,7 @@ class CorosyncTransport(RedundantLinks, Hosted):
     def status(self) -> dict[str, Any]:
         """Return name, key and links, and what corosync says."""
         c = self._connection
-        corosync = {
+        corosync: Corosync = {
             "connected": c is not None,
             "quorate": not self.vetoed,
             "ring": c.ring if c else None,

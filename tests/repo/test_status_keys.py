@@ -1,0 +1,37 @@
+"""mypy finds a wrong key of the status in brackets, but not after ``get`` or before ``in``. This test does."""
+
+from __future__ import annotations
+
+import ast
+from pathlib import Path
+from typing import is_typeddict
+
+import pytest
+
+from vsync.status import locks, node, rows
+
+ROOT = Path(__file__).parents[2] / "vsync"
+READERS = [*ROOT.glob("health/*.py"), *ROOT.glob("metrics/*.py"), ROOT / "web/cluster.py", ROOT / "web/monitor.py"]
+TYPES = [each for module in (locks, node, rows) for each in vars(module).values() if is_typeddict(each)]
+KEYS = {key for each in TYPES for key in each.__annotations__}
+OTHER_TEXT = {"overridden", "Accept", ":"}  #: that is looked up in something else
+
+
+def looked_up(source: str) -> set[str]:
+    found = []
+    for each in ast.walk(ast.parse(source)):
+        match each:
+            case ast.Call(ast.Attribute(attr="get"), [ast.Constant(str(key)), *_]):
+                found.append(key)
+            case ast.Compare(ast.Constant(str(key)), [ast.In() | ast.NotIn()]):
+                found.append(key)
+    return set(found)
+
+
+@pytest.mark.parametrize("path", READERS, ids=lambda path: f"{path.parent.name}.{path.stem}")
+def test_each_key_is_one_of_the_status(path):
+    assert not looked_up(path.read_text()) - KEYS - OTHER_TEXT
+
+
+def test_a_wrong_key_is_seen():
+    assert looked_up('status.get("factz", ()) or "remot" in status') - KEYS == {"factz", "remot"}

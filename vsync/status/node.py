@@ -1,0 +1,324 @@
+"""The status of a node, as ``vsync status --json`` prints it (docs/status.md)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Literal, NotRequired, TypedDict
+
+from vsync.status.locks import LockStatus
+
+__all__ = [
+    "Absent", "ClientPort", "Corosync", "Descriptors", "Disk", "FileSetting", "HostStatus", "KeyStatus", "Link",
+    "LinkHealth", "LinkStatus", "MemberRow", "NodeFacts", "NodeKeys", "NodeListStatus", "NodeRow", "PastView",
+    "Pauses", "Quorum", "Refusal", "RingStatus", "SaidFacts", "Services", "Status", "TransportStatus",
+    "ViewRow",
+]  # fmt: skip
+
+# -- membership
+
+
+class MemberRow(TypedDict):
+    id: int
+    name: str
+    incarnation: int
+
+
+class ViewRow(TypedDict):
+    id: str
+    seq: int
+    rep: int
+    members: list[MemberRow]
+    joined: list[MemberRow]
+    left: list[MemberRow]
+    primary: bool
+    transitional: bool
+    reason: str
+
+
+class PastView(TypedDict):
+    id: str
+    primary: bool
+    members: list[int]
+    joined: list[int]
+    left: list[int]
+    reason: str
+    text: str
+    ago_us: int
+
+
+class NodeRow(TypedDict):
+    """A node of the node list."""
+
+    id: int
+    name: str
+    address: str
+    votes: int
+    member: bool
+    state: str
+    local: bool
+    representative: bool
+
+
+class Quorum(TypedDict):
+    policy: str
+    wait_for_all: bool
+    auto_tie_breaker: bool
+    why: str
+    mark: str | None
+    lineage: str | None
+
+
+class Refusal(TypedDict):
+    node: int | None
+    why: str
+    source: NotRequired[str]  #: only the transport knows it
+
+
+class RingStatus(TypedDict):
+    state: str
+    ring: str
+    members: list[int]
+    aru: int
+    high: int
+    delivered: int
+    queue: int
+    held: bool
+    gather: dict[str, list[int]]
+    backoff: dict[str, int]
+    broken_paths: list[dict[str, int]]
+    last_change: dict[str, Any]
+    refused: list[Refusal]
+    aru_held_by: dict[str, int]
+    time_since_token_last_received_us: int | None
+    mtt_rx_token_us: int | None
+    counters: dict[str, int]  #: only those that have counted something
+
+
+# -- the network
+
+
+class LinkHealth(TypedDict):
+    link: int
+    state: str
+    used: bool
+    rtt_us: int | None
+    loss: float  #: percent
+    pings: int
+    downs: int
+
+
+class Link(LinkHealth):
+    node: int
+    name: str
+    address: str
+
+
+class LinkStatus(TypedDict):
+    links: list[Link]
+    refused: list[Refusal]
+    warnings: Sequence[str]
+
+
+class NodeKeys(TypedDict):
+    """The fingerprints of a node's cluster keys."""
+
+    node: int
+    name: str
+    key: str | None
+    next_key: str | None
+    previous_key: str | None
+
+
+class KeyStatus(TypedDict):
+    key: str | None
+    keys: list[NodeKeys]
+
+
+class Corosync(TypedDict):
+    connected: bool
+    quorate: bool
+    ring: Any
+    nodes: list[int]
+    group: list[int]
+    silence_us: int | None
+    problem: str | None
+    timers: str | None
+
+
+class TransportStatus(TypedDict):
+    name: str
+    links: list[Link]
+    refused: NotRequired[list[Refusal]]
+    warnings: NotRequired[Sequence[str]]
+    key: NotRequired[str | None]
+    keys: NotRequired[list[NodeKeys]]
+    packet_bytes: NotRequired[int]
+    corosync: NotRequired[Corosync]
+
+
+class Counters(TypedDict):
+    """Of the event loop and its transport. Each transport has some more."""
+
+    turns: int
+    persists: int
+    requests: int
+    sessions_opened: int
+    sessions: int
+    bytes_sent: int
+    bytes_received: int
+    auth_failures: NotRequired[int]
+
+
+class ClientPort(TypedDict):
+    """The port for remote clients."""
+
+    listen: str
+    keys: int
+    fingerprint: str
+    keys_error: str | None
+    off: str
+    sessions: dict[str, int]
+    ending: int
+    strangers: int
+    refused: int
+    last_refusal: dict[str, Any] | None
+
+
+# -- what nodes say of their hosts
+
+
+class Pauses(TypedDict):
+    count: int
+    last_us: int
+    last_ago_us: int | None
+    longest_us: int
+
+
+class Disk(TypedDict):
+    state: str
+    free_bytes: int | None
+    slow_writes: int
+    slow_us: int
+    slow_ago_us: int | None
+
+
+class Descriptors(TypedDict):
+    open: int
+    limit: int
+    short: bool
+
+
+class SaidFacts(TypedDict):
+    """What a node has said of itself ``age_us`` ago."""
+
+    age_us: int
+    version: str
+    incarnation: int
+    view: str | None
+    primary: bool
+    key_list: NotRequired[str]
+    uptime_us: int
+    members: list[int]
+    hears: list[int]
+    links_down: list[list[int]]  #: node, link
+    clock_offset_us: int
+    pauses: Pauses
+    disk: Disk
+    descriptors: Descriptors
+    ended: str | None
+
+
+class _Heard(TypedDict):
+    id: int
+    name: str
+    via: int | None
+    heard_ago_us: int | None
+    heard_by: list[int]
+
+
+class NodeFacts(_Heard, SaidFacts):
+    local: bool
+    fresh: bool
+
+
+class NoFacts(_Heard):
+    """A node that has said nothing. The keys of ``SaidFacts`` are there, with ``None``."""
+
+    local: Literal[False]
+    fresh: Literal[False]
+
+
+class Absent(TypedDict):
+    id: int
+    name: str
+    left_ago_us: int | None
+    cause: str
+    text: str
+
+
+# -- services
+
+
+class FileSetting(TypedDict):
+    """A setting of a node's file that is not in force."""
+
+    id: int
+    key: str
+    file: Any
+    in_force: Any
+
+
+class ManualMembership(TypedDict):
+    """Of ``vsync view``, which has more."""
+
+    not_named: list[str]
+
+
+class NodeListStatus(TypedDict):
+    version: int
+    digest: str
+    under_way: int
+    outside: bool
+    differs: list[str]
+    remedy: str
+    settings: list[FileSetting]
+    manual: NotRequired[ManualMembership]
+
+
+class Services(TypedDict, total=False):
+    """By name. Other packages may add theirs."""
+
+    group: dict[str, Any]
+    nodes: NodeListStatus
+    dlm: LockStatus
+
+
+# -- all of it
+
+
+class HostStatus(TypedDict, total=False):
+    """What the event loop adds. A node in the simulator has none of it."""
+
+    transport: TransportStatus
+    io: Counters
+    remote: ClientPort
+    facts: list[NodeFacts | NoFacts]
+    absent: list[Absent]
+    state_dir: str | None
+    pid: int
+
+
+class Status(HostStatus):
+    node: MemberRow
+    cluster: str
+    view: ViewRow | None
+    since_us: int | None
+    votes: int
+    expected_votes: int
+    quorum: Quorum
+    nodes: list[NodeRow]
+    history: list[PastView]
+    ring: RingStatus
+    services: Services
+    bad_messages: int
+    more_groups: NotRequired[bool]

@@ -1,0 +1,142 @@
+"""The rows of locks, waits and lockspaces in the replies of the lock service (docs/ipc.md)."""
+
+from __future__ import annotations
+
+from typing import NotRequired, TypedDict
+
+__all__ = [
+    "Blocker", "DeadlockStep", "Explained", "HeldRow", "Holder", "LockRow", "NameRow", "Party", "SpaceRow", "Wait",
+    "WaitReason", "Waits",
+]  # fmt: skip
+
+
+class Holder(TypedDict):
+    """A lock in the history of a name."""
+
+    node: int
+    session: int
+    h: int
+    mode: str | None  #: ``None`` before its first grant
+    asked: str
+    fence: int
+    pid: int
+    name: str  #: of the program
+
+
+class LockRow(Holder):
+    """A lock in a queue of a name."""
+
+    since_us: int  #: by the boot clock of the node that replies
+    orphan: bool
+    cached: bool
+    together: list[bytes]  #: the names of its multi-lock
+
+
+class NameRow(TypedDict):
+    """Of ``ls`` and ``show``. From ``mode`` on all is ``None`` if only another node knows it."""
+
+    name: bytes
+    space: str
+    state: str
+    owner: int | None
+    mode: str | None
+    holders: list[LockRow] | None
+    converting: list[LockRow] | None
+    waiters: list[LockRow] | None
+    fence: int | None
+    value_valid: bool | None
+    value: NotRequired[bytes | None]
+
+
+class Party(TypedDict):
+    """A lock that waits, or that another one waits for."""
+
+    node: int
+    session: int
+    h: int
+    pid: int
+    program: str
+    mode: str | None
+    asked: str | None
+    fence: int
+    orphan: bool
+
+
+class Blocker(Party):
+    how: str  #: "holds" or "ahead"
+
+
+class Wait(Party):
+    space: str
+    name: bytes
+    waited_us: int
+    ahead: int
+    by: list[Blocker]
+    others: int  #: blockers that are not in ``by``
+
+
+class Explained(Party):
+    """A lock in the reply to ``why``."""
+
+    name: bytes
+    space: str
+    xid: int
+    held_us: int | None
+    # Of one that waits:
+    waited_us: NotRequired[int]
+    by: NotRequired[list[Explained]]
+    others: NotRequired[int]
+    together: NotRequired[list[bytes]]
+    again: NotRequired[bool]
+    # Of one that blocks it:
+    how: NotRequired[str]
+    then: NotRequired[list[Explained]]
+
+
+#: Why a node defers grants.
+WaitReason = TypedDict("WaitReason", {
+    "for": str, "node": int | None, "nodes": list[int], "space": str | None, "since_us": int | None,
+    "until_us": int | None, "text": str, "remedy": str,
+})  # fmt: skip
+
+
+class Waits(TypedDict):
+    """The reply to ``waits``."""
+
+    waits: list[Wait]
+    total: int
+    hidden: int
+    withheld: list[WaitReason]
+
+
+class DeadlockStep(TypedDict):
+    """A request in a cycle."""
+
+    name: bytes
+    space: str
+    node: int
+    session: int
+    pid: int
+    program: str
+    mode: str | None
+    asked: str | None
+
+
+class HeldRow(TypedDict):
+    """A lock that keeps a drain from ending."""
+
+    space: str
+    name: str | None  #: ``None`` in a lockspace that the caller may not open
+    mode: str | None
+    pid: int
+    program: str
+    orphan: bool
+
+
+class SpaceRow(TypedDict):
+    """Of ``space_ls``, which also has the options and more counts."""
+
+    name: str
+    permissions: int
+    created: int
+    names: int
