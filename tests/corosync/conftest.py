@@ -7,12 +7,10 @@ import pytest
 
 import vsync
 from tests.corosync.fake_libraries import Corosync
+from tests.corosync.settings import KEY, NODES
 from vsync.transport.corosync import attendant
 from vsync.transport.corosync.transport import CorosyncTransport
 from vsync.types import ClusterConfig, Peer
-
-NODES = (1, 257, 2**32 - 1)  #: the first two are equal in one byte
-KEY = vsync.ClusterKey(bytes(32))
 
 
 class Hosts:

@@ -5,9 +5,9 @@ import itertools
 import pytest
 
 import dlm
-from tests.corosync.conftest import NODES
 from tests.corosync.fake_libraries import NODEDOWN
-from tests.vsync.support import until
+from tests.corosync.settings import NODES
+from tests.waiting import until
 from vsync.core.core import Core
 from vsync.health import findings
 

@@ -8,9 +8,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.corosync.conftest import KEY, NODES
 from tests.corosync.fake_libraries import NODEDOWN
-from tests.vsync.support import until
+from tests.corosync.settings import KEY, NODES
+from tests.waiting import until
 from vsync import ClusterKey, ConfigError, Timing, TransportError
 from vsync.config.file import load
 from vsync.helpers.clock import boot_us

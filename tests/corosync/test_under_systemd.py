@@ -6,9 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.frameworks.pages import ROOT, needs, until
+from tests.frameworks.pages import ROOT, needs
 from tests.operating.container import AS_NOBODY, booted
-from tests.operating.test_systemd import DROP_INS, SOURCE, unit
+from tests.operating.units import DROP_INS, SOURCE, unit
+from tests.waiting import until
 
 pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timeout(300)]
 

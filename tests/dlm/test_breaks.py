@@ -10,15 +10,10 @@ import pytest
 from dlm import idle_page
 from dlm.modes import EX, NL, PR
 from tests.dlm.bus import CLIENT, LEASE, MS, Bus
-from tests.dlm.test_idle_locks import DEFAULT, ON_PURPOSE, again, done, holders, idle
+from tests.dlm.caching import DEFAULT, ON_PURPOSE, again, done, holders, idle
+from tests.dlm.holding import hold
 
 BROKEN, GONE = {"outcome": "broken"}, {"outcome": "gone"}
-
-
-def hold(bus, name=b"R", mode=EX, **args):
-    """A lock of session 1 at node 1: its number and its fence."""
-    rid, h = bus.lock(1, name, mode, **args)
-    return h, done(bus, rid)["fence"]
 
 
 def ask(bus, h, fence, at=2, by=2, name=b"R", **more):

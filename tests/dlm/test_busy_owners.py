@@ -19,7 +19,7 @@ from dlm.table.grants.lock import Lock
 from dlm.table.grants.resource import Resource
 from dlm.table.names.directory import SHARED
 from tests.dlm.ordered import Order
-from tests.dlm.test_long_events import turns_of
+from tests.dlm.turns import turns_of
 
 
 class Shared:

@@ -8,8 +8,8 @@ from dlm.modes import EX
 from dlm.recipes.notifier import group_of
 from dlm.types.deadlock import cycle_from, cycle_text
 from dlm.types.why import Why
-from tests.dlm.test_failures import TwoNodes
 from tests.dlm.told import done
+from tests.dlm.two_nodes import TwoNodes
 from tests.live.cores import Cores
 from vsync.service import Credentials
 

@@ -7,8 +7,8 @@ import pytest
 from dlm.modes import EX, NL
 from dlm.node.operators.drain import PER_SESSION
 from tests.dlm.bus import Bus
-from tests.dlm.test_breaks import hold
-from tests.dlm.test_idle_locks import again, done, idle
+from tests.dlm.caching import again, done, idle
+from tests.dlm.holding import hold
 from tests.live.cores import Cores
 from vsync.types import QuorumConfig
 

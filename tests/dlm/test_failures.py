@@ -18,7 +18,8 @@ from dlm.table.names.directory import DirectoryEntry, Placement
 from dlm.table.table import Membership, Table
 from tests.dlm.bus import CLIENT, LEASE, MS, Bus
 from tests.dlm.told import Told, done, stable
-from vsync.types import NO_RING, ClusterConfig, Member, QuorumConfig
+from tests.dlm.two_nodes import TwoNodes
+from vsync.types import NO_RING, Member
 
 SECOND = 1000 * MS
 GRACE_PERIOD = LEASE + 200 * MS
@@ -619,17 +620,6 @@ class TestRecovery:
         bus[2].service.open(9, replace(CLIENT, uid=77), bus.now)
         for verb in ("recovered", "recoveries", "recover_watch"):
             assert done(bus, 2, verb, 9, space="web", node=3) == "permission"
-
-
-class TwoNodes(Bus):
-    """Both halves of a cluster may act, and each fences the other first."""
-
-    def config(self, node: int) -> ClusterConfig:
-        return replace(super().config(node), quorum=self.quorum)
-
-    def __init__(self, unsafe: bool = False, policy: str = "two_node") -> None:
-        self.quorum = QuorumConfig(policy, unsafe=unsafe)
-        super().__init__(2)
 
 
 class TestSplit:

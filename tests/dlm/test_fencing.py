@@ -11,12 +11,11 @@ import pytest
 from dlm.modes import EX
 from dlm.node.failures.node_fencing import PAUSE_US, RETRY_US, STARTUP_US
 from dlm.table.messages import Kind
-from tests.dlm.bus import LEASE, MS
+from tests.dlm.bus import MS
+from tests.dlm.fenced_bus import GRACE_PERIOD, anew
 from tests.dlm.fencing import SECOND, FencedBus, Result, Run, powered_off, refused
 from vsync.service import Credentials
 from vsync.types import QuorumConfig
-
-GRACE_PERIOD = LEASE + 200 * MS
 
 
 def hangs(run: Run) -> Result:
@@ -249,18 +248,6 @@ def test_a_joiner_gets_to_know_what_was_tried() -> None:
     bus.advance(4 * PAUSE_US)
     assert bus.granted(rid)
     bus.check_at_rest()
-
-
-def anew(section: dict[str, Any] | None = None) -> FencedBus:
-    """Nodes 1 and 2 were restarted while node 3 was away: their table is empty."""
-    bus = FencedBus(section=section)
-    for node in (1, 2, 3):
-        bus.kill(node)
-    for node in (1, 2):
-        bus.boot(node)
-    bus.view([1, 2])
-    bus.run()
-    return bus
 
 
 def test_a_table_that_begins_empty_may_have_forgotten_somebody() -> None:

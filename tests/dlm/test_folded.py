@@ -16,6 +16,8 @@ from dlm.testing.workload import LockPlugin
 from tests.dlm.bus import MS, Bus
 from vsync.testing import draw, run
 
+pytestmark = pytest.mark.long
+
 A, B, C = (key_of("default", name) for name in (b"a", b"b", b"c"))
 
 

@@ -11,69 +11,29 @@ from typing import Any
 import pytest
 
 from dlm.modes import (
-    ALTCW,
-    ALTPR,
     CONVDEADLK,
     CR,
     CW,
     EX,
-    HEADQUE,
     NL,
     NODLCKBLK,
     NODLCKWT,
-    NOORDER,
     PR,
     PW,
-    QUECVT,
-    QUECVT_FROM,
 )
 from dlm.table.budget import result_of
 from dlm.table.deadlocks import search as graph
 from dlm.table.deadlocks.search import blockers, find_cycle
-from dlm.table.deadlocks.waits import WaitIndex
-from dlm.table.grants.conversions import convert
-from dlm.table.grants.lock import Lock, State, Step
+from dlm.table.grants.lock import Lock, Step
 from dlm.table.grants.resource import Context, Resource
 from dlm.table.messages import Kind, Message
 from dlm.table.table import Membership, SendContents, Table
+from tests.dlm.graphs import SPECIAL, Names
 from vsync.types import Member, RingId
 
+pytestmark = pytest.mark.sampled(3)
+
 RING = RingId(9, 1)
-SPECIAL = (HEADQUE, NOORDER, NODLCKWT, NODLCKBLK, ALTPR, ALTCW, CONVDEADLK)
-
-
-class Names:
-    """Some shared names without a search: circles stay."""
-
-    def __init__(self, names: int) -> None:
-        self.waits = WaitIndex()
-        context = [Context(count(1).__next__, waits=self.waits) for _ in range(names)]
-        self.resources = [Resource(each, b"%d" % index) for index, each in enumerate(context)]
-        self._h = count(1)
-        self._order = count(1)
-
-    def lock(self, name: int, owner: int, mode: int = EX, flags: int = 0) -> Lock:
-        lock = Lock((1, 1, next(self._h)), mode, flags, owner=owner)
-        self.resources[name].lock(lock, [])
-        lock.wait_position = next(self._order)
-        return lock
-
-    def random_step(self, rng: random.Random, owners: int, special: float) -> None:
-        """Somebody asks for, converts or gives up something."""
-        resource = rng.choice(self.resources)
-        flags = sum(flag for flag in SPECIAL if rng.random() < special)
-        granted = [lock for _, lock in sorted(resource.locks.items()) if lock.state is State.GRANTED]
-        choice = rng.random()
-        if choice < 0.55 or not granted:
-            index = self.resources.index(resource)
-            self.lock(index, rng.randint(1, owners), rng.choice((CR, CW, PR, PW, EX)), flags & ~CONVDEADLK)
-        elif choice < 0.85:
-            lock, mode = rng.choice(granted), rng.choice((NL, CR, CW, PR, PW, EX))
-            flags |= QUECVT if mode in QUECVT_FROM[lock.mode] and rng.random() < 0.3 else 0
-            convert(resource, lock.key, mode, flags, None, 0, [])
-            lock.wait_position = next(self._order)
-        else:
-            resource.unlock(rng.choice(granted).key, 0, None, [])
 
 
 def edges(queued: graph.Queued) -> set[tuple[Any, Any]]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from typing import Any
 
 import pytest
 
@@ -13,34 +12,10 @@ from dlm.node.inspection import listing
 from dlm.node.locks import cached_locks
 from dlm.node.locks.cached_locks import CACHED_FOR_US
 from dlm.table.messages import key_of
+from tests.dlm.asking import ask
 from tests.dlm.bus import CLIENT, LEASE, MS, Bus
-from tests.dlm.test_failures import TwoNodes
-from tests.dlm.test_questions import ask
-
-DEFAULT: dict[str, Any] = {"cache": "private", "fences": 16}
-ON_PURPOSE: dict[str, Any] = {"cache": True, "blocking": True, "fences": 16}
-
-
-def done(bus: Bus, rid: int) -> Any:
-    bus.run()
-    return bus.result(rid)
-
-
-def idle(bus: Bus, name: bytes = b"R", mode: int = EX, how: dict[str, Any] = DEFAULT) -> tuple[int, int]:
-    """An idle lock of session 1 at node 1: its number and its fence."""
-    done(bus, bus.call(1, "unlock", h=bus.lock(1, name, mode)[1]))
-    rid, h = bus.lock(1, name, mode, **how)
-    fence = done(bus, rid)["fence"]
-    bus.end_use(1, h)
-    return h, fence
-
-
-def again(bus: Bus, h: int, use: int = 1) -> bool:
-    return idle_page.begin_use(bus.page(1), h, use, bus.now)
-
-
-def holders(bus: Bus, node: int = 1) -> list[dict[str, Any]]:
-    return done(bus, bus.call(node, "show", name=b"R"))["holders"]
+from tests.dlm.caching import ON_PURPOSE, again, done, holders, idle
+from tests.dlm.two_nodes import TwoNodes
 
 
 def handles(bus: Bus) -> list[int]:

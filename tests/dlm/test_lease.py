@@ -2,27 +2,19 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-from typing import Any
-
 import pytest
 
 from dlm.replication.lease import Lease, stretched
 from dlm.replication.surviving_state import StateSummary
+from tests.dlm.lease_hosts import NEW, OLD, A, B, C, host
 from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
 
 L = 2_000_000
-OLD, NEW = RingId(10, 1), RingId(13, 1)
-A, B, C = (Member(node, 1) for node in (1, 2, 3))
 
 
 def view(ring: RingId, *members: Member, old: dict[int, RingId] | None = None, primary: bool = True) -> View:
     entries = {m.node: Entry(m, (old or {}).get(m.node, OLD), 1, {}) for m in members}
     return View(ring, members, (), (), QuorumResult(primary), False, "", entries)
-
-
-def host(basis: int | None, token: int) -> Any:
-    return SimpleNamespace(lease_basis=basis, last_token=token, store_lease=lambda lease: None)
 
 
 def running(now: int = 100) -> Lease:

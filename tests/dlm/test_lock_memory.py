@@ -15,7 +15,7 @@ from dlm.node.locks.lock_shares import lock_size
 from dlm.table.lockspaces import DEFAULT, Space
 from dlm.testing.workload import LockPlugin
 from tests.dlm.bus import MS, Bus
-from tests.dlm.test_lock_shares import ANN, ANN_TOO, BOB, ROOT, taken
+from tests.dlm.sharing_users import ANN, ANN_TOO, BOB, ROOT, taken
 from vsync import limits
 from vsync.service import Credentials
 from vsync.testing import draw, run

@@ -7,10 +7,9 @@ import pytest
 from dlm.modes import EX
 from dlm.node.locks.lock_shares import LockShares
 from tests.dlm.bus import Bus
+from tests.dlm.sharing_users import ANN, ANN_TOO, BOB, ROOT, taken
 from vsync import limits
 from vsync.service import Credentials
-
-ANN, ANN_TOO, BOB, ROOT = 11, 12, 13, 14
 
 
 @pytest.fixture
@@ -21,14 +20,6 @@ def bus(monkeypatch):
     for session, uid in ((ANN, 1001), (ANN_TOO, 1001), (BOB, 1002), (ROOT, 0)):
         bus[1].service.open(session, Credentials(session, uid, uid), bus.now)
     return bus
-
-
-def taken(bus, session, names, **flags):
-    """How many of these names the session gets; the others are refused."""
-    rids = [bus.lock(1, name.encode(), session=session, **flags)[0] for name in names]
-    bus.run()
-    assert all(bus.granted(rid) or bus.result(rid) == "too_many" for rid in rids)
-    return sum(map(bus.granted, rids))
 
 
 def test_a_user_has_a_share_all_have_a_sum_and_operators_have_no_limit(bus):

@@ -10,8 +10,8 @@ from dlm.modes import EX
 from dlm.node.failures.node_fencing import STARTUP_US
 from dlm.node.present_rules import RULES_ASIDE
 from dlm.table.messages import Kind
+from tests.dlm.fenced_bus import GRACE_PERIOD, anew
 from tests.dlm.fencing import SECOND, FencedBus, refused
-from tests.dlm.test_fencing import GRACE_PERIOD, anew
 
 
 def done(bus: FencedBus, node: int, verb: str, /, **args: Any) -> Any:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import sys
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
@@ -19,31 +18,13 @@ from dlm.table.lockspace_options import PLAIN
 from dlm.table.lockspaces import CREATE
 from dlm.table.messages import Kind, Message
 from dlm.table.names.directory import SHARED
+from tests.dlm.crowded import Crowded
+from tests.dlm.graphs import Names
 from tests.dlm.ordered import Order, apply_all
-from tests.dlm.test_graph import Names
-from tests.dlm.test_many_locks import Crowded
-from tests.dlm.test_many_waiters import Queued
+from tests.dlm.queued import Queued
+from tests.dlm.turns import turns_of
 
 PORTION = 16 * ITEM_COST
-
-
-def turns_of(turn: Callable[[], tuple[int, bool]]) -> list[int]:
-    """Take turns until the work is done. Return the lines and calls of each."""
-    turns: list[int] = []
-
-    def count(*_: Any) -> Any:
-        turns[-1] += 1
-        return count
-
-    done, before = False, sys.gettrace()
-    while not done:
-        turns.append(0)
-        sys.settrace(count)
-        try:
-            _, done = turn()
-        finally:
-            sys.settrace(before)
-    return turns
 
 
 def assert_in_portions(few: list[Any], many: list[Any]) -> None:

@@ -23,8 +23,8 @@ from dlm.table.grants.resource import Effect, Lock
 from dlm.table.messages import TAG, Kind, Message
 from dlm.table.table import Effects, Membership, SendContents, Table
 from tests.dlm.model import MODES, Model, Who
+from tests.dlm.model_steps import BITS, WORDS, lawful, plain, state
 from tests.dlm.ordered import apply_all
-from tests.dlm.test_model import BITS, WORDS, lawful, plain, state
 from vsync.types import Entry, Member, QuorumResult, RingId, View
 
 NODES = (1, 2, 3)

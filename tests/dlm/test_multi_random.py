@@ -11,17 +11,19 @@ import random
 
 import pytest
 
-from tests.dlm import test_random
+from tests.dlm import random_steps
 from tests.dlm.bus import Bus, Node
-from tests.dlm.test_random import finish, unanswered
+from tests.dlm.random_steps import finish, unanswered
 
-NAMES = (*test_random.NAMES, b"d")
+pytestmark = pytest.mark.sampled(16)
+
+NAMES = (*random_steps.NAMES, b"d")
 
 
 def operate(bus: Bus, rng: random.Random, node: Node) -> None:
     """One request about several names, or about one."""
     if rng.random() < 0.5:
-        test_random.operate(bus, rng, node)
+        random_steps.operate(bus, rng, node)
         return
     session = rng.choice(sorted(node.service.sessions))
     mine = [h for (member, s, h) in bus.handles if member == node.me and s == session]
@@ -53,7 +55,7 @@ def test_multi_random(nodes: int, seed: int) -> None:
     rng = random.Random(seed * 10 + nodes)
     bus = Bus(nodes)
     for _ in range(200):
-        test_random.step(bus, rng, operate)
+        random_steps.step(bus, rng, operate)
     finish(bus)
     assert unanswered(bus) == []
     for node in bus.alive():

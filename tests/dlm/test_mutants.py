@@ -7,6 +7,8 @@ import pytest
 from dlm.testing.mutants import MUTANTS, main
 from vsync.testing.mutants import Mutant, hunt
 
+pytestmark = pytest.mark.long
+
 OTHERS = 100  #: seeds to look at if the known one does not catch it any more
 
 

@@ -10,7 +10,7 @@ from dlm import idle_page
 from dlm.table.budget import UNLIMITED
 from dlm.table.lockspaces import Release
 from tests.dlm.bus import LEASE, MS
-from tests.dlm.test_many_waiters import Queued
+from tests.dlm.queued import Queued
 
 
 class Overtaken(Queued):

@@ -13,6 +13,8 @@ from dlm.modes import CW, EX, NL, PR
 from dlm.table.messages import key_of
 from tests.dlm.bus import CLIENT, LEASE, MS, Bus
 
+pytestmark = pytest.mark.sampled(24)
+
 R = key_of("default", b"R")
 A, B, C = 2, 1, 3
 

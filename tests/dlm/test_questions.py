@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 from typing import Any
 
-import msgpack
 import pytest
 
 from dlm.arguments import MAX_NAME, MAX_VALUE_LIMIT
@@ -14,6 +13,7 @@ from dlm.node.inspection import questions
 from dlm.node.locks.handles import LOCKS_PER_NAME
 from dlm.node.service import MAX_PROGRAM
 from dlm.table.messages import Kind
+from tests.dlm.asking import answer, ask
 from tests.dlm.bus import LEASE, MS, Bus
 from vsync.errors import Backpressure
 from vsync.service import Credentials
@@ -27,20 +27,6 @@ def bus() -> Bus:
     bus.lock(1)
     bus.run()
     return bus
-
-
-def answer(bus: Bus, rid: int) -> Any:
-    """The reply, as a client reads it."""
-    bus.run()
-    for _ in range(400):
-        if bus.result(rid) is not None:
-            return msgpack.unpackb(msgpack.packb(bus.result(rid)))
-        bus.advance(10 * MS)
-    raise AssertionError("no reply")
-
-
-def ask(bus: Bus, node: int, /, verb: str = "show", **args: Any) -> Any:
-    return answer(bus, bus.call(node, verb, **{"name": b"R", **args}))
 
 
 def nodes(queue: Any) -> list[int]:

@@ -15,7 +15,10 @@ from dlm.table.budget import ITEM_COST
 from dlm.table.names.directory import DirectoryEntry
 from dlm.table.table import Table
 from tests.dlm.bus import Bus
+from tests.dlm.replaying import replayed
 from vsync.errors import RecordingError
+
+pytestmark = pytest.mark.sampled(4)
 
 
 @pytest.fixture(autouse=True)
@@ -57,14 +60,6 @@ class Recorder:
 
     def file(self) -> bytes:
         return header() + b"".join(map(frame, self.rows))
-
-
-def replayed(data: bytes) -> Replay:
-    rows, torn = read(data, "a file")
-    assert not torn
-    run = Replay(rows, "a file")
-    run.run()
-    return run
 
 
 def busy(bus: Bus, rng: random.Random, steps: int) -> None:

@@ -16,7 +16,7 @@ from dlm.table import invariants, snapshot
 from dlm.table.budget import ITEM_COST
 from dlm.table.names import sharded
 from dlm.table.names.sharded import ShardedDict
-from tests.dlm import test_many_locks as many
+from tests.dlm import crowded
 
 SHARD = 8
 PLAIN = 24
@@ -87,7 +87,7 @@ def test_a_walk_has_each_key_that_stays_once(adding: float) -> None:
     assert stayed <= set(seen)
 
 
-def largest(bus: many.Crowded) -> int:
+def largest(bus: crowded.Crowded) -> int:
     """Return the size of the largest dictionary or set in the lock services."""
     todo: list[Any] = [node.service for node in bus.alive()]
     seen = {id(each.private.unused.since) for each in todo}  # it has a limit of its own
@@ -104,16 +104,16 @@ def largest(bus: many.Crowded) -> int:
 
 @pytest.mark.parametrize("shared", [False, True])
 def test_no_dictionary_has_all_names_locks_or_orphans(shared: bool) -> None:
-    bus = many.Crowded(LOCKS, shared, persistent=True)
+    bus = crowded.Crowded(LOCKS, shared, persistent=True)
     assert largest(bus) < LOCKS / 3
-    many.session_end(bus)
+    crowded.session_end(bus)
     assert largest(bus) < LOCKS / 3
     assert bus.ask(1, "purge", 2) == {"purged": LOCKS}
     invariants.check(bus[1].table)
 
 
 def test_a_node_that_joins_gets_the_same_table_in_shards() -> None:
-    bus = many.Crowded(LOCKS)
+    bus = crowded.Crowded(LOCKS)
     bus.kill(3)
     bus.boot(3)
     bus.view([1, 2, 3])
@@ -124,7 +124,7 @@ def test_a_node_that_joins_gets_the_same_table_in_shards() -> None:
 
 
 def test_the_names_of_a_failed_node_are_kept_and_freed_in_shards() -> None:
-    bus = many.Crowded(LOCKS)
+    bus = crowded.Crowded(LOCKS)
     assert isinstance(bus.ask(2, "space_set", recovery=True), dict)
     bus.kill(1)
     bus.view([2, 3])
@@ -142,9 +142,9 @@ def test_the_names_of_a_failed_node_are_kept_and_freed_in_shards() -> None:
         assert len(failures.to_free) == left
 
 
-@pytest.mark.parametrize("story", [many.release, many.forced_release, many.eviction])
-def test_few_names_are_in_a_plain_dictionary_again(story: Callable[[many.Crowded], None]) -> None:
-    bus = many.Crowded(LOCKS)
+@pytest.mark.parametrize("story", [crowded.release, crowded.forced_release, crowded.eviction])
+def test_few_names_are_in_a_plain_dictionary_again(story: Callable[[crowded.Crowded], None]) -> None:
+    bus = crowded.Crowded(LOCKS)
     story(bus)
     for node in bus.alive():
         assert isinstance(node.table.names, dict)
@@ -153,7 +153,7 @@ def test_few_names_are_in_a_plain_dictionary_again(story: Callable[[many.Crowded
 
 
 def test_lost_value_blocks_do_not_pile_up_on_a_quiet_ring(monkeypatch: pytest.MonkeyPatch) -> None:
-    bus = many.Crowded(LOCKS)
+    bus = crowded.Crowded(LOCKS)
     for number in range(LOCKS):
         bus.lock(2, b"%d" % number, NL, space="s", owner=1)
         bus.run()

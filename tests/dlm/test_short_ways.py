@@ -14,7 +14,7 @@ from dlm.modes import EX, NL
 from dlm.node.requests import lock_requests
 from dlm.table import messages
 from dlm.table.messages import Kind, decode
-from tests.dlm import test_random
+from tests.dlm import random_steps
 from tests.dlm.bus import Bus, Node
 from vsync.helpers.shapes import either, fits
 
@@ -33,7 +33,7 @@ def general_ways(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def often_plain(bus: Bus, rng: random.Random, node: Node) -> None:
     mine = [h for member, session, h in bus.handles if (member, session) == (node.me, 1)]
-    choice, names = rng.random(), (*test_random.NAMES, b"%d" % rng.randrange(9))
+    choice, names = rng.random(), (*random_steps.NAMES, b"%d" % rng.randrange(9))
     if choice < 0.3:
         bus.lock(node.id, rng.choice(names), rng.randrange(6), valblk=rng.random() < 0.7)
     elif choice < 0.65 and mine:
@@ -41,7 +41,7 @@ def often_plain(bus: Bus, rng: random.Random, node: Node) -> None:
     elif choice > 0.95:
         bus.lock_all(node.id, *rng.sample(names, 2))
     else:
-        test_random.operate(bus, rng, node)
+        random_steps.operate(bus, rng, node)
 
 
 def random_run(seed: int) -> Iterator[object]:
@@ -53,7 +53,7 @@ def random_run(seed: int) -> Iterator[object]:
             bus.sequence()
             bus.deliver()
         else:
-            test_random.step(bus, rng, often_plain)
+            random_steps.step(bus, rng, often_plain)
         yield [node.table.encode() for node in bus.alive() if not node.table.deferred]
     for node in bus.alive():
         yield node.answers, node.pushes, node.table.history.shared, node.table.history.own

@@ -7,7 +7,7 @@ import pytest
 from dlm.modes import CR, EX, NL, PR, PW
 from dlm.table.names.directory import Placement
 from dlm.testing.simulated_clients import Operation
-from tests.dlm.test_sim import Stage
+from tests.dlm.stage import Stage
 
 KEY = b"\0r"
 

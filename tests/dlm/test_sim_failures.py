@@ -10,9 +10,11 @@ from dlm.modes import NL, PR
 from dlm.table.lockspace_options import Options
 from dlm.testing.simulated_clients import Client, Operation
 from dlm.testing.workload import LockOptions, LockPlugin
-from tests.dlm.test_sim import IDLE, Stage
+from tests.dlm.stage import IDLE, Stage
 from vsync.testing import SimCluster, draw, quiet, run
 from vsync.testing.simulator.options import scaled
+
+pytestmark = pytest.mark.long
 
 LEASE_S = 0.4  #: of the scaled timers
 

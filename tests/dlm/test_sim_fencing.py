@@ -20,6 +20,8 @@ from vsync.testing.simulator.options import scaled
 from vsync.testing.violation import Violation
 from vsync.types import ClusterConfig
 
+pytestmark = pytest.mark.long
+
 SECOND = 1_000_000
 OPERATOR = 50  #: a session
 IDLE = LockOptions(clients=0, names=1, interval=1_000_000, own=0.0, end=0.0, late=1, modes=(EX,))

@@ -13,9 +13,11 @@ from dlm.testing.random_clients import LockOptions
 from dlm.testing.rules import check_multilocks
 from dlm.testing.simulated_clients import Operation
 from dlm.testing.workload import LockPlugin
-from tests.dlm.test_sim import Stage
+from tests.dlm.stage import Stage
 from vsync.testing import draw, run
 from vsync.testing.violation import Violation
+
+pytestmark = pytest.mark.long
 
 
 def test_much_contention_and_many_faults() -> None:

@@ -20,6 +20,8 @@ from dlm.testing.workload import LockOptions, LockPlugin
 from vsync.testing import SimCluster
 from vsync.testing.simulator.options import scaled
 
+pytestmark = pytest.mark.long
+
 A, B = 1, 2
 IDLE = LockOptions(clients=0, names=1, interval=1_000_000, own=0.0, end=0.0, late=1, modes=(EX,))
 STEPS = (0, 1, 2, 3, 4, 5, 6, 8, 11, 16)  # events before B's fate; A is answered after 1 to 10 if B lives

@@ -19,7 +19,7 @@ from dlm.testing.programs.habits import Habits
 from dlm.testing.programs.program import Program
 from dlm.testing.workload import LockPlugin
 from dlm.types.locks import LOW_LEVEL, Flag
-from tests.dlm.test_sim import IDLE, Stage
+from tests.dlm.stage import IDLE, Stage
 from vsync.testing import run
 from vsync.testing.violation import Violation
 

@@ -11,7 +11,9 @@ from dlm.table.messages import Kind, key_of
 from dlm.table.snapshot import Damage, StateCopy, StateReader
 from dlm.table.table import Table
 from tests.dlm.ordered import NODES, apply_all
-from tests.dlm.test_purge import A, B, C, Pair, Scene
+from tests.dlm.table_pair import A, B, C, Pair, Scene
+
+pytestmark = pytest.mark.sampled(8)
 
 
 class Running:

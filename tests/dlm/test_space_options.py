@@ -7,15 +7,7 @@ from dlm.table.lockspaces import CREATE, Space, Spaces
 from dlm.table.table import Table
 from tests.dlm.bus import Bus
 from tests.dlm.told import Told, done
-from vsync.service import Credentials
-
-ANN, BOB = 1001, 1002
-
-
-def user(bus: Bus, node: int, uid: int) -> int:
-    """A session of that user; its number."""
-    bus[node].service.open(1000 + uid, Credentials(7, uid, uid, "someone"), bus.now)
-    return 1000 + uid
+from tests.dlm.users import ANN, BOB, user
 
 
 def options(bus: Bus, space: str = "default") -> Options:

@@ -10,8 +10,8 @@ import pytest
 import dlm
 from dlm.plugin import service
 from tests.dlm.bus import LEASE
-from tests.dlm.test_space_options import ANN, BOB, user
 from tests.dlm.told import Told, done
+from tests.dlm.users import ANN, BOB, user
 from vsync.errors import ConfigError
 from vsync.testing.local_cluster import LocalCluster
 from vsync.types import ClusterConfig

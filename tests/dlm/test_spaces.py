@@ -16,7 +16,9 @@ from dlm.table.names.directory import Placement
 from dlm.table.protocol import MAX_PER_USER, MAX_SPACES
 from dlm.table.table import Table
 from tests.dlm.bus import LEASE, MS, Bus
-from vsync.service import Credentials
+from tests.dlm.space_requests import as_user, done, refusals
+
+pytestmark = pytest.mark.sampled(4)
 
 SECOND = 1000 * MS
 ANN, BOB = 1001, 1002
@@ -90,38 +92,11 @@ class TestRegistry:
 # -- over the bus --------------------------------------------------------------------------------------------
 
 
-def done(bus: Bus, node: int, /, verb: str, **args: Any) -> Any:
-    """Call and run; the answer."""
-    rid = bus.call(node, verb, **args)
-    bus.run()
-    return bus.result(rid)
-
-
 def made(bus: Bus, name: str = "web", *nodes: int, **args: Any) -> None:
     """The lockspace is made at node 1 and open in session 1 of these nodes."""
     assert done(bus, 1, "space_create", space=name, **args)["name"] == name
     for node in nodes:
         assert done(bus, node, "space_open", space=name)["name"] == name
-
-
-def as_user(bus: Bus, node: int, uid: int) -> int:
-    """A session of that user; its number."""
-    session = 1000 + uid
-    bus[node].service.open(session, Credentials(7, uid, uid, "someone"), bus.now)
-    return session
-
-
-def refusals(bus: Bus, node: int) -> list[tuple[str, str, str]]:
-    """(code, rule, text) of what this node refuses from now on."""
-    said: list[tuple[str, str, str]] = []
-    refuse = bus[node].host.refuse
-
-    def listen(session: int, rid: int, code: str, message: str, **more: Any) -> None:
-        said.append((code, str(more.get("rule", "")), message))
-        refuse(session, rid, code, message, **more)
-
-    bus[node].host.refuse = listen  # type: ignore[method-assign]
-    return said
 
 
 class TestMaking:

@@ -13,8 +13,8 @@ from dlm.node.inspection import questions
 from dlm.node.locks.private_names import YIELD_AFTER_US
 from dlm.node.requests import longest_waits
 from dlm.table.messages import Kind, decode, encode
+from tests.dlm.asking import answer, ask
 from tests.dlm.bus import MS, Bus
-from tests.dlm.test_questions import answer, ask
 from vsync.service import Credentials
 from vsync.types import NO_RING
 

@@ -20,8 +20,10 @@ from dlm.table.grants.resource import Effect
 from dlm.table.messages import Kind, Message
 from dlm.table.table import Membership, Table
 from tests.dlm.model import MODES, Entry, Model, Who
-from tests.dlm.test_model import BITS, lawful, plain
+from tests.dlm.model_steps import BITS, lawful, plain
 from vsync.types import Member, RingId
+
+pytestmark = pytest.mark.long
 
 NODES = (1, 2, 3)
 KEEPER = 99  #: a session without which the names would not stay shared

@@ -6,8 +6,8 @@ import pytest
 
 from dlm.modes import PR
 from tests.dlm.bus import LEASE, MS, Bus
-from tests.dlm.test_idle_locks import done
-from tests.dlm.test_orphans import ROOT, left, names, orphans_in_table
+from tests.dlm.caching import done
+from tests.dlm.orphaned import ROOT, left, names, orphans_in_table
 
 WAYS = {
     "timeout": lambda bus, h: bus.advance(20 * MS),

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import dlm
-from tests.dlm_client.conftest import FakeChannel
+from tests.dlm_client.fakes import FakeChannel
 from tests.in_loop import soon
 
 __all__ = ["LoopFake", "opened"]

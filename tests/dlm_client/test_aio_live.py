@@ -11,13 +11,14 @@ from collections.abc import Iterator
 import pytest
 
 import dlm
-from tests.dlm_client.test_live import INSTALLED, LONG_S, TIMING
+from tests.dlm_client.live_settings import INSTALLED, LONG_S, TIMING
 from tests.in_loop import in_loop, soon
 from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [
     pytest.mark.live,
     pytest.mark.skipif(not INSTALLED, reason="vsync is not installed (pip install -e .): no entry points"),
+    pytest.mark.sampled(3),
 ]
 
 

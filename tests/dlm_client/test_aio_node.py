@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import threading
 from collections.abc import Iterator
 
 import pytest
@@ -13,7 +12,7 @@ import dlm
 import vsync
 from dlm import Mode
 from dlm.plugin import service
-from tests.in_loop import in_loop, turns
+from tests.in_loop import in_loop
 from tests.vsync.support import ALONE
 from vsync.transport.memory import MemoryHub
 
@@ -29,44 +28,6 @@ async def nobody(locks: dlm.AsyncClient, *names: str) -> None:
     while rows := [row for row in await locks.ls() if row.holders or row.converting or row.waiters]:
         assert all(row.name.decode() in names for row in rows)
         await asyncio.sleep(0.002)
-
-
-@in_loop
-async def test_two_clients_of_one_loop_share_readers_and_exclude_writers(node: vsync.Node) -> None:
-    threads = set(threading.enumerate())
-    async with dlm.AsyncClient(node) as one, dlm.AsyncClient(node) as two:
-        async with one.shared("x") as first, two.shared("x") as second:
-            assert first.valid
-            assert second.valid
-            assert await two.try_lock("x") is None
-            with pytest.raises(dlm.LockTimeout):
-                await two.acquire("x", timeout=0.02, xid=1)
-        async with one.lock("x") as held:
-            waiting = asyncio.create_task(two.acquire("x"))
-            while not await one.contenders("x"):
-                await asyncio.sleep(0.002)
-            info = await two.show("x")
-            assert info is not None
-            assert info.mode is Mode.EX
-            assert (await two.snapshot()).keys() == {b"x"}
-            assert str(await one.why("x"))
-        after = await waiting
-        assert after.fence > held.fence
-        await after.release(wait=True)
-        assert await one.holders("x") == ()
-        assert (await one.history("x")).events
-        assert set(threading.enumerate()) == threads
-        assert "session" in repr(one)
-
-
-@in_loop
-async def test_a_node_that_does_not_run() -> None:
-    node = vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[])
-    with pytest.raises(dlm.NotConnected, match="has not been started"):
-        async with dlm.AsyncClient(node):
-            pytest.fail("there is no node")
-    with pytest.raises(dlm.NotConnected, match="has not been started"):
-        dlm.Client(node)
 
 
 @in_loop
@@ -92,37 +53,6 @@ async def test_tasks_that_wait_for_each_other_are_found(node: vsync.Node) -> Non
         with pytest.raises(dlm.Deadlock):  # a task that waits for itself
             async with locks.lock("x"), locks.lock("x", timeout=20):
                 pytest.fail("nobody has it twice")
-        await nobody(locks)
-
-
-@in_loop
-async def test_tasks_of_one_client_may_wait_for_one_lock(node: vsync.Node) -> None:
-    """No false alarm between tasks (filelock #675), and first come, first served."""
-    async with dlm.AsyncClient(node) as locks:
-        order: list[int] = []
-
-        async def work(number: int) -> None:
-            async with locks.lock("queue", timeout=20):
-                order.append(number)
-                await asyncio.sleep(0)
-
-        async with locks.lock("queue"):
-            tasks = [asyncio.create_task(work(number)) for number in range(20)]
-            await turns()
-        await asyncio.gather(*tasks)
-        assert order == list(range(20))
-        await nobody(locks)
-
-
-@in_loop
-async def test_a_transaction_makes_tasks_one_owner(node: vsync.Node) -> None:
-    async with dlm.AsyncClient(node) as locks:
-        with locks.transaction() as tx:
-            async with locks.lock("x"):
-                with pytest.raises(dlm.Deadlock) as caught:
-                    await asyncio.create_task(locks.acquire("x", timeout=20))
-        assert tx.xid
-        assert [waiting.name for waiting in caught.value.cycle] == [b"x"]
         await nobody(locks)
 
 

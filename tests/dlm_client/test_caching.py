@@ -10,8 +10,8 @@ import pytest
 
 import dlm
 from dlm import Flag, Mode, idle_page
-from tests.dlm_client.conftest import CachingChannel
-from tests.vsync.support import until
+from tests.dlm_client.fakes import CachingChannel
+from tests.waiting import until
 
 BLOCK = 16
 

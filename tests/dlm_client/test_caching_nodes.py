@@ -13,7 +13,9 @@ import dlm
 from dlm import Mode
 from dlm.node.locks import cached_locks
 from tests.dlm_client.three import Three, cached
-from tests.vsync.support import until
+from tests.waiting import until
+
+pytestmark = pytest.mark.sampled(3)
 
 InThread = Callable[[Callable[[], Any]], Any]
 LONG_S = 30.0

@@ -11,7 +11,7 @@ import pytest
 import dlm
 from dlm import Mode
 from tests.dlm_client.three import Three, cached
-from tests.vsync.support import until
+from tests.waiting import until
 
 InThread = Callable[[Callable[[], Any]], Any]
 LONG_S = 30.0

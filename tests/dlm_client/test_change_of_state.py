@@ -16,7 +16,9 @@ import pytest
 import dlm
 from tests.dlm_client.three import Three
 from tests.in_loop import in_loop, soon
-from tests.vsync.support import until
+from tests.waiting import until
+
+pytestmark = pytest.mark.sampled(4)
 
 InThread = Callable[[Callable[[], Any]], Any]
 LONG_S = 30.0

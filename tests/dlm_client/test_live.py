@@ -10,24 +10,21 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
-from importlib.metadata import entry_points
 
 import pytest
 
 import dlm
 import vsync
 from dlm import Mode
-from tests.dlm_client.test_locked_command import alive, guard_of
+from tests.dlm_client.guards import alive, guard_of
+from tests.dlm_client.live_settings import INSTALLED, LONG_S, TIMING
 from vsync.testing.local_cluster import LocalCluster, free_ports
 from vsync.types import ClusterConfig, Peer
-
-TIMING = {"token": 600, "token_retransmit": 150, "hold": 100, "join": 40, "consensus": 250, "lease": 1000}
-INSTALLED = any(point.value == "dlm.plugin:service" for point in entry_points(group="vsync.services"))
-LONG_S = 30.0
 
 pytestmark = [
     pytest.mark.live,
     pytest.mark.skipif(not INSTALLED, reason="vsync is not installed (pip install -e .): no entry points"),
+    pytest.mark.sampled(4),
 ]
 
 

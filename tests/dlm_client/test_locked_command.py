@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-import contextlib
 import ctypes
 import os
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from dlm.cli.run.command_line import parse
+from tests.dlm_client.guards import alive, guard_of
+from tests.waiting import until
+
+pytestmark = pytest.mark.sampled(8)
 
 PROGRAM = Path(__file__).parent / "fake_run.py"
 ROOT = PROGRAM.parents[2]
@@ -58,20 +60,6 @@ def runs(tmp_path: Path) -> Iterator[Runs]:
     for process in made.started:
         process.kill()
         process.communicate()
-
-
-def until(condition: Callable[[], bool], what: str) -> None:
-    limit = time.monotonic() + 20
-    while not condition():
-        assert time.monotonic() < limit, what
-        time.sleep(0.005)
-
-
-def alive(pid: int) -> bool:
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except (FileNotFoundError, ProcessLookupError):
-        return False
 
 
 def pid_in(path: Path) -> int:
@@ -258,22 +246,6 @@ def test_the_command_does_not_outlive_the_runner(runs: Runs) -> None:
 
 
 # -- what the command has started
-
-
-def guard_of(run: int) -> int:
-    """The process that ends the command's group when process ``run`` is killed. It is found by its name."""
-    found: list[int] = []
-
-    def there() -> bool:
-        for path in Path("/proc").glob("[0-9]*"):
-            with contextlib.suppress(OSError):  # it has just ended
-                parent = int((path / "stat").read_bytes().rpartition(b")")[2].split()[1])
-                if parent == run and (path / "cmdline").read_bytes().strip(b"\0") == b"job-guard":
-                    found.append(int(path.name))
-        return bool(found)
-
-    until(there, "there is no guard")
-    return found[0]
 
 
 def test_what_the_command_has_started_does_not_outlive_a_killed_runner(runs: Runs) -> None:

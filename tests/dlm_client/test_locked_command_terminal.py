@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.vsync.support import until
+from tests.waiting import until
 
 PROGRAM = Path(__file__).parent / "fake_run.py"
 ROOT = PROGRAM.parents[2]

@@ -10,7 +10,7 @@ import pytest
 import dlm
 from dlm import Flag, Lksb, Lockspace, Mode, Outcome, Status
 from tests.dlm_client.three import Three
-from tests.vsync.support import until
+from tests.waiting import until
 from vsync.types import Timing
 
 WAIT_S = 30

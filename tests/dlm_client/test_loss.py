@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import dlm
-from tests.vsync.support import until
+from tests.waiting import until
 
 
 def test_a_push_ends_the_handle_and_leaving_the_body_raises(channel: Any, locks: dlm.Client) -> None:

@@ -12,7 +12,7 @@ import dlm
 from dlm.cli import main
 from tests.dlm_client.three import Three
 from tests.in_loop import in_loop
-from tests.vsync.support import until
+from tests.waiting import until
 
 LONG_S = 30
 IDENTITY = "billing-" + "7" * 56

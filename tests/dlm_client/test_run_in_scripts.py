@@ -11,8 +11,8 @@ import sys
 import pytest
 
 import dlm
-from tests.dlm_client.test_locked_command import alive
-from tests.vsync.support import until
+from tests.dlm_client.guards import alive
+from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.live, pytest.mark.long]

@@ -13,7 +13,7 @@ import dlm
 import vsync
 from dlm import Mode
 from dlm.plugin import service
-from tests.dlm_client.conftest import FakeChannel, InThread
+from tests.dlm_client.fakes import FakeChannel, InThread
 from tests.vsync.support import ALONE
 from vsync.transport.memory import MemoryHub
 

@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from dlm import Lockspace, Mode
-from tests.vsync.support import until
+from tests.waiting import until
 
 ENDINGS = pytest.mark.parametrize("ending", [SystemExit, KeyboardInterrupt, asyncio.CancelledError])
 

@@ -9,7 +9,7 @@ from dataclasses import replace
 import dlm
 import vsync
 from dlm.plugin import service
-from tests.vsync.support import until
+from tests.waiting import until
 from vsync.transport.memory import MemoryHub
 from vsync.types import ClusterConfig, Peer, Timing
 

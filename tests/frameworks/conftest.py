@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 import dlm
-from tests.frameworks.pages import PATIENCE_S, Programs, needs, until
+from tests.frameworks.pages import PATIENCE_S, Programs, needs
+from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster, free_ports
 
 

@@ -6,7 +6,6 @@ import re
 import shlex
 import shutil
 import signal
-import time
 from pathlib import Path
 from subprocess import DEVNULL, PIPE, Popen
 
@@ -24,15 +23,6 @@ def needs(*modules, programs=()):
     for program in programs:
         if shutil.which(program) is None:
             pytest.skip(f"the program {program} is not installed")
-
-
-def until(condition, what):
-    """Return the first true result of ``condition``. It is asked seldom, as the programs need the processor."""
-    end = time.monotonic() + PATIENCE_S
-    while not (value := condition()):
-        assert time.monotonic() < end, f"waited in vain for {what}"
-        time.sleep(0.05)
-    return value
 
 
 def lines(path):

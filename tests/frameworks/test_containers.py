@@ -14,7 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.frameworks.pages import PATIENCE_S, ROOT, Page, lines, needs, restart, until
+from tests.frameworks.pages import PATIENCE_S, ROOT, Page, lines, needs, restart
+from tests.waiting import until
 
 pytestmark = [pytest.mark.long, pytest.mark.live]
 

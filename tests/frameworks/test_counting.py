@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 
 from tests.frameworks import counting
-from tests.frameworks.pages import lines, needs, until
+from tests.frameworks.pages import lines, needs
+from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timeout(600)]

@@ -4,7 +4,8 @@ import json
 
 import pytest
 
-from tests.frameworks.pages import PATIENCE_S, Page, lines, needs, until
+from tests.frameworks.pages import PATIENCE_S, Page, lines, needs
+from tests.waiting import until
 
 pytestmark = [pytest.mark.long, pytest.mark.live]
 

@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.frameworks.pages import PATIENCE_S, Page, lines, needs, until
+from tests.frameworks.pages import PATIENCE_S, Page, lines, needs
+from tests.waiting import until
 
 pytestmark = [pytest.mark.long, pytest.mark.live]
 

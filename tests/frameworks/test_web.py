@@ -7,7 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.frameworks.pages import PATIENCE_S, Page, needs, restart, until
+from tests.frameworks.pages import PATIENCE_S, Page, needs, restart
+from tests.waiting import until
 from vsync.testing.local_cluster import free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.live]

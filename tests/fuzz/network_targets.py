@@ -20,7 +20,7 @@ from tests.fuzz.freezing import frozen
 from tests.fuzz.mutation import flipped, mutated
 from tests.fuzz.target import Target
 from tests.fuzz.traffic import NAME, SECOND, config, story
-from tests.vsync.test_facts import FACTS
+from tests.vsync.some_facts import FACTS
 from vsync.cli import render_facts
 from vsync.core.commit_entry import decode_payload
 from vsync.errors import FrameError

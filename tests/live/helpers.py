@@ -7,12 +7,12 @@ import os
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import dlm
+from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster, LocalNode, die_with_parent
 
 __all__ = [
@@ -37,15 +37,6 @@ held = locks.acquire(sys.argv[2])
 print(held.fence, flush=True)
 sys.stdin.read()
 """
-
-
-def until(condition: Callable[[], Any], what: str, seconds: float = 20) -> Any:
-    """Poll ``condition`` until it holds and return its value; fail after ``seconds``."""
-    end = time.monotonic() + seconds
-    while not (value := condition()):
-        assert time.monotonic() < end, f"{what}: not within {seconds} s"
-        time.sleep(0.005)
-    return value
 
 
 def status(cluster: LocalCluster, name: str) -> dict[str, Any]:

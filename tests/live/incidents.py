@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from dlm.cli import main as dlm_main
-from tests.live.helpers import until
+from tests.waiting import until
 from vsync import cli
 from vsync.health import Level
 from vsync.testing.local_cluster import start_child

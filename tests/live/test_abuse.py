@@ -12,13 +12,14 @@ import pytest
 import zmq
 
 from tests.live.cores import Cores
-from tests.live.helpers import configuration, counters, log_lines, status, until, view_ids, vsyncd, works
+from tests.live.helpers import configuration, counters, log_lines, status, view_ids, vsyncd, works
+from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster, free_ports
 from vsync.transport import MAX_FRAME
 from vsync.types import Member
 from vsync.wire.frames import HEADER_SIZE, WIRE_VERSION, FrameType, cluster_tag, encode_header
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 REFUSED = ("rx_bad_frames", "rx_old_incarnation", "rx_token_dropped", "rx_msg_dropped")
 

@@ -15,6 +15,8 @@ from vsync.bench.ordering.bare_hop import ONE_BY_ONE
 from vsync.bench.report.rows import Row
 from vsync.cli import run as vsync_main
 
+pytestmark = pytest.mark.long
+
 KEYS = [field.name for field in fields(Row)]
 SMALL = ("bench", "-n", "1", "-t", "udp", "--json")
 

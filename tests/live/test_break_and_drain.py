@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
 import os
 import signal
 import subprocess
-import sys
 
 import pytest
 
 import dlm
 from dlm.cli import main as dlm_main
-from tests.vsync.support import until
+from tests.live.programs import python
+from tests.waiting import until
 from vsync import cli
 from vsync.testing.local_cluster import LocalCluster
 
@@ -51,15 +50,6 @@ def locks(cluster):
 def holder(cluster):
     with dlm.connect(cluster["a"].url, name="holder", patience=0) as client:
         yield client
-
-
-@contextlib.contextmanager
-def python(*words, **more):
-    with subprocess.Popen([sys.executable, *words], stdout=subprocess.PIPE, text=True, **more) as process:
-        try:
-            yield process
-        finally:
-            process.kill()
 
 
 @pytest.mark.parametrize("way", ["marks", "lease"])

@@ -21,13 +21,15 @@ import pytest
 
 import dlm
 from dlm.node.service import DlmService
-from tests.dlm_client.conftest import CachingChannel
+from tests.dlm_client.fakes import CachingChannel
 from tests.live.cores import Cores
 from tests.live.work import HOMES, Caller, Work
 from tests.vsync.engine.harness import Talk
 from vsync.client.events import messages_of
 from vsync.client.group import Group
 from vsync.client.send_buffer import SendBuffer
+
+pytestmark = pytest.mark.long
 
 NL, EX = 0, 5
 PAIRS = 64

@@ -15,13 +15,14 @@ import pytest
 import dlm
 from dlm.client.client import Client
 from dlm.session.held import Held
-from tests.live.helpers import holder, log_lines, run, start, status, until, works
+from tests.live.helpers import holder, log_lines, run, start, status, works
+from tests.waiting import until
 from vsync.client import client
 from vsync.client.events import ClusterView, Message, View
 from vsync.errors import NotConnected
 from vsync.testing.local_cluster import LocalCluster, die_with_parent
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.sampled(10)]
 
 
 class Waiter(threading.Thread):

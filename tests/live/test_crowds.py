@@ -15,7 +15,7 @@ from dlm.bench.load import clients as rows
 from dlm.bench.load.crowd import Crowd, request
 from dlm.cli import main
 from dlm.modes import EX
-from tests.live.test_few_descriptors import as_nobody, first_frame
+from tests.live.strangers import as_nobody, first_frame
 from vsync import limits
 from vsync.runtime.process_setup import DESCRIPTORS
 

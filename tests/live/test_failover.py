@@ -14,13 +14,14 @@ import pytest
 
 import dlm
 from dlm.bench.lockers import Locker, shared_name
-from tests.live.helpers import counters, status, until, view_ids
+from tests.live.helpers import counters, status, view_ids
+from tests.waiting import until
 from vsync.bench.failover.cables import RelayCables
 from vsync.helpers.clock import boot_us
 from vsync.testing.local_cluster import LocalCluster
 from vsync.types import Timing
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 LEASE = Timing().lease
 SOON = LEASE // 4  #: nobody has waited for a lease, nor for a lost token

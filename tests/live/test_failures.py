@@ -10,10 +10,11 @@ from contextlib import contextmanager
 import pytest
 
 import dlm
-from tests.live.helpers import holder, run, status, until, works
+from tests.live.helpers import holder, run, status, works
+from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster, LocalNode
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 
 def told(cluster: LocalCluster, **options: object) -> LocalCluster:

@@ -12,32 +12,12 @@ import sys
 import pytest
 
 import vsync
-from tests.live.helpers import until
-from vsync.ipc.framing import Decoder, encode
+from tests.live.strangers import as_nobody, first_frame
+from tests.waiting import until
+from vsync.ipc.framing import encode
 
-pytestmark = pytest.mark.live
-NOBODY = 65534
+pytestmark = [pytest.mark.live, pytest.mark.long]
 LIMIT = 200
-
-
-@contextlib.contextmanager
-def as_nobody():
-    """For the kernel, and so for the daemon, this process is another user's."""
-    if os.geteuid():
-        pytest.skip("to connect as another user takes root")
-    os.seteuid(NOBODY)
-    try:
-        yield
-    finally:
-        os.seteuid(0)
-
-
-def first_frame(connection):
-    """What the daemon says first."""
-    decoder = Decoder()
-    while (frame := decoder.next()) is None:
-        decoder.feed(connection.recv(65536))
-    return frame
 
 
 def test_a_daemon_raises_its_limit():

@@ -10,7 +10,7 @@ import sys
 import pytest
 
 import vsync
-from tests.live.helpers import until
+from tests.waiting import until
 from vsync.testing.local_cluster import free_ports
 from vsync.transport.config import TRANSPORTS, TransportConfig
 from vsync.types import ClusterConfig, Peer

@@ -11,9 +11,12 @@ import pytest
 
 import dlm
 from tests.live.cores import Cores
-from tests.live.helpers import counters, status, until
+from tests.live.helpers import counters, status
+from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster
 from vsync.types import Timing
+
+pytestmark = pytest.mark.long
 
 EX, NL = 5, 0
 

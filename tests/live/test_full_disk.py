@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
-import errno
 import shutil
 import subprocess
-from pathlib import Path
 
 import pytest
 
 import vsync
-from tests.live.helpers import configuration, run, until, vsyncd
+from tests.live.disks import fill
+from tests.live.helpers import configuration, run, vsyncd
+from tests.waiting import until
 from vsync.errors import NotConnected
 from vsync.testing.local_cluster import free_ports
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
+
+
+@pytest.fixture
+def file(tmp_path):
+    """The configuration of a single node."""
+    return configuration(tmp_path / "a", [(1, "a", f"127.0.0.1:{free_ports(1)[0]}")], "a")
 
 
 @pytest.fixture
@@ -29,22 +35,6 @@ def small(tmp_path):
         pytest.skip("no file system can be mounted: that takes root")
     yield folder
     subprocess.run(["umount", "--lazy", folder], check=True)
-
-
-def fill(folder: Path) -> Path:
-    """Use up the space with a file."""
-    path = folder / "fill"
-    with path.open("wb", buffering=0) as file, pytest.raises(OSError, match="No space") as full:
-        while True:
-            file.write(bytes(4096))
-    assert full.value.errno == errno.ENOSPC
-    return path
-
-
-@pytest.fixture
-def file(tmp_path):
-    """The configuration of a single node."""
-    return configuration(tmp_path / "a", [(1, "a", f"127.0.0.1:{free_ports(1)[0]}")], "a")
 
 
 def test_no_room_for_the_lease_of_a_client(file, small):

@@ -10,7 +10,7 @@ import dlm
 import vsync
 from dlm.node.service import DlmService
 from tests.live.cores import Cores
-from tests.live.helpers import until
+from tests.waiting import until
 from vsync.core.core import NEW_INCARNATIONS, Core, StoreIncarnation
 from vsync.core.flight_recorder import Recorder, Recording
 from vsync.helpers.clock import wall_us

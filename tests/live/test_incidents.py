@@ -12,10 +12,11 @@ import pytest
 
 import dlm
 import vsync
-from tests.live.helpers import holder, run, until
+from tests.live.disks import fill
+from tests.live.helpers import holder, run
 from tests.live.incidents import PATIENCE_S, Stage, eventually, says, sections
-from tests.live.test_few_descriptors import as_nobody
-from tests.live.test_full_disk import fill
+from tests.live.strangers import as_nobody
+from tests.waiting import until
 from vsync.testing.network_namespaces import missing
 from vsync.transport.cluster_key import create_key_file
 

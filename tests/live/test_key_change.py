@@ -13,7 +13,8 @@ import pytest
 
 import dlm
 import vsync
-from tests.live.helpers import counters, log_lines, status, until, view_ids, works
+from tests.live.helpers import counters, log_lines, status, view_ids, works
+from tests.waiting import until
 from vsync.cli import run
 from vsync.node_list import parse_address
 from vsync.testing.local_cluster import LocalCluster, die_with_parent

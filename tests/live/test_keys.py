@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from tests.live.helpers import log_lines, run, status, until, works
-from tests.live.test_networks import vsync
+from tests.live.commands import vsync
+from tests.live.helpers import log_lines, run, status, works
+from tests.waiting import until
 from vsync.testing.local_cluster import KEY_FILE, LocalCluster
 from vsync.transport.cluster_key import create_key_file
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 
 @pytest.mark.parametrize("theirs", ["other", "none"])

@@ -7,10 +7,11 @@ from collections.abc import Iterator
 import pytest
 
 import dlm
-from tests.live.helpers import status, until
+from tests.live.helpers import status
+from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 
 @pytest.fixture

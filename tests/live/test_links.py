@@ -12,12 +12,13 @@ from collections.abc import Iterator
 import pytest
 
 import dlm
-from tests.live.helpers import status, until, view_ids, works
+from tests.live.helpers import status, view_ids, works
+from tests.waiting import until
 from vsync.bench.failover.cables import Cables, relays
 from vsync.testing.local_cluster import LocalCluster
 from vsync.types import Timing
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 
 class Worker:

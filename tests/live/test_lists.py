@@ -12,9 +12,9 @@ import pytest
 
 import dlm
 import vsync
-from tests.live import test_odd_names as all_commands
-from tests.live.test_odd_names import run
-from tests.vsync.support import until
+from tests.live import all_commands
+from tests.live.all_commands import run
+from tests.waiting import until
 from vsync.helpers.table_layout import width_of
 from vsync.testing.local_cluster import LocalCluster
 

@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 import dlm
-from tests.live.helpers import status, until, works
+from tests.live.helpers import status, works
+from tests.waiting import until
 from vsync.bench.failover.subject import Watch, follow
 from vsync.client import client
 from vsync.client.events import Message

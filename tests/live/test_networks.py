@@ -3,27 +3,18 @@
 from __future__ import annotations
 
 import json
-from contextlib import redirect_stderr, redirect_stdout
-from io import StringIO
-from subprocess import CompletedProcess
 
 import pytest
 
 import dlm
-from tests.live.helpers import log_lines, status, until, works
-from vsync.cli import run
+from tests.live.commands import vsync
+from tests.live.helpers import log_lines, status, works
+from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster, free_ports
 from vsync.testing.network_namespaces import NetnsCluster, ip, missing
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 both = pytest.mark.parametrize("kind", ["zmq", "udp"])
-
-
-def vsync(cluster, at, *words):
-    """Run the command in this process, which is faster."""
-    with redirect_stdout(StringIO()) as out, redirect_stderr(StringIO()) as err:
-        code = run([*words, "--url", cluster[at].url])
-    return CompletedProcess(words, code, out.getvalue(), err.getvalue())
 
 
 def nodes(cluster, at, *words):

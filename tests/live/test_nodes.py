@@ -10,10 +10,11 @@ from typing import Any
 import pytest
 
 import dlm
-from tests.live.helpers import log_lines, status, until, works
+from tests.live.helpers import log_lines, status, works
+from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster
 
-pytestmark = [pytest.mark.live, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.live, pytest.mark.timeout(300), pytest.mark.long]
 
 
 def vsync(cluster: LocalCluster, at: str, *words: str) -> subprocess.CompletedProcess[str]:

@@ -13,7 +13,8 @@ import msgpack
 import pytest
 
 import dlm
-from tests.live.helpers import log_lines, status, until
+from tests.live.helpers import log_lines, status
+from tests.waiting import until
 from vsync.client import client
 from vsync.errors import RequestFailed
 from vsync.ipc.framing import MAX_IPC_FRAME, Decoder, encode
@@ -21,7 +22,7 @@ from vsync.ipc.server import MAX_UNSENT
 from vsync.ipc.socket_channel import connect
 from vsync.testing.local_cluster import LocalCluster
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 HELLO = encode(["vsync", 1, {"name": "nonsense", "pid": 1}])
 

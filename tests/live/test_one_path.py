@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 import dlm
-from tests.live.helpers import log_lines, status, until
+from tests.live.helpers import log_lines, status
+from tests.waiting import until
 from vsync.testing.network_namespaces import NetnsCluster, missing
 from vsync.transport.config import TRANSPORTS
 

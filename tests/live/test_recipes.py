@@ -14,10 +14,10 @@ import pytest
 
 import dlm
 from dlm.recipes import Election, Leader, Permit, Term
-from tests.live.helpers import until
+from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster, LocalNode, die_with_parent
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 LONG_S = 30.0
 
 #: Programs that say what they have got, and keep it until they are killed.

@@ -16,7 +16,8 @@ from pathlib import Path
 import pytest
 
 import dlm
-from tests.live.helpers import start, until
+from tests.live.helpers import start
+from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster
 
 INSTALLED = any(point.value == "dlm.plugin:service" for point in entry_points(group="vsync.services"))
@@ -25,6 +26,7 @@ LONG_S = 30.0
 pytestmark = [
     pytest.mark.live,
     pytest.mark.skipif(not INSTALLED, reason="vsync is not installed (pip install -e .): no entry points"),
+    pytest.mark.long,
 ]
 
 

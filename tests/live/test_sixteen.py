@@ -7,9 +7,12 @@ import signal
 import pytest
 
 import dlm
-from tests.live.helpers import until, view_ids, works
+from tests.live.helpers import view_ids, works
+from tests.waiting import until
 from vsync.testing import SimCluster
 from vsync.testing.local_cluster import LocalCluster
+
+pytestmark = pytest.mark.long
 
 NODES = 16
 #: Eight processes on few cores: one that waits for its turn must not be taken for dead.

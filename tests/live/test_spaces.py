@@ -12,10 +12,11 @@ from pathlib import Path
 import pytest
 
 import dlm
-from tests.live.helpers import run, until
+from tests.live.helpers import run
+from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster, LocalNode
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.sampled(3)]
 
 SOMEBODY = 65501  #: a user and group that owns nothing
 

@@ -9,13 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.live.helpers import configuration, run, until, vsyncd
+from tests.live.helpers import configuration, run, vsyncd
+from tests.waiting import until
 from vsync import daemon
 from vsync.client import client
 from vsync.runtime.state_directory import StateDirectory
 from vsync.testing.local_cluster import free_ports
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 GOOD = """
 [cluster]

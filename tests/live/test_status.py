@@ -12,7 +12,7 @@ from functools import partial
 import pytest
 
 import vsync
-from tests.live.helpers import until
+from tests.waiting import until
 from vsync.cli import run
 from vsync.client.probe import probe
 from vsync.client.process_state import holder_of

@@ -10,7 +10,7 @@ import pytest
 
 import dlm
 import vsync
-from tests.live.helpers import until
+from tests.waiting import until
 from vsync.status import locks, node, rows
 
 pytestmark = [pytest.mark.live, pytest.mark.long]

@@ -16,10 +16,11 @@ from typing import Any
 import pytest
 
 import dlm
-from tests.live.helpers import holder, log_lines, run, until, works
+from tests.live.helpers import holder, log_lines, run, works
+from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 PAGE = Path(__file__).parents[2] / "docs/stonith.md"
 NAME = "journal"

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 import dlm
-from tests.live.helpers import until
+from tests.waiting import until
 
 pytestmark = pytest.mark.live
 

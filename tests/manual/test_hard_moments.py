@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.manual.test_words import Desk
+from tests.manual.desk import Desk
 from vsync.testing.simulator.options import LinkOptions
 from vsync.types import QuorumConfig
 

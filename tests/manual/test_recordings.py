@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dlm.modes import EX
 from dlm.replication.recording import frame, header
-from tests.dlm.test_replay import replayed
-from tests.manual.test_words import Desk
-from tests.vsync.test_recorder import Recorders, runs
+from tests.dlm.replaying import replayed
+from tests.manual.desk import Desk
+from tests.vsync.recorders import Recorders, runs
 from vsync.core.flight_recorder import CHECKPOINT, Recording
 
 

@@ -15,7 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.frameworks.pages import ROOT, needs, until
+from tests.frameworks.pages import ROOT, needs
+from tests.waiting import until
 
 SYSTEMD = "/lib/systemd/systemd"
 AS_NOBODY = "setpriv --reuid nobody --regid nogroup --clear-groups"

@@ -10,8 +10,8 @@ from types import SimpleNamespace
 import pytest
 
 import vsync
-from tests.vsync.support import until
-from tests.vsync.test_daemon import Daemons, daemons  # noqa: F401
+from tests.vsync.daemons import Daemons
+from tests.waiting import until
 from vsync import daemon
 from vsync.config.file import load
 from vsync.errors import ConfigError

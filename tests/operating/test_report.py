@@ -12,7 +12,7 @@ import pytest
 
 import dlm
 import vsync
-from tests.vsync.support import until
+from tests.waiting import until
 from vsync import cli
 from vsync.core.flight_recorder import CHECKPOINT, NOTE, Recording
 from vsync.report import collect, host, timelines

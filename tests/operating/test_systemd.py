@@ -5,8 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.frameworks.pages import ROOT, needs, until
-from tests.operating.container import AS_NOBODY, ENV, booted
+from tests.frameworks.pages import needs
+from tests.operating.container import AS_NOBODY, booted
+from tests.operating.units import DROP_INS, SOURCE, unit
+from tests.waiting import until
 
 pytestmark = [pytest.mark.long, pytest.mark.live]
 
@@ -25,14 +27,6 @@ assert "correct horse" in sys.stdin.read() and "NOTIFY_SOCKET" not in os.environ
 os.openpty(), tempfile.TemporaryFile(), socket.if_nameindex(), socket.socket().listen()
 print("user" if os.getuid() else "root", *(path for path in ("/run", "/var/lib/vsync") if os.access(path, os.W_OK)))
 """
-DROP_INS = "/etc/systemd/system/vsyncd.service.d"
-#: The source may lie in /tmp, which the unit hides.
-SOURCE = f"""[Service]
-BindReadOnlyPaths={ROOT} {sys.prefix}
-Environment=PYTHONPYCACHEPREFIX={ENV["PYTHONPYCACHEPREFIX"]}
-RestartSec=0.1
-Nice=0
-"""
 
 
 @pytest.fixture(scope="module")
@@ -46,10 +40,6 @@ def host(tmp_path_factory):
         host("vsyncd --check-config --user vsync; systemctl enable --now vsyncd")
         until(lambda: host.attempt("vsync bootstrap").returncode == 0, "the first view")
         yield host
-
-
-def unit(host, name):
-    return host(f"systemctl show --value -p {name} vsyncd")
 
 
 def test_clients_and_agents_work_under_the_hardening(host):

@@ -10,9 +10,9 @@ import os
 import signal
 from pathlib import Path
 
-from tests.frameworks.pages import until
 from tests.packages.image import BORROWED
 from tests.packages.support import attempt, running
+from tests.waiting import until
 
 PLACES = "abcdef"
 DOMAIN = "default.svc.cluster.local"

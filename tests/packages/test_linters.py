@@ -7,8 +7,9 @@ import shutil
 
 import pytest
 
-from tests.frameworks.pages import ROOT, until
+from tests.frameworks.pages import ROOT
 from tests.packages.support import CONTAINERFILE, MANIFEST, TOOLS, attempt, commands_of, run, running
+from tests.waiting import until
 from vsync.testing.network_namespaces import Network, missing
 
 pytestmark = pytest.mark.long

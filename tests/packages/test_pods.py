@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.frameworks.pages import until
 from tests.packages.image import build
 from tests.packages.pods import PLACES, Cluster, Pod
 from tests.packages.support import MANIFEST, TOOLS, commands_of, run
+from tests.waiting import until
 from vsync.testing.network_namespaces import Network, missing
 
 pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timeout(600)]

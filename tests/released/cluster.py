@@ -10,16 +10,16 @@ import signal
 import struct
 import subprocess
 import tempfile
-import time
 import tomllib
 import zlib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
 
 import vsync
+from tests.waiting import until
 from vsync.testing.local_cluster import die_with_parent, free_ports
 
 NAMES = "abc"
@@ -56,15 +56,6 @@ class Package(NamedTuple):
         """Run ``vsync``, ``dlm`` or ``vsyncd`` to its end."""
         command = [self.programs / program, *words]
         return subprocess.run(command, env=self.env, capture_output=True, text=True, timeout=LIMIT_S, check=False)
-
-
-def until(condition: Callable[[], Any], what: str) -> Any:
-    """Poll ``condition`` until it holds and return its value."""
-    end = time.monotonic() + LIMIT_S
-    while not (value := condition()):
-        assert time.monotonic() < end, f"{what}: not within {LIMIT_S} s"
-        time.sleep(0.02)
-    return value
 
 
 class Cluster:

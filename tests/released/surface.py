@@ -30,7 +30,8 @@ from unittest import mock
 
 import dlm
 import vsync
-from tests.released.cluster import NAMES, Cluster, Package, until
+from tests.released.cluster import NAMES, Cluster, Package
+from tests.waiting import until
 
 #: Those that the documentation imports from, and those where classes that it tells of are at home.
 MODULES = (

@@ -8,7 +8,7 @@ import signal
 import pytest
 
 import dlm
-from tests.live.test_break_and_drain import python
+from tests.live.programs import python
 from tests.released.cluster import LIMIT_S, first_release
 
 pytestmark = [pytest.mark.live, pytest.mark.long, first_release]

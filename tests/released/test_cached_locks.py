@@ -8,7 +8,8 @@ import sys
 import pytest
 
 import dlm
-from tests.released.cluster import LIMIT_S, Cluster, Package, until
+from tests.released.cluster import LIMIT_S, Cluster, Package
+from tests.waiting import until
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 

@@ -48,10 +48,12 @@ def test_they_import_public_names_only(release: Path) -> None:
 
 
 @pytest.mark.live
-@pytest.mark.long
 @pytest.mark.timeout(400)
 def test_they_pass(release: Path, tmp_path: Path) -> None:
-    """In a process and a folder of their own: the modules of today's tests have the same names."""
+    """In a process and a folder of their own: the modules of today's tests have the same names.
+
+    Today's tests do not repeat what these check.
+    """
     folder = shutil.copytree(release / "tests", tmp_path / "programs")
     options = ["--import-mode=importlib", "--rootdir=.", "--timeout=100", "-c", os.devnull]
     options += ["--deselect=test_semaphore.py::test_names_that_cannot_be"]  # it expects 52 bytes to be refused

@@ -9,7 +9,8 @@ import pytest
 
 import dlm
 import vsync
-from tests.released.cluster import LIMIT_S, Cluster, Package, later_releases, until
+from tests.released.cluster import LIMIT_S, Cluster, Package, later_releases
+from tests.waiting import until
 
 pytestmark = [pytest.mark.live, pytest.mark.long, later_releases]
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.released.cluster import Cluster, Package, last_release, until
+from tests.released.cluster import Cluster, Package, last_release
+from tests.waiting import until
 
 pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
 

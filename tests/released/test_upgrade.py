@@ -15,7 +15,8 @@ import pytest
 
 import dlm
 from dlm import Flag, Mode
-from tests.released.cluster import NAMES, Cluster, Package, first_release, last_release, until
+from tests.released.cluster import NAMES, Cluster, Package, first_release, last_release
+from tests.waiting import until
 from vsync.testing.local_cluster import die_with_parent
 
 pytestmark = [pytest.mark.live, pytest.mark.long]

@@ -6,7 +6,7 @@ import pytest
 
 import dlm
 from dlm.testing.storm.run import FAST_MS
-from tests.vsync.support import until
+from tests.waiting import until
 from vsync.ipc.remote import dial
 from vsync.ipc.remote.key_list import read_key_list
 from vsync.testing.local_cluster import LocalCluster

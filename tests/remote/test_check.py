@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from tests.vsync.support import until
+from tests.waiting import until
 from vsync.health import remote
 from vsync.health.finding import Level
 from vsync.ipc.remote.key_changes import revoke_key

@@ -6,7 +6,7 @@ import socket
 import pytest
 
 import dlm
-from tests.vsync.support import until
+from tests.waiting import until
 from vsync import cli
 from vsync.helpers.clock import boot_us
 from vsync.ipc.framing import encode

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from dlm.cli.run.processes import process
-from tests.vsync.support import until
+from tests.waiting import until
 from vsync.ipc.remote.key_changes import revoke_key
 
 pytestmark = [pytest.mark.live, pytest.mark.long]

@@ -11,7 +11,7 @@ import pytest
 
 import dlm
 import vsync
-from tests.vsync.support import until
+from tests.waiting import until
 from vsync import cli, health
 from vsync.ipc.remote.door import STRANGERS
 from vsync.ipc.remote.key_changes import add_key

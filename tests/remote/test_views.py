@@ -7,7 +7,7 @@ import pytest
 from dlm.node.service import DlmService
 from dlm.table.messages import Kind, Message
 from dlm.testing.workload import LockPlugin
-from tests.dlm.test_sim import IDLE, Stage
+from tests.dlm.stage import IDLE, Stage
 from vsync.testing import SimCluster
 from vsync.testing.simulator.options import scaled
 from vsync.types import NO_RING

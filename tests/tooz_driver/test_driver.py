@@ -13,7 +13,7 @@ import pytest
 
 import dlm
 from dlm.session.flows import run
-from tests.vsync.support import until
+from tests.waiting import until
 from vsync.testing.relay import TcpRelay
 
 tooz = pytest.importorskip("tooz.coordination", reason="tooz is not installed: pip install -e '.[tooz-tests]'")

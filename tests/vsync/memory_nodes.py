@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import vsync
-from tests.vsync.support import until
+from tests.waiting import until
 from vsync.transport.memory import MemoryHub
 from vsync.types import ClusterConfig, Peer, Timing
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
@@ -14,15 +13,6 @@ from vsync.services.status import StatusService
 from vsync.types import ClusterConfig, Member, Peer, View
 
 ALONE = ClusterConfig("test", 1, (Peer(1, "solo", ("127.0.0.1:1",)),))
-
-
-def until(condition: Callable[[], Any], what: str = "condition", seconds: float = 20) -> Any:
-    """Poll ``condition`` until it holds; fail after ``seconds``."""
-    end = time.monotonic() + seconds
-    while not (value := condition()):
-        assert time.monotonic() < end, f"{what} did not come true within {seconds} s"
-        time.sleep(0.002)
-    return value
 
 
 class FakeLeases(Service):

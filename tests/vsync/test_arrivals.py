@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from tests.vsync.served import Served
-from tests.vsync.support import until
+from tests.waiting import until
 from vsync.client.client import Client
 from vsync.client.events import Message
 from vsync.client.group import Group

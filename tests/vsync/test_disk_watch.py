@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 
-from tests.vsync.support import until
+from tests.waiting import until
 from vsync.runtime import disk_watch
 from vsync.runtime.disk_watch import SLOW_SHOWN_US, DiskWatch
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.vsync.served import Served
-from tests.vsync.support import until
+from tests.waiting import until
 from vsync.core.core import Push, Reply
 from vsync.errors import NotConnected
 from vsync.ipc.local import LocalChannel

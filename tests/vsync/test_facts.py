@@ -7,6 +7,7 @@ from itertools import permutations
 
 import pytest
 
+from tests.vsync.some_facts import FACTS
 from vsync.cli import render_facts
 from vsync.runtime.overview import Overview
 from vsync.services.view_history import VIEWS, ViewHistory
@@ -14,13 +15,6 @@ from vsync.transport.facts import FactExchange, decode_facts, encode_facts
 from vsync.types import ClusterConfig, Member, Peer, QuorumResult, RingId, View
 
 SECOND = 1_000_000
-FACTS = {
-    "version": "0.2.0", "incarnation": 1, "uptime_us": 5, "wall_us": 1 << 50, "view": "1.5", "members": [1, 2],
-    "primary": True, "hears": [1], "links_down": [], "ended": None, "file": b"",
-    "pauses": {"count": 0, "last_us": 0, "last_ago_us": None, "longest_us": 0},
-    "disk": {"state": "ok", "free_bytes": 1 << 30, "slow_writes": 0, "slow_us": 0, "slow_ago_us": None},
-    "descriptors": {"open": 30, "limit": 1024, "short": False},
-}  # fmt: skip
 
 
 class Hosts:

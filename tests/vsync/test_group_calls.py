@@ -10,7 +10,8 @@ import pytest
 
 import vsync
 from tests.vsync.memory_nodes import WAIT, Nodes
-from tests.vsync.support import ALONE, until
+from tests.vsync.support import ALONE
+from tests.waiting import until
 from vsync.client import client as client_module
 from vsync.runtime.node import post_to_ring
 from vsync.transport.memory import MemoryHub

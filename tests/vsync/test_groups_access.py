@@ -8,8 +8,8 @@ import pytest
 
 import vsync
 from tests.live.cores import Cores
-from tests.vsync.test_groups import Bus, packed
-from tests.vsync.test_node import ALONE
+from tests.vsync.group_bus import Bus, packed
+from tests.vsync.support import ALONE
 from vsync.client.group import Group
 from vsync.client.watch import GroupWatch
 from vsync.config.groups import read_groups

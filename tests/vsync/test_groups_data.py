@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.vsync.test_groups import Bus
+from tests.vsync.group_bus import Bus
 from vsync.errors import Backpressure
 from vsync.service import Credentials
 from vsync.services.groups import DATA_LIMIT, GROUP_DATA_LIMIT

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.live.cores import Cores
+
+pytestmark = pytest.mark.long
 
 
 def group_pushes(cores: Cores, node: int, session: int, kind: str) -> list[dict]:

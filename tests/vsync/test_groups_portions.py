@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.vsync.test_groups import Bus, packed
+from tests.vsync.group_bus import Bus, packed
 from vsync.client.events import View
 from vsync.client.view_changes import ViewChange
 from vsync.services.groups import backlog, listing

@@ -10,10 +10,10 @@ import textwrap
 import pytest
 
 import vsync
-from tests.vsync.support import until
 from tests.vsync.transport.ports import free_ports
+from tests.waiting import until
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.sampled(3)]
 
 HEAD = """
 import os, signal, sys, threading, warnings, vsync

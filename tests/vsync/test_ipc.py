@@ -15,8 +15,10 @@ from typing import Any
 import msgpack
 import pytest
 
+from tests.vsync.bare_sessions import HELLO, read_frames
 from tests.vsync.served import Served
-from tests.vsync.support import FakeCore, until
+from tests.vsync.support import FakeCore
+from tests.waiting import until
 from vsync.core.core import Push, Reply
 from vsync.errors import ForkedProcess, NotConnected, ProtocolError, RequestFailed, TransportError
 from vsync.ipc import server as ipc_server
@@ -35,16 +37,6 @@ def channel(request: pytest.FixtureRequest, served: Served) -> Iterator[Channel]
     channel = connect(str(served.path), "prog") if over_socket else LocalChannel(served.loop, "prog")
     yield channel
     channel.close()
-
-
-def read_frames(s: socket.socket) -> list[Any]:
-    """Every frame until the end of file."""
-    decoder, frames = Decoder(), []
-    while data := s.recv(65536):
-        decoder.feed(data)
-        while (frame := decoder.next()) is not None:
-            frames.append(frame)
-    return frames
 
 
 # ---------------------------------------------------------------- what a channel promises
@@ -227,9 +219,6 @@ def test_the_end_of_file_ends_the_session_at_once(served: Served) -> None:
         assert served.core.closed == []
     until(lambda: served.core.closed == [1])
     assert not list((served.path.parent / "d.sock.pages").iterdir())
-
-
-HELLO = encode(["vsync", 1, {"name": "x", "pid": 1}])
 
 
 @pytest.mark.parametrize(

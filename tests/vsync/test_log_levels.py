@@ -11,7 +11,7 @@ import sys
 
 import pytest
 
-from tests.vsync.test_daemon import Daemons, views
+from tests.vsync.daemons import Daemons, views
 
 PROGRAM = """
 from vsync.helpers.logs import configure, get_logger, print_error

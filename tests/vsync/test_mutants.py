@@ -7,6 +7,8 @@ import pytest
 from vsync.ring.ordering import token_visit
 from vsync.testing.mutants import MUTANTS, Mutant, hunt, main
 
+pytestmark = pytest.mark.long
+
 NEVER_MIND = Mutant("nothing is broken", "")
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import os
-import threading
 import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -13,8 +12,10 @@ from typing import Any
 import pytest
 
 import vsync
-from tests.vsync.support import ALONE, FakeCore, until
+from tests.vsync.running import FAST, Running, cluster, wait_for_members
+from tests.vsync.support import ALONE
 from tests.vsync.transport.ports import free_ports
+from tests.waiting import until
 from vsync.core.core import Push, Reply
 from vsync.errors import (
     Backpressure,
@@ -30,33 +31,10 @@ from vsync.errors import (
 from vsync.helpers.clock import boot_us, first_ring_seq
 from vsync.ipc.local import LocalChannel
 from vsync.ring.outputs import LogEvent, Persist, Send, Stopped
-from vsync.runtime.loop import Loop
 from vsync.runtime.state_directory import MemoryStorage, StateDirectory
 from vsync.service import Service
 from vsync.transport.memory import MemoryHub
-from vsync.types import ClusterConfig, Peer, Timing
-
-FAST = Timing(300_000, 70_000, 50_000, 20_000, 120_000, 60_000, 800_000)
-
-
-class Running:
-    """A loop on its thread, with a fake core and a network of two."""
-
-    def __init__(self, storage: Any = None) -> None:
-        self.hub = MemoryHub()
-        self.peer = self.hub.transport(2)
-        self.core = FakeCore()
-        self.storage = storage or MemoryStorage()
-        self.loop = Loop(self.core, self.hub.transport(1), self.storage)  # type: ignore[arg-type]
-        self.thread = threading.Thread(target=self.loop.run)
-        self.thread.start()
-
-    def put(self, *outputs: Any) -> None:
-        self.loop.post(lambda: self.core.out.extend(outputs))
-
-    def join(self) -> None:
-        self.thread.join(20)
-        assert not self.thread.is_alive()
+from vsync.types import ClusterConfig
 
 
 @pytest.fixture
@@ -243,16 +221,6 @@ def test_what_an_operator_decided_is_logged_as_a_warning(caplog: pytest.LogCaptu
 
 
 # ---------------------------------------------------------------- a node
-
-
-def cluster(addresses: list[str] | None = None) -> ClusterConfig:
-    addresses = addresses or [f"127.0.0.1:{n}" for n in (1, 2, 3)]
-    peers = tuple(Peer(n, name, (a,)) for (n, name), a in zip(enumerate("abc", 1), addresses, strict=True))
-    return ClusterConfig("test", 1, peers, FAST)
-
-
-def wait_for_members(node: vsync.Node | vsync.Client, count: int) -> vsync.ClusterView:
-    return next(v for v in node.views() if len(v.members) == count and not v.transitional)
 
 
 def test_three_nodes_in_memory_share_one_ordered_group(caplog: pytest.LogCaptureFixture) -> None:

@@ -16,14 +16,14 @@ import pytest
 
 import dlm
 import vsync
-from tests.vsync.support import until
 from tests.vsync.transport.ports import free_ports
+from tests.waiting import until
 from vsync.client.events import Message
 from vsync.errors import ConfigError, ForkedProcess, NotConnected, StateDirectoryError, TransportError
 from vsync.transport.memory import MemoryHub
 from vsync.types import ClusterConfig, Peer
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.sampled(4)]
 
 
 def configs(count: int = 1) -> list[ClusterConfig]:

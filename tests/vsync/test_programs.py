@@ -13,8 +13,9 @@ from typing import Any
 
 import pytest
 
-from tests.vsync.support import ALONE, until
-from tests.vsync.test_node import Running
+from tests.vsync.running import Running
+from tests.vsync.support import ALONE
+from tests.waiting import until
 from vsync.core.core import Core
 from vsync.runtime.recordings import Recordings
 from vsync.runtime.subprocesses import OUTPUT_LIMIT, Subprocesses

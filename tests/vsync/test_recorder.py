@@ -6,7 +6,7 @@ import inspect
 import os
 import signal
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 
 import vsync
-from tests.vsync.support import until
+from tests.vsync.recorders import LARGE, Recorders, runs
+from tests.waiting import until
 from vsync.cli import run as cli
 from vsync.core.commit_entry import decode_payload
 from vsync.core.core import Core
@@ -25,7 +26,6 @@ from vsync.core.flight_recorder import (
     OUT,
     RECEIVE,
     RecordedEngine,
-    Recorder,
     Recording,
     digest,
 )
@@ -33,7 +33,6 @@ from vsync.errors import NotConnected, RecordingError
 from vsync.ring import Engine
 from vsync.ring import checkpoint as snapshot
 from vsync.runtime.recordings import Recordings
-from vsync.service import Service
 from vsync.testing import SimCluster, draw
 from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.simulator.run import run
@@ -43,29 +42,7 @@ from vsync.testing.trace import Delivered, Viewed
 from vsync.transport.memory import MemoryHub
 from vsync.types import ClusterConfig, Peer
 
-LARGE = 64 << 20
-
-
-class Recorders:
-    """Makes cores with a recorder each; keeps all recorders in the order of birth."""
-
-    def __init__(self, limit: int = LARGE) -> None:
-        self.limit = limit
-        self.made: list[Recorder] = []
-
-    def __call__(
-        self, config: ClusterConfig, incarnation: int, services: Sequence[Service], stored: bytes | None, seq: int
-    ) -> Core:
-        self.made.append(Recorder(self.limit))
-        return Core(config, incarnation, services, stored, seq, recorder=self.made[-1])
-
-    def recordings(self) -> list[Recording]:
-        """All of them, through a file."""
-        return [through_a_file(recorder.take()) for recorder in self.made]
-
-
-def through_a_file(recording: Recording) -> Recording:
-    return Recording.read(b"".join(recording.chunks(reason="a test", wall_us=5, boot_us=2)), "here")
+pytestmark = pytest.mark.long
 
 
 def faulty_run(recorders: Recorders) -> None:
@@ -93,10 +70,6 @@ def recordings() -> list[Recording]:
     recorders = Recorders()
     faulty_run(recorders)
     return recorders.recordings()
-
-
-def runs(recordings: Sequence[Recording]) -> list[Rerun]:
-    return [rerun(recording, f"recording {index}") for index, recording in enumerate(recordings)]
 
 
 # ---------------------------------------------------------------- the same again

@@ -7,8 +7,9 @@ import os
 import pytest
 
 import vsync
-from tests.vsync.test_node import FAST, MemoryHub, cluster, wait_for_members
+from tests.vsync.running import FAST, cluster, wait_for_members
 from vsync.runtime.ring_note import RingNote
+from vsync.transport.memory import MemoryHub
 from vsync.types import ClusterConfig
 
 CLOCK = 1000

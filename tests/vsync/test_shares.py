@@ -9,9 +9,9 @@ import time
 
 import pytest
 
+from tests.vsync.bare_sessions import HELLO, read_frames
 from tests.vsync.served import Served
-from tests.vsync.support import until
-from tests.vsync.test_ipc import HELLO, read_frames
+from tests.waiting import until
 from vsync import limits
 from vsync.core.core import Push, Reply
 from vsync.errors import NotConnected, RequestFailed

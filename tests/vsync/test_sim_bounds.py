@@ -23,6 +23,8 @@ from vsync.testing.tools.seeds import bounds, hunt
 from vsync.testing.trace import Viewed
 from vsync.types import NO_RING, Member, QuorumResult, RingId, Timing, View
 
+pytestmark = pytest.mark.long
+
 TOKEN = 2  # the frame's type
 CALM = Options(seed=3, nodes=4, chaos=300_000, timing=scaled(0.2), partition=1, fault_interval=10**9)
 

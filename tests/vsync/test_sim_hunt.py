@@ -21,6 +21,8 @@ from vsync.testing.tools.shrink import parse, shrink, spell
 from vsync.types import Member, RingId
 from vsync.wire.frames import FrameType
 
+pytestmark = pytest.mark.long
+
 
 class Saboteur(Plugin):
     """Breaks a rule at the third crash of any node."""

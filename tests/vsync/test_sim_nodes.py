@@ -12,6 +12,8 @@ from vsync.testing.faults.node_changes import NodeChanges
 from vsync.testing.simulator.options import draw
 from vsync.testing.tools.shrink import parse
 
+pytestmark = pytest.mark.long
+
 #: The runs that showed it first, in full: they do not depend on how options are drawn.
 FOUND = {
     "a ring of nodes without marks talked to one that nobody else knew any more": (

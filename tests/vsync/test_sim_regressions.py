@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from vsync.testing import Options, SimCluster, run
 from vsync.testing.simulator.options import LinkOptions, scaled
+
+pytestmark = pytest.mark.long
 
 NEVER = 10**15  #: an interval for an operator who draws no command
 

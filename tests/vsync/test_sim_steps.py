@@ -17,6 +17,8 @@ from vsync.types import Member
 from vsync.wire.frames import FrameType, encode_header
 from vsync.wire.membership_frames import Join, encode_join
 
+pytestmark = pytest.mark.long
+
 MOST = 150  #: seeds; a third of them has been enough
 
 

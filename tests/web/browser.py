@@ -13,7 +13,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.vsync.support import until
+from tests.waiting import until
 from vsync.testing.local_cluster import free_ports, start_child
 
 MISSING = [name for name in ("chromium", "chromedriver") if not shutil.which(name)]

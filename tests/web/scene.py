@@ -11,7 +11,7 @@ import threading
 from urllib.parse import urlsplit
 
 import dlm
-from tests.vsync.support import until
+from tests.waiting import until
 from vsync.testing.local_cluster import die_with_parent
 
 VSYNC = [sys.executable, "-m", "vsync"]

@@ -9,8 +9,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.live.test_few_descriptors import as_nobody
-from tests.vsync.support import until
+from tests.live.strangers import as_nobody
+from tests.waiting import until
 from tests.web.scene import ODD_SHOWN, get, web
 from vsync import cli
 from vsync.web.locks import Query

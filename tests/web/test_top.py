@@ -11,7 +11,7 @@ import termios
 
 import pytest
 
-from tests.vsync.support import until
+from tests.waiting import until
 from tests.web.scene import ODD_SHOWN, VSYNC
 from vsync import cli
 from vsync.web.frame import frame

@@ -8,9 +8,9 @@ from dataclasses import replace
 import pytest
 
 from dlm.modes import EX, NL
-from tests.dlm.scenarios.test_lease_changes import LONG, Operated
-from tests.dlm.test_sim import Stage
-from tests.manual.test_words import Desk
+from tests.dlm.operated import LONG, Operated
+from tests.dlm.stage import Stage
+from tests.manual.desk import Desk
 from vsync.service import Credentials
 from vsync.testing.frame_faults import TYPE_AT
 from vsync.testing.simulator.cluster import SimCluster

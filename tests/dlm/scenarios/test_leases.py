@@ -12,11 +12,13 @@ import pytest
 from dlm.replication import lease
 from dlm.replication.lease import Leases
 from dlm.testing.workload import LockPlugin
-from tests.dlm.test_sim import Stage
+from tests.dlm.stage import Stage
 from vsync.quorum import counted_node_list
 from vsync.testing import draw, run
 from vsync.testing.simulator.options import Options, scaled
 from vsync.testing.violation import Violation
+
+pytestmark = pytest.mark.sampled(6)
 
 SHORT = scaled(0.2).lease
 LONG = 5 * SHORT

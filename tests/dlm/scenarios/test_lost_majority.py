@@ -8,8 +8,8 @@ from random import Random
 import pytest
 
 from dlm.testing.workload import LockPlugin
-from tests.dlm.test_sim import IDLE, Stage
-from tests.manual.test_words import Desk
+from tests.dlm.stage import IDLE, Stage
+from tests.manual.desk import Desk
 from vsync.core.core import Core
 from vsync.quorum.policy import REMOVED, MemberFlags
 from vsync.ring.membership import node_lists

@@ -8,10 +8,12 @@ import pytest
 
 from dlm.modes import EX, NL
 from dlm.testing.simulated_clients import Handle, Operation
-from tests.dlm.test_sim import Stage
+from tests.dlm.stage import Stage
 from vsync.testing.frame_faults import TYPE_AT
 from vsync.testing.simulator.host import SimNode
 from vsync.wire.frames import FrameType
+
+pytestmark = pytest.mark.sampled(4)
 
 DATA = FrameType.DATA
 

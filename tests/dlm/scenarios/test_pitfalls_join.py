@@ -7,7 +7,7 @@ import pytest
 from dlm.modes import EX, NL, PR
 from dlm.replication import state_transfer as transfer
 from dlm.testing.simulated_clients import Client, Operation
-from tests.dlm.test_sim import Stage
+from tests.dlm.stage import Stage
 
 NAMES = [b"n%d" % i for i in range(40)]
 

@@ -9,9 +9,11 @@ import pytest
 from dlm.modes import EX, NL
 from dlm.table.names.directory import Placement
 from dlm.testing.simulated_clients import Operation
-from tests.dlm.test_sim import IDLE, Stage
+from tests.dlm.stage import IDLE, Stage
 from vsync.testing.frame_faults import TYPE_AT
 from vsync.wire.frames import FrameType
+
+pytestmark = pytest.mark.sampled(3)
 
 KEY = b"\0r"
 SOON = 20_000  #: µs until a name is yielded, or given back

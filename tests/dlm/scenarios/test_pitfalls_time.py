@@ -8,11 +8,13 @@ import pytest
 
 from dlm.modes import EX, NL, PR
 from tests.dlm.bus import Bus
-from tests.dlm.test_sim import IDLE, Stage
+from tests.dlm.stage import IDLE, Stage
 from vsync.testing.frame_faults import TYPE_AT
 from vsync.testing.simulator.options import scaled
 from vsync.types import Timing
 from vsync.wire.frames import FrameType
+
+pytestmark = pytest.mark.sampled(3)
 
 L_S = scaled(0.2).lease / 1_000_000  #: of a stage, in seconds
 

@@ -9,7 +9,7 @@ import pytest
 
 import dlm
 from tests.dlm_client.three import Three
-from tests.vsync.support import until
+from tests.waiting import until
 
 
 @pytest.fixture

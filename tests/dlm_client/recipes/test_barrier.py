@@ -14,7 +14,9 @@ from dlm.recipes.barrier import _MAGIC, _STATE
 from dlm.recipes.notifier import Notifier
 from dlm.session.deadline import Deadline
 from dlm.session.flows import Claims, run
-from tests.vsync.support import until
+from tests.waiting import until
+
+pytestmark = pytest.mark.sampled(3)
 
 InThread = Callable[[Callable[[], Any]], Any]
 Check = Callable[[dlm.Client, str], None]

@@ -13,7 +13,7 @@ import dlm
 from dlm.recipes import Election, Leader, Term
 from dlm.recipes.election import _HEAD
 from dlm.recipes.notifier import Notifier
-from tests.vsync.support import until
+from tests.waiting import until
 
 InThread = Callable[[Callable[[], Any]], Any]
 Check = Callable[[dlm.Client, str], None]

@@ -6,7 +6,7 @@ import threading
 
 import dlm
 import vsync
-from tests.vsync.support import until
+from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster
 from vsync.transport.memory import MemoryHub
 from vsync.types import ClusterConfig, Peer

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import dlm
-from tests.dlm_client.conftest import InThread
+from tests.dlm_client.fakes import InThread
 from tests.dlm_client.sessions.calls import CALLS, CLASSES, COVERED, LEFT_OUT, Stage
 from tests.dlm_client.sessions.hosts import Embedded
 

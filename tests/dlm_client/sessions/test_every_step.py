@@ -8,7 +8,7 @@ import pytest
 import dlm
 from tests.dlm_client.sessions.hosts import LONG_S
 from tests.dlm_client.sessions.steps import Stepper
-from tests.vsync.support import until
+from tests.waiting import until
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # struck before its first step
 

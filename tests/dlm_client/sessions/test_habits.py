@@ -13,7 +13,7 @@ import pytest
 import dlm
 from tests.dlm_client.sessions.hosts import LONG_S
 from tests.in_loop import in_loop
-from tests.vsync.support import until
+from tests.waiting import until
 
 
 @pytest.mark.parametrize("error", [TimeoutError, OSError, RuntimeError, KeyboardInterrupt, SystemExit])

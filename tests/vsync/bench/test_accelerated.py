@@ -9,6 +9,8 @@ from vsync.bench.ordering.ring_load import Measurement, Nodes
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.live
 @pytest.mark.parametrize("kind", ["zmq", "udp"])

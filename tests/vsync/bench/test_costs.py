@@ -8,6 +8,8 @@ from vsync.bench import costs
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize("kind", ["zmq", "udp"])
 def test_sealing_a_large_frame_costs_something(kind: str) -> None:

@@ -15,6 +15,8 @@ from vsync.bench import worker_processes as workers
 from vsync.bench.worker_processes import Handler, Workers, cpu_s
 from vsync.errors import VsyncError
 
+pytestmark = pytest.mark.long
+
 
 @contextlib.contextmanager
 def counting(start: int) -> Iterator[Handler]:

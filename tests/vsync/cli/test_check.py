@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from tests.live.test_few_descriptors import as_nobody
-from tests.vsync.cli.test_cli import CONFIG, bootstrap, start
+from tests.live.strangers import as_nobody
+from tests.vsync.cli.nodes import CONFIG, bootstrap, start
 from vsync.cli import run
 
 

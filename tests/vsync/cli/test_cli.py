@@ -13,35 +13,12 @@ from pathlib import Path
 import pytest
 
 import vsync
+from tests.vsync.cli.nodes import CONFIG, bootstrap, start
 from vsync.cli import render, run
 from vsync.client.events import ClusterView, NodeLife
 from vsync.client.probe import Trouble, probe
 from vsync.helpers.text_table import plain
 from vsync.ipc.listener import listen
-from vsync.transport.memory import MemoryHub
-from vsync.types import ClusterConfig, Peer, Timing
-
-TIMING = Timing(300_000, 70_000, 50_000, 20_000, 120_000, 60_000, 800_000)
-CONFIG = ClusterConfig(
-    "prod",
-    1,
-    (Peer(1, "alpha", ("127.0.0.1:7001",), votes=2), Peer(2, "beta", ("127.0.0.1:7002",))),
-    TIMING,
-)
-
-
-def start(folder: Path, config: ClusterConfig) -> vsync.Node:
-    node = vsync.Node(config=config, transport=MemoryHub().transport(1), services=[], socket=folder / "s")
-    node.start()
-    next(v for v in node.views() if not v.transitional)
-    return node
-
-
-def bootstrap(node: vsync.Node) -> None:
-    """The other nodes have never been there."""
-    with vsync.Client(node.channel(), owned=True) as client:
-        assert client.bootstrap()
-    next(v for v in node.views() if v.primary)
 
 
 @pytest.fixture

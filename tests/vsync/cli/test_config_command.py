@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Iterator
 
 import pytest
 
+from tests.waiting import until
 from vsync.cli import run
 from vsync.testing.local_cluster import LocalCluster
 
@@ -34,13 +34,6 @@ class Command:
 
 def rows(text: str) -> list[str]:
     return [" ".join(line.split()) for line in text.splitlines()]
-
-
-def until(condition) -> None:
-    deadline = time.monotonic() + 90
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
 
 
 @pytest.fixture(scope="module")

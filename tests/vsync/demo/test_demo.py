@@ -8,13 +8,12 @@ import re
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 from importlib.metadata import entry_points
 from pathlib import Path
 
 import pytest
 
+from tests.waiting import until
 from vsync.client import client
 from vsync.demo import main
 
@@ -23,15 +22,7 @@ pytestmark = [
     pytest.mark.live,
     pytest.mark.skipif(
         not entry_points(group="vsync.demo"), reason="vsync is not installed (pip install -e .): no entry points"
-    ),
-]
-
-
-def until(condition: Callable[[], bool], what: str) -> None:
-    limit = time.monotonic() + 20
-    while not condition():
-        assert time.monotonic() < limit, what
-        time.sleep(0.01)
+    ), pytest.mark.sampled(4)]
 
 
 def gone(pid: int) -> bool:

@@ -10,9 +10,11 @@ import pytest
 
 import vsync
 from tests.vsync.memory_nodes import WAIT, Nodes
-from tests.vsync.support import until
+from tests.waiting import until
 from vsync import MISSING, ReplicatedDict
 from vsync.runtime.node import post_to_ring
+
+pytestmark = pytest.mark.sampled(2)
 
 _names = (f"dictionary {number}" for number in itertools.count())
 

@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import sys
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from world import PASS, World
-
+from tests.vsync.scenarios.world import PASS, World
 from vsync.ring import Reason, State
 from vsync.testing import SimCluster
 from vsync.types import MAX_MESSAGE, Timing
 from vsync.wire.frames import Token, encode_token
+
+pytestmark = pytest.mark.sampled(6)
 
 
 def nodes(cluster: SimCluster, node: int) -> tuple[int, ...]:

@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-import sys
-from pathlib import Path
-
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from world import LOSE, PASS, TWICE, World
-
+from tests.vsync.scenarios.world import LOSE, PASS, TWICE, World
 from vsync.ring import State
 from vsync.wire.frames import PacketFlag, Token, decode_token, encode_token
+
+pytestmark = pytest.mark.sampled(6)
 
 
 def lossy_recovery(world: World, times: int) -> None:

@@ -2,13 +2,7 @@
 
 from __future__ import annotations
 
-import sys
-from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).parent))
-
-from world import LOSE, PASS, World
-
+from tests.vsync.scenarios.world import LOSE, PASS, World
 from vsync.ring import State
 
 

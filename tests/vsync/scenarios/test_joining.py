@@ -7,13 +7,7 @@ first JOIN stood still until then: 220 ms at each join, measured on real daemons
 
 from __future__ import annotations
 
-import sys
-from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).parent))
-
-from world import LOSE, PASS, World
-
+from tests.vsync.scenarios.world import LOSE, PASS, World
 from vsync.ring import State
 
 ROUND_MS = 5.0  #: far more than the hops of a change; far less than any timer

@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import sys
-from pathlib import Path
-
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from world import LOSE, PASS, World
-
+from tests.vsync.scenarios.world import LOSE, PASS, World
 from vsync.ring import State
 from vsync.types import RingId
 from vsync.wire.frames import Token, encode_token
 from vsync.wire.membership_frames import Commit, encode_commit
+
+pytestmark = pytest.mark.sampled(8)
 
 
 def split(world: World, *sides: tuple[int, ...]) -> None:

@@ -10,6 +10,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
+import pytest
+
 from vsync.quorum.policy import MemberFlags, newest_primary
 from vsync.ring.state_record import StateRecord
 from vsync.testing.simulator.cluster import SimCluster
@@ -17,6 +19,8 @@ from vsync.testing.simulator.options import LinkOptions, quiet, scaled
 from vsync.testing.trace import Noted, Viewed
 from vsync.types import QuorumConfig, RingId, View
 from vsync.wire.frames import MAX_RING_SEQ
+
+pytestmark = pytest.mark.sampled(4)
 
 
 class Chain:

@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-import sys
 from itertools import pairwise
-from pathlib import Path
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from world import LOSE, PASS, World
-
+from tests.vsync.scenarios.world import LOSE, PASS, World
 from vsync.errors import Backpressure
 from vsync.ring import State
 

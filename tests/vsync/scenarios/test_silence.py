@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.vsync.scenarios.test_broken_path import both, broken, named, pauses, primary
+from tests.vsync.scenarios.broken_paths import both, broken, named, pauses, primary
 from vsync.testing import Options, draw, run
 from vsync.testing.simulator.network import Network
 from vsync.testing.simulator.options import SECOND, LinkOptions

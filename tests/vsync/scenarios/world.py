@@ -11,16 +11,11 @@ processes, and what each node was given. After each story ``agree()`` checks wha
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "engine"))
-
-from harness import Story
-
+from tests.vsync.engine.harness import Story
 from vsync.ring import Deliver, Engine, Install, LogEvent
 from vsync.ring.outputs import Configuration, Output
 from vsync.ring.states import State

@@ -7,9 +7,9 @@ from contextlib import closing
 
 import pytest
 
+from tests.vsync.transport.connections import until
+from tests.vsync.transport.networks import network, receive, settle
 from tests.vsync.transport.ports import free_ports
-from tests.vsync.transport.test_evidence import until
-from tests.vsync.transport.test_transports import network, receive, settle
 from vsync.transport import redundant
 from vsync.transport.bundles import MAX_BYTES, MAX_FRAMES, by_receiver, encode_bundle
 from vsync.types import Member

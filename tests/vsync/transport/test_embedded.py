@@ -7,8 +7,8 @@ import contextlib
 import pytest
 
 import vsync
-from tests.vsync.support import until
 from tests.vsync.transport.ports import free_ports
+from tests.waiting import until
 
 
 @pytest.mark.parametrize("links", [1, 8])

@@ -8,14 +8,16 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.vsync.transport.connections import closing, turn, until
 from tests.vsync.transport.ports import free_ports
-from tests.vsync.transport.test_evidence import closing, turn, until
 from vsync.testing.relay import TcpRelay, UdpRelay
 from vsync.transport import Transport
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig, open_transport
 from vsync.transport.link_monitor import LinkTiming
 from vsync.types import ClusterConfig, Peer
+
+pytestmark = pytest.mark.sampled(4)
 
 KEY = ClusterKey(bytes(32))
 Relay = TcpRelay | UdpRelay

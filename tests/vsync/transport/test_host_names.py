@@ -8,8 +8,8 @@ import socket
 import pytest
 import zmq
 
+from tests.vsync.transport.connections import connected, until
 from tests.vsync.transport.ports import free_ports
-from tests.vsync.transport.test_evidence import connected, until
 from vsync import daemon
 from vsync.errors import ConfigError
 from vsync.helpers.clock import boot_us

@@ -10,11 +10,11 @@ import socket
 
 import pytest
 
+from tests.vsync.transport.connections import closing, configuration, turn, until
 from tests.vsync.transport.ports import free_ports
-from tests.vsync.transport.test_evidence import closing, configuration, turn, until
-from tests.vsync.transport.test_seal import KEY as OLD
-from tests.vsync.transport.test_seal import LANE, give, opener, sealer
-from tests.vsync.transport.test_seal import OTHER as NEW
+from tests.vsync.transport.seals import KEY as OLD
+from tests.vsync.transport.seals import LANE, give, opener, sealer
+from tests.vsync.transport.seals import OTHER as NEW
 from vsync.errors import ConfigError, TransportError
 from vsync.helpers.clock import boot_us
 from vsync.transport.config import TransportConfig, open_transport

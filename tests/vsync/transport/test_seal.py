@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.vsync.transport.seals import KEY, LANE, OTHER, give, opener, sealer
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.udp_encryption import (
     CHANNEL_AT,
@@ -13,25 +14,9 @@ from vsync.transport.udp_encryption import (
     STRANGERS,
     WINDOW,
     AuthenticationFailed,
-    Decryptor,
     Encryptor,
     ReplayWindow,
 )
-
-KEY, OTHER = ClusterKey(bytes(32)), ClusterKey(bytes(31) + b"\1")
-LANE = b"\0"
-
-
-def sealer(key: ClusterKey | None = KEY, life: int = 5, salt: int = 9, receiver: int = 2) -> Encryptor:
-    return Encryptor(key, 1, life, salt, receiver)
-
-
-def opener(key: ClusterKey | None = KEY, me: int = 2) -> Decryptor:
-    return Decryptor(key, me, frozenset({1, 2, 3} - {me}))
-
-
-def give(receiver: Decryptor, datagram: bytes) -> tuple[int, bytes] | None:
-    return receiver.open(memoryview(datagram))
 
 
 @pytest.mark.parametrize("key", [KEY, None])

@@ -8,8 +8,8 @@ import socket
 
 import pytest
 
+from tests.vsync.transport.connections import closing, connected, turn, until
 from tests.vsync.transport.ports import free_ports
-from tests.vsync.transport.test_evidence import closing, connected, turn, until
 from vsync.errors import TransportError
 from vsync.transport import Transport
 from vsync.transport.cluster_key import ClusterKey
@@ -18,6 +18,8 @@ from vsync.transport.refusals import SHOWN_US, Refusals
 from vsync.transport.udp import ENCAPSULATION
 from vsync.transport.udp_encryption import OVERHEAD, Encryptor
 from vsync.types import ClusterConfig, Peer
+
+pytestmark = pytest.mark.sampled(3)
 
 ANOTHER = ("cluster key is another one", "this cluster's key")  # as zmq and udp say it
 KEY, OTHER = ClusterKey(bytes(32)), ClusterKey(bytes(31) + b"\1")

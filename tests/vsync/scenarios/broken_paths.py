@@ -1,0 +1,42 @@
+"""Simulated clusters with broken paths."""
+
+from __future__ import annotations
+
+from random import Random
+
+from vsync.ring import State
+from vsync.testing.simulator.cluster import SimCluster
+
+
+def broken(nodes, *paths, seed=1):
+    """A cluster that has had its first pause."""
+    cluster = SimCluster(nodes, seed)
+    for node in cluster:
+        node.start()
+    cluster.settle()
+    cluster.advance(Random(seed).random())
+    for path in paths:
+        cluster.network.cut(*path)
+    cluster.advance(3)
+    return cluster
+
+
+def both(a, b):
+    return (a, b), (b, a)
+
+
+def primary(cluster):
+    """The nodes that work in a primary view."""
+    return [n.id for n in cluster if n.up and n.core.engine.state is State.OPERATIONAL and n.view.primary]
+
+
+def pauses(cluster, seconds):
+    """How often nodes leave their rings in this time."""
+    counters = [node.core.engine.counters for node in cluster if node.up]
+    before = sum(each["gather_entered"] for each in counters)
+    cluster.advance(seconds)
+    return sum(each["gather_entered"] for each in counters) - before
+
+
+def named(node):
+    return [(path["from"], path["to"]) for path in node.core.engine.status()["broken_paths"]]
