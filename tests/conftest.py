@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import signal
 import zlib
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -14,6 +16,7 @@ settings.register_profile("search", deadline=None, derandomize=False, suppress_h
 settings.register_profile("repeat", settings.get_profile("search"), derandomize=True, database=None)
 settings.load_profile("repeat")
 
+ALL_LONG = re.compile(r"^pytestmark = (\[[^]]*)?pytest\.mark\.long\b", re.MULTILINE)
 SEEDS = "seeds"  #: the property of a test's report that says which seeds it ran (``tests/seeds.py``)
 
 
@@ -34,6 +37,15 @@ def no_signal_stays_blocked():
     before = signal.pthread_sigmask(signal.SIG_BLOCK, ())
     yield
     assert signal.pthread_sigmask(signal.SIG_SETMASK, before) <= before
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not import a file whose marks leave nothing for this selection: every worker of xdist would."""
+    if not collection_path.match("test_*.py"):
+        return None
+    if config.option.markexpr == "not long":
+        return bool(ALL_LONG.search(collection_path.read_text())) or None
+    return (config.option.markexpr == "alone" and "mark.alone" not in collection_path.read_text()) or None
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -11,7 +11,7 @@ each grant its earliest possible instant: after the call, after the instant of t
 of every earlier hold that excludes it. An end is bounded only by its call, so it can always be that early. An
 earlier instant of one grant never delays a later grant, so no other choice can succeed where this one fails. The
 history is bad if the earliest instant of a grant is after its reply. ``wgl`` finds the same with a search, which
-takes longer (tests/dlm/test_linear_random.py compares them).
+takes longer (tests/dlm/testing/test_linear_random.py compares them).
 
 ===============  ============================================================================================
 ``invocation``   every reply, grant and notice belongs to a request, and has its mode and name

@@ -24,7 +24,7 @@ from dlm.node.service import DlmService
 from tests.dlm_client.fakes import CachingChannel
 from tests.live.cores import Cores
 from tests.live.work import HOMES, Caller, Work
-from tests.vsync.engine.harness import Talk
+from tests.vsync.ring.harness import Talk
 from vsync.client.events import messages_of
 from vsync.client.group import Group
 from vsync.client.send_buffer import SendBuffer

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
-from tests.vsync.engine.harness import Story
+from tests.vsync.ring.harness import Story
 from vsync.ring import Deliver, Engine, Install, LogEvent
 from vsync.ring.outputs import Configuration, Output
 from vsync.ring.states import State

@@ -23,7 +23,7 @@ from vsync.errors import ConfigError
 from vsync.types import ClusterConfig, Peer, QuorumConfig
 
 SECOND = 1_000_000
-PAGE = Path(__file__).parents[2] / "docs/stonith.md"
+PAGE = Path(__file__).parents[4] / "docs/stonith.md"
 PEERS = tuple(Peer(n, name, (f"127.0.0.1:{n}",)) for n, name in enumerate("abc", 1))
 
 

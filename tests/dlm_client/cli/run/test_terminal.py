@@ -16,7 +16,7 @@ import pytest
 
 from tests.waiting import until
 
-PROGRAM = Path(__file__).parent / "fake_run.py"
+PROGRAM = Path(__file__).parents[2] / "fake_run.py"
 ROOT = PROGRAM.parents[2]
 
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.vsync.engine.harness import Story
+from tests.vsync.ring.harness import Story
 from vsync.ring import Engine
 from vsync.ring.states import TIMERS, TRANSITIONS, State, Timer
 

@@ -14,7 +14,7 @@ NEVER_MIND = Mutant("nothing is broken", "")
 
 #: Take more seeds than there is time for. Scenarios catch them.
 RARE = {
-    "the old ring's window stays open while committed",  # tests/vsync/engine/test_late_packet.py
+    "the old ring's window stays open while committed",  # tests/vsync/ring/membership/test_commit.py
     "the nodes change while a view is installed",  # tests/vsync/scenarios/test_node_list.py
 }
 

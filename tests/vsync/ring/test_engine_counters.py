@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.vsync.engine.harness import Story
+from tests.vsync.ring.harness import Story
 
 
 @pytest.mark.parametrize(

@@ -168,7 +168,7 @@ def test_keygen(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_the_example_for_three_hosts_is_right(tmp_path: Path) -> None:
-    example = Path(__file__).parents[2] / "configs" / "three-hosts.toml"
+    example = Path(__file__).parents[3] / "configs" / "three-hosts.toml"
     path = tmp_path / "vsyncd.toml"
     path.write_text(example.read_text())
     with pytest.raises(ConfigError, match=r"cluster\.key: key file .*cluster\.key is missing"):

@@ -6,7 +6,7 @@ from collections import defaultdict
 
 import pytest
 
-from tests.vsync.engine.harness import Story
+from tests.vsync.ring.harness import Story
 from vsync.ring import Deliver, State
 from vsync.ring.outputs import Output
 from vsync.testing.mutants import MUTANTS

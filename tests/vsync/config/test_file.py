@@ -9,7 +9,7 @@ import pytest
 from vsync.config.file import load, with_paths
 from vsync.errors import ConfigError
 
-CONFIGS = Path(__file__).parents[2] / "configs"
+CONFIGS = Path(__file__).parents[3] / "configs"
 
 LONG = "x" * 120
 GOOD = """

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.vsync.engine.harness import HOP, Talk
+from tests.vsync.ring.harness import HOP, Talk
 
 
 class PacketsFirst(Talk):

@@ -18,7 +18,7 @@ from tests.waiting import until
 
 pytestmark = pytest.mark.sampled(8)
 
-PROGRAM = Path(__file__).parent / "fake_run.py"
+PROGRAM = Path(__file__).parents[2] / "fake_run.py"
 ROOT = PROGRAM.parents[2]
 SHELL = "/bin/sh"
 

@@ -10,7 +10,7 @@ import pytest
 HERE = Path(__file__).parent
 sys.path.insert(0, str(HERE))
 
-from tests.vsync.engine.harness import replay  # noqa: E402 - the harness stands beside the transcripts
+from tests.vsync.ring.harness import replay  # noqa: E402 - the harness stands beside the transcripts
 
 STORIES = sorted((HERE / "transcripts").glob("*.txt"))
 

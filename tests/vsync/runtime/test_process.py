@@ -132,7 +132,7 @@ def test_what_the_page_shows(folders: Path, monkeypatch: pytest.MonkeyPatch) -> 
     address = f"127.0.0.1:{free_ports(1)[0]}"
     nodes = f'[[nodes]]\nid = 1\nname = "a"\naddress = "{address}"\n'
     (folders / "cluster.toml").write_text(f'[cluster]\nname = "test"\n[node]\nname = "a"\n{nodes}')
-    page = Path(__file__).parents[2] / "docs" / "embedding.md"
+    page = Path(__file__).parents[3] / "docs" / "embedding.md"
     snippets = re.findall(r"^```python\n(.*?)^```", page.read_text(), re.DOTALL | re.MULTILINE)
     assert len(snippets) == 2
     names: dict[str, object] = {}

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from tests.vsync.engine.harness import HOP, Story
+from tests.vsync.ring.harness import HOP, Story
 from vsync.node_list import NodeList
 from vsync.ring.membership import node_lists
 from vsync.ring.states import State, Timer

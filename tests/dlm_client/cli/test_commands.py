@@ -15,7 +15,7 @@ from dlm.cli import main
 from dlm.cli.output import print_table
 from vsync.errors import RequestFailed
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 
 
 def lock(session: int, mode: str | None, asked: str, fence: int = 0) -> dict[str, Any]:

@@ -21,7 +21,7 @@ from vsync.testing.tools.command import main
 
 pytestmark = pytest.mark.sampled(3)
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 BUDGET_S = 12.0  # real time in the default selection
 NODES = (5, 3, 5, 4, 5, 2, 5, 7)  # by seed
 
