@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.effort import effort
 from vsync.testing import draw, run
 from vsync.testing.tools.seeds import STUCK, Plugins, Sum, hunt
 from vsync.testing.tools.timeline import story
@@ -21,7 +22,7 @@ from vsync.testing.tools.timeline import story
 __all__ = ["LONG_S", "SEEDS", "commit_seed", "hunt_for"]
 
 ROOT = Path(__file__).parents[1]
-LONG_S = 45.0  #: real time for each simulator in the long selection
+LONG_S = effort(15.0, 45.0)  #: real time for each simulator in the long selection
 LEAST = 4  #: seeds that are run however slow the machine is
 SEEDS = "seeds"  #: name of the property of a test's report that says what was run
 

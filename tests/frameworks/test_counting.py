@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.effort import effort
 from tests.frameworks import counting
 from tests.frameworks.pages import lines, needs
 from tests.waiting import until
@@ -19,6 +20,7 @@ from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timeout(600)]
 
+TOTAL = effort(1_500, 10_000)
 PERIOD_S = 5
 #: The team whose daemon is restarted, the signal that ends it, and the team of which a holder is killed.
 ROUNDS = [(0, signal.SIGKILL, 1), (1, signal.SIGTERM, 0)]
@@ -86,7 +88,7 @@ def let_count(due, total):
 
 @pytest.mark.parametrize(
     ("kind", "nodes", "total"),
-    [*((kind, 1, 10_000) for kind in ("threads", "prefork", "celery", "asyncio")), ("prefork", 3, 1_000)],
+    [*((kind, 1, TOTAL) for kind in ("threads", "prefork", "celery", "asyncio")), ("prefork", 3, 1_000)],
 )
 def test_no_number_is_missing_or_there_twice(kind, total, cluster, programs, request):
     broker = []

@@ -9,6 +9,7 @@ import pytest
 
 from dlm.modes import EX
 from dlm.testing.workload import lock_plugins
+from tests.effort import effort
 from tests.manual.desk import Desk
 from vsync.manual_membership import PROPOSAL
 from vsync.node_list import Peer
@@ -173,11 +174,11 @@ def random_run(seed):
 @pytest.mark.long
 def test_random_words_cuts_and_restarts_break_no_rule():
     in_force = 0
-    for seed in (*range(20), 22, 28, 35, 48, 64):
+    for seed in (*range(effort(2, 20)), 22, 28, 35, 48, 64):
         violation, replies = random_run(seed)
         assert violation is None, f"seed {seed}"
         in_force += replies["ok"]
-    assert in_force > 40
+    assert in_force > effort(11, 40)
 
 
 @pytest.mark.long

@@ -35,7 +35,7 @@ _open_lines: dict[CodeType, set[int]] = {}  # of this process: the lines of each
 def statements() -> dict[Place, Place]:
     """Return, for each line of a statement, the statement's first line."""
     found: dict[Place, Place] = {}
-    for path in sorted(path for package in PACKAGES for path in (_ROOT / package).glob("*.py")):
+    for path in sorted(path for package in PACKAGES for path in (_ROOT / package).rglob("*.py")):
         for statement in _in_functions(ast.parse(path.read_text(encoding="utf-8")), False):
             for line in range(statement.lineno, (statement.end_lineno or 0) + 1):
                 found[str(path), line] = str(path), statement.lineno  # an inner statement comes later, and wins
@@ -84,11 +84,19 @@ def _newly_reached(seed: int) -> set[Place]:
     return reached
 
 
-def unreached(seeds: Sequence[int], jobs: int = 1) -> tuple[list[Place], int]:
-    """Return the statements that these seeds do not reach, and how many statements there are."""
+def unreached(seeds: Sequence[int], jobs: int = 1, enough: float = 1.0) -> tuple[list[Place], int]:
+    """Return the statements that these seeds do not reach, and how many statements there are.
+
+    It leaves out the rest of the seeds when the share ``enough`` is reached.
+    """
     _open_lines.clear()
     every = set(statements().values())
-    return sorted(every.difference(*spread(_newly_reached, seeds, jobs))), len(every)
+    left = set(every)
+    for reached in spread(_newly_reached, seeds, jobs):
+        left -= reached
+        if len(left) <= (1 - enough) * len(every):
+            break
+    return sorted(left), len(every)
 
 
 def main(argv: Sequence[str] | None = None) -> int:

@@ -13,6 +13,7 @@ from dlm.modes import EX
 from dlm.node.service import DlmService
 from dlm.testing.simulated_clients import Operation
 from dlm.testing.workload import LockOptions, LockPlugin
+from tests.effort import effort
 from vsync.service import Service, Spawn
 from vsync.testing import SimCluster, draw, quiet, run
 from vsync.testing.simulator.host import SimNode
@@ -126,7 +127,7 @@ def test_no_two_holders_whatever_clocks_do() -> None:
 @pytest.mark.long
 @pytest.mark.timeout(900)
 def test_no_two_holders_in_many_runs() -> None:
-    assert chaos(range(100, 150)) > 10
+    assert chaos(range(100, effort(110, 150))) > effort(2, 10)
 
 
 class Scene:

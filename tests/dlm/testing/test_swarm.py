@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from importlib import import_module
+from pathlib import Path
 
 import pytest
 
@@ -20,6 +21,7 @@ from dlm.testing.swarm.budgets import TINY, shrunk
 from dlm.testing.swarm.command import PROG, main
 from dlm.testing.swarm.mutants import MUTANTS
 from dlm.testing.swarm.run import Outcome, run_seed
+from tests.effort import effort
 from tests.seeds import SEEDS, commit_seed
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.tools.spread import spread
@@ -120,7 +122,7 @@ def test_mutants_fit_the_source_and_leave_it_whole() -> None:
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_seeds_of_this_commit_break_no_rule(record_property: Callable[[str, object], None]) -> None:
-    seeds = range(1_000 + commit_seed(), 1_100 + commit_seed())
+    seeds = range(1_000 + commit_seed(), 1_000 + effort(40, 100) + commit_seed())
     record_property(SEEDS, f"dlm.testing.swarm: of this commit, {seeds[0]} to {seeds[-1]}")
     assert not broken(list(spread(run_seed, seeds, 2)))
 
@@ -128,4 +130,10 @@ def test_seeds_of_this_commit_break_no_rule(record_property: Callable[[str, obje
 @pytest.mark.long
 @pytest.mark.timeout(900)
 def test_300_seeds_reach_nearly_all_statements() -> None:
-    assert coverage.main(["--jobs", "2"]) == 0
+    left, count = coverage.unreached(range(1, 301), jobs=2, enough=coverage.GOAL)
+    assert len(left) <= (1 - coverage.GOAL) * count, "python -m dlm.testing.swarm.coverage prints what is left"
+
+
+def test_coverage_counts_each_file_of_its_packages() -> None:
+    files = {Path(file).name for file, _ in coverage.statements()}
+    assert {"table.py", "resource.py", "replies.py", "lease.py"} <= files

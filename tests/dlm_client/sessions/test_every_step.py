@@ -8,6 +8,8 @@ import pytest
 import dlm
 from tests.dlm_client.sessions.hosts import LONG_S
 from tests.dlm_client.sessions.steps import Stepper
+from tests.effort import effort
+from tests.seeds import commit_seed
 from tests.waiting import until
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # struck before its first step
@@ -16,6 +18,12 @@ NAMES = ("x", "y", "x/permits", "x/permits/0", "x/leader", "x/counter")
 MOST_STEPS = 12_000
 #: To raise at the instruction that returns a handle is to drop that handle. No signal handler runs there.
 HANDING_OVER = "method RETURN_VALUE"
+FINE = effort(7, 1)  #: the stride of the second selection
+
+
+def steps(stride):
+    """Each commit tries other ones of the fine steps."""
+    return range(1 + (commit_seed() % stride if stride == FINE else 0), MOST_STEPS, stride)
 
 
 def block(locks, kept):
@@ -88,12 +96,12 @@ def assert_all_free(locks, other, where):
         pytest.fail(f"left behind after {where}: {other.ls()}")
 
 
-@pytest.mark.parametrize("stride", [197, pytest.param(1, marks=[pytest.mark.long, pytest.mark.timeout(600)])])
+@pytest.mark.parametrize("stride", [197, pytest.param(FINE, marks=[pytest.mark.long, pytest.mark.timeout(600)])])
 @pytest.mark.parametrize("work", WORK)
 def test_19_an_exception_at_every_step(host, work, stride):
     locks, other, kept = host.client().open(), host.client(), []
     with Stepper() as stepper, other.lock("taken"):
-        for step in range(1, MOST_STEPS, stride):
+        for step in steps(stride):
             where, error = stepper.run(lambda: work(locks, kept), step)  # the program keeps the traceback
             if where is None:
                 break
@@ -110,7 +118,7 @@ def test_19_an_exception_at_every_step(host, work, stride):
     until(lambda: not other.session.channel.call("dlm", "stats", {})["handles"], "a node without handles")
 
 
-@pytest.mark.parametrize("stride", [197, pytest.param(1, marks=pytest.mark.long)])
+@pytest.mark.parametrize("stride", [197, pytest.param(FINE, marks=pytest.mark.long)])
 def test_21_a_handler_releases_and_takes_locks_at_every_step(host, stride):
     locks, other = host.client(), host.client()
 
@@ -120,7 +128,7 @@ def test_21_a_handler_releases_and_takes_locks_at_every_step(host, stride):
             assert again.fence > held.fence
 
     with Stepper() as stepper:
-        for step in range(1, MOST_STEPS, stride):
+        for step in steps(stride):
             held = locks.acquire("y", timeout=LONG_S)
             where, _ = stepper.run(lambda: block(locks, []), step, handler)
             if where is None:

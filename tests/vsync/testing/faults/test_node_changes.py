@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests.effort import effort
 from vsync.testing import run
 from vsync.testing.faults.node_changes import NodeChanges
 from vsync.testing.simulator.options import draw
@@ -64,11 +65,11 @@ def test_commands_of_every_kind_come_into_force(monkeypatch: pytest.MonkeyPatch)
             made.append(self)
 
     monkeypatch.setattr(sys.modules["vsync.testing.simulator.run"], "NodeChanges", Kept)
-    for seed in range(1, 9):
+    for seed in range(1, effort(4, 9)):
         options = draw(seed, (3, 4, 5)[seed % 3])
         interval = options.timing.token // 2
         result = run(replace(options, nodes_interval=interval, foreign=0, chaos=2 * options.chaos))
         assert result.violation is None, f"seed {seed}: {result.violation}"
     done = {kind: sum(each.done.get(kind, 0) for each in made) for kind in ("add", "remove", "replace", "set")}
     assert min(done.values()) >= 1, done
-    assert sum(done.values()) > 15, done
+    assert sum(done.values()) > effort(5, 15), done
