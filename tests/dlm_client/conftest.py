@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import signal
 import threading
 from collections.abc import Callable, Iterator
@@ -12,6 +13,7 @@ import pytest
 import dlm
 from tests.dlm_client.fakes import FakeChannel, InThread
 from tests.dlm_client.three import Three
+from tests.waiting import until
 from vsync.errors import RequestFailed
 
 
@@ -97,3 +99,32 @@ def three(running: Three) -> Iterator[Three]:
     """For tests that leave the nodes in peace."""
     yield running
     running.end_clients()
+
+
+@pytest.fixture
+def fragile() -> Iterator[Three]:
+    """Three nodes that a test may end."""
+    with Three.started() as three:
+        yield three
+
+
+_serial = itertools.count()
+
+
+@pytest.fixture
+def name() -> str:
+    """A name that no other test uses."""
+    return f"r{next(_serial)}"
+
+
+@pytest.fixture
+def nothing_left() -> Callable[[dlm.Client, str], None]:
+    """Checks that nobody holds or waits for anything whose name begins so."""
+
+    def check(client: dlm.Client, name: str) -> None:
+        def rows() -> list[dlm.LockInfo]:
+            return [row for row in client.ls(name) if row.holders or row.converting or row.waiters]
+
+        until(lambda: not rows(), "the end of all locks")
+
+    return check

@@ -58,7 +58,7 @@ def test_a_child_does_not_keep_the_dead_alive(kind, tmp_path):
 
 
 LEFT_OPEN = """
-from vsync import forked
+from vsync.helpers import forked
 
 class Owner:
     def close(self):

@@ -147,7 +147,7 @@ def test_a_running_cluster_takes_the_policy_from_all_files_and_leaves_it_when_al
     assert len(msgpack.unpackb(desk.sim[1].core.node_list.packed)) == 5  # as older releases read it
     assert desk.set(1, 1, 2)["code"] == "invalid"
     assert PROPOSAL not in desk.sim[1].view.entries[1].announcements
-    assert "in all of them" in desk.call(1, "nodes", "configure", settings={"quorum.policy": "manual"})["message"]
+    assert "in all files" in desk.call(1, "nodes", "configure", settings={"quorum.policy": "manual"})["message"]
     desk.edit_files("manual")
     assert desk.set(1, 1, 2)["word"] == 2
     assert desk.call(1, "nodes", "configure", settings={"timing.lease_ms": 3000})["agreed"]

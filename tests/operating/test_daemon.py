@@ -10,13 +10,15 @@ from types import SimpleNamespace
 import pytest
 
 import vsync
-from tests.vsync.daemons import Daemons
+from tests.vsync.daemons import Daemons, some_daemons
 from tests.waiting import until
 from vsync import daemon
 from vsync.config.file import load
 from vsync.errors import ConfigError
 from vsync.runtime.node import post_to_ring
 from vsync.runtime.systemd import Systemd
+
+daemons = pytest.fixture(some_daemons)
 
 
 @pytest.fixture

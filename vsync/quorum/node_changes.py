@@ -188,7 +188,7 @@ RULES: tuple[tuple[tuple[str, ...], Callable[[_Case], object], str], ...] = (
      "policies two_node and none go with fence agents, which are read at the start: change the policy in all "
      "files, and restart the daemons one after another"),
     (("configure",), lambda c: c.node_list.word or not c.after.word or c.situation.manual_files,
-     "policy manual begins in the files: set it in all of them, and restart the daemons one after another"),
+     "policy manual cannot begin by a command: set it in all files, and restart the daemons one after another"),
     (("remove", "replace"), lambda c: not c.node_list.word or c.change.node not in c.node_list.word.nodes,
      "the word names node {node}: first run vsync view set without it"),
     (("configure",), _keeps_policy,

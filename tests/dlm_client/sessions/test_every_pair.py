@@ -6,7 +6,6 @@ without its lock, and no lock may stay without a handle.
 
 import contextlib
 import inspect
-import os
 import sys
 from pathlib import Path
 
@@ -16,6 +15,7 @@ import dlm
 from tests.dlm_client.fakes import InThread
 from tests.dlm_client.sessions.calls import CALLS, CLASSES, COVERED, LEFT_OUT, Stage
 from tests.dlm_client.sessions.hosts import Embedded
+from tests.effort import effort
 
 #: The files with state that threads share. Between two of their lines it does not matter where a thread stands.
 SHARED = {
@@ -27,8 +27,8 @@ SHARED = {
 }  # fmt: skip
 GUARDED_S = 0.002  #: the second call may need the guard of the Lockspace, which the first one has
 FREE_S = 1.0
-#: All lines of all pairs take minutes. So each pair gets every so many lines; ``PAIRS_STRIDE=1`` tries them all.
-STRIDE = int(os.environ.get("PAIRS_STRIDE", "6"))
+#: All lines of all pairs take minutes. So each pair gets every so many lines; ``THOROUGH=1`` tries them all.
+STRIDE = effort(6, 1)
 
 USUAL = [
     ("close_view", "acquire"), ("close_view", "acquire_cached"), ("space_lock", "space_close"),

@@ -48,6 +48,7 @@ class Machine:
             me=host.me.node,
             open=True,
             installing=False,
+            may_reply=True,
             now=0,
             table=SimpleNamespace(failures=self.failures),
             send=lambda kind, body: self.sent.append((kind, body)),
@@ -83,7 +84,7 @@ class World:
         self.members = nodes
         chosen = ViewDecision(frozenset(full or nodes))
         for node, machine in self.machines.items():
-            machine.replica.open = node in nodes
+            machine.replica.open = machine.replica.may_reply = node in nodes
             if node in nodes:
                 machine.stonith.entered(chosen, {each: tuple(self.said[each]) for each in nodes})
                 machine.stonith.look()

@@ -179,10 +179,11 @@ def test_a_list_asks_all_masters_at_once_and_only_the_asking_node_reads_their_an
     assert {row for each in read if each.kind == Kind.ANSWER for _, row, _ in each.body[4]} == {None}
 
 
-def test_a_long_list_takes_few_questions_and_few_bytes_unless_an_older_node_asks(bus, monkeypatch):
+def test_a_long_list_takes_few_questions_and_few_bytes_if_the_asker_can_inflate(bus, monkeypatch):
     for number in range(700):
         bus.lock(min(number % 5 + 1, 3), b"%03d" % number)
-        bus.run()
+        if number % 50 == 49:
+            bus.run()
     read = []
     monkeypatch.setattr(service, "decode", lambda payload: read.append(payload) or decode(payload))
 
@@ -190,12 +191,12 @@ def test_a_long_list_takes_few_questions_and_few_bytes_unless_an_older_node_asks
         read.clear()
         return ask(bus, 3, "ls"), [len(each) for each in read if decode(each).kind == Kind.ANSWER]
 
-    def older(kind, ring, serial, body):
+    def without_leave_to_deflate(kind, ring, serial, body):
         return encode(kind, ring, serial, body[:5])
 
     rows, sizes = listed()
     assert (len(rows), len(sizes)) == (700, 4)
-    monkeypatch.setattr(questions, "encode", older)
+    monkeypatch.setattr(questions, "encode", without_leave_to_deflate)
     same, plain = listed()
     assert same == rows
     assert sum(sizes) * 5 < sum(plain)

@@ -29,7 +29,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sharded, "SPACING", 2)
     monkeypatch.setattr("dlm.table.names.packing.MAX_UNPACKED", PLAIN)
     monkeypatch.setattr("dlm.table.protocol.VACANT_KEPT", PLAIN)
-    for module in "table.state", "table.waits", "table.failures", "node.handles", "node.orphans":
+    for module in "table.state", "table.deadlocks.waits", "table.failures", "node.locks.handles", "node.locks.orphans":
         monkeypatch.setattr(f"dlm.{module}.MAX_PLAIN", PLAIN)
 
 
