@@ -23,7 +23,6 @@ __all__ = ["EVENTS", "findings", "notices", "without_agent"]
 LEASES, OPTIONS, AGENTS = EVENTS = "dlm.leases_differ", "dlm.options_differ", "dlm.no_fence_agent"
 
 
-
 def notices(service: LockNode) -> dict[str, str]:
     """Return all that there is to correct now, by the name of the event for the log."""
     found = {}

@@ -13,7 +13,7 @@ import pytest
 
 import dlm
 import vsync
-from tests.released.cluster import NAMES, Cluster, Package
+from tests.released.cluster import LAST, NAMES, Cluster, Package
 from tests.released.facts import facts
 from tests.released.surface import answers
 
@@ -76,11 +76,11 @@ def test_a_recorded_lock_table_is_replayed(
 
 
 def test_a_flight_recording_is_replayed_or_its_release_is_named(release: Path) -> None:
-    """Another engine cannot do again what this one did; then the user must be told which release can."""
+    """One of the last release is replayed. For an older one the user must at least be told which release can."""
     (file,) = (release / "a.state/flight").glob("*.rec")
     command = [sys.executable, "-m", "vsync.testing", "--replay", file]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-    if done.returncode == 0:
+    if done.returncode == 0 or release == LAST:
         assert "node a (1) of released" in done.stdout
         assert "VIEW" in done.stdout
         assert "every output as it was live; no rule is broken" in done.stdout

@@ -161,9 +161,11 @@ def test_a_ring_with_the_first_release_is_refused_with_advice(fresh: Cluster, ol
     with dlm.connect(fresh.url("a")) as locks, locks.lock("plan", timeout=20) as held:
         fresh.leave("c")
         fresh.start("c", today)
-        advice = "runs release 0.1.0, which forms no ring with this one: upgrade all nodes to 0.2.0 first"
+        advice = "runs release 0.1.0, which forms no ring with this release: run 0.2.0 on all nodes first"
         until(lambda: advice in (fresh.folder / "c.log").read_text(), "the advice in the log")
         until(lambda: advice in str(fresh.status("c")), "the advice in the status")
+        found = json.loads(today.run("vsync", "check", "--json", "--url", fresh.url("c")).stdout)["findings"]
+        assert any(row["remedy"].startswith("run 0.2.0 on all nodes first") for row in found), found
         assert not until(lambda: fresh.status("c")["view"], "a view")["primary"]
         assert held.wait_valid(20)
     for node in "ab":

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 from pathlib import Path
 from typing import is_typeddict
 
@@ -11,10 +12,10 @@ import pytest
 from vsync.status import locks, node, rows
 
 ROOT = Path(__file__).parents[2] / "vsync"
-READERS = [*ROOT.glob("health/*.py"), *ROOT.glob("metrics/*.py"), ROOT / "web/cluster.py", ROOT / "web/monitor.py"]
+READERS = [*ROOT.glob("health/*.py"), *ROOT.glob("metrics/*.py"), *ROOT.glob("web/[clm]*.py")]
 TYPES = [each for module in (locks, node, rows) for each in vars(module).values() if is_typeddict(each)]
 KEYS = {key for each in TYPES for key in each.__annotations__}
-OTHER_TEXT = {"overridden", "Accept", ":"}  #: that is looked up in something else
+OTHER_TEXT = {"overridden", "Accept", ":", "after", "text"}  #: that is looked up in something else
 
 
 def looked_up(source: str) -> set[str]:
@@ -31,6 +32,16 @@ def looked_up(source: str) -> set[str]:
 @pytest.mark.parametrize("path", READERS, ids=lambda path: f"{path.parent.name}.{path.stem}")
 def test_each_key_is_one_of_the_status(path):
     assert not looked_up(path.read_text()) - KEYS - OTHER_TEXT
+
+
+def test_the_ring_counts_what_metrics_read():
+    """It lists a counter only once it has counted something, so a wrong name would give 0 for ever."""
+    ring = "".join(path.read_text() for path in ROOT.glob("ring/**/*.py"))
+    names = re.findall(r'_counted\((f?"[^"]+")', (ROOT / "metrics/node.py").read_text())
+    assert len(names) > 5
+    assert not [name for name in names if f"counters[{name}]" not in ring and name != '"operational_entered"']
+    assert '_entered"]' in ring
+    assert '_token_lost"]' in ring
 
 
 def test_a_wrong_key_is_seen():

@@ -12,11 +12,11 @@ __all__ = ["check"]
 
 def check(status: Status) -> Iterator[Finding]:
     """Return the findings. A refused connection is none: anybody who reaches the port could raise the alarm."""
-    remote = status.get("remote", {})
-    if error := remote.get("keys_error"):
-        cause, remedy = advice(error, "copy it from another node")
+    remote = status.get("remote")
+    if remote and remote["keys_error"]:
+        cause, remedy = advice(remote["keys_error"], "copy it from another node")
         yield warning("keys", f"the former client keys stay in force: {cause}", remedy)
-    if remote.get("off"):
+    if remote and remote["off"]:
         yield warning("configuration", remote["off"], "choose another policy, or remove [remote]")
     by_list: dict[str, list[int]] = {}
     for row in fresh_facts(status):

@@ -17,7 +17,7 @@ LINK = ("peer", "link")
 
 def _own(status: Status) -> NodeFacts:
     """The facts of this node. Those of the others are left to their own exporters. Raises ``KeyError``."""
-    return next(row for row in status["facts"] if row["local"])
+    return {row["id"]: row for row in status["facts"] if row["local"]}[status["node"]["id"]]
 
 
 def _info(status: Status) -> dict[tuple[str, ...], int]:

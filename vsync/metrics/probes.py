@@ -40,7 +40,7 @@ def why_not_ready(seen: Probe) -> str | None:
 
 def _why_no_locks(locks: LockStatus) -> str | None:
     """Fencing and recovery do not count: they concern all nodes alike, and recovery needs a client."""
-    if locks.get("draining") is not None:
+    if "draining" in locks and locks["draining"] is not None:
         return "the node is draining"
     if any(row["for"] == "leaving" for row in locks["waiting"]):
         return "the node is leaving"

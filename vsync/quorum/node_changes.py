@@ -33,10 +33,7 @@ from vsync.node_list import MAX_BYTES, MAX_LINKS, MAX_NODE, MAX_VOTES, NAME, Nod
 
 __all__ = ["KINDS", "RULES", "Change", "Situation", "changed", "overlap"]
 
-NOT_AGREED = (
-    "the nodes have not agreed on their settings yet: all of them must be members at once, and run a release that "
-    "can do this"
-)
+NOT_AGREED = "the nodes have not agreed on their settings yet: all of them must be members at once"
 REMEMBERED = 64  #: removed ids, so that their nodes can be told why they are refused
 NODE_KINDS = ("add", "remove", "replace", "set")
 LINK_KINDS = ("add_link", "remove_link")
@@ -102,7 +99,7 @@ class Situation:
     stays: Callable[[NodeList], bool] = field(default=lambda node_list: True)
     excludes: bool = True
     lone: bool = False
-    manual_files: bool = False  #: the files of all members say ``manual``, so their releases know that policy
+    manual_files: bool = False  #: the files of all members say ``manual``
 
 
 @dataclass(frozen=True, slots=True)

@@ -173,6 +173,8 @@ class EngineState:
         known = self.node_list
         self.info = replace(
             self.info,
+            # Only a replayed node of 0.2.0 demands less than 2, and only until it has agreed settings.
+            wire_min=max(self.info.wire_min, 1 if known.settings is None else 2),
             last_primary=self.record.last_primary,
             node_list=known.version,
             digest=known.digest,

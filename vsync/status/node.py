@@ -10,8 +10,7 @@ from vsync.status.locks import LockStatus
 __all__ = [
     "Absent", "ClientPort", "Corosync", "Descriptors", "Disk", "FileSetting", "HostStatus", "KeyStatus", "Link",
     "LinkHealth", "LinkStatus", "MemberRow", "NodeFacts", "NodeKeys", "NodeListStatus", "NodeRow", "PastView",
-    "Pauses", "Quorum", "Refusal", "RingStatus", "SaidFacts", "Services", "Status", "TransportStatus",
-    "ViewRow",
+    "Pauses", "Quorum", "Refusal", "RingStatus", "SaidFacts", "Services", "Status", "TransportStatus", "ViewRow",
 ]  # fmt: skip
 
 # -- membership

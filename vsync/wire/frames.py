@@ -29,33 +29,10 @@ from vsync.node_list import MAX_NODE
 from vsync.types import Member, RingId
 
 __all__ = [
-    "DATA",
-    "HEADER_SIZE",
-    "SAFE",
-    "SPOKEN_VERSION",
-    "TOKEN",
-    "WIRE_VERSION",
-    "FrameType",
-    "Packet",
-    "PacketFlag",
-    "Token",
-    "bad",
-    "claimed_sender",
-    "cluster_tag",
-    "decode_data",
-    "decode_header",
-    "decode_hold_cancel",
-    "decode_messages",
-    "decode_packet",
-    "decode_token",
-    "encode_data",
-    "encode_header",
-    "encode_hold_cancel",
-    "encode_packet",
-    "encode_token",
-    "pack",
-    "read_ring",
-    "unpack",
+    "DATA", "HEADER_SIZE", "SAFE", "SPOKEN_VERSION", "TOKEN", "WIRE_VERSION", "FrameType", "Packet", "PacketFlag",
+    "Token", "bad", "claimed_sender", "cluster_tag", "decode_data", "decode_header", "decode_hold_cancel",
+    "decode_messages", "decode_packet", "decode_token", "encode_data", "encode_header", "encode_hold_cancel",
+    "encode_packet", "encode_token", "pack", "read_ring", "unpack",
 ]  # fmt: skip
 
 WIRE_VERSION = 1  #: in the header of each frame

@@ -22,7 +22,7 @@ class BlockingCallbacks:
     def __init__(self, host: Host) -> None:
         self._host = host
         self.waiting: dict[tuple[int, int], Handle] = {}  #: still to be sent
-        self.cached: dict[tuple[int, int], None] = {}  #: cached locks that block somebody: see ``idle_locks``
+        self.cached: dict[tuple[int, int], None] = {}  #: cached locks that block somebody: see ``cached_locks``
 
     def note(self, handle: Handle, mode: int) -> None:
         """The handle blocks a request for ``mode``. A callback that waits already is merged with this one."""

@@ -1,8 +1,8 @@
 """Requests to break a lock, and their way to the holder's node.
 
 Only that node knows the lock's user, and can end the handle (``dlm.node.locks.taken_locks``). So the caller's node
-sends a BREAK, and the holder's node a BROKEN. Both are like questions: they do not change the table, and older
-nodes pass over them. The table sees an ordinary release later.
+sends a BREAK, and the holder's node a BROKEN. Both are like questions: they do not change the table.
+The table sees an ordinary release later.
 
 A request names one grant, so a repeated or late one cannot hit the next holder. Its outcome is ``broken``, ``gone``
 (nothing to break), ``denied``, or ``again``: the client has to repeat it.

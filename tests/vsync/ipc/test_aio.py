@@ -1,4 +1,4 @@
-"""Channels that live in an event loop: what ``test_ipc`` says of the others, and no thread."""
+"""Channels that live in an event loop: what ``test_channel.py`` says of the others, and no thread."""
 
 from __future__ import annotations
 

@@ -101,7 +101,7 @@ REFUSED = [
     (AGREED, change("add_link", 0, addresses=("a:1", "b")), Situation(), "an address is host:port"),
     (AGREED, change("add_link", 0, addresses=("a:1", "10.0.0.1:7410")), Situation(), "would be used twice"),
     (AGREED, change("remove_link", 0), Situation(), "a cluster has 1 to 8 links"),
-    (LINKS, change("add_link", 0, addresses=("a:1", "b:1")), Situation(), "run a release that can do this"),
+    (LINKS, change("add_link", 0, addresses=("a:1", "b:1")), Situation(), "must be members at once"),
     (LARGE, add(999, name="x" * 63, addresses=("y" * 6000 + ":1",)), Situation(), "there is no room"),
 ]
 

@@ -54,8 +54,8 @@ def acceptable(e: EngineState, sender: Member, info: NodeInfo, ring_seq: int) ->
         )
     if info.wire_max < e.info.wire_min:
         raise FrameError(
-            f"node {sender.node} at {info.address} runs release 0.1.0, which forms no ring with this one: upgrade "
-            "all nodes to 0.2.0 first, or stop all nodes for the upgrade"
+            f"node {sender.node} at {info.address} runs release 0.1.0, which forms no ring with this release: run "
+            "0.2.0 on all nodes first, also on those that are upgraded already; or stop all nodes for the upgrade"
         )
     if e.info.wire_max < info.wire_min:
         raise FrameError(

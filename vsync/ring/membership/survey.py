@@ -5,8 +5,8 @@ take it in would stop the ring for a consensus timeout, and end as before. So as
 nodes send each other a PATHS frame at each merge interval. It says whom the sender hears, and passes on what the
 others have said. A primary ring ignores the node until these rows promise a larger ring.
 
-A ring that is not primary has no locks to lose, and keeps trying. So does one with a node whose release does not
-know the frame. The survey only decides when Gather begins, never who is a member or which view is primary.
+A ring that is not primary has no locks to lose, and keeps trying. The survey only decides when Gather begins, never
+who is a member or which view is primary.
 """
 
 from __future__ import annotations

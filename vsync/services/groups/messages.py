@@ -1,8 +1,8 @@
 """The ordered messages of process groups: the tag, then msgpack of (kind, group, session, more).
 
 The data and the permissions of members travel in DATA and ACCESS messages just before the JOIN or LIST that they
-belong to. A node of an older release skips those, and still sees the same members at the same places. It also
-skips RECORDS, CLAIM, GOODBYE and DIRECT, which are sent only if a group replicates a state (``epochs``).
+belong to. RECORDS, CLAIM, GOODBYE and DIRECT are sent only if a group replicates a state (``epochs``); a node of
+release 0.2.0 skips them.
 
 A SEND without a group is for no process: its node wants to know when it is delivered.
 """

@@ -1,4 +1,4 @@
-"""Random runs as in ``test_random``, with multi-locks between the single ones.
+"""Random runs as in ``test_service_random.py``, with multi-locks between the single ones.
 
 The bus checks after every event that no table shows a multi-lock held in part, and with ``Table.invariants``
 that none waits which could be granted; here, that each request has one answer, for all names or for none, and

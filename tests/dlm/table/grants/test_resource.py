@@ -1,4 +1,4 @@
-"""Golden scripts of one resource; ``test_model.py`` compares it with the dumb model."""
+"""Golden scripts of one resource; ``test_resource_model.py`` compares it with the dumb model."""
 
 from __future__ import annotations
 

@@ -29,7 +29,8 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sharded, "SPACING", 2)
     monkeypatch.setattr("dlm.table.names.packing.MAX_UNPACKED", PLAIN)
     monkeypatch.setattr("dlm.table.protocol.VACANT_KEPT", PLAIN)
-    for module in "table.state", "table.deadlocks.waits", "table.failures", "node.locks.handles", "node.locks.orphans":
+    in_table = "table.state", "table.deadlocks.waits", "table.failures"
+    for module in *in_table, "node.locks.handles", "node.locks.orphans":
         monkeypatch.setattr(f"dlm.{module}.MAX_PLAIN", PLAIN)
 
 
