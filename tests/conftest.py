@@ -10,18 +10,21 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests.effort import THOROUGH, commit_seed
+
 # Every run tries the same examples, so a failure repeats. ``--hypothesis-profile=search`` draws new ones.
 # Hypothesis judges no times, as they depend on the load of the machine.
 settings.register_profile("search", deadline=None, derandomize=False, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile("repeat", settings.get_profile("search"), derandomize=True, database=None)
 settings.load_profile("repeat")
 
-ALL_LONG = re.compile(r"^pytestmark = (\[[^]]*)?pytest\.mark\.long\b", re.MULTILINE)
 SEEDS = "seeds"  #: the property of a test's report that says which seeds it ran (``tests/seeds.py``)
+ALL_LONG = re.compile(r"^pytestmark = (\[[^]]*)?pytest\.mark\.long\b", re.MULTILINE)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """``--rewrite``: write the transcripts anew."""
+    """Add the options of the suite."""
+    parser.addoption("--rotate", action="store_true", help="leave out the rotating cases of other commits")
     parser.addoption("--rewrite", action="store_true", help="write the transcripts anew; read the diff")
 
 
@@ -49,11 +52,29 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Put most ``sampled`` cases into the second selection. A case's own name decides, so a new one moves none."""
     for item in items:
         if (sampled := item.get_closest_marker("sampled")) and zlib.crc32(item.name.encode()) % sampled.args[0]:
             item.add_marker(pytest.mark.long)
+    if config.option.rotate and not THOROUGH:
+        resting = of_other_commits(items, commit_seed())
+        config.hook.pytest_deselected(items=list(resting))
+        items[:] = [item for item in items if item not in resting]
+
+
+def of_other_commits(items: list[pytest.Item], commit: int) -> set[pytest.Item]:
+    """Return the ``rotating`` cases that have no turn at this commit. Each test keeps at least one case."""
+    tests: dict[tuple[str, int], list[pytest.Item]] = {}
+    for item in items:
+        if (rotating := item.get_closest_marker("rotating")) and item.get_closest_marker("long"):
+            tests.setdefault((item.nodeid.partition("[")[0], rotating.args[0]), []).append(item)
+    return {
+        item
+        for (_, every), cases in tests.items()
+        for number, item in enumerate(cases)
+        if (number + commit) % min(every, len(cases))
+    }
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

@@ -7,33 +7,21 @@ is a bug, never run again for luck; its message is the command that replays it.
 from __future__ import annotations
 
 import os
-import subprocess
 import time
 from collections.abc import Callable, Sequence
-from pathlib import Path
 
 import pytest
 
-from tests.effort import effort
+from tests.effort import commit_seed, effort
 from vsync.testing import draw, run
 from vsync.testing.tools.seeds import STUCK, Plugins, Sum, hunt
 from vsync.testing.tools.timeline import story
 
-__all__ = ["LONG_S", "SEEDS", "commit_seed", "hunt_for"]
+__all__ = ["LONG_S", "SEEDS", "hunt_for"]
 
-ROOT = Path(__file__).parents[1]
 LONG_S = effort(15.0, 45.0)  #: real time for each simulator in the long selection
 LEAST = 4  #: seeds that are run however slow the machine is
 SEEDS = "seeds"  #: name of the property of a test's report that says what was run
-
-
-def commit_seed() -> int:
-    """Another start for every commit, the same for everybody who tests it; 0 outside a git checkout."""
-    try:
-        done = subprocess.run(["git", "rev-parse", "HEAD"], cwd=ROOT, capture_output=True, text=True, check=True)
-    except (OSError, subprocess.CalledProcessError):
-        return 0
-    return int(done.stdout[:7], 16)
 
 
 def hunt_for(

@@ -86,6 +86,7 @@ def let_count(due, total):
     until(lambda: counted() >= total or time.monotonic() > due, "the next round")
 
 
+@pytest.mark.rotating(2)
 @pytest.mark.parametrize(
     ("kind", "nodes", "total"),
     [*((kind, 1, TOTAL) for kind in ("threads", "prefork", "celery", "asyncio")), ("prefork", 3, 1_000)],

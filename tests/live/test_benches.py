@@ -52,6 +52,7 @@ def test_latency_beside_the_bare_hop(capsys: pytest.CaptureFixture[str]) -> None
         assert row["ratio"] == pytest.approx(row["value"] / row["peer_value"], rel=0.01)
 
 
+@pytest.mark.rotating(2)
 @pytest.mark.live
 @pytest.mark.parametrize("what", [pytest.param("lock-private", marks=pytest.mark.long), "lock-cached"])
 def test_private_names(capsys: pytest.CaptureFixture[str], what: str) -> None:

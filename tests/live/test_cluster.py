@@ -217,6 +217,7 @@ def test_a_stopped_daemon(cluster: LocalCluster) -> None:
             assert again.fence > granted.fence
 
 
+@pytest.mark.long
 def test_a_dead_daemon(cluster: LocalCluster) -> None:
     url = cluster["c"].url
     with dlm.connect(url) as there, client.connect(url) as session:

@@ -62,6 +62,7 @@ def told_after(net: NetnsCluster, watchers: str, wanted: str, act: Callable[[], 
             session.close()
 
 
+@pytest.mark.rotating(3)
 @pytest.mark.parametrize("victim", ["c", "a"], ids=["a member", "the representative"])
 @pytest.mark.parametrize("way", ["cut", "unplug"])
 def test_who_is_cut_off_leaves_a_primary_pair(net: NetnsCluster, victim: str, way: str) -> None:

@@ -13,6 +13,7 @@ from dlm.testing.soak.growth import SLACK, measure
 from dlm.testing.soak.plan import SoakPlan
 from dlm.testing.soak.run import Soak
 from dlm.testing.storm.run import StormError
+from tests.effort import effort
 from tests.live.arena import short
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -20,9 +21,11 @@ SMALL = SoakPlan(nodes=1, clients=2, pace=0.02, namespaces=False)
 
 
 @pytest.mark.timeout(600)
-def test_three_minutes(tmp_path, capsys):
-    """Without root it has neither cuts nor a full disk."""
-    code = main(["--mixed", "--seconds", "180", "--folder", str(short(tmp_path))])
+def test_a_short_soak(tmp_path, capsys):
+    """Without root it has neither cuts nor a full disk. Growth is judged only in the thorough run, which is long
+    enough.
+    """
+    code = main(["--mixed", "--seconds", effort("60", "180"), "--folder", str(short(tmp_path))])
     out = capsys.readouterr().out
     assert code == 0, out
     assert "good: no violation, no stuck waiter, nothing grows" in out

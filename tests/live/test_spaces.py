@@ -117,6 +117,7 @@ def test_a_joiner_gets_the_registry(cluster: LocalCluster) -> None:
         pass
 
 
+@pytest.mark.long
 @pytest.mark.skipif(os.getuid() != 0, reason="only root can become somebody else")
 def test_permissions_are_the_kernels_word(cluster: LocalCluster) -> None:
     with dlm.connect(cluster["a"].url) as root:

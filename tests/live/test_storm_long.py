@@ -25,6 +25,7 @@ def arena(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
     arena.finish()
 
 
+@pytest.mark.rotating(4)
 @needs_network
 @pytest.mark.parametrize("fault", list(FAULTS))
 def test_all_is_in_order_after(arena: Arena, fault: str) -> None:
@@ -42,6 +43,7 @@ def test_faults_at_random_with_stable_answers(tmp_path: Path) -> None:
     assert sum(storm.counts.values()) > 5
 
 
+@pytest.mark.rotating(3)
 @pytest.mark.parametrize("nodes", [1, 2, 3])
 def test_faults_on_top_of_each_other(tmp_path: Path, nodes: int) -> None:
     """On the loopback; with fewer than three nodes every fault stops the whole cluster."""

@@ -35,6 +35,7 @@ def median(measured: Measured, fault: str) -> float:
     return statistics.median(measured.times_ms[fault])
 
 
+@pytest.mark.rotating(2)
 def test_every_fault_is_measured(measured: Measured) -> None:
     """So whoever was gone has been taken in again each time: without that there is no figure."""
     assert {fault: len(times) for fault, times in measured.times_ms.items()} == dict.fromkeys(FAULTS, 3)
@@ -56,6 +57,7 @@ NO_NAMESPACES = netns.missing()
 in_namespaces = pytest.mark.skipif(bool(NO_NAMESPACES), reason=f"network namespaces: {NO_NAMESPACES}")
 
 
+@pytest.mark.rotating(2)
 @in_namespaces
 @pytest.mark.parametrize("transport", TRANSPORTS)
 def test_a_cut_cable_is_a_silent_host(transport: str) -> None:

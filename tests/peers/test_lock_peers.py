@@ -9,6 +9,7 @@ from dlm.bench.pairs import at_peer
 from dlm.bench.peers import PEERS, Server, missing
 
 
+@pytest.mark.rotating(3)
 @pytest.mark.long
 @pytest.mark.parametrize("peer", sorted(PEERS))
 def test_its_servers_start_and_a_pair_works(peer: str) -> None:

@@ -275,12 +275,7 @@ def named(cells: Sequence[tuple[Operate, Fate, bool]]) -> list[str]:
     return [f"{operation.__name__}-{fate.__name__}-{'A' if mine else 'B'}" for operation, fate, mine in cells]
 
 
-@pytest.mark.parametrize("number", range(len(CELLS)), ids=named(CELLS))
-def test_owner_drops_out(number: int) -> None:
-    """Every cell at three moments, others for other cells; all of them in the long selection."""
-    cell(*CELLS[number], STEPS[number % 3 :: 3][:3])
-
-
+@pytest.mark.rotating(5)
 @pytest.mark.long
 @pytest.mark.parametrize("number", range(len(CELLS)), ids=named(CELLS))
 def test_owner_drops_out_at_every_moment(number: int) -> None:

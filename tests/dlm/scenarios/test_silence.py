@@ -15,6 +15,7 @@ from vsync.testing.tools.shrink import parse
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.rotating(5)
 @pytest.mark.parametrize("seed", range(1, 16))
 def test_seeds(seed):
     nodes = 3 if seed % 4 else 5

@@ -21,8 +21,8 @@ from dlm.testing.swarm.budgets import TINY, shrunk
 from dlm.testing.swarm.command import PROG, main
 from dlm.testing.swarm.mutants import MUTANTS
 from dlm.testing.swarm.run import Outcome, run_seed
-from tests.effort import effort
-from tests.seeds import SEEDS, commit_seed
+from tests.effort import commit_seed, effort
+from tests.seeds import SEEDS
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.tools.spread import spread
 from vsync.testing.violation import Violation

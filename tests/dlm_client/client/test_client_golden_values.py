@@ -63,6 +63,7 @@ class Person:
             self.waits = None
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", VALUES)
 def test_golden_values(node: vsync.Node, name: str) -> None:
     people: dict[str, Person] = {}

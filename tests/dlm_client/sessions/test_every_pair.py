@@ -15,7 +15,7 @@ import dlm
 from tests.dlm_client.fakes import InThread
 from tests.dlm_client.sessions.calls import CALLS, CLASSES, COVERED, LEFT_OUT, Stage
 from tests.dlm_client.sessions.hosts import Embedded
-from tests.effort import effort
+from tests.effort import commit_seed, effort
 
 #: The files with state that threads share. Between two of their lines it does not matter where a thread stands.
 SHARED = {
@@ -28,7 +28,7 @@ SHARED = {
 GUARDED_S = 0.002  #: the second call may need the guard of the Lockspace, which the first one has
 FREE_S = 1.0
 #: All lines of all pairs take minutes. So each pair gets every so many lines; ``THOROUGH=1`` tries them all.
-STRIDE = effort(6, 1)
+STRIDE = effort(17, 1)
 
 USUAL = [
     ("close_view", "acquire"), ("close_view", "acquire_cached"), ("space_lock", "space_close"),
@@ -97,6 +97,7 @@ def test_every_public_method_is_in_a_call_or_left_out_for_a_reason():
     assert public == COVERED | set(" ".join(LEFT_OUT.values()).split())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("first", "second"), USUAL)
 def test_an_end_and_a_request_leave_handles_and_node_in_agreement(stages, first, second):
     places = places_of(stages, first)
@@ -126,5 +127,6 @@ def test_a_conversion_does_not_reach_the_next_use_of_its_cached_lock(stages, mon
 def test_any_two_calls_leave_handles_and_node_in_agreement(stages, first):
     places = places_of(stages, first)
     assert places
-    trials = [(second, place) for turn, second in enumerate(CALLS) for place in places[turn % STRIDE :: STRIDE]]
+    turns = enumerate(CALLS, commit_seed())
+    trials = [(second, place) for turn, second in turns for place in places[turn % STRIDE :: STRIDE]]
     assert [fault for trial in trials for fault in faults_of(stages, first, *trial)] == []

@@ -8,8 +8,7 @@ import pytest
 import dlm
 from tests.dlm_client.sessions.hosts import LONG_S
 from tests.dlm_client.sessions.steps import Stepper
-from tests.effort import effort
-from tests.seeds import commit_seed
+from tests.effort import commit_seed, effort
 from tests.waiting import until
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # struck before its first step

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests.effort import effort
 from vsync import Message, Part, Process, View
 from vsync.testing.groups.histories import Operation, check_history
 from vsync.testing.groups.mutants import MUTANTS, broken_rule
@@ -129,7 +130,7 @@ def test_the_first_seeds_break_no_rule(capsys):
 @pytest.mark.long
 def test_further_seeds_break_no_rule_and_meet_all_that_matters():
     met = Counter()
-    for outcome in map(run_seed, range(5, 65)):
+    for outcome in map(run_seed, range(5, effort(35, 65))):
         assert not outcome.rule, f"python -m vsync.testing.groups --seed {outcome.seed}: {outcome.text}"
         met += outcome.met
     wanted = (

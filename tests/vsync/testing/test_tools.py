@@ -8,7 +8,8 @@ from random import Random
 
 import pytest
 
-from tests.seeds import commit_seed, hunt_for
+from tests.effort import commit_seed
+from tests.seeds import hunt_for
 from vsync.testing import Options, Plugin, SimCluster, Violation, draw, run
 from vsync.testing.bounds import check_buffers, check_installed
 from vsync.testing.evs_views import ViewRules, _Configuration, _Process

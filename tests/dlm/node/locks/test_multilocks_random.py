@@ -49,6 +49,7 @@ def operate(bus: Bus, rng: random.Random, node: Node) -> None:
         )
 
 
+@pytest.mark.rotating(3)
 @pytest.mark.parametrize("seed", range(24))
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_multi_random(nodes: int, seed: int) -> None:

@@ -289,12 +289,14 @@ def trials(first: int, wanted: int) -> Iterator[Trial]:
         yield trial
 
 
+@pytest.mark.rotating(3)
 @pytest.mark.parametrize("first", [1, 1_001, 2_001])
 def test_no_false_and_no_missed_victim(first: int) -> None:
     """Together 1,500 graphs."""
     assert sum(trial.refused for trial in trials(first, 500)) > 30
 
 
+@pytest.mark.rotating(10)
 @pytest.mark.long
 @pytest.mark.parametrize("first", range(100_000, 1_100_000, 100_000))
 def test_no_false_and_no_missed_victim_in_ten_thousand(first: int) -> None:
