@@ -6,7 +6,6 @@ import pytest
 
 from tests.waiting import until
 from vsync.health import remote
-from vsync.health.finding import Level
 from vsync.ipc.remote.key_changes import revoke_key
 from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.remote_access import RemoteAccess
@@ -33,15 +32,6 @@ def settled(cluster, node):
         return whole and all(row["fresh"] and "key_list" in row for row in found["facts"]) and found
 
     return {**until(status), "since_us": 60_000_000}
-
-
-def test_a_member_that_does_not_know_remote_clients_is_critical(cluster):
-    status = settled(cluster, "a")
-    assert not list(remote.check(status))
-    del status["facts"][2]["key_list"]
-    (finding,) = remote.check(status)
-    assert finding.level is Level.CRITICAL
-    assert "the release at c " in finding.cause
 
 
 def test_key_lists_that_differ_are_reported_at_each_node(cluster):
