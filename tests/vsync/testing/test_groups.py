@@ -140,6 +140,7 @@ def test_further_seeds_break_no_rule_and_meet_all_that_matters():
         "transfers",
         "StateLost",
         "resumes",
+        "flushes",
     )
     assert all(met[name] for name in wanted), met
 

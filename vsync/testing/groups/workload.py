@@ -147,6 +147,11 @@ class GroupPlugin(SessionsPlugin):
                 member.send_and_wait(data, order, self._awaited(member, "send", answered))
             else:
                 member.send_buffer.put(data, order)
+        if self._seed % 10 == 9 and member.judged and rng.random() < 0.3:  # as a node does before it stops
+            member.ask("flush", {}, self._awaited(member, "flush", self._flushed))
+
+    def _flushed(self, error: Exception | None) -> None:
+        self.met["flushes" if error is None else "flushes that failed"] += 1
 
     def _awaited(self, member: _Member, verb: str, then: Any) -> Any:
         key = object()
