@@ -44,8 +44,7 @@ __all__ = [
     "split_by_size", "value", "value_limit",
 ]  # fmt: skip
 
-#: Bytes.
-MAX_NAME = 300
+MAX_NAME = 300  #: bytes
 MAX_RECIPE_NAME = 255  #: bytes; a recipe appends to it for the names of its locks
 MAX_SPACE_NAME = 64  #: bytes
 PERMISSIONS = 0o660  #: the default of a lockspace

@@ -78,8 +78,7 @@ def _queue(queue: tuple[dlm.Holder, ...] | None) -> str:
 def print_table(
     columns: Sequence[str], rows: Iterable[Sequence[object]], *, spare: Sequence[str] = (), wrap: Sequence[str] = ()
 ) -> None:
-    """Print a table as ``vsync.helpers.text_table.show`` does. The title line is printed even if there are no rows.
-    """
+    """Print a table as ``text_table.show`` does. The title line is printed even if there are no rows."""
     show(columns, [list(map(_text, row)) for row in rows], spare=spare, wrap=wrap, numbers_right=False)
 
 

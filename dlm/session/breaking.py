@@ -23,8 +23,8 @@ async def break_lock(self: LockClient[Any], name: str | bytes, *, fence: int | N
     finds its lock lost with the reason ``broken``, and keeps its other locks. If it does not react, the call takes
     one lease. Its process goes on: see docs/break-and-drain.md.
 
-    Raises ``PermissionDenied`` for a lock of another user; the
-    other holders lose the lock all the same. Raises ``NoQuorum`` and ``NotConnected``.
+    Raises ``PermissionDenied`` for a lock of another user; the other holders lose the lock all the same.
+    Raises ``NoQuorum`` and ``NotConnected``.
     """
     key = name_bytes(name)
     broken: list[Holder] = []
