@@ -1,4 +1,4 @@
-"""How long the slowest tests search. ``THOROUGH=1 .ci/run`` is for a release; it takes twice as long."""
+"""How long the slowest tests search. ``THOROUGH=1 .ci/run`` is for a release."""
 
 from __future__ import annotations
 

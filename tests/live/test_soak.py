@@ -28,7 +28,7 @@ def test_a_short_soak(tmp_path, capsys):
     code = main(["--mixed", "--seconds", effort("60", "180"), "--folder", str(short(tmp_path))])
     out = capsys.readouterr().out
     assert code == 0, out
-    assert "good: no violation, no stuck waiter, nothing grows" in out
+    assert "good: no violation, no stuck waiter, " + effort("growth is not judged", "nothing grows") in out
     assert "MiB/descriptors: node a" in out
 
 

@@ -1,13 +1,18 @@
-"""corosync beside our own figures: the runner works where corosync is installed."""
+"""corosync beside our own figures: the runner works where corosync is installed.
+
+These tests share one file because their clusters have the same network namespaces, so they must not run at once.
+"""
 
 from __future__ import annotations
 
 import pytest
 
 from vsync.bench.corosync import cluster as corosync
+from vsync.bench.corosync import load as corosync_load
 from vsync.bench.corosync.cluster import CorosyncSubject
+from vsync.bench.corosync.load import CorosyncLoad
 
-MISSING = corosync.missing()
+MISSING, NO_LOAD = corosync.missing(), corosync_load.missing()
 pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(MISSING), reason=f"corosync: {MISSING}")]
 
 
@@ -25,3 +30,14 @@ def test_three_daemons_a_kill_a_restart_and_a_cut_cable() -> None:
         assert apart > again
         subject.network.mend("3")
         assert watch.until(subject.names, 60) > apart
+
+
+@pytest.mark.skipif(bool(NO_LOAD), reason=f"corosync: {NO_LOAD}")
+@pytest.mark.parametrize("encrypted", [False, True])
+def test_latency_and_throughput(encrypted: bool) -> None:
+    """The program that sends is compiled, all of its members take part, and it counts."""
+    with CorosyncLoad(encrypted=encrypted) as load:
+        latency = load.latency(64, 20)
+        assert latency.p50_us
+        assert latency.p50_us > 0
+        assert load.throughput(1000, 0.2).value > 0
