@@ -25,7 +25,7 @@ def test_a_short_soak(tmp_path, capsys):
     """Without root it has neither cuts nor a full disk. Growth is judged only in the thorough run, which is long
     enough.
     """
-    code = main(["--mixed", "--seconds", effort("60", "180"), "--folder", str(short(tmp_path))])
+    code = main(["--mixed", "--seconds", effort("70", "180"), "--folder", str(short(tmp_path))])
     out = capsys.readouterr().out
     assert code == 0, out
     assert "good: no violation, no stuck waiter, " + effort("growth is not judged", "nothing grows") in out
