@@ -20,7 +20,7 @@ from vsync.manual_membership import PROPOSAL, Proposal
 from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import file_settings
 from vsync.quorum.policy import MemberFlags
-from vsync.testing.trace import Viewed
+from vsync.testing.trace import Started, Viewed
 from vsync.testing.violation import Violation
 from vsync.types import Entry, Peer, QuorumConfig, RingId, View
 
@@ -42,6 +42,7 @@ class QuorumRules:
         self._known: dict[bytes, NodeList] = {}  #: by digest
         self._quorum = quorum or QuorumConfig()
         self._checked: dict[RingId, _Primary | None] = {}
+        self._emptied: dict[int, int] = {}  # by node: its last incarnation that began with an empty disk
         self._entered: dict[int, tuple[int, _Primary]] = {}  # by node: since when, if nothing has followed yet
         self._in_force: dict[RingId, _Primary] = {}
         self._chain: list[RingId] = []
@@ -57,6 +58,11 @@ class QuorumRules:
     def node_list(self) -> NodeList | None:
         """The node list of the newest primary view in force; ``None`` before the first one."""
         return self._node_list(self._in_force[self.chain[-1]].view) if self.chain else None
+
+    def on_started(self, event: Started) -> None:
+        """Note a lost disk."""
+        if not event.kept:
+            self._emptied[event.who.node] = event.who.incarnation
 
     def on_viewed(self, event: Viewed) -> None:
         """Check the quorum result of a regular view, and add a new primary view to the chain."""
@@ -192,9 +198,14 @@ class QuorumRules:
     def _via_new_beginning(self, one: RingId, later: _Primary) -> bool:
         """True if a view between the two was primary only because all nodes were there. A member that knew the
         newest node list has forgotten it there.
+
+        That view may have been stored and never installed. It was such a one if all disks of ``one`` were lost.
         """
-        between = self._checked.get(later.knows) if one < later.knows else None
-        return between is not None and between.anew
+        if later.knows <= one:
+            return False
+        if (between := self._checked.get(later.knows)) is not None:
+            return between.anew
+        return all(self._emptied.get(each.node, 0) > each.incarnation for each in self._in_force[one].view.members)
 
     def _step(self, before: NodeList, after: NodeList, between: str) -> None:
         """CHAIN-C8: compare the node lists of two neighbours in the chain."""

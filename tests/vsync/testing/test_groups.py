@@ -157,3 +157,8 @@ def test_a_mutant_is_found(index):
 def test_every_rule_has_a_mutant():
     rules = {rule for rule, _, _ in BAD.values()} | {"DICT-ORDER", "DICT-KEPT", "DICT-EQUAL"}
     assert {mutant.origin for mutant in MUTANTS} == rules
+
+
+def test_a_node_list_is_lost_with_all_its_disks_and_the_next_view_is_only_stored():
+    """No node can know that list, so an older one counts. The checker must not take that for a fault."""
+    assert not run_seed(3246).rule
