@@ -8,13 +8,10 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
-import itertools
 import json
 import os
-import random
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -25,7 +22,8 @@ from pathlib import Path
 from typing import Any
 
 from vsync.client import client
-from vsync.errors import NotConnected, RequestFailed, VsyncError
+from vsync.errors import NotConnected, RequestFailed
+from vsync.testing.ports import ClusterError, free_ports
 from vsync.transport.cluster_key import create_key_file
 
 __all__ = ["ClusterError", "LocalCluster", "LocalNode", "die_with_parent", "free_ports", "start_child"]
@@ -33,15 +31,9 @@ __all__ = ["ClusterError", "LocalCluster", "LocalNode", "die_with_parent", "free
 READY_S = 90.0  #: a busy machine starts programs slowly
 LEAVE_S = 30.0
 CLOSE_S = 2.0
-PORTS = range(20_000, 32_000, 2)
 POLL_S = 0.02
 KEY_FILE = "cluster.key"
-_given: set[int] = set()  # by ``free_ports``: whoever has them may not have bound them yet
 _PR_SET_PDEATHSIG = 1
-
-
-class ClusterError(VsyncError):
-    """The cluster did not do what was waited for; the text has the end of the logs."""
 
 
 @dataclass(slots=True)
@@ -299,27 +291,6 @@ class LocalCluster:
 
 def _members(view: Mapping[str, Any]) -> list[str]:
     return sorted(member["name"] for member in view["members"])
-
-
-def free_ports(count: int) -> list[int]:
-    """Ports of the loopback that were free a moment ago, for TCP and UDP, and so were the next ones; all different,
-    also from those that this process was given before.
-
-    Below the range from which the kernel takes the ports of outgoing connections: a node that is down must
-    find its port free when it comes back. Raises ``ClusterError`` if there are not enough.
-    """
-    found: list[int] = []
-    for port in random.sample(PORTS, len(PORTS)):
-        if len(found) == count:
-            _given.update(found)
-            return found
-        if port in _given:
-            continue
-        with contextlib.ExitStack() as probes, contextlib.suppress(OSError):
-            for kind, each in itertools.product((socket.SOCK_STREAM, socket.SOCK_DGRAM), (port, port + 1)):
-                probes.enter_context(socket.socket(type=kind)).bind(("127.0.0.1", each))
-            found.append(port)
-    raise ClusterError(f"there are no {count} free ports on 127.0.0.1")
 
 
 def start_child(command: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
