@@ -64,16 +64,21 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def of_other_commits(items: list[pytest.Item], commit: int) -> set[pytest.Item]:
-    """Return the ``rotating`` cases that have no turn at this commit. Each test keeps at least one case."""
-    tests: dict[tuple[str, int], list[pytest.Item]] = {}
+    """Return the ``rotating`` items that have no turn at this commit. Of those that take turns, one always runs."""
+    rounds: dict[tuple[str, int], dict[str, list[pytest.Item]]] = {}
     for item in items:
         if (rotating := item.get_closest_marker("rotating")) and item.get_closest_marker("long"):
-            tests.setdefault((item.nodeid.partition("[")[0], rotating.args[0]), []).append(item)
+            test, file = item.nodeid.partition("[")[0], item.nodeid.partition("::")[0]
+            folder = file.rpartition("/")[0]
+            units = {"cases": (test, item.nodeid), "tests": (file, item.nodeid), "files": (folder, file)}
+            among, unit = units[rotating.kwargs.get("of", "cases")]
+            rounds.setdefault((among, rotating.args[0]), {}).setdefault(unit, []).append(item)
     return {
         item
-        for (_, every), cases in tests.items()
-        for number, item in enumerate(cases)
-        if (number + commit) % min(every, len(cases))
+        for (_, every), turns in rounds.items()
+        for number, turn in enumerate(turns.values())
+        if (number + commit) % min(every, len(turns))
+        for item in turn
     }
 
 

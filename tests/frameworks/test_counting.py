@@ -18,7 +18,7 @@ from tests.frameworks.pages import lines, needs
 from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster
 
-pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timeout(600), pytest.mark.rotating(3, of="tests")]
 
 TOTAL = effort(1_500, 10_000)
 PERIOD_S = 5

@@ -15,7 +15,7 @@ from vsync.bench.ordering.bare_hop import ONE_BY_ONE
 from vsync.bench.report.rows import Row
 from vsync.cli import run as vsync_main
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.rotating(4, of="tests")]
 
 KEYS = [field.name for field in fields(Row)]
 SMALL = ("bench", "-n", "1", "-t", "udp", "--json")
@@ -41,7 +41,6 @@ def beside(found: list[dict[str, Any]]) -> set[tuple[str, str]]:
     return {(row["case"], row["peer"]) for row in found}
 
 
-@pytest.mark.long
 def test_latency_beside_the_bare_hop(capsys: pytest.CaptureFixture[str]) -> None:
     found = rows(capsys, vsync_main, "--only", "order-latency")
     assert {row["via"] for row in found} == {"embedded", "vsyncd"}
@@ -52,9 +51,8 @@ def test_latency_beside_the_bare_hop(capsys: pytest.CaptureFixture[str]) -> None
         assert row["ratio"] == pytest.approx(row["value"] / row["peer_value"], rel=0.01)
 
 
-@pytest.mark.rotating(2)
 @pytest.mark.live
-@pytest.mark.parametrize("what", [pytest.param("lock-private", marks=pytest.mark.long), "lock-cached"])
+@pytest.mark.parametrize("what", ["lock-private", "lock-cached"])
 def test_private_names(capsys: pytest.CaptureFixture[str], what: str) -> None:
     found = rows(capsys, dlm_main, "--only", what)
     assert {row["what"] for row in found} == {what}
@@ -64,7 +62,6 @@ def test_private_names(capsys: pytest.CaptureFixture[str], what: str) -> None:
         assert row["messages_per_op"] < 1  # what others do beside it, but no message of a pair
 
 
-@pytest.mark.long
 def test_a_shared_pair_is_two_messages(capsys: pytest.CaptureFixture[str]) -> None:
     found = rows(capsys, dlm_main, "--only", "lock-shared")
     assert {(row["via"], row["callers"]) for row in found} == {("vsyncd", 1), ("vsyncd", 16), ("embedded", 1)}
@@ -72,7 +69,6 @@ def test_a_shared_pair_is_two_messages(capsys: pytest.CaptureFixture[str]) -> No
         assert row["messages_per_op"] == pytest.approx(2, rel=0.2), row["case"]  # what others do is in it, too
 
 
-@pytest.mark.long
 @pytest.mark.timeout(400)
 def test_the_default_is_the_overview(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     clusters = []
@@ -87,7 +83,6 @@ def test_the_default_is_the_overview(capsys: pytest.CaptureFixture[str], monkeyp
     assert all(row["messages_per_op"] > 0.5 for row in found[2:])
 
 
-@pytest.mark.long
 def test_ping_pong(capsys: pytest.CaptureFixture[str]) -> None:
     found = rows(capsys, dlm_main, "--only", "bast-pingpong")
     assert beside(found) == {
@@ -98,7 +93,6 @@ def test_ping_pong(capsys: pytest.CaptureFixture[str]) -> None:
         assert row["messages_per_op"] == pytest.approx(2, rel=0.5)  # a request and a release
 
 
-@pytest.mark.long
 @pytest.mark.timeout(400)
 def test_ordering_under_load_and_after_silence(capsys: pytest.CaptureFixture[str]) -> None:
     wanted = ("order-throughput", "order-after-idle", "idle-cpu")
@@ -107,7 +101,6 @@ def test_ordering_under_load_and_after_silence(capsys: pytest.CaptureFixture[str
     assert all(row["peer"] for row in found)
 
 
-@pytest.mark.long
 @pytest.mark.timeout(400)
 def test_memory(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(memory, "NAMES", 10_000)
@@ -117,7 +110,6 @@ def test_memory(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPa
     assert sizes["private, at the owner"] > sizes["private, elsewhere"] > 20  # the name is in it
 
 
-@pytest.mark.long
 @pytest.mark.timeout(400)
 def test_deaths_and_joins(capsys: pytest.CaptureFixture[str]) -> None:
     wanted = ("recovery", "kill-to-grant", "join-pause")
@@ -130,7 +122,6 @@ def test_deaths_and_joins(capsys: pytest.CaptureFixture[str]) -> None:
     assert by_case["recovery", "10000 locks, after the horizon"]["peer"] == "2 locks"
 
 
-@pytest.mark.long
 def test_busy_threads(capsys: pytest.CaptureFixture[str]) -> None:
     found = rows(capsys, dlm_main, "--only", "busy-thread")
     assert [(row["via"], row["peer"]) for row in found] == [
@@ -141,7 +132,6 @@ def test_busy_threads(capsys: pytest.CaptureFixture[str]) -> None:
         assert row["messages_per_op"] == pytest.approx(2 * (row["what"] == "lock-shared"), abs=0.5)
 
 
-@pytest.mark.long
 @pytest.mark.timeout(400)
 def test_the_table_of_2005(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(matrix, "NODES", (1, 2))
@@ -157,7 +147,6 @@ def test_the_table_of_2005(capsys: pytest.CaptureFixture[str], monkeypatch: pyte
         assert row["messages_per_op"] == pytest.approx(2 * (row["what"] == "lock-shared"), abs=0.5), row
 
 
-@pytest.mark.long
 @pytest.mark.timeout(400)
 def test_growth(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(growth, "ALL_OTHERS", (1000,))
@@ -171,7 +160,6 @@ def test_growth(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPa
     ]
 
 
-@pytest.mark.long
 def test_the_load_table_of_locks(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dlm.bench.load.locks.LOCKS", (600,))
     monkeypatch.setattr("dlm.bench.load.locks.PERMITS", (6,))
@@ -182,7 +170,6 @@ def test_the_load_table_of_locks(capsys: pytest.CaptureFixture[str], monkeypatch
     assert all(row["view_changes"] for row in found if "joins" in row["case"])
 
 
-@pytest.mark.long
 @pytest.mark.alone
 def test_the_load_table_of_waiters(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     """The bench itself checks that all requests wait, and how each one ends."""
@@ -199,7 +186,6 @@ def test_the_load_table_of_waiters(capsys: pytest.CaptureFixture[str], monkeypat
         assert all(map(str.isdigit, counts))
 
 
-@pytest.mark.long
 @pytest.mark.alone
 def test_the_load_table_of_commands(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     """The bench itself checks what each command prints."""
@@ -210,7 +196,6 @@ def test_the_load_table_of_commands(capsys: pytest.CaptureFixture[str], monkeypa
     assert {"no command", "vsync status", "dlm ls --waiting"} <= {line.split("  ")[0] for line in lines}
 
 
-@pytest.mark.long
 def test_remote(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dlm.bench.remote.PAIRS", 50)
     monkeypatch.setattr("dlm.bench.remote.SESSIONS", 5)

@@ -23,6 +23,7 @@ from vsync.types import Timing
 
 MISSING = missing()
 pytestmark = [
+    pytest.mark.rotating(2, of="tests"),
     pytest.mark.live,
     pytest.mark.long,
     pytest.mark.skipif(bool(MISSING), reason=f"network namespaces: {MISSING}"),

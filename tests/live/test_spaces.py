@@ -119,6 +119,7 @@ def test_a_joiner_gets_the_registry(cluster: LocalCluster) -> None:
 
 @pytest.mark.long
 @pytest.mark.skipif(os.getuid() != 0, reason="only root can become somebody else")
+@pytest.mark.long
 def test_permissions_are_the_kernels_word(cluster: LocalCluster) -> None:
     with dlm.connect(cluster["a"].url) as root:
         root.create_space("roots", permissions=0o660)

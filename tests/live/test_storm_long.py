@@ -13,6 +13,7 @@ from dlm.testing.calls import Verb, What, parse
 from dlm.testing.storm.faults import FAULTS
 from dlm.testing.storm.run import Plan, Storm
 from dlm.testing.storm.space_faults import SPACE_FAULTS
+from tests.effort import effort
 from tests.live.arena import Arena, needs_network, short
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(400)]
@@ -37,10 +38,10 @@ def test_all_is_in_order_after(arena: Arena, fault: str) -> None:
 def test_faults_at_random_with_stable_answers(tmp_path: Path) -> None:
     """Five nodes; short timers, so that there is more trouble in less time."""
     with Storm(Plan(seed=23, nodes=5, fast=True, stable=True), short(tmp_path)) as storm:
-        storm.blow(60)
+        storm.blow(effort(35, 60))
         verdict = storm.finish()
     assert verdict.good, f"{verdict.report()}\nevidence: {tmp_path}"
-    assert sum(storm.counts.values()) > 5
+    assert sum(storm.counts.values()) > effort(3, 5)
 
 
 @pytest.mark.rotating(3)

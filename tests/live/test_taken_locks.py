@@ -12,6 +12,7 @@ from tests.waiting import until
 pytestmark = pytest.mark.live
 
 
+@pytest.mark.long
 def test_a_busy_holder_is_not_valid_beside_the_next_one(cluster):
     async def hold_without_reading():
         async with dlm.AsyncClient(cluster["a"].url, space="jobs") as locks:

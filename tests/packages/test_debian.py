@@ -17,7 +17,7 @@ from tests.packages.support import (
     run_demo,
 )
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600), pytest.mark.rotating(2, of="files")]
 
 LIBRARY = "usr/lib/python3/dist-packages"
 CLUSTER = """

@@ -34,6 +34,7 @@ def running(release: Path, today: Package) -> Iterator[Cluster]:
 
 
 @pytest.mark.live
+@pytest.mark.long
 def test_a_cluster_goes_on_from_its_state_directories(release: Path, running: Cluster) -> None:
     """With the votes and in the chain of views that are on its disks; it does not begin anew."""
     known = json.loads((release / "facts.json").read_text())

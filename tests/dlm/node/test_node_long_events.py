@@ -102,6 +102,7 @@ def one_owner_waits_everywhere(count: int) -> list[int]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("event", [one_long_cycle, many_behind_a_cycle, one_owner_waits_everywhere])
+@pytest.mark.long
 def test_the_search_for_deadlocks(event: Callable[[int], list[int]]) -> None:
     assert_in_portions(event(100), event(400))
 

@@ -129,6 +129,7 @@ def test_a_handle_number_in_use_and_a_busy_handle() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.long
 def test_the_largest_publication_fits_into_one_message() -> None:
     bus = Bus()
     bus[1].service.close(1, bus.now)

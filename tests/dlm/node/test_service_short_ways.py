@@ -61,6 +61,7 @@ def random_run(seed: int) -> Iterator[object]:
 
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(8))
+@pytest.mark.long
 def test_tables_replies_and_history_are_the_same(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     short = list(random_run(seed))
     general_ways(monkeypatch)

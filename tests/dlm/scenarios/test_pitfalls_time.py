@@ -82,6 +82,7 @@ def test_d2_a_token_that_lies_in_a_buffer_for_two_leases(late: float) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.long
 def test_d2_clocks_that_drift() -> None:
     """The grace period outlasts the lease by what two clocks may drift apart; a busy ring leaves no slack."""
     for seed in range(16):

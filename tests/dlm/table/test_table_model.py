@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from itertools import count
 from typing import Any, NamedTuple
 
+import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
@@ -422,6 +423,7 @@ def _unnumbered(found: tuple[Any, ...]) -> tuple[Any, ...]:
 
 @settings(max_examples=200, deadline=None, phases=(Phase.explicit, Phase.generate, Phase.shrink))
 @given(st.lists(STEPS, max_size=80))
+@pytest.mark.long
 def test_names_and_replicas_against_the_model(steps: list[Step]) -> None:
     world = World()
     for step in steps:

@@ -85,6 +85,7 @@ def test_a_view_of_two_clusters_has_no_newest_node_list() -> None:
     assert run(draw(197, 3), [LockPlugin(197)]).violation is None
 
 
+@pytest.mark.long
 def test_a_seed_replays_exactly() -> None:
     first, second = (run(draw(5, 4), [LockPlugin(5)]) for _ in range(2))
     assert first.trace.hash == second.trace.hash

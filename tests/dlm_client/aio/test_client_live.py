@@ -41,6 +41,7 @@ def cluster(shared_cluster: LocalCluster) -> LocalCluster:
 
 
 @in_loop
+@pytest.mark.long
 async def test_two_nodes_take_turns_and_a_cancelled_wait_is_gone(cluster: LocalCluster) -> None:
     threads = set(threading.enumerate())
     async with dlm.AsyncClient(cluster["a"].url) as at_a, dlm.AsyncClient(cluster["b"].url, name="waiter") as at_b:

@@ -178,6 +178,7 @@ def test_a_leaving_node_ends_its_handles_first(cluster: LocalCluster) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.long
 def test_a_candidate_that_connects_again_outlives_its_daemon(cluster: LocalCluster) -> None:
     """The loop ends with its session, loudly; the loop around it (docs/recipes.md) leads again."""
     fences: list[int] = []
