@@ -67,6 +67,11 @@ class NodeList:
         return _pack(self)
 
     @property
+    def has_keep(self) -> bool:
+        """True if it names a keep time. Then release 0.2.0 cannot read it."""
+        return any(each is not None and each.timing.keep for each in (self.settings, self.files))
+
+    @property
     def digest(self) -> bytes:
         """Eight bytes that tell this list from every other."""
         return hashlib.blake2b(_pack(self), digest_size=8).digest()

@@ -115,6 +115,9 @@ class Host(Protocol):
     def store_lease(self, lease: int) -> None:
         """Store that locks may be valid for this long, in µs. See ``ClusterConfig.former_lease``."""
 
+    def store_keep(self, keep: int) -> None:
+        """Store the longest keep time of a lock, in µs. See ``ClusterConfig.former_keep``."""
+
     def spawn(self, service: str, ticket: int, argv: Sequence[str], stdin: bytes, timeout_us: int) -> None:
         """Run a program, without a shell: ``argv[0]`` is a path, or a name that is looked for.
 
@@ -215,6 +218,17 @@ class Service:
         Without an exit code the program has not done its work: it could not be started, or it was killed. The last
         line of ``output`` then says why. ``output`` has the first 64 KiB of what the program wrote.
         """
+
+    def hung_up(self, session: int, now: int) -> None:
+        """A local client has closed its socket itself, or has ended. ``close`` follows."""
+
+    def prepare_to_leave(self, now: int) -> int:
+        """The node will leave, and its clients are still served. Return until when it should wait for them."""
+        return 0
+
+    def is_prepared(self) -> bool:
+        """After ``prepare_to_leave``: true if the node need not wait any longer."""
+        return True
 
     def leaving(self, now: int) -> None:
         """The node is about to leave on purpose: submit what the others must still get. May be called once."""

@@ -8,17 +8,18 @@ them, and so does the same change in the files of all nodes (``vsync.quorum.coun
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import astuple, dataclass, fields
+from dataclasses import astuple, dataclass, fields, replace
 from typing import Any
 
 import msgpack
 
 from vsync.timing import Timing, limits_ms
 
-__all__ = ["FILE_SETTINGS", "POLICIES", "QuorumConfig", "Settings"]
+__all__ = ["FILE_KEEP", "FILE_SETTINGS", "POLICIES", "QuorumConfig", "Settings"]
 
 POLICIES = ("majority", "last_man_standing", "two_node", "none", "manual")
 FILE_SETTINGS = 0x103  #: the key of a member's report among its announcements; tags of services are below 0x100
+FILE_KEEP = 0x303  #: the key of the keep time in its file. Members of release 0.2.0 report none, and pass over it
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,14 +84,14 @@ class Settings:
 
     @property
     def row(self) -> tuple[Any, ...]:
-        """The settings as they are sent and stored."""
-        return astuple(self.timing), astuple(self.quorum)
+        """The settings as they are sent and stored. Release 0.2.0 can read them while there is no keep time."""
+        return astuple(self.timing)[: None if self.timing.keep else -1], astuple(self.quorum)
 
     @classmethod
     def of_row(cls, row: Any) -> Settings:
         """Reverse ``row``. Raises an exception for anything else."""
         timing, quorum = row
-        if not all(type(us) is int for us in timing) or len(timing) != len(_TIMERS):
+        if not all(type(us) is int for us in timing) or len(timing) not in (len(_TIMERS) - 1, len(_TIMERS)):
             raise ValueError(f"{timing!r} are no timers")
         if [type(value) for value in quorum] != [str, bool, bool, bool]:
             raise ValueError(f"{quorum!r} are no rules of a quorum")
@@ -100,6 +101,14 @@ class Settings:
         """Return small bytes for the commit token."""
         packed: bytes = msgpack.packb(self.row)
         return packed
+
+    def with_keep(self, keep: int) -> Settings:
+        """Return the settings with another keep time, in µs."""
+        return replace(self, timing=replace(self.timing, keep=keep))
+
+    def reports(self) -> dict[int, bytes]:
+        """Return the announcements of a member whose file has these settings."""
+        return {FILE_SETTINGS: self.with_keep(0).encode(), FILE_KEEP: self.timing.keep.to_bytes(4, "big")}
 
     @classmethod
     def decode(cls, data: bytes) -> Settings | None:

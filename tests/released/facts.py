@@ -25,7 +25,8 @@ NAMED = {
     "added": "born",
     "removed_ids": "gone",
 }
-ADDED = ("settings", "files", "word")  #: fields that no record of a former release has
+#: Fields that a former release may lack, with what they are read as then.
+ADDED = (("settings", None), ("files", None), ("word", None), ("keep", 0))
 
 
 def facts(folder: Path) -> dict[str, Any]:
@@ -46,7 +47,7 @@ def facts(folder: Path) -> dict[str, Any]:
 
 
 def _named(fields: list[tuple[str, Any]]) -> dict[str, Any]:
-    return {NAMED.get(name, name): value for name, value in fields if value is not None or name not in ADDED}
+    return {NAMED.get(name, name): value for name, value in fields if (name, value) not in ADDED}
 
 
 if __name__ == "__main__":

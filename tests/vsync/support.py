@@ -40,6 +40,7 @@ class FakeCore:
         self.under_way = UnderWay()
         self.opened: dict[int, Credentials] = {}
         self.closed: list[int] = []
+        self.hang_ups: list[int] = []
         self.requests: list[tuple[int, int, str, str, Mapping[str, Any]]] = []
         self.frames: list[bytes] = []
         self.fired: list[int] = []
@@ -86,6 +87,15 @@ class FakeCore:
 
     def peer_gone(self, node: int, evidence: str, now: int) -> None:
         self.gone.append((node, evidence))
+
+    def hung_up(self, session: int, now: int) -> None:
+        self.hang_ups.append(session)
+
+    def prepare_to_leave(self, now: int) -> int:
+        return 0
+
+    def is_prepared(self) -> bool:
+        return True
 
     def leave(self, now: int) -> None:
         self.out.append(Stopped("left"))

@@ -24,7 +24,7 @@ from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import node_list_of
 from vsync.quorum.policy import MemberFlags, cluster_id_of, voter_set_of
 from vsync.ring import Configuration, Deliver, Engine, Install, LogEvent, Persist, Send, Stopped
-from vsync.ring.outputs import Outdated, SendOnce, StoreLease, UpdatePeers
+from vsync.ring.outputs import Outdated, SendOnce, StoreKeep, StoreLease, UpdatePeers
 from vsync.ring.state_record import PendingView
 from vsync.ring.states import OPERATIONAL, STOPPED
 from vsync.service import Credentials, Kill, Service, Spawn, complete, overriding
@@ -75,7 +75,7 @@ class StoreIncarnation:
 
 
 CoreOutput = (
-    Send | SendOnce | UpdatePeers | Persist | StoreLease | StoreIncarnation | LogEvent | Stopped
+    Send | SendOnce | UpdatePeers | Persist | StoreLease | StoreKeep | StoreIncarnation | LogEvent | Stopped
     | Reply | Push | Spawn | Kill | WriteRecording
 )  # fmt: skip
 
@@ -200,6 +200,13 @@ class Core:
             service.open(session, who, now)
         self._drain(now)
 
+    def hung_up(self, session: int, now: int) -> None:
+        """A local client has closed its socket itself, or has ended. ``close_session`` follows."""
+        self.now = now
+        for service in self.services:
+            service.hung_up(session, now)
+        self._drain(now)
+
     def close_session(self, session: int, now: int) -> None:
         """A local client has gone."""
         self.now = now
@@ -250,6 +257,17 @@ class Core:
         self.now, self.vetoed = now, vetoed
         self._follow_veto()
         self._drain(now)
+
+    def prepare_to_leave(self, now: int) -> int:
+        """Let the services prepare their clients. Return until when ``leave`` should wait for ``is_prepared``."""
+        self.now = now
+        limit = max([service.prepare_to_leave(now) for service in self.services])
+        self._drain(now)
+        return limit
+
+    def is_prepared(self) -> bool:
+        """True if no service waits for its clients any longer."""
+        return all(service.is_prepared() for service in self.services)
 
     def leave(self, now: int) -> None:
         """Leave gracefully: services send their last messages, then the others are told. Ends with ``Stopped``."""
@@ -329,6 +347,9 @@ class Core:
 
     def store_lease(self, lease: int) -> None:
         self._out.append(StoreLease(lease))
+
+    def store_keep(self, keep: int) -> None:
+        self._out.append(StoreKeep(keep))
 
     def spawn(self, service: str, ticket: int, argv: Sequence[str], stdin: bytes, timeout_us: int) -> None:
         self._out.append(Spawn(service, ticket, tuple(argv), stdin, timeout_us))

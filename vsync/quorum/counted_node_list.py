@@ -27,10 +27,10 @@ from typing import NamedTuple
 from vsync.node_list import NodeList, differences
 from vsync.quorum.manual_proposals import count_by_word
 from vsync.quorum.policy import PolicyFlags, eligible, policy_flags, possible_voter_sets, voter_set_of
-from vsync.settings import FILE_SETTINGS, Settings
+from vsync.settings import FILE_KEEP, FILE_SETTINGS, Settings
 from vsync.types import NO_RING, Entry, RingId, View
 
-__all__ = ["FILE_SETTINGS", "assign_votes", "file_settings", "node_list_of", "policy_is_due"]
+__all__ = ["FILE_SETTINGS", "all_know_keep", "assign_votes", "file_settings", "node_list_of", "policy_is_due"]
 
 SHOWN = 4  #: differences that are named
 
@@ -86,16 +86,28 @@ def node_list_of(entries: Mapping[int, Entry]) -> NodeList | None:
     return next((entry.node_list for entry in entries.values()), None)
 
 
+def all_know_keep(entries: Mapping[int, Entry]) -> bool:
+    """True if no member is of release 0.2.0."""
+    return all(FILE_KEEP in entry.announcements for entry in entries.values())
+
+
 def file_settings(entries: Mapping[int, Entry]) -> dict[int, Settings | None]:
-    """Return by node what its configuration file says; ``None`` if its report cannot be read."""
-    return {node: Settings.decode(entry.announcements.get(FILE_SETTINGS, b"")) for node, entry in entries.items()}
+    """Return by node what its configuration file says; ``None`` if its report cannot be read.
+
+    Beside a member of release 0.2.0 no file has a keep time, as all members must decide alike.
+    """
+    files = {node: Settings.decode(entry.announcements.get(FILE_SETTINGS, b"")) for node, entry in entries.items()}
+    if not all_know_keep(entries):
+        return files
+    keeps = {node: int.from_bytes(entry.announcements[FILE_KEEP][:4], "big") for node, entry in entries.items()}
+    return {node: file.with_keep(keeps[node]) if file and keeps[node] else file for node, file in files.items()}
 
 
 def _with_settings(node_list: NodeList, entries: Mapping[int, Entry]) -> NodeList:
     """Return the list with what the configuration files say, if that counts now."""
     if any(node not in entries or entries[node].pending for node in node_list.nodes):
         return node_list
-    reports = file_settings({node: entries[node] for node in node_list.nodes})
+    reports = {node: file for node, file in file_settings(entries).items() if node in node_list.nodes}
     files = [settings for _, settings in sorted(reports.items()) if settings is not None]
     if len(files) < len(reports):
         return node_list

@@ -100,6 +100,7 @@ class Situation:
     excludes: bool = True
     lone: bool = False
     manual_files: bool = False  #: the files of all members say ``manual``
+    know_keep: bool = True  #: no member is of release 0.2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,6 +157,12 @@ def _overlaps(c: _Case) -> bool:
     return not c.situation.excludes or overlap(c.node_list, c.after, c.situation.lone)
 
 
+def _may_keep(c: _Case) -> bool:
+    """A node of release 0.2.0 cannot read a list with a keep time, and an absent node may be of that release."""
+    complete = set(c.node_list.nodes) <= set(c.situation.present)
+    return c.node_list.has_keep or not c.after.has_keep or (complete and c.situation.know_keep)
+
+
 #: For which kinds of change, what must hold, and the refusal if it does not. The first refusal is given.
 RULES: tuple[tuple[tuple[str, ...], Callable[[_Case], object], str], ...] = (
     (("add",), lambda c: c.old is None,
@@ -188,6 +195,8 @@ RULES: tuple[tuple[tuple[str, ...], Callable[[_Case], object], str], ...] = (
      "policy manual cannot begin by a command: set it in all files, and restart the daemons one after another"),
     (("remove", "replace"), lambda c: not c.node_list.word or c.change.node not in c.node_list.word.nodes,
      "the word names node {node}: first run vsync view set without it"),
+    (("configure",), _may_keep,
+     "timing.keep_ms begins only while all nodes are members, and upgraded: vsync status shows both"),
     (("configure",), _keeps_policy,
      "the [quorum] settings change only while all nodes are members: vsync status shows who is absent"),
     (("remove",), lambda c: len(c.node_list.peers) > 1,

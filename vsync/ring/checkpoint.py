@@ -43,6 +43,8 @@ _CLASSES: dict[str, type] = {
 _ADDED: dict[type, dict[str, Any]] = {
     Engine: {"left_out": frozenset(), "parting": None, "counts_passed_aru": False},
     node_list.NodeList: {"word": None},
+    timing.Timing: {"keep": 0},
+    types.ClusterConfig: {"former_keep": 0},
 }
 _REMOVED: dict[type, set[str]] = {paths.Paths: {"understood_by"}}  #: by class: attributes of older recordings
 _PLAIN = frozenset({type(None), bool, int, float, str, bytes})

@@ -20,7 +20,7 @@ from vsync.ring.outputs import LogEvent, Output, Persist, Send, UpdatePeers
 from vsync.ring.state_record import StateRecord
 from vsync.ring.states import TIMERS, TRANSITIONS, Reason, State, Timer
 from vsync.types import NO_RING, ClusterConfig, Member, RingId
-from vsync.wire.frames import SPOKEN_VERSION, FrameType, Packet, cluster_tag, encode_header
+from vsync.wire.frames import LEAST_VERSION, SPOKEN_VERSION, FrameType, Packet, cluster_tag, encode_header
 from vsync.wire.membership_frames import CommitEntry, NodeInfo, Row
 
 __all__ = ["DELIVERIES", "ComposePayload", "DecodePayload", "EngineState", "Forming", "Gathering"]
@@ -104,7 +104,7 @@ class EngineState:
         if self.record.pending_lease > config.timing.lease:
             self.config = replace(config, former_lease=max(config.former_lease, self.record.pending_lease))
         self.peers = Peers(own, config.peers, self.record)
-        versions = SPOKEN_VERSION, SPOKEN_VERSION
+        versions = SPOKEN_VERSION if self.record.has_keep else LEAST_VERSION, SPOKEN_VERSION
         self.info = NodeInfo(config.cluster, own.addresses[0], *versions, rules, self.record.cluster)
         self.recovered: list[Forming] = []  #: pending views whose recovery this member completed (``interrupted``)
         self.not_recovered: tuple[RingId, ...] = ()  #: pending views whose recovery it did not complete
@@ -174,7 +174,7 @@ class EngineState:
         self.info = replace(
             self.info,
             # Only a replayed node of 0.2.0 demands less than 2, and only until it has agreed settings.
-            wire_min=max(self.info.wire_min, 1 if known.settings is None else 2),
+            wire_min=max(self.info.wire_min, SPOKEN_VERSION if known.has_keep else 2 if known.settings else 1),
             last_primary=self.record.last_primary,
             node_list=known.version,
             digest=known.digest,

@@ -15,7 +15,7 @@ from vsync.types import Entry, Member, Peer, RingId
 
 __all__ = [
     "Configuration", "Deliver", "Install", "LogEvent", "Outdated", "Output", "Persist", "Send", "SendOnce",
-    "Stopped", "StoreLease", "UpdatePeers",
+    "Stopped", "StoreKeep", "StoreLease", "UpdatePeers",
 ]  # fmt: skip
 
 
@@ -56,6 +56,13 @@ class StoreLease:
     """Store that locks may be valid for this long, in µs, for the time after a restart."""
 
     lease: int
+
+
+@dataclass(slots=True)
+class StoreKeep:
+    """Store the longest keep time of a lock, in µs, for the time after a restart."""
+
+    keep: int
 
 
 @dataclass(slots=True)

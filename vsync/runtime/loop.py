@@ -31,9 +31,10 @@ from vsync.core.core import Core, CoreOutput, Push, Reply, StoreIncarnation, Wri
 from vsync.errors import NotConnected, VsyncError
 from vsync.helpers.clock import boot_us
 from vsync.helpers.logs import get_logger
+from vsync.ipc import restart_note
 from vsync.ipc.server import Server
 from vsync.ipc.sessions import Encoded, Session
-from vsync.ring.outputs import LogEvent, Persist, Send, SendOnce, Stopped, StoreLease, UpdatePeers
+from vsync.ring.outputs import LogEvent, Persist, Send, SendOnce, Stopped, StoreKeep, StoreLease, UpdatePeers
 from vsync.runtime.event_levels import EventLevels
 from vsync.runtime.leases import Leases
 from vsync.runtime.recordings import Recordings
@@ -110,6 +111,7 @@ class Loop:
         )
         self._leases = next(leases, None)
         self._held = core.under_way.held
+        self._prepared_by = 0  # while the node waits for its clients before it leaves: until when
         self.releasing = frozenset((service.name, verb) for service in services for verb in service.releasing)
         self._levels = EventLevels(services)
         self._alarms = frozenset[str]().union(*(service.alarms for service in services))
@@ -164,13 +166,24 @@ class Loop:
         return next(self._numbers)
 
     def leave(self) -> None:
-        """Leave the ring gracefully."""
+        """Leave the ring gracefully: services prepare their clients, remote sessions end, then the core leaves."""
 
+        def prepare() -> None:
+            self._prepared_by = self._core.prepare_to_leave(boot_us()) or 1
+
+        with contextlib.suppress(NotConnected):
+            self.post(prepare)
+
+    def _leave_if_prepared(self, now: int) -> None:
         def leave() -> None:
             self._core.leave(boot_us())
 
-        with contextlib.suppress(NotConnected):
-            self.post(partial(self._server.before_leaving, partial(self.post, leave)) if self._server else leave)
+        if now >= self._prepared_by or self._core.is_prepared():
+            self._prepared_by = 0
+            with contextlib.suppress(NotConnected):
+                self.post(
+                    partial(self._server.before_leaving, partial(self.post, leave)) if self._server else leave
+                )
 
     def record(self, reason: str) -> None:
         """Write what the flight recorder has into a file."""
@@ -232,6 +245,8 @@ class Loop:
             self._unsent.popitem()[1].flush()  # may find the client gone, which closes a session and makes outputs
         if self._held:
             self._release_sessions()
+        if self._prepared_by:
+            self._leave_if_prepared(now)
 
     def _wait(self, patience: int) -> dict[Any, int]:
         """Return what is ready within this many milliseconds; -1: wait without a limit."""
@@ -246,6 +261,8 @@ class Loop:
             first = transport_due
         if self._server is not None and self._server.sweep_at is not None:
             first = min(first, self._server.sweep_at)
+        if self._prepared_by:
+            first = min(first, self._prepared_by)
         if first == NEVER:
             return -1
         left = first - boot_us()
@@ -317,7 +334,7 @@ class Loop:
                 self._transport.send(to, frame)
 
     def _carry_out_rare(self, output: CoreOutput) -> None:
-        if isinstance(output, Persist | StoreLease | StoreIncarnation):
+        if isinstance(output, Persist | StoreLease | StoreKeep | StoreIncarnation):
             with self._vitals.disk.writing() if self._vitals else contextlib.nullcontext():
                 self._store(output)
         elif isinstance(output, LogEvent):
@@ -342,12 +359,14 @@ class Loop:
             assert isinstance(output, Stopped), output
             self.stopped = output.reason
 
-    def _store(self, output: Persist | StoreLease | StoreIncarnation) -> None:
+    def _store(self, output: Persist | StoreLease | StoreKeep | StoreIncarnation) -> None:
         if isinstance(output, Persist):
             self.counters["persists"] += 1
             self._storage.write(output.record)
         elif isinstance(output, StoreLease):
             self._storage.former_lease(output.lease)
+        elif isinstance(output, StoreKeep):
+            self._storage.store_keep(output.keep)
         else:
             self._storage.store_incarnation(output.incarnation)
 
@@ -372,6 +391,8 @@ class Loop:
             self._calls.clear()
             adopted = list(self._adopted.values())
         code = "failed" if self.failure else "stopped"
+        if self._server is not None and self.stopped == LEFT and self.config.timing.keep:
+            restart_note.write(self._server.path, self.config.timing.keep)
         for session in self._sessions.values():
             session.lease(0, 0)
         for session in adopted:
@@ -419,6 +440,12 @@ class Loop:
             self._carry_out()
             if session in self._held:
                 self._sessions[session].hold(True)
+
+    def session_hung_up(self, session: int) -> None:
+        """A local client has closed its socket itself, or has ended."""
+        if session in self._sessions and self._ended is None:
+            self._core.hung_up(session, boot_us())
+            self._carry_out()
 
     def session_closed(self, session: int) -> None:
         """The session is over."""

@@ -70,6 +70,13 @@ class MemoryStorage:
         """Nothing is known of former incarnations."""
         return 0
 
+    def former_keep(self) -> int:
+        """Nothing is known of former incarnations."""
+        return 0
+
+    def store_keep(self, keep: int) -> None:
+        """Nothing is kept for the next start."""
+
     def store_incarnation(self, number: int) -> None:
         """Nothing is kept for the next start."""
 
@@ -133,6 +140,14 @@ class StateDirectory:
                 if not known or known[-1][0] < lease:  # otherwise the file only makes the next start wait longer
                     raise
         return max((former for former, _ in leases[:-1]), default=0)
+
+    def former_keep(self) -> int:
+        """Return what ``store_keep`` has stored last, or 0. Raises ``StateDirectoryError``."""
+        return self._load_number("keep") or 0
+
+    def store_keep(self, keep: int) -> None:
+        """Store the longest keep time that a lock may have, in µs. Raises ``StateDirectoryError``."""
+        self._store("keep", keep.to_bytes(8, "big"))
 
     def store_incarnation(self, number: int) -> None:
         """Have the next start take a higher incarnation than this. Raises ``StateDirectoryError``."""

@@ -88,7 +88,7 @@ class NodeThread:
             recorder = recordings.recorder if recordings else None
             try:
                 former = storage.former_lease(stored_lease(self.config, storage.record))
-                self.config = replace(self.config, former_lease=former)
+                self.config = replace(self.config, former_lease=former, former_keep=storage.former_keep())
                 known = storage.incarnation, services, storage.record, start_seq
                 core = Core(self.config, *known, recorder, os.getuid(), self._check)
             except ValueError as e:

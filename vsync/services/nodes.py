@@ -21,7 +21,7 @@ import msgpack
 
 from vsync.errors import ConfigError, RequestFailed
 from vsync.node_list import NodeList, differences
-from vsync.quorum.counted_node_list import FILE_SETTINGS, assign_votes, file_settings, policy_is_due
+from vsync.quorum.counted_node_list import all_know_keep, assign_votes, file_settings, policy_is_due
 from vsync.quorum.node_changes import KINDS, Change, Situation, changed
 from vsync.quorum.policy import REMOVED, MemberFlags, evaluate, voter_set_of
 from vsync.service import Host, Service
@@ -89,7 +89,7 @@ class NodesService(Service):
 
     def asides(self, attempts: Sequence[View] = ()) -> Mapping[int, bytes]:
         """Report the settings of this node's file, and the word that an operator proposes."""
-        return {FILE_SETTINGS: self.host.file_settings.encode(), **self.words.asides()}
+        return {**self.host.file_settings.reports(), **self.words.asides()}
 
     def close(self, session: int, now: int) -> None:
         """A client has gone."""
@@ -168,6 +168,7 @@ class NodesService(Service):
             stays=(lambda after: True) if overridden else partial(_stays, view),
             excludes=quorum.policy not in ("two_node", "none"),
             lone=quorum.auto_tie_breaker,
+            know_keep=all_know_keep(view.entries),
             manual_files=all(
                 file and file.quorum.policy == "manual" for file in file_settings(view.entries).values()
             ),

@@ -90,6 +90,8 @@ REFUSED = [
     (node_list(1), configure("timing.lease_ms", 3000), Situation(), "have not agreed on their settings yet"),
     (AGREED, configure("timing.lease_ms", 2000), Situation(), "it is so already"),
     (AGREED, configure("timing.lease_ms", 20), Situation(), "lease"),
+    (AGREED, configure("timing.keep_ms", 10000), Situation(present=(1,)), "all nodes are members"),
+    (AGREED, configure("timing.keep_ms", 10000), Situation(present=(1, 2), know_keep=False), "and upgraded"),
     (AGREED, configure("quorum.policy", "none"), Situation(present=(1, 2)), "go with fence agents"),
     (
         AGREED,

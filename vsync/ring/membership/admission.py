@@ -6,7 +6,7 @@ from vsync.errors import FrameError
 from vsync.ring.engine_state import EngineState
 from vsync.ring.membership import node_lists, outdated
 from vsync.types import Member
-from vsync.wire.frames import MAX_RING_SEQ
+from vsync.wire.frames import LEAST_VERSION, MAX_RING_SEQ
 from vsync.wire.membership_frames import NodeInfo
 
 __all__ = ["HIGHEST_LEAP", "RING_MARGIN", "acceptable", "check_ring_seq"]
@@ -52,10 +52,15 @@ def acceptable(e: EngineState, sender: Member, info: NodeInfo, ring_seq: int) ->
             f"node id {sender.node} is used twice: {info.address} claims it, "
             f"but it is configured at {peer.addresses[0]}; stop the wrong one, or correct id or address"
         )
-    if info.wire_max < e.info.wire_min:
+    if info.wire_max < LEAST_VERSION:
         raise FrameError(
             f"node {sender.node} at {info.address} runs release 0.1.0, which forms no ring with this release: run "
             "0.2.0 on all nodes first, also on those that are upgraded already; or stop all nodes for the upgrade"
+        )
+    if info.wire_max < e.info.wire_min:
+        raise FrameError(
+            f"node {sender.node} at {info.address} runs release 0.2.0, which cannot be a member once the cluster "
+            "has a [timing] keep_ms: upgrade it"
         )
     if e.info.wire_max < info.wire_min:
         raise FrameError(

@@ -1,16 +1,18 @@
 """A node of release 0.2.0, as far as the others notice it.
 
 It lists its processes without a heading, and only if it has had any; its own members get today's views. It knows
-that its packets are stable one rotation later.
+that its packets are stable one rotation later, and speaks no wire version 4.
 """
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from vsync.core.core import Core
 from vsync.services.groups.messages import LIST, encode_rows
 from vsync.services.groups.stream import Stream
+from vsync.wire.frames import LEAST_VERSION
 
 __all__ = ["FormerCore"]
 
@@ -21,6 +23,7 @@ class FormerCore(Core):
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
         self.engine.counts_passed_aru = False
+        self.engine.info = replace(self.engine.info, wire_max=LEAST_VERSION)
         self.groups.asides = lambda attempts=(): {}  # type: ignore[method-assign]
 
     def start(self, now: int) -> None:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from vsync.core.core import Core, WriteRecording
 from vsync.ring.membership.admission import RING_MARGIN
-from vsync.ring.outputs import LogEvent, Persist, Send, SendOnce, Stopped, StoreLease, UpdatePeers
+from vsync.ring.outputs import LogEvent, Persist, Send, SendOnce, Stopped, StoreKeep, StoreLease, UpdatePeers
 from vsync.ring.state_record import StateRecord, stored_lease
 from vsync.runtime.state_directory import remembered_leases
 from vsync.service import Credentials, Kill, Service, SharedMemory, Spawn
@@ -55,6 +55,8 @@ class SimNode:
         self.former = False  #: the next process is of a former release
         self.up = False
         self.paused = False
+        self._prepared_by = 0
+        self.keep = 0  #: the longest keep time, as its state directory has it
         self.leaving = False  #: asked to leave, not gone yet
         self.stops = 0  #: how often a process of this node has ended
         self.recorder = MessageService()
@@ -133,6 +135,7 @@ class SimNode:
         start_seq = 0 if record is not None else self.wall_clock()
         services = tuple(self.services)
         config = replace(self.config, former_lease=self._former_lease(stored_lease(self.config, record)))
+        config = replace(config, former_keep=self.keep if record is not None else 0)
         factory = FormerCore if self.former else self.cluster.core_factory
         self.core = factory(config, self.incarnation, services, record, start_seq)
         self.core.ring_clock = self._clock_for_a_leap
@@ -207,12 +210,24 @@ class SimNode:
         """Ask the process to leave gracefully; it ends with its ``Stopped`` output."""
         if self.up and not self.paused:
             self.leaving = True
+            self._prepared_by = 0
+            if self.core.config.timing.keep:
+                self._do(self._prepare)
             self._leave_when_let(self.stops)
+
+    def _prepare(self, now: int) -> None:
+        self._prepared_by = self.core.prepare_to_leave(now)
 
     def _leave_when_let(self, stops: int) -> None:
         if self.stops != stops:
             return
-        if self.paused or False in [plugin.lets_leave(self) for plugin in self.cluster.plugins]:
+        if self.clock() >= self._prepared_by or self.core.is_prepared():
+            self._prepared_by = 0
+        if (
+            self.paused
+            or self._prepared_by
+            or False in [plugin.lets_leave(self) for plugin in self.cluster.plugins]
+        ):
             self.cluster.scheduler.after(self.config.timing.join, self._leave_when_let, stops)
         else:
             self.cluster.disturbed()
@@ -289,6 +304,10 @@ class SimNode:
     def admit(self, session: int, who: Credentials) -> None:
         """A local client with these credentials connects."""
         self._input(lambda now: self.core.open_session(session, who, now))
+
+    def hung_up(self, session: int) -> None:
+        """A local client has closed its socket itself."""
+        self._input(lambda now: self.core.hung_up(session, now))
 
     def close_session(self, session: int) -> None:
         """A local client has gone."""
@@ -402,6 +421,8 @@ class SimNode:
             self._send((output.node,), output.frame)
         elif kind is StoreLease:
             self._former_lease(output.lease)
+        elif kind is StoreKeep:
+            self.keep = output.keep
         elif kind in (UpdatePeers, WriteRecording):
             pass  # here every node can reach every other; and a failure is run again from its seed
         elif kind is Spawn:
