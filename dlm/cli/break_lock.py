@@ -35,7 +35,7 @@ def break_lock(url: str | None, name: str, space_name: str, fence: int | None, a
     elif broken:
         for one in broken:
             whom = f"{'the orphan of ' * one.orphan}process {one.pid} ({as_word(one.program or '?')})"
-            say(f"took {name!r} from {whom} of node {one.node}, fence {one.fence}")
+            say(f"took {name!r} from {whom}{'' if one.parked else f' of node {one.node}'}, fence {one.fence}")
     else:
         say(f"dlm: nobody holds {name!r}{f' with fence {fence}' if fence else ''}", err=True)
     return 0 if broken else 1

@@ -53,7 +53,7 @@ def _print_held(past: dlm.HeldAt, as_json: bool) -> int:
     if past.holders is None:
         click.echo("this node does not know its holders")
     elif past.holders:
-        rows = [(one.node, one.pid, one.program or None, one.mode, one.fence) for one in past.holders]
+        rows = [(one.node or "parked", one.pid, one.program or None, one.mode, one.fence) for one in past.holders]
         print_table(("NODE", "PID", "PROGRAM", "MODE", "FENCE"), rows)
     return 0
 
@@ -62,5 +62,5 @@ def cells(event: dlm.LockEvent) -> tuple[object, ...]:
     """Return the columns of one event."""
     mode = event.asked if event.what in ("waiting", "refused", "cancelled") else event.mode or event.before
     when = f"{event.position}{'+' if event.own else ''}", f"{event.ago_s:.3f}s"
-    who = event.node, event.pid, event.program or None
+    who = event.node if event.of_name else event.node or None, event.pid, event.program or None
     return *when, event.what, *who, mode, event.fence, event.remark

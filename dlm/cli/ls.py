@@ -97,7 +97,7 @@ def _wait_cells(row: Row) -> tuple[object, ...]:
 
 def _blocker(one: Row) -> str:
     how = "ahead" if one["how"] == "ahead" else one["mode"] + "(orphan)" * one["orphan"]
-    return f"{one['node']}/{one['pid'] or one['session']}:{how} {one['program']}".rstrip()
+    return f"{one['node'] or 'parked'}/{one['pid'] or one['session']}:{how} {one['program']}".rstrip()
 
 
 def _span(seconds: float) -> str:

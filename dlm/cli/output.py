@@ -51,7 +51,15 @@ def print_lock(info: dlm.LockInfo) -> None:
         return
     queues = {"held": info.holders, "converting": info.converting or (), "waiting": info.waiters or ()}
     rows = [
-        (queue, one.node, one.pid, one.program or None, one.mode, one.asked, one.fence)
+        (
+            "parked" if one.parked else f"{queue}, kept" if one.kept else queue,
+            one.node or None,
+            one.pid,
+            one.program or None,
+            one.mode,
+            one.asked,
+            one.fence,
+        )
         for queue, members in queues.items()
         for one in members
     ]

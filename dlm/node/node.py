@@ -20,8 +20,10 @@ from dlm.node.inspection.waiters import Waiters
 from dlm.node.jobs import PacedJobs
 from dlm.node.locks.cached_locks import CachedLocks
 from dlm.node.locks.handles import Sessions
+from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.locks.lock_shares import LockShares
 from dlm.node.locks.operations import Operations
+from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.locks.private_names import PrivateNames
 from dlm.node.locks.purges import Purges
 from dlm.node.locks.replies import Replies
@@ -48,12 +50,11 @@ from dlm.replication.surviving_state import (
 )
 from dlm.table import bodies, budget
 from dlm.table.effects import (
-    AskForLocks,
     Effects,
     FailureResolved,
     FailureStarted,
     LockspaceEnded,
-    LockspaceReply,
+    LockspaceEvent,
     PurgeOrphans,
     ReviewName,
     SendContents,
@@ -116,6 +117,8 @@ class LockNode:
             self.replica, self.sessions, self.operations, self.cached, self.lease_ends, self.ahead
         )
         self.replies.before_grant = self.taken.before_grant
+        self.kept = KeptLocks(self.replica, self.sessions, self.operations, self.taken)
+        self.parked = ParkedLocks(self.replica)
         self.lockspaces = LockspaceAccess(
             self.replica, self.sessions, self.replies, self.operations, self.cached, self.taken, self.jobs,
             self.configured,
@@ -249,7 +252,7 @@ class LockNode:
                     self.purges.start(effect.pid)
             elif isinstance(effect, ReviewName):
                 self.private.look(effect)
-            elif isinstance(effect, LockspaceReply | AskForLocks | LockspaceEnded):
+            elif isinstance(effect, LockspaceEvent):
                 self.lockspaces.outcome(effect)
             elif isinstance(effect, FailureStarted | FailureResolved):
                 if isinstance(effect, FailureStarted):

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
 __all__ = ["EVENTS", "findings", "notices", "without_agent"]
 
+KEEP_LEASES = 4  #: a move needs two for the silence of the former node, one for the grace period, and some spare
 LEASES, OPTIONS, AGENTS = EVENTS = "dlm.leases_differ", "dlm.options_differ", "dlm.no_fence_agent"
 
 
@@ -43,6 +44,11 @@ def findings(service: LockNode) -> list[ServiceFinding]:
     if not quorum.excludes and (nodes := ", ".join(service.fencing.uncovered())):
         cause = f"all locks are refused: policy {quorum.policy} needs fencing, and there is no agent for {nodes}"
         rows.append(_finding("critical", cause, AGENTS))
+    timing = service.host.config.timing
+    if 0 < service.replica.keep.setting < KEEP_LEASES * timing.lease:
+        cause = f"[timing] keep_ms = {timing.keep // 1000} is too short for a client to leave a silent node"
+        remedy = f"vsync config set timing.keep_ms={(KEEP_LEASES + 1) * timing.lease // 1000}"
+        rows.append({"level": "warning", "cause": cause, "check": "configuration", "remedy": remedy})
     return rows
 
 

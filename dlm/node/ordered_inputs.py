@@ -77,6 +77,7 @@ class OrderedInputs:
         after = before.after(())
         counted = after.enter(installed)
         self._change_lease(installed, before, after.departed)
+        node.kept.tell(bool(node.drain.by))  # before the grants of this view
         backlog.add_ordered(installed, partial(self.enter, installed))
         if node.replica.installing:  # else the table has decided already
             for message in filter(is_forced_release, counted):
@@ -102,6 +103,7 @@ class OrderedInputs:
         lease.installed(view, lease.running and replica.me in decision.full, now)
         if view.primary and not view.quorum.chained:  # nodes that no member knows of may have just given leases
             lease.wait_for_all(lease.all_over(now), now, "the lock table begins empty, and locks may still be held")
+        replica.keep.installed(view, decision, now)
 
     def enter(self, installed: Installed) -> None:
         """The table has reached a regular view."""

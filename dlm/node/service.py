@@ -16,20 +16,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
 import msgpack
 
 from dlm.node.failures.fence_agent_config import unfenced_peers
-from dlm.node.failures.node_fencing import Fencing
-from dlm.node.failures.recovery import FailureRecovery
-from dlm.node.inspection.questions import Questions
-from dlm.node.locks.cached_locks import CachedLocks
 from dlm.node.locks.handles import Session
 from dlm.node.locks.lockspace_visibility import may_see_group
-from dlm.node.locks.private_names import PrivateNames
-from dlm.node.locks.request_timeouts import Timeouts
-from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.node import LockNode
 from dlm.node.notices import EVENTS, without_agent
 from dlm.node.operators.breaks import BREAKS_ASIDE
@@ -40,7 +33,6 @@ from dlm.node.requests.inspection_requests import status
 from dlm.replication.backlog import Delivered
 from dlm.replication.lease import ASIDE
 from dlm.replication.remote_holders import report
-from dlm.replication.state_transfer import Donor
 from dlm.replication.surviving_state import NOTHING, StateSummary, summary_if_installed
 from dlm.table import budget
 from dlm.table.messages import ANSWER_START, ANSWER_TO, TAG, Kind, answers, decode, is_forced_release
@@ -53,7 +45,9 @@ __all__ = ["DlmService"]
 MAX_PROGRAM = 64  #: characters of a client's name that are kept with its locks
 _SPACE_RELEASE = Kind.SPACE_RELEASE  # Python 3.11 is slow to look it up
 
-_Timed = Timeouts | PrivateNames | CachedLocks | FailureRecovery | Fencing | Donor | Questions | TakenLocks
+
+class _Timed(Protocol):
+    def next_deadline(self) -> int | None: ...
 
 
 class DlmService(LockNode, Service):
@@ -69,7 +63,9 @@ class DlmService(LockNode, Service):
     debug_events = frozenset({"dlm.view"})
     alarms = frozenset({"dlm.diverged"})
     common_lease = True
-    releasing = frozenset({"unlock", "unlock_all", "convert", "cancel", "in_use", "space_close", "confirm_break"})
+    releasing = frozenset({
+        "unlock", "unlock_all", "convert", "cancel", "in_use", "space_close", "confirm_break", "keep", "resume",
+    })  # fmt: skip
 
     def __init__(self, config: ClusterConfig) -> None:
         super().__init__(config)
@@ -118,7 +114,8 @@ class DlmService(LockNode, Service):
         """This node's lease, and what it can do, for the same entry. Older releases pass over them."""
         remote = report(self.replica.lease, self.replica.now) if "remote" in self.config.sections else {}
         lease = self.replica.lease.report(attempts, self.replica.now).encode()
-        return {ASIDE: lease, BREAKS_ASIDE: b"", RULES_ASIDE: b"", **remote}
+        keep = self.replica.keep.report(attempts, self.replica.now)
+        return {ASIDE: lease, BREAKS_ASIDE: b"", RULES_ASIDE: b"", **remote, **keep}
 
     # -- the ordered sequence --------------------------------------------------------------------------------
 
@@ -170,6 +167,10 @@ class DlmService(LockNode, Service):
         self._at(now)
         self.sessions[session] = Session(session, replace(who, name=who.name[:MAX_PROGRAM]))
 
+    def hung_up(self, session: int, now: int) -> None:
+        """A local client has closed its socket. Its page says so, which ends its kept handles (M2)."""
+        self.request(session, 0, "farewell", {}, now)
+
     def close(self, session: int, now: int) -> None:
         """A local client has gone."""
         self._at(now)
@@ -177,6 +178,7 @@ class DlmService(LockNode, Service):
 
     def _close(self, session: int) -> None:
         self.recorders.close(session)
+        self.kept.close(session)
         self.questions.close(session)
         self.replica.backlog.start(self.taken.close(session))
         self.replica.backlog.then(partial(self._close_handles, session))
@@ -242,6 +244,10 @@ class DlmService(LockNode, Service):
             replica.backlog.run(replica.backlog.portion)
             if replica.backlog.busy:
                 return
+        if self.replies.chosen:
+            replica.backlog.start(self.operations.end_unchosen())
+            if replica.backlog.busy:
+                return
         if self.jobs.unfinished:
             self._left = self.jobs.run(self._left)
         if replica.table.deferred:
@@ -268,8 +274,17 @@ class DlmService(LockNode, Service):
                 self.cached.run(now)
             if self.taken.unreleased:
                 self.taken.run(now)
+            if replica.keep.longest or self.parked.timers or self.table.waits.parked or self.lockspaces.repeats:
+                self._run_keeping(now)
         if self.questions.waiting:
             self.questions.run()
+
+    def _run_keeping(self, now: int) -> None:
+        keep, kept = self.replica.keep, self.table.waits.kept
+        self.parked.run(now)
+        self.lockspaces.run(now)
+        if keep.longest > keep.setting and now >= keep.review_at:
+            keep.review((1000 * lock.kept.keep_ms for lock in kept if lock.kept), now)
 
     def next_deadline(self) -> int | None:
         """When ``fire`` wants to be called. This is asked after every input, so it calls no part that is idle."""
@@ -280,6 +295,7 @@ class DlmService(LockNode, Service):
             or (replica.joiner is not None and replica.joiner.busy)
             or (self._goodbye_due and replica.open and self._holders_know())
             or self.recorders.chores
+            or self.replies.chosen
             or replica.backlog.busy
         ):
             return replica.now
@@ -298,6 +314,10 @@ class DlmService(LockNode, Service):
                 timed += (self.cached,)
             if self.taken.unreleased:
                 timed += (self.taken,)
+            if replica.table.waits.parked:
+                timed += (self.parked,)
+            if self.lockspaces.repeats:
+                timed += (self.lockspaces,)
             if replica.table.failures.all:
                 timed += (self.recovery, self.fencing)
         if replica.donor is not None and replica.catch_up_sender is None and not replica.frozen:
@@ -316,6 +336,24 @@ class DlmService(LockNode, Service):
         self.replica.backlog.add_input(partial(self.fencing.spawned, ticket, exit_code, output))
 
     # -- leaving ---------------------------------------------------------------------------------------------
+
+    def prepare_to_leave(self, now: int) -> int:
+        """Let the clients have their locks kept, if there is a keep time. Return until when that may take."""
+        self._at(now)
+        if self.replica.keep.setting and not self.kept.stops_by:
+            self.kept.stops_by = now + self.host.config.timing.lease
+            self.replica.backlog.add_input(self._begin_stop)
+        return self.kept.stops_by
+
+    def _begin_stop(self) -> None:
+        self.kept.begin_stop()
+        self.replica.backlog.start(self.drain.stop())
+
+    def is_prepared(self) -> bool:
+        """True if the clients are ready, and have the replies that wait only for other members."""
+        deferred = self.replies.deferred
+        quiet = not (deferred.writes or deferred.unstable or any(each.ending for each in self.sessions.busy()))
+        return not self.kept.stops_by or not self.replica.open or (self.kept.all_ready() and quiet)
 
     def leaving(self, now: int) -> None:
         """End all handles, then say goodbye in the ordered stream.

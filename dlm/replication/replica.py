@@ -17,6 +17,7 @@ from typing import Any
 from dlm.replication.backlog import Backlog
 from dlm.replication.catch_up import CatchUpReceiver, CatchUpSender, MissedMessages, ReplayLog
 from dlm.replication.former_holders import FormerHolders
+from dlm.replication.keep_time import KeepTime
 from dlm.replication.lease import Lease
 from dlm.replication.outbox import Outbox
 from dlm.replication.state_transfer import Donor, Joiner
@@ -59,6 +60,7 @@ class Replica:
         self.host = host
         self.me = host.me.node
         self.lease = lease
+        self.keep = KeepTime(host, lease)
         self.former_holders = FormerHolders(lease)
         self.now = now
         self._state = State.NO_QUORUM

@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 from dlm.table.grants.lock import Effect
 
 __all__ = [
-    "AskForLocks", "Effects", "FailureEvent", "FailureResolved", "FailureStarted", "LockspaceEnded",
-    "LockspaceReply", "PurgeOrphans", "ReviewName", "SendContents",
+    "AskForLocks", "Effects", "FailureEvent", "FailureResolved", "FailureStarted", "KeptInTheWay",
+    "LockspaceEnded", "LockspaceEvent", "LockspaceReply", "PurgeOrphans", "ReviewName", "SendContents",
 ]  # fmt: skip
 
 
@@ -52,6 +52,13 @@ class AskForLocks(NamedTuple):
     nodes: tuple[int, ...]
 
 
+class KeptInTheWay(NamedTuple):
+    """The forced release of a lockspace has failed, as it has kept locks. Every node breaks those of its clients.
+    """
+
+    space: str
+
+
 class LockspaceEnded(NamedTuple):
     """The lockspace was released, with all locks in it. Every node tells its clients."""
 
@@ -76,6 +83,6 @@ class FailureResolved(NamedTuple):
 
 FailureEvent = FailureStarted | FailureResolved
 
-Effects = list[
-    Effect | SendContents | ReviewName | PurgeOrphans | LockspaceReply | AskForLocks | LockspaceEnded | FailureEvent
-]
+LockspaceEvent = LockspaceReply | AskForLocks | KeptInTheWay | LockspaceEnded
+
+Effects = list[Effect | SendContents | ReviewName | PurgeOrphans | LockspaceEvent | FailureEvent]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dlm.modes import COMPATIBLE, NONE, NOQUEUE
 from dlm.table import multilock
-from dlm.table.grants.lock import State
+from dlm.table.grants.lock import NOBODY, State
 from dlm.table.grants.lock_counts import UNITS
 from dlm.table.grants.resource import Resource
 from dlm.table.lockspaces import Spaces
@@ -40,8 +40,10 @@ def check(table: TableState) -> None:
             parts = sum(bool(lock.multilock) for lock in resource.waiting)
             assert resource.queued_multilock == parts, f"{key!r}: parts of multi-locks are miscounted"
             assert not parts or not multilock.grantable(table, key), f"{key!r}: a multi-lock could be granted"
+            kept = any(lock.kept for lock in resource.locks.values())
+            assert not kept or entry.placement is Placement.SHARED, f"{key!r}: a kept lock on a private name"
             for node in resource.locks_per_node:
-                assert node in table.members, f"{key!r}: a lock of a former member"
+                assert node == NOBODY or node in table.members, f"{key!r}: a lock of a former member"
                 assert entry.placement is Placement.SHARED or node == entry.owner, f"{key!r}: private to another"
 
 

@@ -8,7 +8,7 @@ from typing import Any
 from dlm.table import bodies
 from dlm.table.budget import ITEM_COST, Steps
 from dlm.table.deferred_changes import DeferredChange
-from dlm.table.effects import AskForLocks, Effects, LockspaceEnded, LockspaceReply
+from dlm.table.effects import AskForLocks, Effects, KeptInTheWay, LockspaceEnded, LockspaceReply
 from dlm.table.lockspace_options import Options
 from dlm.table.lockspaces import Release, Space
 from dlm.table.members import Membership
@@ -16,11 +16,12 @@ from dlm.table.names.directory import DirectoryEntry
 from dlm.table.state import TableState
 
 __all__ = [
-    "VOID", "nodes_gone", "on_answer", "on_create", "on_forced_release", "on_release", "on_release_in_view",
+    "KEPT", "VOID", "nodes_gone", "on_answer", "on_create", "on_forced_release", "on_release", "on_release_in_view",
     "on_set", "on_set_in_view", "remove_contended",
 ]  # fmt: skip
 
 VOID = "void"  #: the code of a reply: the members have changed, so the node has to ask again
+KEPT = "space_kept"  #: the code of a reply: kept locks are in the way
 _PAGE = 64  #: names that are listed in one step
 
 
@@ -36,6 +37,9 @@ def on_create(table: TableState, sender: Membership, body: tuple[Any, ...], out:
 def on_set(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
     name, session, ticket, changes = bodies.read(bodies.SpaceSet, body)
     space = table.spaces.get(name)
+    if space is not None and not space.options.changed(changes).keeps and table.waits.has_kept(space.prefix):
+        out.append(LockspaceReply(sender.node, session, ticket, name, KEPT))
+        return
     if space is not None:
         if (options := space.options.changed(changes)) != space.options:
             table.spaces.set_options(space, options)
@@ -78,9 +82,13 @@ def _to_release(table: TableState, sender: Membership, body: tuple[Any, ...], ou
 
 
 def on_forced_release(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
-    """A release with ``force`` asks nobody."""
+    """A release with ``force`` asks nobody. But it drops no kept lock, whose holder may be anywhere (M9)."""
     name, session, ticket, _ = bodies.read(bodies.SpaceRelease, body)
-    if (space := _to_release(table, sender, body, out)) is not None:
+    if (space := _to_release(table, sender, body, out)) is None:
+        return
+    if table.waits.has_kept(space.prefix):
+        out.extend([KeptInTheWay(name), LockspaceReply(sender.node, session, ticket, name, KEPT)])
+    else:
         _end(table, space, out)
         out.append(LockspaceReply(sender.node, session, ticket, name))
 

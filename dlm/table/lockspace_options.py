@@ -49,6 +49,12 @@ class Options(NamedTuple):
         """
         return self.stable or bool(self.needs)
 
+    @property
+    def keeps(self) -> bool:
+        """True if locks may be kept. ``fencing`` and ``recovery`` promise that a failed node's holders have ended.
+        """
+        return not (self.fencing or self.recovery)
+
     def changed(self, changes: Iterable[Any]) -> Options:
         """Return the options with the values of ``changes`` that are not ``None``."""
         given = zip(self._fields, changes, strict=True)

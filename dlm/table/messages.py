@@ -74,10 +74,14 @@ class Kind(IntEnum):
     SPACE_SET_IN_VIEW = 31
     SPACE_RELEASE_IN_VIEW = 32
     NO_HOLDERS = 33
+    KEEP = 34
+    RESUME = 35
+    EXPIRE = 36
 
 
 LOCK, UNLOCK = Kind.LOCK, Kind.UNLOCK  # Python 3.11 is slow to look up a member of an enum
-OPERATIONS = frozenset({LOCK, Kind.CONVERT, UNLOCK, Kind.CANCEL, Kind.IN_USE})  #: on one lock
+#: On one lock.
+OPERATIONS = frozenset({LOCK, Kind.CONVERT, UNLOCK, Kind.CANCEL, Kind.IN_USE, Kind.KEEP, Kind.RESUME, Kind.EXPIRE})
 
 
 class Message(NamedTuple):

@@ -12,6 +12,7 @@ it has decided as a list of effects: outcomes for the clients of locks, and work
 * After 8 operations in a row of one node on a shared name that only this node uses, it becomes private to it
   again.
 * The locks of a node that has died or left are dropped, and those who wait get them (``removing_members``).
+  Kept locks are parked instead (``dlm.table.grants.kept_locks``).
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ from dlm.table.budget import ITEM_COST, Start
 from dlm.table.deadlocks.breaking import break_cycles, break_private_cycle, enter_multilock, mark_in_use
 from dlm.table.deferred_changes import MembersRemoved
 from dlm.table.effects import Effects, LockspaceEnded, PurgeOrphans, ReviewName, SendContents
+from dlm.table.grants import kept_locks
 from dlm.table.grants.conversions import convert
 from dlm.table.grants.resource import Effect, EffectKind, Lock, Resource
 from dlm.table.lockspace_messages import nodes_gone
@@ -46,6 +48,8 @@ from dlm.table.state import TableState
 from vsync.types import Member
 
 __all__ = ["Effects", "Membership", "PurgeOrphans", "ReviewName", "SendContents", "Table"]
+
+_ON_KEPT = frozenset({Kind.KEEP, Kind.RESUME, Kind.EXPIRE})  #: no private name has a kept lock
 
 
 class Table(TableState):
@@ -149,10 +153,10 @@ class Table(TableState):
             self.after_operation(key, op.node)
         elif entry.placement is HANDOVER:
             entry.postpone(op)
-        elif entry.owner == op.node:
+        elif entry.owner == op.node and op.kind not in _ON_KEPT:
             if entry.resource is not None:
                 self._run(entry.resource, op, out)
-        elif op.kind == LOCK and not op.flags & ORPHAN:
+        elif (op.kind == LOCK and not op.flags & ORPHAN) or (op.kind == Kind.KEEP and op.value):
             self.begin_handover(key, entry, out)
             entry.postpone(op)
         else:
@@ -175,8 +179,8 @@ class Table(TableState):
         resource.run += 1
         if resource.run < protocol.DEMOTE_AFTER or resource.waiting or resource.converting:
             return
-        for who in resource.locks:
-            if who[0] != node:
+        for who, lock in resource.locks.items():
+            if who[0] != node or lock.kept is not None:
                 return
         self.make_private(key, node, resource)
 
@@ -198,6 +202,12 @@ class Table(TableState):
             resource.session_ended(key, out)
         elif op.kind == Kind.IN_USE:
             mark_in_use(self, resource, key, out)
+        elif op.kind == Kind.KEEP:
+            kept_locks.keep(resource, op, self.spaces.options(resource.name).keeps, out)
+        elif op.kind == Kind.RESUME:
+            kept_locks.resume(resource, op, out)
+        elif op.kind == Kind.EXPIRE:
+            kept_locks.expire(resource, op, out)
         else:
             done = resource.cancel(key, out, op.flags)
             out.append(Effect(EffectKind.CANCEL_DONE, key, mode=int(done)))
@@ -209,8 +219,10 @@ class Table(TableState):
     def _unknown(self, op: Op, out: Effects) -> None:
         """Answer an operation on a lock that does not exist. The end of a session needs no answer."""
         key = (op.node, op.session, op.h)
-        if op.kind in (LOCK, Kind.CONVERT):
+        if op.kind in (LOCK, Kind.CONVERT, Kind.RESUME):
             out.append(Effect(EffectKind.REFUSED, key, "unknown"))
+        elif op.kind == Kind.KEEP and op.value:
+            out.append(Effect(EffectKind.KEEP_DONE, key, mode=0))
         elif op.kind == Kind.CANCEL:
             out.append(Effect(EffectKind.CANCEL_DONE, key, mode=0))
         elif op.kind == UNLOCK:

@@ -20,6 +20,8 @@ class LockEvent(Row):
 
     ``what`` happened to a lock: ``granted``, ``converted``, ``waiting``, ``refused``, ``cancelled``, ``released``,
     ``lost`` (its node has left), ``orphaned`` or ``broken``. ``code`` is the reason, or who broke it.
+    A lock may be ``kept``, and become ``ordinary`` again. A kept one has ``moved`` from its place, and in the next
+    event it is ``parked`` at node 0 or ``resumed``.
 
     ``before`` and ``mode`` are the modes that it held before and after the event. Or ``what`` is the new state of
     the name itself: ``private``, ``handover``, ``shared`` or ``free``; then ``node`` is its owner, if it has one.

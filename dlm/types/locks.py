@@ -105,6 +105,8 @@ class Holder(Row):
     orphan: bool = False  #: its session has ended; the lock can be adopted or purged
     together: tuple[bytes, ...] = ()  #: the names of the multi-lock that it belongs to
     cached: bool = False  #: its client may keep the lock unused until somebody else wants it
+    kept: bool = False  #: it outlives its session (docs/restarts.md)
+    parked: bool = False  #: it is kept, and waits for its program to come back; ``node`` is 0
 
     _keys: ClassVar[Mapping[str, str]] = {"handle": "h", "program": "name"}
 
@@ -115,13 +117,15 @@ class Holder(Row):
 
     def __str__(self) -> str:
         wanted = f":{self.asked.name}" if self.asked is not None else ""
+        if self.parked:
+            return f"parked/{self.pid or '?'}"
         return f"{self.node}/{self.pid or self.session}{wanted}{self._remark()}"
 
     def _remark(self) -> str:
         others = len(self.together) - 1
         if others > 0:
             return f"(with {others} {'other' if others == 1 else 'others'})"
-        return "(orphan)" if self.orphan else "(cached)" if self.cached else ""
+        return "(orphan)" if self.orphan else "(cached)" if self.cached else "(kept)" if self.kept else ""
 
 
 @dataclass(frozen=True, slots=True)

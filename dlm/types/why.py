@@ -43,7 +43,12 @@ class Party(Row):
         """Its owner, for people."""
         xid = f", transaction {self.xid}" if self.xid else ""
         orphan = ", an orphan" if self.orphan else ""
-        return f"process {self.pid or '?'} ({as_word(self.program or '?')}) of node {self.node}{xid}{orphan}"
+        where = (
+            ", whose lock is parked until it comes back"
+            if self.fence and not self.node
+            else f" of node {self.node}"
+        )
+        return f"process {self.pid or '?'} ({as_word(self.program or '?')}){where}{xid}{orphan}"
 
 
 @dataclass(frozen=True, slots=True)

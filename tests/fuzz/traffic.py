@@ -44,7 +44,8 @@ REQUESTS = [
     *(("dlm", verb, {**_LIST, "contains": b"a", "node": 1, "pid": 1, "fresh": True}) for verb in ("find", "waits")),
     *(("dlm", verb, {**_NAME, "local": False}) for verb in ("show", "show_fresh", "why")),
     *(("dlm", verb, {**_NAME, "limit": 5, "position": 3, "at": 3}) for verb in ("history", "held_at")),
-    ("dlm", "reads_marks", {}),
+    ("dlm", "reads_marks", {"in_order": True}),
+    *(("dlm", verb, {}) for verb in ("watch_keeping", "ready", "farewell")),
     ("dlm", "break", {"name": b"b", "space": "default", "node": 1, "session": 1, "h": 2, "fence": 1 << 62}),
     ("dlm", "confirm_break", {"h": 2}),
     ("dlm", "in_use", {"h": 4}),
@@ -76,6 +77,15 @@ REQUESTS = [
     *(("nodes", verb, {}) for verb in ("ls", "settings", "remove_link", "word")),
     ("nodes", "set_view", {"nodes": ["n1", 2], "off": ["3"], "after": 1, "wait_ms": 100}),
     ("nodes", "configure", {"settings": {"timing.lease_ms": 3000, "quorum.policy": "majority"}}),
+]
+#: Another user keeps a lock, moves it, steps back, and keeps it again. It expires when that session has ended.
+_SECRET = {"secret": bytes(16)}
+KEEPING = [
+    ("dlm", "lock", {"h": 20, "name": b"k", "mode": 3, "one_of": 2}),
+    ("dlm", "keep", {"h": 20, "keep_us": 1000, **_SECRET}),
+    ("dlm", "resume", {"h": 21, "name": b"k", "space": "default", "move": 1, **_SECRET}),
+    ("dlm", "unkeep", {"h": 21}),
+    ("dlm", "keep", {"h": 21, "keep_us": 1000, **_SECRET}),
 ]
 #: These would disturb the requests after them.
 LAST_REQUESTS = [
@@ -175,9 +185,20 @@ class Story:
         cluster.request(1, "dlm", "record_read", {})
         self._run(1000)
         self._ask(REQUESTS)
+        self._keep_a_lock()
         cluster.cores[2].close_session(ROOT, cluster.now)
         cluster.cores[3].leave(cluster.now)
         self._run(3 * SECOND)
+
+    def _keep_a_lock(self) -> None:
+        cluster = self.cluster
+        cluster.request(1, "nodes", "configure", {"settings": {"timing.keep_ms": 10000}})
+        self._run(4 * SECOND)
+        for request in KEEPING:
+            cluster.request(1, *request, USER)
+            self._run(100_000)
+        cluster.cores[1].close_session(USER, cluster.now)
+        self._run(4 * SECOND)
 
     def _lose_a_node(self) -> None:
         cluster = self.cluster

@@ -56,7 +56,8 @@ def longest_wait(status: Status, limit_us: float | None = None) -> Finding | Non
     if holder is None:
         remedy = f"dlm ls --waiting --space {shell_words(wait['space'])} shows for whom"
         return Finding(level, "locks", f"{waited} in lockspace {as_word(wait['space'])}", remedy)
-    who = f"process {holder['pid']} ({holder['program']}) on {names(status, [holder['node']])}"
+    place = f"on {names(status, [holder['node']])}" if holder["node"] else "with a parked lock"
+    who = f"process {holder['pid']} ({holder['program']}) {place}"
     remedy = f"if that process is stuck, end it, or take its lock: dlm break {shell_words(wait['name'])}"
     return Finding(level, "locks", f"{waited} for {as_word(wait['name'])}, held by {who}", remedy)
 

@@ -48,6 +48,10 @@ LOCKS: tuple[Metric[LockStatus], ...] = (
 
     Metric("dlm_cluster_names", "Names in the lock table.",
            lambda s: {"private": s["private"], "shared": s["shared"], "handover": s["handover"]}, ("placement",)),
+    Metric("dlm_cluster_kept_locks", "Locks that would outlive their session, with the parked ones.",
+           lambda s: s["kept"]),
+    Metric("dlm_cluster_parked_locks", "Kept locks that wait for their program to come back.",
+           lambda s: s["parked"]),
     Metric("dlm_cluster_lockspaces", "Lockspaces in the lock table.",
            lambda s: s["spaces"]),
     Metric("dlm_cluster_waiters", "Requests that wait for a lock.",

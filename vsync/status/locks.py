@@ -66,6 +66,9 @@ class LockStatus(Waiting):
     handover: int
     spaces: int
     handles: int
+    keep_ms: int  #: 0: no lock is kept from now on
+    kept: int  #: in the whole cluster, with the parked ones
+    parked: int
     cleaning: bool
     outbox: int
     sent: int

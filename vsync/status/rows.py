@@ -29,6 +29,8 @@ class LockRow(Holder):
     since_us: int  #: by the boot clock of the node that replies
     orphan: bool
     cached: bool
+    kept: NotRequired[bool]
+    parked: NotRequired[bool]  #: a kept lock between two sessions; its node is 0
     together: list[bytes]  #: the names of its multi-lock
 
 

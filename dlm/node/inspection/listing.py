@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgpack
 
 from dlm.modes import NAMES, NONE
+from dlm.table.grants.lock import NOBODY
 from dlm.table.grants.resource import Lock, Resource, State
 from dlm.table.messages import split_key
 from dlm.table.names.directory import DirectoryEntry, Placement
@@ -89,5 +90,7 @@ def _lock(lock: Lock) -> LockRow:
         "since_us": lock.since,
         "orphan": lock.orphan,
         "cached": lock.cached,
+        "kept": lock.kept is not None,
+        "parked": node == NOBODY,
         "together": [split_key(key)[1] for key in lock.multilock],
     }

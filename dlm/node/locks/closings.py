@@ -92,7 +92,7 @@ class Closings:
         self._jobs.start(self._close(handles, owner.who, rid))
 
     def leave_orphan(self, handle: Handle, rid: int) -> None:
-        """End the handle of a persistent lock as if its client had gone, and reply to ``rid``."""
+        """End the handle of a persistent or kept lock as if its client had gone, and reply to ``rid``."""
         owner = self._sessions[handle.session]
         if handle.request is not None:
             owner.dropped[handle.h] = handle.key
@@ -169,6 +169,8 @@ class Closings:
             for part in handle.multilock.handles:  # their one reply must not be given before their turn
                 part.outcome = None
         handle.outcome = None
+        if handle.session in self._sessions and self._sessions[handle.session].kept:
+            self._sessions[handle.session].kept.pop(handle.h, None)
         self._replies.callbacks.forget(handle)
         if self._outbox.ring != closing.membership or not handle.sent or handle.ending:
             return  # nothing is left of it

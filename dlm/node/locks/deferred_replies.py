@@ -13,7 +13,9 @@ The table decides at once. A grant is told within a lease, and
 * after a forced release of its lockspace, not before the former holders know (``dlm.replication.former_holders``);
 * if a failure concerns the name (``dlm.table.failures``), not before that has all it needs;
 * if it brings a value block, not before all members have the last write to that. The same holds for the reply to an
-  operation that wrote one.
+  operation that wrote one;
+* for a kept lock not before all members have it. A resume also waits for the grace period, whatever the name: a
+  vanished node may have let the lock expire by itself (M6).
 """
 
 from __future__ import annotations
@@ -26,6 +28,7 @@ from dlm.modes import DEMOTED, NONE, is_down
 from dlm.node.locks.handles import Handle
 from dlm.replication.replica import Replica
 from dlm.table.grants.lock import Effect, EffectKind
+from dlm.table.lockspace_options import DELAY
 
 __all__ = [
     "FAILURE", "GRACE_PERIOD", "LEASE", "RELEASE", "STABLE", "VIEW", "DeferredReplies", "is_same_or_weaker",
@@ -48,19 +51,28 @@ def why_deferred(replica: Replica, handle: Handle, effect: Effect) -> str:
     """
     if not replica.may_reply:
         return VIEW
-    if effect.what is not EffectKind.GRANTED:
-        return ""
     if handle.after > replica.replay_log.stable:
         return STABLE
+    if effect.what is not EffectKind.GRANTED:
+        return ""
     if is_same_or_weaker(handle, effect):
         return ""
     if replica.now >= replica.lease.deadline:
         return LEASE
+    if handle.resuming:
+        return _why_not_resumed(replica, handle.key)
     if replica.now < replica.lease.grace_until and not known_here(replica, handle.key):
         return GRACE_PERIOD
     if replica.former_holders.waits and replica.former_holders.may_hold(handle.key):
         return RELEASE
     return FAILURE if replica.table.failures.affects(handle.key) else ""
+
+
+def _why_not_resumed(replica: Replica, key: bytes) -> str:
+    """A ``lock_delay`` is for those who come after a failed holder, so it does not hold up the holder itself."""
+    if replica.now < replica.lease.grace_until:
+        return GRACE_PERIOD
+    return FAILURE if any(failure.needs & ~DELAY for failure in replica.table.failures.blocking(key)) else ""
 
 
 def is_same_or_weaker(handle: Handle, effect: Effect) -> bool:
@@ -108,8 +120,8 @@ class DeferredReplies:
         self.unstable_since = 0  #: when the first of those, or of ``writes``, came
         self.failed: Waiting = {}  #: for what a failure needs
         self.released: Waiting = {}  #: for those who held locks when their lockspace was released by force
-        #: Releases that have written value blocks: (position of the table, session, request).
-        self.writes: deque[tuple[int, int, int]] = deque()
+        #: Releases that have written value blocks, and KEEPs: position of the table, session, request, result.
+        self.writes: deque[tuple[int, int, int, dict[str, int]]] = deque()
 
     def __len__(self) -> int:
         return len(self.soon) + len(self.unstable) + len(self.failed) + len(self.released)
@@ -124,10 +136,10 @@ class DeferredReplies:
         waiting = {STABLE: self.unstable, FAILURE: self.failed, RELEASE: self.released}.get(why, self.soon)
         waiting[handle.session, handle.h] = handle
 
-    def wrote(self, position: int, session: int, rid: int, now: int) -> None:
-        """Keep the reply to a release that has written a value block at this position of the table."""
+    def wrote(self, position: int, session: int, rid: int, now: int, result: dict[str, int]) -> None:
+        """Keep a reply until all members have this position of the table."""
         self._one_more(now)
-        self.writes.append((position, session, rid))
+        self.writes.append((position, session, rid, result))
 
     def _one_more(self, now: int) -> None:
         if not self.unstable and not self.writes:
@@ -153,8 +165,8 @@ class DeferredReplies:
             del self.unstable[handle.session, handle.h]
         return taken
 
-    def take_writes(self, applied: int | None) -> Iterator[tuple[int, int]]:
-        """Session and request of each release whose write all members have at this position (``None``: all)."""
+    def take_writes(self, applied: int | None) -> Iterator[tuple[int, int, dict[str, int]]]:
+        """Take the replies that wait for this position at most (``None``: all), with session and request."""
         writes = self.writes
         while writes and (applied is None or writes[0][0] <= applied):
             yield writes.popleft()[1:]

@@ -40,7 +40,7 @@ _PACK = msgpack.Packer().pack
 
 @dataclass(slots=True, eq=False)
 class Request:
-    """A lock or convert request that has no reply yet."""
+    """A lock, convert or resume request that has no reply yet. ``dlm.table.bodies.Operation`` has its fields."""
 
     kind: Kind
     rid: int
@@ -50,6 +50,7 @@ class Request:
     fails: bool = False  #: the caller prefers an error to waiting for quorum
     deadline: int = 0  #: local clock at which it gives up, 0: never
     timed_out: bool = False  #: it has given up, and the cancel is on its way
+    one_of: int = 0  #: its grant ends the other requests of its session that have this number
 
 
 @dataclass(slots=True, eq=False)
@@ -78,6 +79,7 @@ class Handle:
     writes: bool = False  #: its end writes the value block
     unlock_rid: int = 0
     cancel_rid: int = 0
+    keep_rid: int = 0
     blocking: int = NONE  #: a mode that it blocks, of which the client has still to hear: at most one
     multilock: MultiLock | None = None  #: the multi-lock it is a part of, until that has its reply
 
@@ -85,7 +87,7 @@ class Handle:
     def resting(self) -> bool:
         """True if the lock is granted and nothing is under way about it."""
         asked = self.request or self.outcome or self.multilock or self.ending or self.unlock_rid or self.cancel_rid
-        return self.sent and self.mode != NONE and not asked and self.blocking == NONE
+        return self.sent and self.mode != NONE and not asked and self.blocking == NONE and not self.keep_rid
 
     @property
     def refused(self) -> bool:
@@ -100,8 +102,14 @@ class Handle:
 
     @property
     def adopting(self) -> bool:
-        """True if it has taken an orphan, or may still do so, and the client has no reply yet."""
-        return self.sent and self.request is not None and bool(self.request.flags & ORPHAN) and not self.refused
+        """True if it has taken an orphan or a kept lock, or may still do so, and the client has no reply yet."""
+        takes = self.resuming or (self.request is not None and bool(self.request.flags & ORPHAN))
+        return self.sent and takes and not self.refused
+
+    @property
+    def resuming(self) -> bool:
+        """True until the reply to its RESUME. Its client relies on the lock, although the handle has no mode."""
+        return self.request is not None and self.request.kind is Kind.RESUME
 
 
 class MultiLock:
@@ -316,13 +324,26 @@ class HandleCounts:
 class Session:
     """A local client."""
 
-    __slots__ = ("closing", "dropped", "handles", "left_orphans", "reads_marks", "spaces", "who")
+    __slots__ = (
+        "closing",
+        "dropped",
+        "handles",
+        "kept",
+        "left_orphans",
+        "reads_in_order",
+        "reads_marks",
+        "spaces",
+        "who",
+    )
 
     def __init__(self, number: int, who: Credentials) -> None:
         self.who = who
         self.spaces: dict[str, Space] = {DEFAULT.name: DEFAULT}  #: the lockspaces that it has open
         self.handles = Handles(number)
+        #: By number: the keep time in µs of handles that may be valid beyond their lease.
+        self.kept: dict[int, int] = {}
         self.reads_marks = False  #: it looks for broken locks in the idle page
+        self.reads_in_order = False  #: it reads its leases in one order with its pushes, as remote clients do
         self.dropped: dict[int, bytes] = {}  #: by number: names of closed handles that may still get an outcome
         self.closing: list[Handles] = []  #: of lockspaces that it has closed: those that are not released yet
         self.left_orphans = False  #: orphans may have some of its handle numbers
@@ -366,5 +387,13 @@ class Sessions(dict[int, Session]):
 
     def remove(self, handle: Handle) -> None:
         """The handle has ended."""
-        if handle.session in self and self[handle.session].handles.pop(handle.h):
-            self.counts.remove(handle)
+        if handle.session in self:
+            session = self[handle.session]
+            if session.handles.pop(handle.h):
+                self.counts.remove(handle)
+            if session.kept:
+                session.kept.pop(handle.h, None)
+
+    def keep_time(self, handle: Handle) -> int:
+        """Return for how many µs a handle may be valid beyond its lease; 0 if it is not kept."""
+        return self[handle.session].kept.get(handle.h, 0) if handle.session in self else 0

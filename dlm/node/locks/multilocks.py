@@ -91,6 +91,7 @@ class MultiLocks:
         writes = False
         for handle, flags, value in _with_parts(asked):
             handle.ending, handle.writes = True, handle.mode >= PW and bool(flags & IVVALBLK or value is not None)
+            handle.writes |= bool(self._sessions.keep_time(handle))  # as in ``Operations.unlock``
             flags |= FORCEUNLOCK
             if not handle.sent:
                 self._replies.ended(handle)

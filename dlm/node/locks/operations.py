@@ -47,7 +47,7 @@ class Operations:
         """New handles with one request: a single lock, or a multi-lock."""
         first, request = handles[0], handles[0].request
         assert request is not None
-        if self._replica.frozen and self._fails(first, request):
+        if self._replica.frozen and request.kind is LOCK and self._fails(first, request):
             return
         if not self._sessions.add(handles, self._replica.table):
             text = f"this node has {LOCKS_PER_NAME} locks on this name already"
@@ -56,6 +56,13 @@ class Operations:
         self.ask(first)
         if request.deadline:
             self.timeouts.add(first)
+
+    def resume(self, handle: Handle) -> None:
+        """A new handle for a kept lock. The node does not know the keep time of that, so it takes the longest."""
+        self._sessions[handle.session].kept[handle.h] = max(self._replica.keep.longest, 1)
+        self.lock(handle)
+        if handle.h not in self._sessions[handle.session].handles:
+            self._sessions.remove(handle)
 
     def _fails(self, handle: Handle, request: Request) -> bool:
         """True if a request does not wait for a primary view; then it is refused, as there is none."""
@@ -74,6 +81,10 @@ class Operations:
             return
         handle.sent = True
         who = self._sessions[handle.session].who
+        if request.kind is not LOCK:
+            body = handle.key, handle.session, handle.h, 0, request.flags, request.value, who.pid, who.name
+            self._replica.send(Kind.RESUME, body, (handle.key,))
+            return
         self._private.operate(
             LOCK, handle.key, handle.session, handle.h, request.mode, request.flags, request.value,
             who.pid, who.name, handle.xid, handle.owner,
@@ -97,6 +108,9 @@ class Operations:
             return
         handle.unlock_rid, handle.ending = rid, True
         handle.writes = handle.mode >= PW and bool(flags & IVVALBLK or (flags & VALBLK and value is not None))
+        # Its client must know whether the table has the release.
+        if self._sessions.keep_time(handle):
+            handle.writes = True
         if not handle.sent:
             self._replies.ended(handle)
             return
@@ -111,7 +125,7 @@ class Operations:
         """
         handle = handle.multilock.first if handle.multilock is not None else handle
         request, outcome = handle.request, handle.outcome
-        if request is None or handle.ending:
+        if request is None or handle.ending or handle.resuming:
             self._host.reply(handle.session, rid, {"canceled": False})
         elif request.kind is LOCK and (not handle.sent or (outcome and outcome.what is EffectKind.GRANTED)):
             self._host.reply(handle.session, rid, {"canceled": True})
@@ -123,7 +137,7 @@ class Operations:
             self._withdraw(handle, 0)
 
     def end_request(self, handle: Handle, code: str = "", text: str = "") -> None:
-        """End a lock request; with a code refuse it at once. What it gets is released, or is an orphan again."""
+        """End a lock request; with a code refuse it at once. What it gets is released, or left as it was."""
         adopting = handle.adopting
         if code:
             self._replies.refuse(handle, code, text)
@@ -131,6 +145,16 @@ class Operations:
             self.closings.leave_orphan(handle, 0)
         else:
             self.unlock(handle, 0, 0, None)
+
+    def end_unchosen(self) -> Iterator[int]:
+        """A job: end the other requests of those who have got one of several locks. They may be stopped by now."""
+        while self._replies.chosen:
+            session, number = self._replies.chosen.pop()
+            for handle in self._sessions[session].handles.busy() if session in self._sessions else ():
+                waits = handle.request is not None and handle.request.one_of == number and not handle.ending
+                if waits and self._sessions.find(session, handle.h) is handle:
+                    self.end_request(handle, "canceled")
+                yield ITEM_COST if waits else 1
 
     def _withdraw(self, handle: Handle, flags: int) -> None:
         """Cancel the operation in progress, here or in the order; with TIMEOUT because its time is over."""
@@ -203,10 +227,10 @@ class Operations:
     def _end_busy(self, reason: str) -> Iterator[int]:
         for handle in self._sessions.busy():
             yield ITEM_COST
-            handle.outcome = None
+            handle.outcome, handle.after = None, 0
             if handle.ending or (handle.cancel_rid and handle.mode == NONE):
                 self._replies.ended_with_membership(handle)
-            elif handle.mode != NONE:
+            elif handle.mode != NONE or (handle.resuming and handle.sent):
                 self._replies.lose(handle, reason)
             elif handle.request is not None and handle.request.timed_out:
                 self._replies.refuse(handle, "timeout")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator, Iterator
 from functools import partial
 
-from dlm.modes import IVVALBLK, NONE
+from dlm.modes import NONE
 from dlm.node.jobs import PacedJobs
 from dlm.node.locks.cached_locks import AT_ONCE, CachedLocks
 from dlm.node.locks.handles import Handle, Sessions
@@ -82,6 +82,6 @@ class Purges:
         if handle is None or handle.ending:
             return None
         if handle.mode == NONE:
-            self._operations.unlock(handle, 0, IVVALBLK, None)
+            self._operations.end_request(handle)
             return None
         return handle

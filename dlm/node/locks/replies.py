@@ -23,11 +23,14 @@ from vsync.status.rows import DeadlockStep
 __all__ = ["Replies"]
 
 _BLOCKING, _CANCEL_DONE = EffectKind.BLOCKING, EffectKind.CANCEL_DONE  # Python 3.11 is slow to look these up
+_KEEP_DONE, _MOVED = EffectKind.KEEP_DONE, EffectKind.MOVED
+_MOVES = frozenset({"evicted", "diverged", "leaving", "moved"})  #: no losses for a kept lock
 _TEXTS = {
     "again": "not available at once",
     "canceled": "the request was cancelled",
     "timeout": "not granted in time",
     "unknown": "no such lock",
+    "broken": "the lock was broken",
     "busy": "an operation on this lock is in progress",
     "deadlock": "waiting for it would never end",
     "exists": "this handle number is in use",
@@ -45,6 +48,7 @@ class Replies:
         self._host = replica.host
         self._ahead = ahead
         self.before_grant: Callable[[int], None] = lambda session: None  #: for a session with a lease of its own
+        self.chosen: list[tuple[int, int]] = []  #: session and ``one_of`` of grants whose other requests are to end
         self.callbacks = BlockingCallbacks(replica.host)
         self.deferred = DeferredReplies()
         self.lost = 0  #: locks that have ended although their clients did not release them
@@ -72,12 +76,34 @@ class Replies:
         elif effect.what is _CANCEL_DONE:
             if not effect.mode:
                 self.answer_cancel(handle, False)
+        elif effect.what is _KEEP_DONE:
+            self._keep_done(handle, bool(effect.mode))
+        elif effect.what is _MOVED:
+            self.lose(handle, "moved")
         elif handle.request is not None and not handle.ending:
-            if self._nothing_waits():
+            if h in self._sessions[session].kept:  # the table may move the lock, with the mode that all know (M10)
+                handle.after = self._replica.table.applied
+                self._send_or_defer(handle, effect)
+            elif self._nothing_waits():
                 self.send(handle, effect)
             else:
                 handle.after = stable_after(self._replica, handle, effect)
                 self._send_or_defer(handle, effect)
+
+    def _keep_done(self, handle: Handle, done: bool) -> None:
+        """The client may rely on a KEEP when all members have it (M1)."""
+        replica, rid, handle.keep_rid = self._replica, handle.keep_rid, 0
+        if not done:
+            self._host.refuse(handle.session, rid, "not_supported", "this lock cannot be kept")
+            self._sessions[handle.session].kept.pop(handle.h, None)
+        elif rid:
+            result = {"keep_us": self._sessions.keep_time(handle), "generation": self._generation(handle)}
+            self.deferred.wrote(replica.table.applied, handle.session, rid, replica.now, result)
+            self._host.hurry()
+            self._send_writes()
+
+    def _generation(self, handle: Handle) -> int:
+        return self._replica.lease.generation + self._ahead.get(handle.session, 0)
 
     def _outcome_of_orphan(self, session: int, h: int, what: EffectKind) -> None:
         """A persistent request that ends without a grant, after its session, leaves no orphan."""
@@ -144,6 +170,8 @@ class Replies:
             if handle.blocking != NONE and not request.flags & NOTIFY:
                 self.callbacks.forget(handle)  # from its place in the order on it wants no callbacks
             self._host.reply(handle.session, request.rid, self._granted(handle, effect))
+            if request.one_of:
+                self.chosen.append((handle.session, request.one_of))
             return
         if handle.mode == NONE:
             self.forget(handle)
@@ -236,7 +264,7 @@ class Replies:
         table = self._replica.table
         wrote = handle.writes and table.history.last_write == table.applied
         if wrote and handle.unlock_rid and table.applied > self._replica.replay_log.stable:
-            self.deferred.wrote(table.applied, handle.session, handle.unlock_rid, self._replica.now)
+            self.deferred.wrote(table.applied, handle.session, handle.unlock_rid, self._replica.now, {})
         elif handle.unlock_rid:
             self._host.reply(handle.session, handle.unlock_rid, {})
         self.forget(handle)
@@ -267,12 +295,14 @@ class Replies:
         self.answer_cancel(handle, self.refuse(handle, "canceled", "the lockspace was closed"))
         if handle.unlock_rid:
             self._host.reply(handle.session, handle.unlock_rid, {})
+        self._refuse_keep(handle)
 
     def lose(self, handle: Handle, reason: str) -> None:
         """The lock has ended although its client did not release it."""
+        moves = reason in _MOVES and self._sessions.keep_time(handle)
         self.forget(handle)
         if handle.mode != NONE and not handle.ending:
-            self.lost += 1
+            self.lost += not moves
             self._host.push(handle.session, "dlm", "lost", {"h": handle.h, "reason": reason})
         what = "the node has ended the request" if handle.mode == NONE else "the lock was lost"
         self.refuse(handle, "lost", f"{what}: {reason}")
@@ -289,7 +319,14 @@ class Replies:
                 self.callbacks.forget(each)
             if self.deferred.soon or self.deferred.unstable or self.deferred.failed or self.deferred.released:
                 self.deferred.forget(each)
+            if each.keep_rid:
+                self._refuse_keep(each)
             self._sessions.remove(each)
+
+    def _refuse_keep(self, handle: Handle) -> None:
+        rid, handle.keep_rid = handle.keep_rid, 0
+        if rid:
+            self._host.refuse(handle.session, rid, "lost", "the handle has ended")
 
     def answer_cancel(self, handle: Handle, done: bool) -> None:
         """Reply to a cancel of the handle's request, if there is one: True if it withdrew something."""
@@ -319,8 +356,8 @@ class Replies:
 
     def _send_writes(self) -> None:
         if self._replica.may_reply:
-            for session, rid in self.deferred.take_writes(self._replica.replay_log.stable):
-                self._host.reply(session, rid, {})
+            for session, rid, result in self.deferred.take_writes(self._replica.replay_log.stable):
+                self._host.reply(session, rid, result)
 
     def _retry(self, waiting: Sequence[Handle]) -> None:
         if waiting or self.callbacks.waiting:
@@ -343,7 +380,7 @@ class Replies:
 
     def drop_all(self) -> None:
         """This node's membership has ended: nothing that was decided in it will be told."""
-        for session, rid in self.deferred.take_writes(None):
+        for session, rid, _ in self.deferred.take_writes(None):
             self._unwritten(session, rid)
         self.deferred.take_all()
         self.callbacks.clear()

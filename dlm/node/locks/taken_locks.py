@@ -7,8 +7,12 @@ confirmed that, has ended, or has no lease left.
 A client that closes a lockspace has ended its handles there before it asks. So that request is its confirmation
 (``closed_space``), and its next request already finds those locks free.
 
-A later lease must not make the handle valid again. So the node marks a broken lock in the idle page. Otherwise it
-does not extend the lease of that session until the client confirms. That suspends the session's other locks.
+A later lease must not make the handle valid again. So the node marks a broken lock in the idle page. A remote
+client reads the loss before that lease. For any other client the node does not extend the lease until it confirms.
+That suspends the session's other locks.
+
+A kept lock is sealed, so that it cannot be resumed. Its last lease may be that of another node, and its keep time
+follows. The end of the session does not shorten that wait: the lock is parked, and expires (M9).
 
 A client confirms one loss with ``confirm_break`` or ``unlock``. For many losses it gets a *notice*: the push of a
 break with a negative number, which no lock has. Pushes are read in order, so the confirmation of that number is
@@ -29,8 +33,11 @@ from dlm.modes import IVVALBLK
 from dlm.node.locks.cached_locks import AT_ONCE, CachedLocks, HandleId
 from dlm.node.locks.handles import Handle, Sessions
 from dlm.node.locks.operations import Operations
+from dlm.replication.lease import stretched
 from dlm.replication.replica import Replica
 from dlm.table.budget import ITEM_COST
+from dlm.table.grants.kept_locks import SEAL
+from dlm.table.messages import Kind
 
 __all__ = ["TakenLocks"]
 
@@ -77,12 +84,12 @@ class TakenLocks:
     def begin(self, handle: Handle) -> None:
         """Break a lock that a client holds. It must not be cached any more."""
         session, until = handle.session, self._replica.lease.given_until
-        if not self._mark(session, handle.h):
+        if not self._sessions[session].reads_in_order and not self._mark(session, handle.h):
             until = self._hold_lease(session)
             self._unmarked.setdefault(session, set()).add(handle.h)
         self.breaks += 1
         self._replica.host.push(session, "dlm", "lost", {"h": handle.h, "reason": "broken"})
-        self._release_at((session, handle.h), handle.key, until + self._delay(handle.key))
+        self._release_at((session, handle.h), handle.key, self._seal(handle, until) + self._delay(handle.key))
 
     def begin_orphan(self, which: HandleId, key: bytes) -> None:
         """Break an orphan. It has no client to wait for."""
@@ -94,13 +101,21 @@ class TakenLocks:
         for handle in handles:
             self._purged.setdefault(session, set()).add(handle.h)
             self._replica.host.push(session, "dlm", "lost", {"h": handle.h, "reason": "purged"})
-            self._release_at((session, handle.h), handle.key, self._hold_lease(session))
+            self._release_at((session, handle.h), handle.key, self._seal(handle, self._hold_lease(session)))
         if handles:
             self.give_notice(session, b"", {handle.h for handle in handles})
 
     def after_purge(self, session: int, then: Callable[[], None]) -> None:
         """Call ``then`` when the purged locks of a session are released."""
         self._watch(lambda: session not in self._purged, then)
+
+    def _seal(self, handle: Handle, until: int) -> int:
+        """Seal a lock if it is kept. Return until when its handle may be valid; ``until`` if it is not kept."""
+        replica, keep = self._replica, self._sessions.keep_time(handle)
+        if not keep:
+            return until
+        replica.send(Kind.KEEP, (handle.key, handle.session, handle.h, 0, 0, SEAL), (handle.key,))
+        return replica.lease.all_over(replica.now) + stretched(keep)
 
     def _mark(self, session: int, h: int) -> bool:
         """Mark a lock in the idle page. False if its client would not look, or another mark has the slot."""
@@ -212,7 +227,10 @@ class TakenLocks:
     def close(self, session: int) -> Iterator[int]:
         """A job: a client has gone. A taken lock leaves no orphan. After a purge there may be very many."""
         for which in [which for which in self.unreleased if which[0] == session]:
-            self._release(which)
+            if session in self._sessions and which[1] in self._sessions[session].kept:
+                self._forget(which)
+            else:
+                self._release(which)
             yield ITEM_COST
         for by_session in (self._marks, self._unmarked, self._notices, self._lease_ends, self._ahead):
             by_session.pop(session, None)
@@ -244,6 +262,10 @@ class TakenLocks:
             self._operations.drop_orphan(*which)
         elif not handle.ending:
             self._operations.unlock(handle, 0, IVVALBLK, None)
+        self._forget(which)
+
+    def _forget(self, which: HandleId) -> None:
+        self.unreleased.pop(which, None)
         if (purged := self._purged.get(which[0])) is not None:
             purged.discard(which[1])
             if not purged:

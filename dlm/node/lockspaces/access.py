@@ -7,6 +7,7 @@ node remembers each request under a *ticket* until it can reply.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
@@ -27,8 +28,8 @@ from dlm.node.present_rules import all_know_rules
 from dlm.replication.replica import Replica
 from dlm.table import bodies
 from dlm.table.budget import ITEM_COST
-from dlm.table.effects import AskForLocks, LockspaceEnded, LockspaceReply
-from dlm.table.lockspace_messages import VOID
+from dlm.table.effects import AskForLocks, KeptInTheWay, LockspaceEnded, LockspaceEvent, LockspaceReply
+from dlm.table.lockspace_messages import KEPT, VOID
 from dlm.table.lockspace_options import PLAIN, Changes, Configured, Options
 from dlm.table.lockspaces import CREATE, DEFAULT, EXCLUSIVE, FORCE_OTHERS, Space
 from dlm.table.messages import Kind
@@ -43,6 +44,7 @@ _WORDS = {
     "space_exists": "there is a lockspace {!r} already",
     "space_busy": "there are locks in lockspace {!r}",
     "space_waits": "lockspace {!r} waits for the fencing or recovery of a failed node: see `vsync status`",
+    "space_kept": "lockspace {!r} has kept locks, which rule out fencing and recovery: end their programs first",
     "closing": "lockspace {!r} is being released: no new locks",
     "too_many": "there are too many lockspaces to make {!r} as well",
     "permission": "no permission for lockspace {!r}",
@@ -51,7 +53,8 @@ _WORDS = {
     "not_open": "lockspace {!r} is not open here: space_open opens it, and so does dlm.connect(space=...)",
 }
 _RULES = {"no_space": "E11", "closing": "E11", "not_open": "E11"}
-_CODES = {"not_open": "no_space", "space_waits": "space_busy"}  #: what clients get instead
+#: What clients get instead.
+_CODES = {"not_open": "no_space", "space_waits": "space_busy", "space_kept": "space_busy"}
 _IN_VIEW = {Kind.SPACE_SET: Kind.SPACE_SET_IN_VIEW, Kind.SPACE_RELEASE: Kind.SPACE_RELEASE_IN_VIEW}
 
 
@@ -94,6 +97,8 @@ class LockspaceAccess:
         self._pending: dict[int, Pending] = {}
         self._given_up: dict[str, set[int]] = {}  #: by lockspace: sessions that were told ahead of the table
         self._deferred: list[LockspaceReply] = []  #: replies that wait for the view that is being installed
+        self._forced: dict[bytes, int] = {}  #: by prefix: until when a forced release lets no further lock be kept
+        self.repeats: deque[tuple[int, Pending]] = deque()  #: forced releases that wait for kept locks, with a time
         self._ticket = 0
         self.leaving = False  #: this node's locks have no handles any more, but they last until its goodbye
         self._view: RingId | None = None  #: the last primary view, unless it has an older member
@@ -111,6 +116,10 @@ class LockspaceAccess:
         """How long the value block of this name may be."""
         space = self._replica.table.spaces.get(key[: key.index(0)].decode()) if key[0] else DEFAULT
         return arguments.VALUE_LIMIT if space is None else space.value_limit
+
+    def is_being_forced(self, key: bytes) -> bool:
+        """True if a forced release waits until the lockspace of this name has no kept locks."""
+        return self._replica.now < self._forced.get(key[: key.index(0) + 1], 0)
 
     # -- requests
 
@@ -224,10 +233,14 @@ class LockspaceAccess:
 
     # -- what the table has decided
 
-    def outcome(self, effect: LockspaceReply | AskForLocks | LockspaceEnded) -> None:
+    def outcome(self, effect: LockspaceEvent) -> None:
         """Something about a lockspace, in its place in the order."""
         if isinstance(effect, LockspaceEnded):
             self._ended(effect.space)
+        elif isinstance(effect, KeptInTheWay):
+            prefix = Space(effect.space).prefix
+            self._forced[prefix] = self._replica.lease.all_over(self._replica.now)
+            self._jobs.start(self._break_kept(prefix))
         elif isinstance(effect, AskForLocks):
             if self._replica.me in effect.nodes and not self.leaving:  # else the goodbye is the answer
                 self._jobs.start(self._answer(effect))
@@ -256,6 +269,8 @@ class LockspaceAccess:
         elif effect.code == VOID:
             repeat = self.release if kind is Kind.SPACE_RELEASE else self.set_options
             repeat(pending.session, pending.rid, pending.name, *pending.body)
+        elif effect.code == KEPT and kind is Kind.SPACE_RELEASE:
+            self.repeats.append((self._replica.now + self._replica.host.config.timing.lease // 8, pending))
         elif effect.code:
             self._refuse(pending.session, pending.rid, effect.code, effect.space)
         elif kind is Kind.SPACE_RELEASE:
@@ -284,6 +299,26 @@ class LockspaceAccess:
         if replica.outbox.ring == membership:
             busy = self._has_handles(prefix, lambda handle: bool(replica.table.own_locks(handle.key)))
             replica.send(Kind.SPACE_ANSWER, bodies.SpaceAnswer(asked.space, asked.position, busy))
+
+    def _break_kept(self, prefix: bytes) -> Iterator[int]:
+        """A job: break the kept locks that this node's clients have in a lockspace."""
+        for number, session in sorted(self._sessions.items()):
+            for h in list(session.kept):
+                yield ITEM_COST
+                handle = self._sessions.find(number, h)
+                held = handle is not None and handle.mode != NONE and not handle.ending
+                if handle and held and handle.key.startswith(prefix) and (number, h) not in self._taken.unreleased:
+                    self._taken.begin(handle)
+
+    def run(self, now: int) -> None:
+        """Repeat the forced releases whose time has come."""
+        while self.repeats and self.repeats[0][0] <= now:
+            pending = self.repeats.popleft()[1]
+            self.release(pending.session, pending.rid, pending.name, *pending.body)
+
+    def next_deadline(self) -> int | None:
+        """When ``run`` has something to do."""
+        return self.repeats[0][0] if self.repeats else None
 
     def give_up(self, name: str) -> None:
         """A forced release waits in the backlog. Holders hear of it now, as other nodes may grant their names."""
@@ -327,6 +362,7 @@ class LockspaceAccess:
         """The lockspace is no more: its locks are lost, and waiting requests are refused."""
         space = Space(name)
         self._given_up.pop(name, None)
+        self._forced.pop(space.prefix, None)
         self._cached.gone(space.prefix)
         backlog, sessions = self._replica.backlog, self._sessions
         self._tell_holders(name)

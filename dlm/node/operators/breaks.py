@@ -141,6 +141,8 @@ class Breaks:
         lock = resource.locks.get(who) if resource is not None else None
         handle = self._sessions.find(*which)
         holder = handle or self._sessions.orphans.get(*which)
+        if handle is not None and handle.resuming:
+            return "again", None
         if lock is None or lock.mode == NONE or holder is None or holder.key != key:
             return "gone", None
         present = max(lock.fence, self._cached.uses.get((key, who), (0, 0))[0])

@@ -1,7 +1,9 @@
 """A node that is about to be restarted *drains*: it gives no new locks, and says who still holds one.
 
 Requests are refused as by a node that leaves, so clients treat the daemon as away and try again within their
-patience. NL locks exclude nobody. They are still given, and nobody waits for them.
+patience. NL locks exclude nobody. They are still given, and nobody waits for them; nor for kept locks.
+
+With a keep time a planned stop begins with a drain of its own, which gives no NL locks either.
 """
 
 from __future__ import annotations
@@ -25,12 +27,13 @@ from vsync.quorum.policy import evaluate_without
 from vsync.status.locks import Draining
 from vsync.status.rows import HeldRow
 
-__all__ = ["Drain"]
+__all__ = ["STOP", "Drain"]
 
+STOP = "a stop"  #: who has begun the drain of a node that stops
+STOPS = "this node is leaving"
 REFUSAL = "this node is draining for a restart and gives no new locks; vsync drain --undo ends that"
 MAX_ROWS = 50  #: in one reply
 PER_SESSION = 3
-
 
 
 class Drain:
@@ -51,9 +54,19 @@ class Drain:
 
     def switch(self, on: bool, by: str) -> None:
         """Begin or undo it."""
-        if on != bool(self.by):
+        if on != bool(self.by) and self.by != STOP:
             self.by, self._since = by if on else "", self._replica.now
             self._replica.host.event("dlm.draining" if on else "dlm.drain_undone", by=by)
+
+    def stop(self) -> Iterator[int]:
+        """A job: the node is about to stop. Withdraw the requests that wait, and take the cached locks back."""
+        self.by, self._since = STOP, self._replica.now
+        yield from self._withdraw_requests()
+        yield from self._cached.of_lockspace()
+
+    @property
+    def _refusal(self) -> str:
+        return STOPS if self.by == STOP else REFUSAL
 
     def status(self) -> Draining | None:
         """Return how long ago it began, and who began it."""
@@ -63,8 +76,8 @@ class Drain:
         """Raise ``BadArgument`` for a request that would make a new holder."""
         handle = self._sessions.find(session, arguments.number(args, "h", 1)) if verb == "convert" else None
         new = verb == "lock" or (handle is not None and handle.mode == NL)
-        if verb == "lock_all" or (new and arguments.mode(args) != NL):
-            raise arguments.BadArgument(REFUSAL, code="lost")
+        if verb == "lock_all" or (new and (arguments.mode(args) != NL or (verb == "lock" and self.by == STOP))):
+            raise arguments.BadArgument(self._refusal, code="lost")
 
     def report(self, session: int, rid: int) -> None:
         """End what needs no holder's consent. Then reply with the locks that are left."""
@@ -80,7 +93,11 @@ class Drain:
         host = self._replica.host
         after = evaluate_without(host.view, host.me.node) if host.view is not None and host.view.primary else None
         quorum = after and {"primary": after.primary, "why": after.why}
-        host.reply(session, rid, {"draining": self.status(), "held": rows, "more": more, "without_node": quorum})
+        report = {"draining": self.status(), "held": rows, "more": more, "without_node": quorum}
+        kept = sum(len(each.kept) for each in self._sessions.values())
+        table = self._replica.table
+        sizes = {"kept": kept, "names": len(table.names), "keep_us": self._replica.keep.setting}
+        host.reply(session, rid, report | sizes)
 
     def _withdraw_requests(self) -> Iterator[int]:
         """Else a waiting request could be granted after the last holder has gone."""
@@ -89,7 +106,7 @@ class Drain:
                 yield ITEM_COST
                 first = each.multilock.first if each.multilock else each
                 if self.by and _wants_new_lock(each) and self._sessions.find(each.session, each.h) is each:
-                    self._replies.refuse(first, "lost", REFUSAL)
+                    self._replies.refuse(first, "lost", self._refusal)
                     self._operations.unlock(first, 0, 0, None)
 
     def _find_holders(self, caller: Session | None, rows: list[HeldRow]) -> Generator[int, None, bool]:
@@ -100,7 +117,7 @@ class Drain:
             for h in session.handles.numbers():
                 yield ITEM_COST
                 handle = session.handles.peek(h) or session.handles.get(h)
-                if handle is None or not handle.excludes:
+                if handle is None or not handle.excludes or (h in session.kept and not handle.keep_rid):
                     continue
                 if len(rows) == limit:
                     more = True

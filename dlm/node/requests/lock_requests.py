@@ -24,7 +24,7 @@ from dlm.table.messages import LOCK, Kind, split_key
 from dlm.types.names import name_text
 from vsync import limits
 
-__all__ = ["VERBS"]
+__all__ = ["VERBS", "Args", "Verb", "entered_space", "handle_of", "session_of", "take_number"]
 
 UNSAFE = (
     "[quorum] policy = {policy!r} lets both parts of a cut cluster grant the same lock, and there is no agent for "
@@ -81,7 +81,7 @@ def _plain_lock(service: LockNode, session: int, rid: int, args: Args) -> Handle
     if caching or key in service.cached.names:
         return None
     if service.taken.used or caller.left_orphans or caller.dropped or caller.closing:
-        _take_number(service, session, h)
+        take_number(service, session, h)
     deadline = service.replica.now + timeout if timeout else 0
     made = Handle(session, h, key, Request(LOCK, rid, mode, VALBLK * valblk, None, False, deadline), xid, owner)
     made.uid, made.size = caller.who.uid, lock_size(entered, key)
@@ -89,7 +89,7 @@ def _plain_lock(service: LockNode, session: int, rid: int, args: Args) -> Handle
 
 
 def _any_lock(service: LockNode, session: int, rid: int, args: Args) -> None:
-    h, space = arguments.number(args, "h", 1), _entered(service, session, args)
+    h, space = arguments.number(args, "h", 1), entered_space(service, session, args)
     key, cache = space.prefix + arguments.name(args), args.get("cache")
     if cache == "private":
         args = arguments.cached(args, key in service.cached.names or service.cached.may_cache(session, key, False))
@@ -100,11 +100,12 @@ def _any_lock(service: LockNode, session: int, rid: int, args: Args) -> None:
     arguments.value(args, space.value_limit)  # accepted for symmetry: a new lock reads the block
     owner = arguments.number(args, "xid", 0, 0), arguments.number(args, "owner", 0, 0)
     request = Request(LOCK, rid, mode, flags, None, fails, arguments.deadline(args, service.replica.now))
-    caller = _session(service, session)
+    request.one_of = arguments.number(args, "one_of", 0, 0) if "one_of" in args else 0
+    caller = session_of(service, session)
     if h in caller.handles:
         raise BadArgument(f"handle {h} is in use", code="exists")
     if service.taken.used or caller.left_orphans or caller.dropped or caller.closing:
-        _take_number(service, session, h)
+        take_number(service, session, h)
     uid, size = service.sessions[session].who.uid, lock_size(space, key)
     _check_locking(service, session, 0 if flags & ORPHAN else 1, size)
     if key in service.cached.names:
@@ -115,7 +116,7 @@ def _any_lock(service: LockNode, session: int, rid: int, args: Args) -> None:
         service.operations.lock(Handle(session, h, key, request, *owner, stays, cached, uid=uid, size=size))
 
 
-def _take_number(service: LockNode, session: int, h: int) -> None:
+def take_number(service: LockNode, session: int, h: int) -> None:
     """A number without a handle gets a new lock. The end of a former lock with that number must not hit it.
 
     So a break of that one is finished now. Raises ``BadArgument`` if an orphan or a closed handle has the number.
@@ -155,19 +156,19 @@ def _adopts(service: LockNode, session: int, rid: int, flags: int, key: bytes) -
 
 def _lock_all(service: LockNode, session: int, rid: int, args: Args) -> None:
     """All of these names or none; the handles are h, h+1, .. in the order of the names, as bytes."""
-    h, flags, space = arguments.number(args, "h", 1), arguments.flags(args), _entered(service, session, args)
+    h, flags, space = arguments.number(args, "h", 1), arguments.flags(args), entered_space(service, session, args)
     asked = arguments.locks(args, multilocks.MAX_BATCH)
     for _, mode in asked:
         arguments.check_lock(args, mode, flags)
     arguments.check_together(flags)
     owner = arguments.number(args, "xid", 0, 0), arguments.number(args, "owner", 0, 0)
     fails, deadline = arguments.fails(args), arguments.deadline(args, service.replica.now)
-    caller = _session(service, session)
+    caller = session_of(service, session)
     if any(h + index in caller.handles for index in range(len(asked))):
         raise BadArgument(f"a handle from {h} on is in use", code="exists")
     if service.taken.used or caller.left_orphans or caller.dropped or caller.closing:
         for index in range(len(asked)):
-            _take_number(service, session, h + index)
+            take_number(service, session, h + index)
     keys = [space.prefix + name for name, _ in asked]
     uid, sizes = service.sessions[session].who.uid, [lock_size(space, key) for key in keys]
     _check_locking(service, session, len(asked), sum(sizes))
@@ -197,7 +198,7 @@ def _check_locking(service: LockNode, session: int, count: int, size: int) -> No
 def _convert(service: LockNode, session: int, rid: int, args: Args) -> None:
     mode, flags = arguments.mode(args), arguments.flags(args)
     service.cached.take_back((session, arguments.number(args, "h", 1)))
-    found = _handle(service, session, args)
+    found = handle_of(service, session, args)
     value = _value(service, found, args)
     if found is None or (found.mode == NONE and found.request is None):
         raise BadArgument("no such lock", "E8", "unknown")
@@ -206,6 +207,8 @@ def _convert(service: LockNode, session: int, rid: int, args: Args) -> None:
     if found.request is not None:
         raise BadArgument("an operation on this lock is in progress", "E10", "busy")
     arguments.check_convert(args, found.mode, mode, flags)
+    if flags & PERSISTENT and service.sessions.keep_time(found):
+        raise BadArgument("a kept lock cannot become persistent", code="not_supported")
     value = value if found.mode >= PW else None
     deadline = arguments.deadline(args, service.replica.now)
     service.operations.convert(found, Request(Kind.CONVERT, rid, mode, flags, value, deadline=deadline))
@@ -217,7 +220,7 @@ def _unlock(service: LockNode, session: int, rid: int, args: Args) -> None:
         arguments.check_unlock(flags)
     if service.taken.used and not flags & CANCEL:
         service.taken.released(session, arguments.number(args, "h", 1))
-    found = _handle(service, session, args)
+    found = handle_of(service, session, args)
     value = _value(service, found, args) if "value" in args else None
     if found is None:
         raise BadArgument("no such lock", "E21", "unknown")
@@ -248,7 +251,7 @@ def _unlock_all(service: LockNode, session: int, rid: int, args: Args) -> None:
         arguments.check_unlock(flags)
         if service.taken.used:
             service.taken.released(session, arguments.number(row, "h", 1))
-        found = _handle(service, session, row)
+        found = handle_of(service, session, row)
         if found is not None:
             asked[found.h] = found, flags & (VALBLK | IVVALBLK), _value(service, found, row)
             if found.persistent and _stays(found, row):
@@ -264,7 +267,7 @@ def _in_use(service: LockNode, session: int, rid: int, args: Args) -> None:
 
 
 def _cancel(service: LockNode, session: int, rid: int, args: Args) -> None:
-    found = _handle(service, session, args)
+    found = handle_of(service, session, args)
     if found is None:
         service.host.reply(session, rid, {"canceled": False})
     elif (found if found.multilock is None else found.multilock.first).cancel_rid:
@@ -281,7 +284,7 @@ def _purge(service: LockNode, session: int, rid: int, args: Args) -> None:
     """
     me = service.replica.me
     target, pid = arguments.number(args, "node", 1, me), arguments.number(args, "pid", 0, 0)
-    caller = _session(service, session)
+    caller = session_of(service, session)
     uid = caller.who.uid
     if target != me and not administers(service.replica, uid):
         raise BadArgument(ELSEWHERE.format(service.host.config.name(target)), "P4", "permission")
@@ -295,10 +298,10 @@ def _purge(service: LockNode, session: int, rid: int, args: Args) -> None:
         service.purges.start(pid, uid, session, rid)
 
 
-def _entered(service: LockNode, session: int, args: Args) -> Space:
+def entered_space(service: LockNode, session: int, args: Args) -> Space:
     """The open lockspace that a lock request names. Raises ``BadArgument`` if it is not open."""
     name = args.get("space", "default")
-    space = _session(service, session).spaces.get(name) if isinstance(name, str) else None
+    space = session_of(service, session).spaces.get(name) if isinstance(name, str) else None
     if space is None or space.shut:
         raise access.refusal("not_open" if space is None else "closing", arguments.space(args))
     return space
@@ -312,14 +315,16 @@ def _value(service: LockNode, handle: Handle | None, args: Args) -> bytes | None
     return arguments.value(args, limit)
 
 
-def _session(service: LockNode, session: int) -> Session:
+def session_of(service: LockNode, session: int) -> Session:
+    """Return a session. Raises ``BadArgument``."""
     if session not in service.sessions:
         raise BadArgument("no such session", "E11")
     return service.sessions[session]
 
 
-def _handle(service: LockNode, session: int, args: Args) -> Handle | None:
-    found = _session(service, session).handles.get(arguments.number(args, "h", 1))
+def handle_of(service: LockNode, session: int, args: Args) -> Handle | None:
+    """Return the handle that a request names, unless it has ended."""
+    found = session_of(service, session).handles.get(arguments.number(args, "h", 1))
     return None if found is None or found.ending else found
 
 

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 from dlm import arguments
@@ -14,6 +15,7 @@ from dlm.node.node import LockNode
 from dlm.table import lockspace_options as options
 from dlm.table.failures import EVERYWHERE
 from dlm.table.lockspaces import CREATE, EXCLUSIVE, OPEN
+from dlm.table.messages import prefix_of
 
 __all__ = ["VERBS"]
 
@@ -46,7 +48,10 @@ def _set(service: LockNode, session: int, rid: int, args: Args) -> None:
 
 
 def _close(service: LockNode, session: int, rid: int, args: Args) -> None:
-    service.lockspaces.close(session, rid, arguments.space(args))
+    name, backlog = arguments.space(args), service.replica.backlog
+    if service.sessions[session].kept:
+        backlog.start(service.kept.release(session, prefix_of(name)))
+    backlog.then(partial(service.lockspaces.close, session, rid, name))
 
 
 def _release(service: LockNode, session: int, rid: int, args: Args) -> None:

@@ -29,7 +29,8 @@ def _confirm_break(service: LockNode, session: int, rid: int, args: Args) -> Non
 
 
 def _reads_marks(service: LockNode, session: int, rid: int, args: Args) -> None:
-    service.sessions[session].reads_marks = True
+    caller = service.sessions[session]
+    caller.reads_marks, caller.reads_in_order = True, args.get("in_order") is True
     service.host.reply(session, rid, {})
 
 
@@ -39,6 +40,7 @@ def _drain(service: LockNode, session: int, rid: int, args: Args) -> None:
         raise arguments.BadArgument("only root and the daemon's user may drain a node", code="permission")
     if isinstance(on, bool):
         service.drain.switch(on, caller_text(service.host, who))
+        service.kept.tell(on)
     elif on is not None:
         raise arguments.BadArgument("on must be true, false or nil")
     service.drain.report(session, rid)

@@ -10,6 +10,7 @@ from dlm.node.node import LockNode
 from dlm.node.requests import (
     failure_requests,
     inspection_requests,
+    keep_requests,
     lock_requests,
     lockspace_requests,
     operator_requests,
@@ -19,6 +20,7 @@ __all__ = ["VERBS", "handle"]
 
 VERBS: dict[str, Callable[[LockNode, int, int, Mapping[str, Any]], None]] = {
     **lock_requests.VERBS,
+    **keep_requests.VERBS,
     **lockspace_requests.VERBS,
     **failure_requests.VERBS,
     **operator_requests.VERBS,

@@ -167,5 +167,5 @@ def _granted(table: Table) -> dict[tuple[bytes, Key], int]:
         (row[1], row[3]): at
         for ring in (history.shared, history.own)
         for row, at, *_ in ring
-        if row[2] in ("granted", "converted")
+        if row[2] in ("granted", "converted", "resumed")
     }

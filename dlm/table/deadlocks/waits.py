@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, MutableMapping
 from dlm.modes import NL
 from dlm.table.deadlocks.search import has_cycle
 from dlm.table.deadlocks.wait_summaries import Summaries
-from dlm.table.grants.lock import Key, Lock, State
+from dlm.table.grants.lock import NOBODY, Key, Lock, State
 from dlm.table.grants.resource import Resource
 from dlm.table.names.sharded import MAX_PLAIN, sharded
 
@@ -23,7 +23,8 @@ class WaitIndex:
     """
 
     __slots__ = (
-        "awaited", "changed_owners", "found", "locks", "members", "new_requests", "queued", "searches", "summaries",
+        "awaited", "changed_owners", "found", "kept", "locks", "members", "new_requests", "newly_parked", "parked",
+        "queued", "searches", "summaries",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -33,6 +34,9 @@ class WaitIndex:
         self.new_requests: list[Lock] = []  #: requests that were queued in the current event
         self.awaited: dict[Key, None] = {}  #: changed owners for which older requests may have begun to wait
         self.members: dict[tuple[bytes, Key], Lock] = {}  #: the waiting members of multi-locks, by name and key
+        self.kept: dict[Lock, Resource] = {}  #: parked ones included
+        self.parked: dict[Lock, Resource] = {}
+        self.newly_parked: dict[Lock, Resource] = {}  #: the node takes them out when it starts their timers
         self.summaries = Summaries()
         self.searches = 0  #: for status: how often deadlocks were searched
         self.found = 0  #: for status: how many there were
@@ -48,6 +52,10 @@ class WaitIndex:
 
     def add(self, lock: Lock, resource: Resource) -> None:
         """A lock was added."""
+        if lock.kept is not None:
+            self.kept[lock] = resource
+            if lock.key[0] == NOBODY:
+                self.parked[lock] = self.newly_parked[lock] = resource
         if lock.waiter in self.locks:
             mine = self.locks[lock.waiter]
             mine[lock] = resource
@@ -60,6 +68,9 @@ class WaitIndex:
 
     def remove(self, lock: Lock) -> None:
         """A lock was removed."""
+        if lock.kept is not None:
+            for locks in (self.kept, self.parked, self.newly_parked):
+                locks.pop(lock, None)
         mine = self.locks[lock.waiter]
         if self.summaries:
             self.summaries.changed(mine[lock])
@@ -119,9 +130,10 @@ class WaitIndex:
         self.new_requests.clear()
 
     def drop_requests(self) -> None:
-        """The table is given up: keep none of its waiting requests alive."""
+        """The table is given up: keep none of its waiting requests and kept locks alive."""
         self.queued.clear()
-        self.members.clear()
+        for locks in (self.members, self.kept, self.parked, self.newly_parked):
+            locks.clear()
         self.summaries = Summaries()
 
     # -- questions -------------------------------------------------------------------------------------------
@@ -130,6 +142,10 @@ class WaitIndex:
         """Yield the resource of each waiting request. No lock may change meanwhile."""
         for mine in self.queued.values():
             yield from mine.values()
+
+    def has_kept(self, prefix: bytes) -> bool:
+        """True if a lockspace has a kept lock. No deferred change alters that."""
+        return any(resource.name.startswith(prefix) for resource in self.kept.values())
 
     def may_be_in_cycle(self, owner: Key) -> bool:
         """True if the owner waits and somebody may wait for it. Much cheaper than a search."""
@@ -161,6 +177,9 @@ class WaitIndex:
                 if lock.state is not State.GRANTED:
                     queued.setdefault(lock.waiter, {})[lock] = resource
         assert entries == self.locks, "locks by owner are wrong"
+        kept = {lock: resource for mine in entries.values() for lock, resource in mine.items() if lock.kept}
+        assert kept == self.kept, "kept locks are wrong"
+        assert {lock for lock in kept if lock.key[0] == NOBODY} == set(self.parked), "parked locks are wrong"
         assert queued == self.queued, "waiting locks by owner are wrong"
         members = {lock for mine in queued.values() for lock in mine if lock.multilock}
         assert members == set(self.members.values()), "waiting members of multi-locks are wrong"

@@ -1,9 +1,9 @@
 """Cached locks, and what they mean for NOQUEUE requests and for deadlock detection.
 
-With CACHE a client keeps a lock after its release until another client wants it (``dlm.session.cache_policy``).
-The table cannot see whether such a lock is in use. When somebody asks for it, the client's node either releases the
-lock or confirms that it is IN_USE (``dlm.node.locks.cached_locks``); from then on it is a lock like any other.
-Until then
+With CACHE a client keeps a lock after its release until another client wants it
+(``dlm.session.cache.cache_policy``). The table cannot see whether such a lock is in use. When somebody asks for it,
+the client's node either releases the lock or confirms that it is IN_USE (``dlm.node.locks.cached_locks``); from
+then on it is a lock like any other. Until then
 
 * a NOQUEUE request that conflicts only with cached locks waits instead of failing at once. It is refused as soon
   as it would have to wait for anything else;

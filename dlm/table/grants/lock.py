@@ -12,12 +12,17 @@ from dlm.modes import NONE, NOTIFY, PERSISTENT
 if TYPE_CHECKING:
     from dlm.table.messages import Op
 
-__all__ = ["GONE", "GRANTED", "Effect", "EffectKind", "Key", "Lock", "LockEffects", "State", "Step", "effect_of"]
+__all__ = [
+    "GONE", "GRANTED", "NOBODY", "Effect", "EffectKind", "Keeping", "Key", "Lock", "LockEffects", "State", "Step",
+    "effect_of",
+]  # fmt: skip
 
 REQUESTERS_CACHED = 1024
+_FIELDS = 17  #: of an encoded lock that is not kept; release 0.2.0 knows no more
 _FORMER = 32  #: bits of a lock's flags; above them: which of these bits ``granted_flags`` has otherwise
 
 Key = tuple[int, int, int]  #: node, session at that node, handle number in that session
+NOBODY = 0  #: the node of a parked lock. Its own would not do: a restarted node uses its session numbers again
 
 
 class State(IntEnum):
@@ -37,6 +42,8 @@ class EffectKind(IntEnum):
     GONE = 3  #: the lock does not exist any more
     CANCEL_DONE = 4  #: a cancel was processed; ``mode`` is 1 if it withdrew a request
     BLOCKING = 5  #: a notice, not an outcome: the lock blocks a request for ``mode``
+    KEEP_DONE = 6  #: a KEEP was processed; ``mode`` is 1 if the lock is kept
+    MOVED = 7  #: another session has resumed the lock
 
 
 GRANTED, GONE, _WAITING = EffectKind.GRANTED, EffectKind.GONE, State.WAITING  # Python 3.11 is slow to look these up
@@ -92,6 +99,14 @@ class LockEffects(Protocol):
     def extend(self, effects: Iterable[Effect], /) -> None: ...
 
 
+class Keeping(NamedTuple):
+    """What a kept lock has beyond other locks (``dlm.table.grants.kept_locks``)."""
+
+    ticket: bytes
+    keep_ms: int  #: so long its handle is valid beyond its last lease
+    move: int  #: the number of its last RESUME
+
+
 class Requester(NamedTuple):
     """Who has asked for a lock. Locks with the same requester share one object."""
 
@@ -112,9 +127,9 @@ class Lock:
     """One lock of one session. ``mode`` is what it holds (NONE while it waits), ``asked`` what it wants."""
 
     __slots__ = (
-        "asked", "cached", "dated", "fence", "flags", "granted_flags", "key", "mode", "multilock", "notified_mode",
-        "notify", "orphan", "persistent", "requester", "result", "since", "state", "value", "wait_position",
-        "waiter",
+        "asked", "cached", "dated", "fence", "flags", "granted_flags", "kept", "key", "mode", "multilock",
+        "notified_mode", "notify", "orphan", "persistent", "requester", "result", "since", "state", "value",
+        "wait_position", "waiter",
     )  # fmt: skip
 
     def __init__(self, key: Key, asked: int, flags: int = 0, value: bytes | None = None,
@@ -137,6 +152,7 @@ class Lock:
         self.persistent = flags & PERSISTENT != 0  #: the lock outlives its session, as an orphan
         self.orphan = False  #: its session has ended
         self.cached = False  #: its client may keep it without using it (``dlm.table.grants.cached_locks``)
+        self.kept: Keeping | None = None
         self.wait_position = 0  #: the table's position when its wait began; 0 if only the master knows
         #: If it is a waiting member of a multi-lock: all names of that, sorted.
         self.multilock: tuple[bytes, ...] = ()
@@ -167,7 +183,7 @@ class Lock:
         flags = self.flags | (self.flags ^ self.granted_flags) << _FORMER
         operation = self.mode, self.asked, flags, self.value, self.fence
         pid, program, xid, owner, _ = self.requester
-        whose = xid, owner, self.wait_position, self.multilock
+        whose = xid, owner, self.wait_position, self.multilock, *(self.kept or ())
         return (*self.key, *operation, pid, program, marks, self.notified_mode, self.result, *whose)
 
     @classmethod
@@ -181,4 +197,6 @@ class Lock:
         lock.cached = bool(row[10] & 8)
         lock.notified_mode, lock.result = row[11], row[12]
         lock.wait_position, lock.multilock = row[15], row[16]
+        if len(row) > _FIELDS:
+            lock.kept = Keeping(*row[_FIELDS:])
         return lock

@@ -37,7 +37,7 @@ from dlm.modes import (
     fences_of,
     is_down,
 )  # fmt: skip
-from dlm.table.grants import blocking, cached_locks, noorder
+from dlm.table.grants import blocking, cached_locks, kept_locks, noorder
 from dlm.table.grants.lock import GONE, GRANTED, Effect, EffectKind, Key, Lock, LockEffects, State, Step, effect_of
 from dlm.table.grants.lock_counts import CONFLICTS, UNITS, highest
 from dlm.table.names.history import NO_HISTORY, History
@@ -167,16 +167,20 @@ class Resource:
         return True
 
     def session_ended(self, key: Key, out: LockEffects) -> None:
-        """End a lock because its session has ended. A PERSISTENT lock that holds a mode becomes an orphan."""
+        """End a lock because its session has ended. A kept lock is parked, a PERSISTENT one becomes an orphan."""
         lock = self.locks.get(key)
         if lock is None:
+            return
+        if lock.kept is not None:
+            kept_locks.park(self, lock, "session ended")
+            self.scan(out)
             return
         if not lock.persistent or lock.state is State.WAITING:
             why = "session ended"
             self.unlock(key, IVVALBLK, None, out, why)  # a PW or EX lock leaves the value block not valid
             return
         if lock.state is State.CONVERTING:
-            self._restore_mode(lock)
+            self.restore_mode(lock)
         lock.orphan = True
         self.context.history.asked(self, lock, "orphaned")
         self.listen(lock, False)
@@ -201,11 +205,14 @@ class Resource:
         blocking.remaining(self, out)
 
     def remove_nodes(self, nodes: Container[int], out: LockEffects) -> None:
-        """Drop the locks of former members. A lost PW or EX lock leaves the value block not valid."""
+        """Drop or park the locks of former members. A lost PW or EX lock leaves the value block not valid."""
         lost = sorted(key for key in self.locks if key[0] in nodes)
         if self.waiting or self.converting:
             self.converting, self.waiting = _lost_first(self.converting, nodes), _lost_first(self.waiting, nodes)
         for lock in [self.locks[key] for key in lost]:
+            if lock.kept is not None:
+                kept_locks.park(self, lock, "node left")
+                continue
             self._write_at_end(lock, IVVALBLK, None)
             self.context.history.ended(self, lock, "lost", "node left")
             self.remove(lock)
@@ -270,7 +277,7 @@ class Resource:
         lock.state, lock.value, lock.result, lock.notified_mode = _HOLDING, None, 0, 0
         lock.granted_flags = flags
         if self.waiting or self.converting:
-            self._holds_on(lock)
+            self.holds_on(lock)
         self.context.history.changed(self, lock, "granted" if old == NONE else "converted", old, fence)
         read = self.value if flags & VALBLK and direction == READS else None
         out.append(effect_of((GRANTED, lock.key, "", new, lock.fence, read, result, was, (), fences)))
@@ -285,7 +292,8 @@ class Resource:
         read = self.value if lock.flags & VALBLK else None
         out.append(effect_of((GRANTED, lock.key, "", lock.mode, lock.fence, read, 0, None, (), 1)))
 
-    def _holds_on(self, lock: Lock) -> None:
+    def holds_on(self, lock: Lock) -> None:
+        """Tell deadlock detection that those who wait here may now wait for this lock."""
         if self.context.waits is not None:
             self.context.waits.holds_on(lock)
 
@@ -373,14 +381,14 @@ class Resource:
         if lock.state is State.WAITING:
             self.remove(lock)
         else:
-            self._restore_mode(lock)
+            self.restore_mode(lock)
 
-    def _restore_mode(self, lock: Lock) -> None:
+    def restore_mode(self, lock: Lock) -> None:
         """End a conversion without success: the lock is granted in the mode that it still holds."""
         self.dequeue(lock)
         lock.state, lock.asked, lock.flags, lock.value = _HOLDING, lock.mode, lock.granted_flags, None
         if self.queued:
-            self._holds_on(lock)
+            self.holds_on(lock)
 
     # -- questions ---------------------------------------------------------------------------------------------
 

@@ -1,9 +1,9 @@
 """The last events of the lock table: who held what at which position.
 
-An *event* is what happened to one lock (granted, converted, waiting, refused, cancelled, released, lost, orphaned)
-or to one name (private, handover, shared, free). It has the position in the ordered stream, and what the lock held
-before and after. So the state at an earlier position follows if the later events are taken back one by one
-(``past.held_at``). There are three lists of the same length:
+An *event* is what happened to one lock (granted, converted, waiting, refused, cancelled, released, lost, orphaned,
+kept, ordinary, moved, parked, resumed) or to one name (private, handover, shared, free). It has the position in the
+ordered stream, and what the lock held before and after. So the state at an earlier position follows if the later
+events are taken back one by one (``past.held_at``). There are three lists of the same length:
 
 * ``shared``: events that follow from ordered messages, the same at every full member apart from the local time;
 * ``own``: what this node has decided alone in its private names. These events have the position of the last
@@ -173,6 +173,15 @@ class History:
             self.rolling.add(row)
         else:
             self.own.append((row, now, True))
+
+    def moved(self, resource: Resource, old: Lock, new: Lock, what: str, code: str) -> None:
+        """A kept lock was parked or resumed. That gives it another key, so it is two events."""
+        self.ended(resource, old, "moved", code)
+        if self.change is None:
+            self.changed(resource, new, what, NONE, 0, code)
+        else:
+            holds = new.key, new.mode, new.asked, new.fence
+            self._add_late((self.change[0], resource.name, what, *holds, NONE, 0, new.pid, new.program, code))
 
     def asked(self, resource: Resource, lock: Lock, what: str, code: str = "") -> None:
         """A request was queued, refused or withdrawn; what the lock holds has not changed."""

@@ -80,9 +80,9 @@ class TestBacklog:
 
     def test_releases_that_have_written(self) -> None:
         backlog = DeferredReplies()
-        backlog.wrote(3, 1, 10, now=7)
-        backlog.wrote(5, 2, 11, now=9)
+        backlog.wrote(3, 1, 10, now=7, result={})
+        backlog.wrote(5, 2, 11, now=9, result={"keep_us": 1})
         assert backlog.unstable_since == 7
         assert list(backlog.take_writes(2)) == []
-        assert list(backlog.take_writes(3)) == [(1, 10)]
-        assert list(backlog.take_writes(None)) == [(2, 11)]
+        assert list(backlog.take_writes(3)) == [(1, 10, {})]
+        assert list(backlog.take_writes(None)) == [(2, 11, {"keep_us": 1})]

@@ -1,0 +1,80 @@
+"""Requests about kept locks (docs/ipc.md)."""
+
+from __future__ import annotations
+
+from dlm import arguments
+from dlm.arguments import BadArgument
+from dlm.modes import NL, NONE
+from dlm.node.locks.handles import Handle, Request
+from dlm.node.locks.kept_locks import ticket_of
+from dlm.node.locks.lock_shares import lock_size
+from dlm.node.node import LockNode
+from dlm.node.requests.lock_requests import Args, Verb, entered_space, handle_of, session_of, take_number
+from dlm.table.grants.kept_locks import SEALED
+from dlm.table.messages import Kind
+
+__all__ = ["VERBS"]
+
+
+def _keep(service: LockNode, session: int, rid: int, args: Args) -> None:
+    ticket, at_most = ticket_of(args.get("secret")), arguments.number(args, "keep_us", 0, 0)
+    service.cached.take_back((session, arguments.number(args, "h", 1)))
+    found = handle_of(service, session, args)
+    if found is None or found.mode == NONE or (session, found.h) in service.taken.unreleased:
+        raise BadArgument("no such lock", code="unknown")
+    if service.lockspaces.is_being_forced(found.key):
+        raise BadArgument("its lockspace is being released", code="closing")
+    service.kept.keep(found, rid, ticket, at_most)
+
+
+def _unkeep(service: LockNode, session: int, rid: int, args: Args) -> None:
+    found = handle_of(service, session, args)
+    if found is None or found.mode == NONE:
+        raise BadArgument("no such lock", code="unknown")
+    if found.keep_rid:
+        raise BadArgument("the lock is about to be kept", code="busy")
+    service.kept.step_back(found)
+    service.host.reply(session, rid, {})
+
+
+def _resume(service: LockNode, session: int, rid: int, args: Args) -> None:
+    """The lock counts for its user's share, but is never refused for that. A node that drains takes it, too."""
+    h, move = arguments.number(args, "h", 1), arguments.number(args, "move", 1)
+    space, caller = entered_space(service, session, args), session_of(service, session)
+    key, ticket = space.prefix + arguments.name(args), ticket_of(args.get("secret"))
+    if move >= SEALED:
+        raise BadArgument(f"move must be below {SEALED}")
+    if service.leaving_now or service.kept.stops_by:
+        raise BadArgument("this node is leaving", code="lost")
+    if h in caller.handles or (session, h) in service.taken.unreleased:
+        raise BadArgument(f"handle {h} is in use", code="exists")
+    take_number(service, session, h)
+    request = Request(Kind.RESUME, rid, NL, move, ticket)
+    service.operations.resume(Handle(session, h, key, request, uid=caller.who.uid, size=lock_size(space, key)))
+
+
+def _farewell(service: LockNode, session: int, rid: int, args: Args) -> None:
+    if session_of(service, session).kept:
+        service.replica.backlog.start(service.kept.release(session))
+    service.host.reply(session, rid, {})
+
+
+def _watch_keeping(service: LockNode, session: int, rid: int, args: Args) -> None:
+    session_of(service, session)
+    service.kept.watch(session)
+    service.host.reply(session, rid, {})
+
+
+def _ready(service: LockNode, session: int, rid: int, args: Args) -> None:
+    service.kept.ready(session)
+    service.host.reply(session, rid, {})
+
+
+VERBS: dict[str, Verb] = {
+    "keep": _keep,
+    "unkeep": _unkeep,
+    "resume": _resume,
+    "farewell": _farewell,
+    "watch_keeping": _watch_keeping,
+    "ready": _ready,
+}
