@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 __all__ = ["Timing", "limits_ms"]
 
 
 def limits_ms(key: str) -> tuple[int, int]:
     """Return the lowest and the highest value that people may give a timer such as ``lease_ms``."""
-    return (0 if key == "linger_ms" else 1), 3_600_000
+    return (0 if key in ("linger_ms", "keep_ms") else 1), 3_600_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +27,9 @@ class Timing:
     merge: int = 200_000  #: probe configured nodes outside the ring
     lease: int = 2_000_000  #: locks are valid for this time after the last proof that all members heard this node
     linger: int = 4_000  #: how long the only member that has something to send keeps the token; 0: not at all
+    #: A kept lock is valid for this time beyond its lease; 0: no lock is kept.
+    #: It is not in ``repr``, as flight recordings have digests of that.
+    keep: int = field(default=0, repr=False)
 
     def __post_init__(self) -> None:
         rules = [
@@ -37,6 +40,7 @@ class Timing:
             (self.hold * 4 <= self.lease, "hold must be at most a quarter of lease"),
             (self.token + self.consensus < self.lease, "lease must exceed token + consensus"),
             (min(self.token, self.hold, self.join, self.merge) > 0, "all timers must be positive"),
+            (self.keep >= 0, "keep must not be negative"),
         ]
         for holds, text in rules:
             if not holds:

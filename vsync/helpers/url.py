@@ -23,7 +23,7 @@ class Url(NamedTuple):
 
     path: str
     hosts: tuple[tuple[str, int], ...]
-    options: dict[str, str]  #: what follows ``?``. A client reads ``key``, and passes over the others
+    options: dict[str, str]  #: what follows ``?``. A client reads ``key`` and ``order``, and passes over the others
 
 
 def parse(url: str) -> Url:

@@ -42,6 +42,9 @@ class Channel(ABC):
     remote = False  #: the node is on another host
     confirms_end = True  #: else a remote node that ends the session keeps its locks for the rest of the lease
     shared: SharedMemory | None = None  #: with the node
+    #: A remote channel asks these: whether its lease is relied on, and whether its end would cost nothing.
+    needs_lease: Callable[[], bool] = staticmethod(lambda: True)
+    may_leave: Callable[[], bool] = staticmethod(lambda: False)
 
     def __init__(self) -> None:
         self.welcome: Mapping[str, Any] = {}  #: session, node, cluster, page, lease_us, services
@@ -99,6 +102,10 @@ class Channel(ABC):
     @abstractmethod
     def lease_deadline(self) -> tuple[int, int]:
         """Return (generation, deadline in µs of CLOCK_BOOTTIME); (0, 0) after the end and in a forked child."""
+
+    def hang_up_watch(self) -> Callable[[], bool]:
+        """Return a function that says whether the node has found this end closed; also after the session's end."""
+        return bool
 
     def fileno(self) -> int:
         """Return the connection to a daemon, or -1. The session lasts while any process has it open."""

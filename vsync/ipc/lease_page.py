@@ -5,8 +5,8 @@ reads them as often as it likes, which costs a few memory accesses. When the dae
 extends the deadline, so it passes, and the locks are not valid any more.
 
 Layout, native 64-bit words: magic, version of the content, generation, deadline in µs of CLOCK_BOOTTIME, check
-word, time of the write by the same clock, id of that clock. A reader that meets a write may see a part of the old
-words and a part of the new ones. The check word reveals that.
+word, time of the write by the same clock, id of that clock, whether the client has hung up. A reader that meets a
+write may see a part of the old words and a part of the new ones. The check word reveals that.
 
 In a time namespace, a container or a sandbox the client's clock can differ from the daemon's. The daemon makes the
 page after the client's greeting, so the time of that write bounds the difference. The client's deadlines are moved
@@ -30,7 +30,7 @@ __all__ = ["LeasePage", "LeasePageError", "LeasePageReader", "clock_changed", "c
 
 _MAGIC = int.from_bytes(b"vsyncpg1", "little")
 _SIZE = mmap.PAGESIZE
-_MAGIC_AT, _VERSION, _GENERATION, _DEADLINE, _CHECK, _WRITTEN, _CLOCK = range(7)
+_MAGIC_AT, _VERSION, _GENERATION, _DEADLINE, _CHECK, _WRITTEN, _CLOCK, _HUNG_UP = range(8)
 _PAIR = struct.Struct("=5Q")  #: from the version on
 _MASK = (1 << 64) - 1
 _TRIES = 1000  #: without a pause, as a write takes about a microsecond
@@ -89,6 +89,16 @@ class LeasePage:
         self._version = (self._version + 2) & _MASK
         check = _check(self._version, generation, deadline)
         os.pwrite(self._fd, _PAIR.pack(self._version, generation, deadline, check, boot_us()), 8 * _VERSION)
+
+    def note_hang_up(self) -> bool:
+        """Publish that the client has closed its socket, which frees its kept locks. Return whether that worked.
+
+        A program that lives on may not know it: a library may close the socket after an error.
+        """
+        try:
+            return self._fd >= 0 and os.pwrite(self._fd, struct.pack("=Q", 1), 8 * _HUNG_UP) == 8
+        except OSError:
+            return False
 
     def close(self) -> None:
         """Publish (0, 0), so that nothing is valid any more, and remove the file. Idempotent."""
@@ -155,6 +165,10 @@ class LeasePageReader:
                 return last[1]
         self._given_up = version
         return 0, 0
+
+    def hung_up(self) -> bool:
+        """True if the daemon has found the client's socket closed. It can be read after the session's end."""
+        return bool(self._words[_HUNG_UP])
 
     def _compare(self, deadline: int) -> None:
         written = self._words[_WRITTEN] or (deadline - self._lease if self._lease else 0)

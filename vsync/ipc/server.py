@@ -24,6 +24,7 @@ from vsync.errors import ProtocolError, TransportError
 from vsync.helpers.clock import boot_us
 from vsync.helpers.forked import close_in_child
 from vsync.helpers.logs import get_logger
+from vsync.ipc import restart_note
 from vsync.ipc.framing import PROTOCOL_VERSION, encode
 from vsync.ipc.listener import listen, lock
 from vsync.ipc.room import NO_DESCRIPTORS, Room
@@ -76,6 +77,7 @@ class Server:
             path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
             self._lock = lock(path)
             self._listener = listen(path)
+            restart_note.remove(path)
             shutil.rmtree(self._pages, ignore_errors=True)  # pages of a daemon that was killed
             self._pages.mkdir(mode=0o755, parents=True)
         except OSError as e:
@@ -113,6 +115,8 @@ class Server:
                 self._mute(session)
         if self._gone:
             for session in for_a_turn(list(self._gone)):
+                if session.page is not None and session.page.note_hang_up():
+                    self._host.session_hung_up(session.number)
                 self._close(session)
         self._serve()
 

@@ -70,6 +70,9 @@ class SessionHost(Protocol):
     def session_reply(self, session: int, rid: int, ok: bool, data: Any) -> None:
         """Reply to a request that no service gets."""
 
+    def session_hung_up(self, session: int) -> None:
+        """A local client has closed its socket itself, or has ended, and its lease page says so."""
+
     def session_closed(self, session: int) -> None:
         """The session is over; called once, also when the node closed it."""
 

@@ -10,7 +10,7 @@ import socket
 import struct
 import sys
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from vsync.errors import NotConnected, ProtocolError
@@ -89,6 +89,10 @@ class SocketBase(Channel):
     def lease_page(self) -> LeasePageReader | None:
         """The page that a daemon on this host writes the lease to, while the session lasts."""
         return self._page
+
+    def hang_up_watch(self) -> Callable[[], bool]:
+        page = self._page
+        return page.hung_up if page is not None else bool if self.remote else lambda: True
 
     def fileno(self) -> int:
         return self._socket.fileno()

@@ -136,7 +136,7 @@ class LockReader:
         }
 
     def _program(self, lock: Party | LockRow, program: str) -> Row:
-        node = self._nodes.get(lock["node"], f"node {lock['node']}")
+        node = self._nodes.get(lock["node"], f"node {lock['node']}" if lock["node"] else "no node (parked)")
         label = (program or "?") + (" (ended)" if lock["orphan"] else "")
         return {"program": label, "pid": lock["pid"], "node": node}
 

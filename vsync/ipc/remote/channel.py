@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from vsync.errors import ProtocolError
-from vsync.helpers.url import host_text, parse
+from vsync.helpers.url import host_text
 from vsync.ipc.remote.dial import Line, dial, try_last
 from vsync.ipc.remote.lease import Answer
 from vsync.ipc.remote.tunnel import Tunnel
@@ -29,11 +29,12 @@ class RemoteBase(SocketBase):
         return self._lease
 
     def _use(self, line: Line) -> None:
-        self._has_choice = len(parse(self.url).hosts) > 1
+        self._has_choice = line.has_choice
         self.url = f"vsync://{host_text(*line.address)}"
         self.welcome, self._decoder, self._address = line.welcome, line.decoder, line.address
         self._socket.close()
         self._tunnel = Tunnel(line)
+        self._tunnel.needs_lease = lambda: self.needs_lease()
         self._socket = self._tunnel.channel_end
         self._had_lease = line.answer.asked
         self._renew(line.answer)
@@ -49,7 +50,7 @@ class RemoteBase(SocketBase):
         self._tunnel.answer = answer
         if answer.span or not answer.generation:
             self._had_lease = answer.asked
-        elif self._has_choice and answer.asked - self._had_lease > answer.timeout:
+        elif answer.asked - self._had_lease > answer.timeout and (self._has_choice or self.may_leave()):
             try_last(self._address)
             self._end(f"the daemon at {self.url} has given no lease for {answer.timeout / 1e6:g} s")
 

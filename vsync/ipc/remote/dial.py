@@ -1,12 +1,21 @@
-"""Opens a session with one of the nodes that a URL names."""
+"""Opens a session with one of the nodes that a URL names.
+
+The nodes are tried in a random order, so that clients spread; with ``?order=listed`` in that of the URL. Those that
+have failed this process come last. An attempt does not wait long for the one before it, so a silent node costs
+little.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import os
+import queue
+import random
 import socket
 import ssl
+import threading
 import time
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from vsync.errors import NotConnected, ProtocolError
@@ -16,11 +25,13 @@ from vsync.ipc.framing import Decoder, encode
 from vsync.ipc.remote.lease import Answer
 from vsync.ipc.remote.tls import client_context, reason
 from vsync.ipc.socket_channel import CONNECT_S, RECEIVE, hello, welcomed
+from vsync.ipc.socket_writer import hang_up
 
 __all__ = ["BYE", "Line", "dial", "try_last"]
 
 KEY_VARIABLE = "VSYNC_CLIENT_KEY"
-NEXT_S = 1.5  #: for a node that is not the last to be tried
+NEXT_S = 0.3  #: after this time without an answer the next attempt begins, too
+BALANCER_TRIES = 6  #: of a single address whose node gives no locks: a balancer may choose another one
 BYE = encode(["bye"])
 
 Address = tuple[str, int]
@@ -36,6 +47,7 @@ class Line(NamedTuple):
     decoder: Decoder
     welcome: dict[str, Any]
     answer: Answer
+    has_choice: bool = False  #: the URL leads to other addresses, too
 
     @property
     def grants(self) -> bool:
@@ -59,32 +71,121 @@ def dial(url: str, name: str | None) -> Line:
     key = options.get("key") or os.environ.get(KEY_VARIABLE)
     if not key:
         raise NotConnected(f"{url} needs a client key; set {KEY_VARIABLE} to its file, or add ?key=FILE")
-    context, troubles, spare = client_context(key), [], None
-    order = sorted(hosts, key=lambda address: _failed.get(address, 0))
-    for address in order:
-        last = address == order[-1]
-        try:
-            line = _open(context, address, name, CONNECT_S if last and not spare else NEXT_S)
-        except (OSError, ProtocolError) as e:
-            troubles.append(f"{host_text(*address)} {_trouble(e)}")
-            try_last(address)
-            continue
-        if line.grants or (last and not spare):
-            return line
-        line.close()
-        spare = spare or address
-    if spare:
-        try:
-            return _open(context, spare, name, CONNECT_S)
-        except (OSError, ProtocolError) as e:
-            troubles.append(f"{host_text(*spare)} {_trouble(e)}")
-    raise NotConnected(f"no node can be used: {'; '.join(troubles)}")
+    attempts = _Attempts(client_context(key), name)
+    try:
+        return attempts.first_good(_in_order(hosts, options.get("order") == "listed"))
+    finally:
+        attempts.end()
 
 
-def _open(context: ssl.SSLContext, address: Address, name: str | None, seconds: float) -> Line:
-    with socket.create_connection(address, seconds) as plain:
-        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        connection = context.wrap_socket(plain)
+def _in_order(hosts: Sequence[Address], listed: bool) -> list[Address]:
+    """Return the addresses to try. A single name with several addresses stands for as many nodes."""
+    found = list(dict.fromkeys(_addresses(hosts[0]) if len(hosts) == 1 else hosts))
+    if not listed:
+        random.SystemRandom().shuffle(found)  # forked children must not draw alike
+    return sorted(found, key=lambda address: _failed.get(address, 0))
+
+
+def _addresses(host: Address) -> list[Address]:
+    """Return the addresses of a name if it has several of one family, else the name."""
+    try:
+        infos = socket.getaddrinfo(*host, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError):  # the attempt says why
+        return [host]
+    found = list(dict.fromkeys((str(info[4][0]), host[1]) for info in infos))
+    return found if len(found) > len({info[0] for info in infos}) else [host]
+
+
+class _Attempts:
+    """The attempts of one ``dial``. Each has a thread."""
+
+    def __init__(self, context: ssl.SSLContext, name: str | None) -> None:
+        self._context, self._name = context, name
+        self._results: queue.Queue[tuple[Address, Line | Exception]] = queue.Queue()
+        self._guard = threading.Lock()
+        self._under_way: set[socket.socket] = set()  #: second descriptors, by which ``end`` cuts the attempts off
+        self._over = False
+        self._spare: Line | None = None  #: the first session with a node that gives no locks
+
+    def first_good(self, order: list[Address]) -> Line:
+        """Return a session with the first node that grants locks, or else with any. Raises ``NotConnected``."""
+        has_choice, troubles, running = len(order) > 1, dict[str, None](), 0
+        again = [] if has_choice else order * (BALANCER_TRIES - 1)
+        pause, todo = NEXT_S, order[::-1]
+        while todo or running:
+            if todo:
+                threading.Thread(target=self._run, args=(todo.pop(),), name="vsync-dial", daemon=True).start()
+                running += 1
+            try:
+                address, result = self._results.get(timeout=pause if todo or again or self._spare else None)
+            except queue.Empty:
+                if self._spare is not None and not todo:
+                    break
+                if again and not todo:  # the second attempt at a silent address is the last one
+                    todo, again = again[:1], []
+                continue
+            running -= 1
+            if isinstance(result, Line) and result.grants:
+                return result._replace(has_choice=has_choice)
+            if isinstance(result, Line):
+                self._set_aside(result)
+                todo, again = todo + again[:1], again[1 if not result.welcome.get("wanted") else 3 :]
+            elif isinstance(result, OSError | ProtocolError):
+                troubles[f"{host_text(*address)} {_trouble(result)}"] = None
+                try_last(address)
+            else:
+                raise result
+        line, self._spare = self._spare, None
+        if line is None:
+            raise NotConnected(f"no node can be used: {'; '.join(troubles)}")
+        return line._replace(has_choice=has_choice)
+
+    def _set_aside(self, line: Line) -> None:
+        """Keep the better of two sessions that give no locks: a node without a lease may soon have one."""
+        if self._spare is None or (line.welcome.get("wanted") and not self._spare.welcome.get("wanted")):
+            line, self._spare = self._spare, line  # type: ignore[assignment]
+        if line is not None:
+            line.close()
+
+    def end(self) -> None:
+        """Close all sessions but the one that was returned, and cut the attempts off that are under way."""
+        with self._guard:
+            self._over = True
+            for connection in self._under_way:
+                hang_up(connection)
+        unused = [self._spare, *(self._results.get()[1] for _ in range(self._results.qsize()))]
+        for line in unused:
+            if isinstance(line, Line):
+                line.close()
+
+    def _run(self, address: Address) -> None:
+        result: Line | Exception
+        try:
+            with socket.create_connection(address, CONNECT_S) as plain, plain.dup() as second:
+                result = self._open(address, plain, second)
+        except Exception as error:  # noqa: BLE001 - the caller of ``dial`` gets it
+            result = error
+        with self._guard:
+            if not self._over:
+                self._results.put((address, result))
+            elif isinstance(result, Line):
+                result.close()
+
+    def _open(self, address: Address, plain: socket.socket, second: socket.socket) -> Line:
+        with self._guard:
+            if self._over:
+                raise ConnectionAbortedError
+            self._under_way.add(second)
+        try:
+            return _greet(self._context, address, self._name, plain)
+        finally:
+            with self._guard:
+                self._under_way.discard(second)
+
+
+def _greet(context: ssl.SSLContext, address: Address, name: str | None, plain: socket.socket) -> Line:
+    plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    connection = context.wrap_socket(plain)
     try:
         with contextlib.suppress(ConnectionError):  # the node may have said why
             connection.sendall(hello(name) + encode(["lease", boot_us()]))

@@ -1,7 +1,8 @@
 """The TCP port of a node, and its *strangers*: connections that have not proved a client key yet.
 
 Only OpenSSL reads a stranger's bytes. Strangers are limited in number, in age, and in the time that they take from
-the ring.
+the ring. A handshake that proves a key gets its time back, or many clients that come at once would lock each other
+out.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from vsync.ipc.room import KEPT_DESCRIPTORS, NO_DESCRIPTORS, OWN_DESCRIPTORS
 __all__ = ["STRANGERS", "TICK_US", "Door"]
 
 STRANGERS = 128  #: one more ends the oldest of the address that has most
+BACKLOG = 4096
 TICK_US = 100_000
 BUDGET_US = 20_000  #: of each tick, for all strangers
 STEPS_PER_TURN = 4
@@ -51,7 +53,7 @@ class Door:
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         try:
             self._listener = socket.create_server(
-                (host, port), family=family, backlog=1024, dualstack_ipv6=host == "::"
+                (host, port), family=family, backlog=BACKLOG, dualstack_ipv6=host == "::"
             )
         except (OSError, ValueError) as e:
             raise TransportError(f"cannot listen on {address}: {reason(e)}; correct [remote] listen") from e
@@ -62,19 +64,25 @@ class Door:
         self.epoll.register(self._listener, select.EPOLLIN)
         self.strangers: dict[int, _Stranger] = {}  #: by descriptor, the oldest first
         self.budget = BUDGET_US  #: what is left until the next ``tick``
+        self._spent: dict[int, int] = {}  # µs, by the descriptor of a stranger whose handshake has begun
         self.refused = 0
         self.last_refusal: tuple[str, str, int] | None = None  #: source, reason, time
         self._quiet_until = 0
 
     def turn(self) -> None:
         """Accept connections and go on with handshakes. Never blocks."""
-        for descriptor, _ in self.epoll.poll(0, STEPS_PER_TURN):
-            began = boot_us()
-            if descriptor in self.strangers:
-                self._shake(descriptor)
-            elif descriptor == self._listener.fileno():
+        for descriptor, events in self.epoll.poll(0, STEPS_PER_TURN):
+            began, spent, proved = boot_us(), self._spent.get(descriptor), False
+            if descriptor == self._listener.fileno():
                 self._accept(began)
-            self.budget -= boot_us() - began
+            elif descriptor in self.strangers and events & select.EPOLLRDHUP and spent is None:
+                self._forget(descriptor).connection.close()  # its client has given up, or has another node
+            elif descriptor in self.strangers:
+                proved = self._shake(descriptor)
+            took = boot_us() - began
+            if descriptor in self.strangers:
+                self._spent[descriptor] = (spent or 0) + took
+            self.budget = min(self.budget + (spent or 0), BUDGET_US) if proved else self.budget - took
 
     def tick(self, now: int) -> None:
         """Renew the budget, and close the strangers that are too old."""
@@ -107,7 +115,7 @@ class Door:
                 return
         descriptor = connection.fileno()
         self.strangers[descriptor] = _Stranger(connection, source, now)
-        self.epoll.register(descriptor, select.EPOLLIN)
+        self.epoll.register(descriptor, select.EPOLLIN | select.EPOLLRDHUP)
         if descriptor >= resource.getrlimit(resource.RLIMIT_NOFILE)[0] - OWN_DESCRIPTORS - 2 * KEPT_DESCRIPTORS:
             self._refuse(descriptor, f"the daemon is full: {NO_DESCRIPTORS}")
         elif len(self.strangers) > STRANGERS:
@@ -115,7 +123,8 @@ class Door:
             oldest = max(self.strangers, key=lambda each: counts[self.strangers[each].source])
             self._refuse(oldest, f"more than {STRANGERS} connections have proved no key")
 
-    def _shake(self, descriptor: int) -> None:
+    def _shake(self, descriptor: int) -> bool:
+        """Go on with a handshake. Return True if it has proved a key."""
         connection, source, _ = self.strangers[descriptor]
         try:
             connection.do_handshake()
@@ -132,9 +141,12 @@ class Door:
             self._refuse(descriptor, f"TLS has failed: {reason(e)}")
         else:
             self._admit(self._forget(descriptor).connection, key, source)
+            return True
+        return False
 
     def _forget(self, descriptor: int) -> _Stranger:
         self.epoll.unregister(descriptor)
+        self._spent.pop(descriptor, None)
         return self.strangers.pop(descriptor)
 
     def _refuse(self, descriptor: int, why: str) -> None:

@@ -33,6 +33,17 @@ class Answer(NamedTuple):
             raise ProtocolError("a lease must have five numbers")
         return cls(*fields)
 
+    def is_news(self, told: Answer | None) -> bool:
+        """False if it only lengthens a span that lasts until the client's next requests."""
+        if told is None or self._replace(span=told.span) != told or self.span < told.span:
+            return True
+        return told.span < self.span and told.is_short
+
+    @property
+    def is_short(self) -> bool:
+        """True if the client should hear of a longer span at once."""
+        return self.span < self.lease * 3 // 4
+
     @property
     def deadline(self) -> int:
         """By the client's clock."""
@@ -45,16 +56,24 @@ class Promise:
     def __init__(self) -> None:
         self.until = 0  #: the client may rely on its locks until then. It never falls: a later frame may be lost
         self._request: tuple[int, int] | None = None  # by the client's clock, and by the node's
+        self._told = 0, 0  # generation and span of the last answer to that request
 
     def ask(self, asked: int, now: int) -> None:
         """A request has come."""
-        self._request = asked, now
+        self._request, self._told = (asked, now), (0, 0)
 
     def answer(self, generation: int, deadline: int, lease: int, timeout: int) -> Answer | None:
-        """Return what the client may be told of the node's lease. A request may be answered more than once."""
+        """Return what the client may be told of the node's lease. A request may be answered more than once.
+
+        A shorter lease does not take back a span: the client has asked by the longer one, and is about to ask
+        again.
+        """
         if self._request is None:
             return None
         asked, came = self._request
         span = max(min(deadline - came, lease), 0)
+        if deadline and generation == self._told[0]:
+            span = max(span, self._told[1])
+        self._told = generation, span
         self.until = max(self.until, came + span)
         return Answer(asked, generation, span, lease, timeout)

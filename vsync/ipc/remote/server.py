@@ -58,6 +58,8 @@ class RemoteSession(SocketSession):
         self.source = source
         self.promise = Promise()
         self.heard = boot_us()
+        #: For its silence: the longest that it may have been told since it was heard.
+        self.patience = server.timeout
         self.ending = False  #: it gets no more lease, and its requests are dropped
         self.told: Answer | None = None
         self._lease = 0, 0
@@ -70,16 +72,17 @@ class RemoteSession(SocketSession):
         super().welcome({**body, "wanted": self._remote.host.wants_clients()})
 
     def lease(self, generation: int, deadline: int) -> None:
-        self._lease = generation, deadline
-        self._remote.host.flush_later(self.number)
+        (before, until), told, self._lease = self._lease, self.told, (generation, deadline)
+        if told is None or generation != before or deadline < until or told.is_short:
+            self._remote.host.flush_later(self.number)
 
     def flush(self) -> None:
         """The lease goes behind the pushes: a client reads of a loss before it reads a later deadline."""
         config = self._remote.host.config
         if not self.ending and config.quorum.excludes:
             answer = self.promise.answer(*self._lease, config.timing.lease, self._remote.timeout)
-            if answer is not None and answer != self.told:
-                self.told = answer
+            if answer is not None and answer.is_news(self.told):
+                self.told, self.patience = answer, max(self.patience, answer.timeout)
                 self._put(["lease", *answer])
         super().flush()
 
@@ -106,6 +109,7 @@ class RemoteServer(Server):
         self._epoll.register(self._door.epoll, select.EPOLLIN)
         self._remote: dict[RemoteSession, None] = {}  # until services have heard of their end
         self._leave: Callable[[], None] | None = None
+        self._terms: object = None  # what objections and leases depend on, at the last review
         self.sweep_at = self._tick_at = self._local_sweep_at = boot_us()
         self._keys.start()
 
@@ -186,16 +190,20 @@ class RemoteServer(Server):
         return None if self.host.config.quorum.excludes else ("policy", SPLIT)
 
     def _review(self, now: int) -> None:
-        timeout = self.timeout
+        timeout, admitted = self.timeout, self._keys.admitted
+        terms = admitted, self._leave, self.host.config.settings
+        changed, self._terms = terms != self._terms, terms
         for session in self._remote:
             if session.ending:
                 continue
-            if objection := self._objection(session):
+            if changed:
+                self.host.flush_later(session.number)
+            if changed and (objection := self._objection(session)):
                 self._dismiss(session, *objection)
             elif session.held or session.queued:  # the node does not read it now, and shows that it still runs
                 session.heard, session.told = now, None
                 self.host.flush_later(session.number)
-            elif now - session.heard >= timeout:
+            elif now - session.heard >= max(timeout, session.patience):
                 if not session.paused:
                     self._receive(session)  # it may be the daemon that has stood still
                 if not session.queued:
@@ -231,6 +239,7 @@ class RemoteServer(Server):
                 if type(asked) is not int or asked < 0:
                     raise ProtocolError('a request for the lease must be ["lease", time >= 0]')
                 session.promise.ask(asked, session.heard)
+                session.patience = session.told.timeout if session.told else session.patience
                 self.host.flush_later(session.number)
             case _:
                 super()._frame(session, frame)

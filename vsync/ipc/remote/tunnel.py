@@ -13,6 +13,7 @@ import socket
 import ssl
 import threading
 import time
+from collections.abc import Callable
 
 from vsync.helpers.clock import boot_us
 from vsync.helpers.forked import close_in_child
@@ -26,7 +27,8 @@ from vsync.ipc.socket_writer import hang_up
 
 __all__ = ["Tunnel"]
 
-ASKS_PER_LEASE = 8
+ASKS_PER_LEASE = 8  #: a session without locks asks only so often that it stays open, and its lease runs
+LONGEST_WAIT_MS = 500  #: the lease may have become shorter meanwhile
 LAST_S = 1.0  #: for the last frames
 _BUFFER = 1 << 18  # bytes; with more in one direction its sender has to wait
 _NOT_NOW = BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError  # eventlet makes no ``TlsSocket``
@@ -41,6 +43,7 @@ class Tunnel:
         self.answer = line.answer  #: the latest one that the channel has read
         self.over = False  #: no lock is valid. It is set before ``bye`` is sent
         self.says_bye = True
+        self.needs_lease: Callable[[], bool] = lambda: True
         self.failure = ""  #: why the connection has ended, unless the channel ended it
         self._address, self._far = line.address, line.connection
         self.channel_end, self._near = socket.socketpair()
@@ -83,8 +86,10 @@ class Tunnel:
 
     def _step(self) -> bool:
         """Wait, and move what can be moved. Return false when the channel has ended."""
-        ask_at = self._asked + self.answer.lease // ASKS_PER_LEASE
-        ready = self._wait(ask_at - boot_us())
+        answer, before = self.answer, boot_us()
+        usual = self._asked + answer.lease // ASKS_PER_LEASE
+        ask_at = usual if self.needs_lease() else self._asked + min(answer.timeout // 3, answer.lease * 2 // 3)
+        ready = self._wait(ask_at - before)
         now = boot_us()
         if ready.get(self._near.fileno(), 0) & ~select.POLLOUT and not self._from_channel():
             return False
@@ -93,7 +98,7 @@ class Tunnel:
             self._from_node(now, silent)
         elif len(self._down) >= _BUFFER:  # the node is not read
             self._heard = now
-        if now >= ask_at:
+        if now >= ask_at or (now >= usual and self._up):  # a request may be for a lock
             self._asked = now
             self._up += encode(["lease", now])
         _send(self._far, self._up)
@@ -105,7 +110,7 @@ class Tunnel:
         for end, read, unsent in ((self._near, self._up, self._down), (self._far, self._down, self._up)):
             poll.register(end, (select.POLLIN if len(read) < _BUFFER else 0) | (select.POLLOUT if unsent else 0))
         self._idle = not self._up
-        ready = dict(poll.poll(min(max(us // 1000, 0) + 1, 1000)))
+        ready = dict(poll.poll(min(max(us // 1000, 0) + 1, LONGEST_WAIT_MS)))
         self._idle = False
         return ready
 

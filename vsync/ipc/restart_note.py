@@ -1,0 +1,40 @@
+"""The note that a daemon with a keep time leaves beside its socket when it stops in order.
+
+A program that starts just then finds no socket. The note tells it that a new daemon is expected, and until when.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from pathlib import Path
+
+from vsync.helpers.clock import wall_us
+
+__all__ = ["is_expected", "remove", "write"]
+
+
+def _path(socket: str | os.PathLike[str]) -> Path:
+    return Path(f"{os.fspath(socket)}.restarting")
+
+
+def write(socket: Path, keep: int) -> None:
+    """Say that a daemon is expected within ``keep`` µs. Without room for the note, clients fail at once."""
+    with contextlib.suppress(OSError):
+        _path(socket).write_text(f"{wall_us()} {keep}\n")
+        _path(socket).chmod(0o644)
+
+
+def remove(socket: Path) -> None:
+    """The next daemon listens."""
+    with contextlib.suppress(OSError):
+        _path(socket).unlink()
+
+
+def is_expected(socket: str) -> bool:
+    """True if the daemon of this socket has stopped in order less than its keep time ago."""
+    try:
+        left, keep = map(int, _path(socket).read_bytes().split())
+    except (OSError, ValueError):
+        return False
+    return 0 <= wall_us() - left < keep
