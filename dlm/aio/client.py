@@ -25,10 +25,11 @@ from dlm.client.base import ClientBase
 from dlm.recipes import Recipes
 from dlm.recipes.lock_object import check_plain_number
 from dlm.session import breaking, inspection, replies
-from dlm.session.connection import Connection, Dropped
+from dlm.session.connection import USUAL_PATIENCE, Connection, Dropped
 from dlm.session.deadline import Timeout
 from dlm.session.flows import async_call
 from dlm.session.handle_group import NameAndMode, merged
+from dlm.session.keeping.kept import Keep
 from dlm.session.requests import WhenNoQuorum
 from dlm.types.locks import Mode
 from vsync.helpers.clock import boot_us
@@ -65,9 +66,10 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
         space: str = "default",
         create: bool = True,
         name: str | None = None,
-        patience: Timeout = 0,
+        patience: Timeout = USUAL_PATIENCE,
         reconnect: bool = True,
         dropped: Dropped = "keep",
+        keep: Keep = None,
     ) -> None:
         """The arguments are those of ``dlm.connect``; ``url`` may also be a ``vsync.Node`` in this process."""
 
@@ -78,7 +80,8 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
             with replies.connecting():
                 return await (url.async_channel() if name is None else url.async_channel(name))
 
-        super().__init__(Connection(LoopDriver, channel, patience, reconnect, dropped), space, create)
+        super().__init__(Connection(LoopDriver, channel, patience, reconnect, dropped, keep), space, create)
+        self.connection.attach(url)
 
     @classmethod
     def over(
@@ -102,6 +105,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
         xid: int | None = None,
         reentrant: bool = False,
         cache: bool | None = None,
+        keep: Keep = None,
     ) -> AsyncLock:
         """Return a lock to be taken by ``async with``, as often as you like; see ``Client.lock``.
 
@@ -109,7 +113,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
         raises ``LockLost``, in the style of ``asyncio.timeout()``.
         """
         kind = AsyncReentrantLock if reentrant else AsyncLock
-        return kind(self, name, mode, timeout, no_quorum, on_lost, xid, cache)._cancelling(cancel_on_lost)
+        return kind(self, name, mode, timeout, no_quorum, on_lost, xid, cache, keep)._cancelling(cancel_on_lost)
 
     def exclusive(self, name: str | bytes, timeout: Timeout = None, *, cancel_on_lost: bool = False) -> AsyncLock:
         """Return ``lock(name, Mode.EX, timeout)``: nobody else can hold the name."""
@@ -128,9 +132,12 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
         on_lost: Callable[[AsyncHeldAll, str], object] | None = None,
         cancel_on_lost: bool = False,
         xid: int | None = None,
+        keep: Keep = None,
     ) -> AsyncLockAll:
         """Return several locks to be acquired by ``async with`` at one moment; see ``Client.all`` and ``lock``."""
-        return AsyncLockAll(self, merged(names, mode), timeout, no_quorum, on_lost, xid)._cancelling(cancel_on_lost)
+        return AsyncLockAll(self, merged(names, mode), timeout, no_quorum, on_lost, xid, keep)._cancelling(
+            cancel_on_lost
+        )
 
     acquire = async_call(check_plain_number(ClientBase[AsyncHeld, AsyncHeldAll]._acquire, 3))
     try_lock = async_call(check_plain_number(ClientBase[AsyncHeld, AsyncHeldAll]._try_lock, 3))
@@ -140,14 +147,15 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
     # -- recipes
 
     def semaphore(
-        self, name: str | bytes, permits: int, timeout: Timeout = None, *, cancel_on_lost: bool = False
+        self, name: str | bytes, permits: int, timeout: Timeout = None, *, cancel_on_lost: bool = False,
+        keep: Keep = None,
     ) -> AsyncSemaphore:
         """Return a semaphore with ``permits`` permits in the whole cluster. Waiters are served in order."""
-        return AsyncSemaphore(self, name, permits, timeout)._cancelling(cancel_on_lost)
+        return AsyncSemaphore(self, name, permits, timeout, keep)._cancelling(cancel_on_lost)
 
-    def election(self, name: str | bytes, identity: str | None = None) -> AsyncElection:
+    def election(self, name: str | bytes, identity: str | None = None, *, keep: Keep = None) -> AsyncElection:
         """Return a candidate in the election ``name``; it can also just observe who leads."""
-        return AsyncElection(self, name, identity)
+        return AsyncElection(self, name, identity, keep)
 
     def barrier(self, name: str | bytes, parties: int, timeout: Timeout = None) -> AsyncBarrier:
         """Return a barrier at which ``parties`` parties wait for each other; ``timeout`` is in seconds."""

@@ -11,6 +11,7 @@ from dlm.session.deadline import Timeout
 from dlm.session.flows import Claims
 from dlm.session.handle import H
 from dlm.session.handle_group import NameAndMode, merged
+from dlm.session.keeping.kept import Keep
 from dlm.session.lock_client import LockClient
 from dlm.session.requests import WhenNoQuorum
 from dlm.types.locks import Mode
@@ -41,12 +42,13 @@ class ClientBase(LockClient[H], Generic[H, G]):
         no_quorum: WhenNoQuorum = "wait",
         on_lost: OnLost | None = None,
         xid: int | None = None,
+        keep: Keep = None,
     ) -> G:
         """Acquire all of these locks at one moment, and return their handles. The arguments are those of ``all``.
 
         Raises what ``acquire`` raises; the ``name`` of the exception then has all names.
         """
-        return await self._multilock(self, merged(names, mode), None, no_quorum, on_lost, xid)._take(
+        return await self._multilock(self, merged(names, mode), None, no_quorum, on_lost, xid, keep)._take(
             claims, timeout
         )
 

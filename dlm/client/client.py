@@ -23,11 +23,12 @@ from dlm.client.lock import Lock, LockAll
 from dlm.recipes import Recipes, ReentrantLock
 from dlm.recipes.lock_object import check_plain_number
 from dlm.session import breaking, inspection, replies
-from dlm.session.connection import Connection, Dropped
+from dlm.session.connection import USUAL_PATIENCE, Connection, Dropped
 from dlm.session.deadline import Timeout, checked_timeout
 from dlm.session.flows import Claims, blocking, blocking_call, run
 from dlm.session.handle_group import NameAndMode, merged
 from dlm.session.held import Held, HeldAll, OnLost
+from dlm.session.keeping.kept import Keep
 from dlm.session.requests import WhenNoQuorum
 from dlm.session.threads import ThreadDriver
 from dlm.types.locks import Mode
@@ -56,9 +57,10 @@ def connect(
     space: str = "default",
     create: bool = True,
     name: str | None = None,
-    patience: Timeout = 0,
+    patience: Timeout = USUAL_PATIENCE,
     reconnect: bool = True,
     dropped: Dropped = "keep",
+    keep: Keep = None,
 ) -> Client:
     """Open a session with the local daemon and return its client.
 
@@ -70,14 +72,19 @@ def connect(
 
     After a restart of the daemon, and in a forked child, the next call opens a new session; not with
     ``reconnect=False``. ``patience`` is how many seconds this call and later ones wait for a daemon that is away;
-    ``None``: without limit. ``dropped="release"`` releases a lock whose handle the program drops; by default it
-    stays held, with a warning in the log.
+    ``None``: without limit. By default they wait only for a planned restart, as long as the cluster's keep time.
+    ``dropped="release"`` releases a lock whose handle the program drops; by default it stays held, with a warning.
+
+    In a cluster with a keep time, locks stay valid across a planned restart of the daemon, and remote ones also
+    across its crash (docs/restarts.md). ``keep=True`` makes each lock outlive a crash, from its grant on; a number
+    of seconds does that with a shorter time than the cluster's. ``keep=False`` keeps no lock.
 
     Raises ``NotConnected`` if no daemon answers there.
     """
     client = Client(
-        url, space=space, create=create, name=name, patience=patience, reconnect=reconnect, dropped=dropped
-    )
+        url, space=space, create=create, name=name, patience=patience, reconnect=reconnect, dropped=dropped,
+        keep=keep,
+    )  # fmt: skip
     return run(client._open_or_close())
 
 
@@ -97,9 +104,10 @@ class Client(ClientBase[Held, HeldAll], Recipes):
         space: str = "default",
         create: bool = True,
         name: str | None = None,
-        patience: Timeout = 0,
+        patience: Timeout = USUAL_PATIENCE,
         reconnect: bool = True,
         dropped: Dropped = "keep",
+        keep: Keep = None,
     ) -> None:
         """Make a client that connects at its first use, so it may stand at the top of a module.
 
@@ -114,7 +122,8 @@ class Client(ClientBase[Held, HeldAll], Recipes):
             with replies.connecting():
                 return node.channel() if name is None else node.channel(name)
 
-        super().__init__(Connection(ThreadDriver, channel, patience, reconnect, dropped), space, create)
+        super().__init__(Connection(ThreadDriver, channel, patience, reconnect, dropped, keep), space, create)
+        self.connection.attach(node)
         if hasattr(node, "channel"):
             run(self._open_or_close())
 
@@ -145,12 +154,15 @@ class Client(ClientBase[Held, HeldAll], Recipes):
         xid: int | None = None,
         reentrant: bool = False,
         cache: bool | None = None,
+        keep: Keep = None,
     ) -> Lock | ReentrantLock:
         """Return a lock to be taken by ``with``, as often as you like. The arguments are those of ``acquire``.
 
         With ``reentrant=True`` a thread that holds the lock can take it again.
         """
-        return (ReentrantLock if reentrant else Lock)(self, name, mode, timeout, no_quorum, on_lost, xid, cache)
+        return (ReentrantLock if reentrant else Lock)(
+            self, name, mode, timeout, no_quorum, on_lost, xid, cache, keep
+        )
 
     def exclusive(self, name: str | bytes, timeout: Timeout = None) -> Lock:
         """Return ``lock(name, Mode.EX, timeout)``: nobody else can hold the name."""
@@ -168,6 +180,7 @@ class Client(ClientBase[Held, HeldAll], Recipes):
         no_quorum: WhenNoQuorum = "wait",
         on_lost: Callable[[HeldAll, str], object] | None = None,
         xid: int | None = None,
+        keep: Keep = None,
     ) -> LockAll:
         """Return several locks to be acquired by ``with`` at one moment, as often as you like.
 
@@ -178,7 +191,7 @@ class Client(ClientBase[Held, HeldAll], Recipes):
 
         Raises ``InvalidRequest`` without a name. Entering the block raises what ``acquire_all`` raises.
         """
-        return LockAll(self, merged(names, mode), timeout, no_quorum, on_lost, xid)
+        return LockAll(self, merged(names, mode), timeout, no_quorum, on_lost, xid, keep)
 
     def _if_cached(self, claims: Claims, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Held | None:
         """Return the cached lock for the usual forms of ``acquire``."""

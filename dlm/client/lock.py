@@ -31,7 +31,8 @@ class Lock(NamedLock[Held], BlockingLock[Held]):
     contenders = blocking(NamedLock._contenders)
 
     def _enter(self, claims: Claims) -> Held:
-        plain = self._xid is None and self._on_lost is None  # then a cached lock needs no flow
+        # Then a cached lock needs no flow.
+        plain = self._xid is None and self._on_lost is None and self._keep is None
         return (plain and self._client._cached(claims, self.name, self.mode, self._cache)) or super()._enter(claims)
 
 
@@ -50,6 +51,8 @@ class LockAllBase(LockObject[G]):
 
         async def request(session: Session) -> G:
             held = self.handle_class(session, self._client.handle_class, self.names)
+            for part in held:
+                part._keep = self._keep
             await held._request(claims, deadline, self._no_quorum, self._xid)
             if self._on_lost is not None:
                 session.watch.add(held, self._on_lost)

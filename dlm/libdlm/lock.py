@@ -59,6 +59,7 @@ class CallbackLock(LockHandle):
     caller wakes those who wait for them, with ``announce``, after it has left ``guard``.
     """
 
+    _keep = False  # its status blocks belong to one session
     _announced = False  #: the completion of its grant has been queued
 
     def __init__(

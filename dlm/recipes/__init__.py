@@ -18,6 +18,7 @@ from dlm.recipes.synchronized import synchronized
 from dlm.session import inspection
 from dlm.session.deadline import Timeout
 from dlm.session.flows import blocking
+from dlm.session.keeping.kept import Keep
 from dlm.types.locks import Mode
 
 __all__ = [
@@ -32,19 +33,23 @@ R = TypeVar("R")
 class Recipes:
     """The recipes as methods of ``Client``. Thread-safe. Nothing is sent before the returned object is used."""
 
-    def semaphore(self: Any, name: str | bytes, permits: int, timeout: Timeout = None) -> Semaphore:
+    def semaphore(
+        self: Any, name: str | bytes, permits: int, timeout: Timeout = None, *, keep: Keep = None
+    ) -> Semaphore:
         """Return a semaphore with ``permits`` permits in the whole cluster. Waiters are served in order.
 
         ``timeout`` is how long ``with`` waits, in seconds; ``None`` waits without limit, 0 does not wait.
+        ``keep`` is as for ``acquire``.
         """
-        return Semaphore(self, name, permits, timeout)
+        return Semaphore(self, name, permits, timeout, keep)
 
-    def election(self: Any, name: str | bytes, identity: str | None = None) -> Election:
+    def election(self: Any, name: str | bytes, identity: str | None = None, *, keep: Keep = None) -> Election:
         """Return a candidate in the election ``name``; it can also just observe who leads.
 
         ``identity`` is what others learn about this candidate; the default is host and process id.
+        ``keep`` is as for ``acquire``.
         """
-        return Election(self, name, identity)
+        return Election(self, name, identity, keep)
 
     def barrier(self: Any, name: str | bytes, parties: int, timeout: Timeout = None) -> Barrier:
         """Return a barrier at which ``parties`` parties wait for each other; ``timeout`` is in seconds."""

@@ -110,7 +110,9 @@ class BarrierBase:
     def _ask(
         self, claims: Claims, session: Session, name: bytes, mode: Mode, deadline: Deadline, flags: Flag = NO_FLAGS
     ) -> LockRequest[LockHandle]:
-        return LockRequest(claims, self._client.handle_class(session, name, mode), deadline, flags)
+        held = self._client.handle_class(session, name, mode)
+        held._keep = False  # a party counts by its place in a process group, which does not move
+        return LockRequest(claims, held, deadline, flags)
 
     def _state(self, gate: LockHandle) -> tuple[bool, int]:
         """True if the gate's value block is written and valid; and the generation that is arriving.

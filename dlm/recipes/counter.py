@@ -1,18 +1,24 @@
 """A counter: a number in the value block of the lock ``NAME/counter``, which is changed under EX.
 
-An open counter has an NL lock on that name, which keeps the block.
+An open counter has an NL lock on that name, which keeps the block. If that lock is lost, it is taken again in the
+background, so that the number outlives restarts of one node after another.
+
+Meanwhile the number may have been forgotten, and somebody may have begun it again. So each *life* of the number has
+an id in the block of ``NAME/counter/life``, written with its first change. An open counter keeps that block, too.
 """
 
 from __future__ import annotations
 
 import operator
+from contextlib import suppress
 from typing import Any, Self
 
-from dlm.errors import InvalidRequest, LockLost, NotConnected, NotHeld
+from dlm.errors import DLMError, InvalidRequest, LockLost, NotConnected, NotHeld
 from dlm.session.blocks import Block
 from dlm.session.deadline import FOREVER, TRY_PATIENCE_S, Deadline, Timeout
 from dlm.session.flows import Claims, blocking_call, run
 from dlm.session.handle import LockHandle
+from dlm.session.keeping.kept import PASSING
 from dlm.session.lock_client import LockClient
 from dlm.session.replies import recipe_name
 from dlm.session.requests import LockRequest
@@ -40,18 +46,66 @@ class CounterBase:
         self.start = _whole(start)
         self._client = client
         self._key = self.name + b"/counter"
-        self._keepers: list[LockHandle] = []  #: the NL locks; the last one counts
+        self._life_key = self._key + b"/life"
+        self._keepers: list[LockHandle] = []  #: the NL locks, in pairs for both names; the last pair counts
+        self._lost: LockLost | None = None  #: a pair was lost, and the number has not been compared since
+        self._life = b""  #: the id that this object has seen last
 
     async def _open(self, claims: Claims) -> Self:
-        keeper = await self._lock(claims, Mode.NL, FOREVER)
+        pair = await self._client.attempt(lambda s: self._pair(claims, s, FOREVER), claims, FOREVER, self._key)
         claims.append(self)
-        self._keepers.append(keeper)
+        self._keep(pair)
         return self
+
+    async def _pair(self, claims: Claims, session: Session, deadline: Deadline) -> list[LockHandle]:
+        """Take the NL locks. That of the number comes first, so an id never outlives its number."""
+        keeper = await self._request(claims, session, Mode.NL, deadline)
+        return [keeper, await self._request(claims, session, Mode.NL, deadline, self._life_key)]
+
+    def _keep(self, pair: list[LockHandle]) -> None:
+        self._keepers += pair
+        self._watch(pair[0])
+
+    def _watch(self, keeper: LockHandle) -> None:
+        session = keeper._session
+        if session.connection.reconnect:
+            session.watch.add(keeper, lambda *_: session.driver.spawn(lambda: self._open_again(keeper)))
+
+    async def _open_again(self, keeper: LockHandle) -> None:
+        """The NL lock is not valid. Wait for it, or for a daemon that gives another one."""
+        connection, claims = self._client.connection, Claims()
+        while self._keepers[-2:-1] == [keeper] and not connection.closed:
+            if (reason := keeper.loss_now()) is None:
+                self._watch(keeper)
+                return
+            if reason not in ("lease", *PASSING):  # somebody wants it gone
+                return
+            with suppress(DLMError):
+                if reason != "lease":
+                    await self._client.attempt(lambda session: self._renew(claims, session, FOREVER))
+                    return
+            claims.abandon()
+            await connection.watch.driver.wait(lambda: connection.closed, connection.pause_s())
+
+    async def _renew(self, claims: Claims, session: Session, deadline: Deadline) -> None:
+        """Replace NL locks that are lost."""
+        former = self._keepers[-2:]
+        if lost := [error for each in former if (error := each.loss_error()) and error.reason != "lease"]:
+            pair = await self._pair(claims, session, deadline)
+            self._lost = lost[0]
+            if self._keepers:  # else it was closed meanwhile
+                self._keep(pair)
+                claims[:] = [claim for claim in claims if claim not in pair]
+            for each in (former[::-1] if self._keepers else pair):
+                if not each._session.foreign:
+                    each.abandon()
+            self._keepers[:] = [each for each in self._keepers if each not in former]
 
     def abandon(self) -> None:
         """Close the counter."""
         Claims(self._keepers).abandon()
         self._keepers.clear()
+        self._lost, self._life = None, b""
 
     async def _read(self, claims: Claims) -> int:
         """The number now. Raises what ``add`` raises."""
@@ -64,8 +118,8 @@ class CounterBase:
 
         Raises ``TypeError`` if ``amount`` is no whole number, ``LockTimeout`` if nothing was added, ``NotHeld`` if
         the counter is not open, ``NotConnected``. Raises ``LockLost`` if it is not known whether it was added, and
-        once if the number was forgotten with this client's daemon. Raises ``InvalidRequest`` if the value block
-        has no number.
+        once if the number was forgotten while this client had no daemon. Raises ``InvalidRequest`` if the value
+        block has no number.
         """
         amount, deadline = _whole(amount), Deadline(timeout)
         held, number = await self._number(claims, Mode.EX, deadline)
@@ -84,16 +138,32 @@ class CounterBase:
         """Lock the counter, and return that lock and the number. Open it again if its NL lock was lost."""
         if not self._keepers:
             raise NotHeld(f"counter {name_text(self.name)!r} is not open", name=self.name)
-        keeper = self._keepers[-1]
-        held = await self._lock(claims, mode, deadline)
-        if (lost := keeper.loss_error()) is not None and lost.reason != "lease":
-            again = await self._request(claims, held._session, Mode.NL, deadline.patient())
-            self._keepers.append(again)
-            claims.remove(again)
-            if not held.value and lost.reason != "forked":
-                lost.add_note(f"nobody else had the counter open: it begins again at {self.start}")
-                raise lost
+
+        async def step(session: Session) -> tuple[LockHandle, bytes]:
+            await self._renew(claims, session, deadline)
+            held = await self._request(claims, session, mode, deadline)
+            await self._renew(claims, session, deadline.patient())
+            known = self._life and held.value and self._lost is None
+            return held, self._life if known else await self._life_of(claims, held, deadline.patient())
+
+        held, life = await self._client.attempt(step, claims, deadline, self._key)
+        lost, self._lost, before, self._life = self._lost, None, self._life, life
+        if lost is not None and lost.reason != "forked" and (not held.value or before not in (b"", life)):
+            begins = "may have begun" if held.value else "begins"
+            lost.add_note(f"nobody else had the counter open: it {begins} again at {self.start}")
+            raise lost
         return held, self._number_in(held)
+
+    async def _life_of(self, claims: Claims, held: LockHandle, deadline: Deadline) -> bytes:
+        """Return the id of the present life. Who holds the counter in EX gives it one, if it is new or has none."""
+        session, writes = held._session, held.mode is Mode.EX
+        if not held.value and not writes:
+            return b""
+        life = await self._request(claims, session, held.mode, deadline, self._life_key)
+        if writes and not (held.value and life.value):
+            life.value = held.fence.to_bytes(8, "big")[-session.value_limit :]
+        life.abandon()
+        return life.value
 
     def _number_in(self, held: LockHandle) -> int:
         try:
@@ -102,15 +172,12 @@ class CounterBase:
             text = f"counter {name_text(self.name)!r} has no number: another program has written its value block"
             raise InvalidRequest(text, code="mismatch") from None
 
-    async def _lock(self, claims: Claims, mode: Mode, deadline: Deadline) -> LockHandle:
-        return await self._client.attempt(
-            lambda session: self._request(claims, session, mode, deadline), claims, deadline, self._key
-        )
-
-    async def _request(self, claims: Claims, session: Session, mode: Mode, deadline: Deadline) -> LockHandle:
-        flags = Flag.EXPEDITE if mode is Mode.NL else NO_FLAGS
+    async def _request(
+        self, claims: Claims, session: Session, mode: Mode, deadline: Deadline, key: bytes = b""
+    ) -> LockHandle:
+        flags, held = Flag.EXPEDITE if mode is Mode.NL else NO_FLAGS, LockHandle(session, key or self._key, mode)
         try:
-            return await LockRequest(claims, LockHandle(session, self._key, mode), deadline, flags, xid=0).granted()
+            return await LockRequest(claims, held, deadline, flags, xid=0).granted()
         except LockLost as lost:
             if session.closed:  # just after the grant: nothing has been added
                 raise NotConnected(str(lost)) from lost

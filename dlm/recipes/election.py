@@ -3,6 +3,9 @@
 The candidates wait in the queue of that lock. The leader writes its identity into the value block. If it ends
 without resigning the lock manager marks the block as not valid, so what can be read there is always true. A
 notifier tells the observers when to read again.
+
+No notification comes when the lock is broken, or expires. So observers also look at their own node's table from
+time to time. A kept term goes on in another session, where the leader joins the group and writes the block again.
 """
 
 from __future__ import annotations
@@ -14,21 +17,23 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
+from weakref import ref
 
-from dlm.errors import InvalidRequest, LockCancelled, LockLost, LockTimeout, NotHeld
+from dlm.errors import DLMError, InvalidRequest, LockBusy, LockCancelled, LockLost, LockTimeout, NotHeld
 from dlm.recipes.notifier import Notifier
 from dlm.session import inspection
 from dlm.session.any_handle import AnyHandle, LossBase, Released, Unlock
 from dlm.session.blocks import Block
-from dlm.session.deadline import FOREVER, Deadline, Timeout
+from dlm.session.deadline import FOREVER, GRACE_S, Deadline, Timeout
 from dlm.session.flows import Claims, Flow, blocking, blocking_call, run
 from dlm.session.handle import H, LockHandle
 from dlm.session.held import BlockingHandle, Held, Loss
+from dlm.session.keeping.kept import Keep, checked_keep
 from dlm.session.lock_client import LockClient
 from dlm.session.replies import recipe_name
 from dlm.session.requests import LockRequest
 from dlm.session.session import Session
-from dlm.types.locks import Flag, Holder, Mode
+from dlm.types.locks import Flag, Holder, LockInfo, Mode
 from dlm.types.names import name_text
 from vsync.helpers.forked import close_in_child
 from vsync.ipc.reply import Signal
@@ -36,6 +41,7 @@ from vsync.ipc.reply import Signal
 __all__ = ["Election", "ElectionBase", "Leader", "Observer", "Term", "TermBase", "TermEnd", "TermEndBase"]
 
 MAX_IDENTITY = 1000  #: bytes, of the 1024 that a value block has
+LOOKS_PER_LEASE = 2  #: of an observer at its node's table
 _HEAD = struct.Struct(">QIQ")  #: term, node, session; the identity follows
 
 
@@ -70,6 +76,32 @@ class TermBase(AnyHandle, Generic[H]):
         self._election = election
         self._notifier = notifier
         self._unlocks: Sequence[Unlock] = ()
+        term = ref(self)  # a term that the program drops must end
+
+        def moved() -> None:
+            if (found := term()) is not None:
+                found._session.driver.spawn(found._announce_again)
+
+        held._on_moved = moved
+
+    async def _announce(self, timeout: float | None) -> None:
+        """Write who leads into the value block, and wake the observers."""
+        me = self._notifier.session.channel.welcome
+        said = _HEAD.pack(self.fence, int(me["node"]["id"]), int(me["session"])) + self.identity.encode()
+        await self.held._convert(Mode.EX, timeout, value=said)
+        self._notifier.notify()
+
+    async def _announce_again(self) -> None:
+        """The lock has moved. Until this is done, or if it fails, observers find the leader in the table."""
+        session, claims = self.held._session, Claims()
+        with suppress(DLMError):
+            self._notifier.abandon()
+            self._notifier = await Notifier.open(claims, session, "election", self._election.name, FOREVER)
+            await session.driver.wait(lambda: not self.held.converting, GRACE_S, session.changed)
+            if not self.held.released:
+                claims.clear()
+                await self._announce(None)
+        claims.abandon()
 
     @property
     def _parts(self) -> Sequence[LockHandle]:
@@ -111,7 +143,9 @@ class ElectionBase(Generic[T]):
 
     term_class: type[T]
 
-    def __init__(self, client: LockClient[Any], name: str | bytes, identity: str | None = None) -> None:
+    def __init__(
+        self, client: LockClient[Any], name: str | bytes, identity: str | None = None, keep: Keep = None
+    ) -> None:
         """``identity`` is what others learn about this candidate; the default is host and process id."""
         self.name = recipe_name(name)
         if identity is not None and len(identity.encode()) > MAX_IDENTITY:
@@ -121,6 +155,7 @@ class ElectionBase(Generic[T]):
             self._name_after_process()
             close_in_child(self._name_after_process)
         self._client = client
+        self._keep = checked_keep(keep)
         self._key = self.name + b"/leader"
         self._terms: set[TermBase[Any]] = set()
         self._resigned = 0  #: how often
@@ -157,7 +192,9 @@ class ElectionBase(Generic[T]):
 
     async def _win(self, claims: Claims, session: Session, deadline: Deadline, resigned: int) -> T:
         notifier = await Notifier.open(claims, session, "election", self.name, deadline)
-        asked = LockRequest(claims, self._client.handle_class(session, self._key, Mode.EX), deadline)
+        wanted = self._client.handle_class(session, self._key, Mode.EX)
+        wanted._keep = self._keep
+        asked = LockRequest(claims, wanted, deadline)
         await session.driver.wait(
             lambda: asked.reply.settled or resigned != self._resigned, deadline.rest(), asked.reply, self._resigning
         )
@@ -168,11 +205,8 @@ class ElectionBase(Generic[T]):
         term = self.term_class(self, held, notifier)
         claims[:] = [term]
         self._terms.add(term)
-        me = session.channel.welcome
-        said = _HEAD.pack(held.fence, int(me["node"]["id"]), int(me["session"])) + self.identity.encode()
-        with suppress(NotHeld):  # resigned meanwhile
-            await held._convert(Mode.EX, deadline.patient().rest(), value=said)
-        notifier.notify()
+        with suppress(NotHeld, LockBusy):  # resigned meanwhile, or moved and announced there
+            await term._announce(deadline.patient().rest())
         self._require_candidate(resigned)
         return term
 
@@ -254,23 +288,58 @@ class Observer:
         self._known: list[Leader | None] = []
 
     async def next(self) -> Leader | None:
-        """Return the leader: the first time at once, then when it is another one."""
-        while [leader := await self._election._client.attempt(self._observe)] == self._known:
-            pass
-        self._known = [leader]
-        return leader
+        """Return the leader: the first time at once, then when it is another one. A move is no change."""
+        while True:
+            leader = await self._election._client.attempt(self._observe)
+            if [leader and leader.term] != [known and known.term for known in self._known]:
+                self._known = [leader]
+                return leader
 
     async def _observe(self, session: Session) -> Leader | None:
         if self._notifier is None or self._notifier.session.closed:
             self._notifier = await Notifier.open(self.claims, session, "election", self._election.name, FOREVER)
         else:
-            await self._notifier.wait(self._seen, FOREVER)
+            await self._until_news(session, self._notifier)
         heard = self._notifier.heard
+        while not heard.primary and session.connection.expects_daemon():  # a restart is no gap
+            await self._notifier.wait(heard.notifications, _pause(session), lambda: heard.primary)
         self._seen = heard.notifications
         leader = leader_in(await self._election._look(self._looks, session, lambda: not heard.primary))
+        if leader is not None and (leader.node, leader.session) not in heard.members:
+            # A dead process leaves the group and loses its locks by two messages: the first of them counts.
+            holder = _holder_of(leader.term, await self._show(session))
+            if holder is None or not (
+                holder.kept or (holder.node, holder.session) != (leader.node, leader.session)
+            ):
+                leader = None
         self._looks.abandon()
-        # A dead process leaves the group and loses its locks by two messages: the first of them counts.
-        return leader if leader is not None and (leader.node, leader.session) in heard.members else None
+        if not heard.primary and session.connection.expects_daemon():
+            self._seen = -1
+            return self._known[0] if self._known else None
+        return leader
+
+    async def _until_news(self, session: Session, notifier: Notifier) -> None:
+        """Wait for a notification, or until this node's table does not show the known leader."""
+        known = self._known[0] if self._known else None
+        while not await notifier.wait(self._seen, FOREVER if known is None else _pause(session)):
+            if known is not None and _holder_of(known.term, await self._show(session)) is None:
+                return
+
+    async def _show(self, session: Session) -> LockInfo | None:
+        """Return what this node knows of the lock. It waits for a daemon that stands still, as a look does."""
+        reply = session.request("show", {"name": self._election._key, "space": session.space, "local": True})
+        await session.driver.wait(reply.done, None, reply)
+        session.check_open()
+        return LockInfo.from_row(reply.result) if reply.error is None else None
+
+
+def _pause(session: Session) -> Deadline:
+    return Deadline(session.channel.welcome.get("lease_us", 2_000_000) / 1e6 / LOOKS_PER_LEASE)
+
+
+def _holder_of(term: int, info: LockInfo | None) -> Holder | None:
+    holding = (*(info.holders or ()), *(info.converting or ())) if info else ()
+    return next((one for one in holding if one.fence == term), None)
 
 
 class TermEnd(TermEndBase, Loss):

@@ -21,6 +21,7 @@ from dlm.session.callbacks import OnLost
 from dlm.session.deadline import Timeout, checked_timeout
 from dlm.session.flows import Claims, Flow, blocking_call, run
 from dlm.session.janitor import Note
+from dlm.session.keeping.kept import Keep, checked_keep
 from dlm.session.lock_client import LockClient
 from dlm.session.requests import WhenNoQuorum
 from dlm.types.locks import Holder, Mode
@@ -91,12 +92,14 @@ class LockObject(ABC, Generic[T]):
         no_quorum: WhenNoQuorum = "wait",
         on_lost: OnLost | None = None,
         xid: int | None = None,
+        keep: Keep = None,
     ) -> None:
         self.timeout = None if timeout is None else checked_timeout(timeout)
         self._client = client
         self._no_quorum: WhenNoQuorum = no_quorum
         self._on_lost = on_lost
         self._xid = xid
+        self._keep = None if keep is None else checked_keep(keep)
         self._acquired: dict[int, _Acquired] = {}
 
     @abstractmethod
@@ -160,8 +163,9 @@ class NamedLock(LockObject[T]):
         on_lost: OnLost | None = None,
         xid: int | None = None,
         cache: bool | None = None,
+        keep: Keep = None,
     ) -> None:
-        LockObject.__init__(self, client, timeout, no_quorum, on_lost, xid)
+        LockObject.__init__(self, client, timeout, no_quorum, on_lost, xid, keep)
         self.name = name_bytes(name)
         self.mode = mode if type(mode) is Mode else Mode.of(mode)
         self._cache = cache
@@ -169,7 +173,7 @@ class NamedLock(LockObject[T]):
     async def _take(self, claims: Claims, timeout: Timeout) -> T:
         held: T = await self._client._acquire(
             claims, self.name, self.mode, timeout,
-            no_quorum=self._no_quorum, on_lost=self._on_lost, xid=self._xid, cache=self._cache,
+            no_quorum=self._no_quorum, on_lost=self._on_lost, xid=self._xid, cache=self._cache, keep=self._keep,
         )  # fmt: skip
         return held
 

@@ -3,7 +3,8 @@ again.
 
 A permit is an exclusive lock on one of N names, ``NAME/permits/0`` to ``NAME/permits/N-1``. So losses and fencing
 tokens work as for locks. Who wants to wait queues for the lock ``NAME/permits``, the *gate*. Its holder requests
-all N names at once, takes the first that is granted and withdraws the rest.
+all N names at once, and its node withdraws the rest when one is granted. So a waiter that is stopped
+costs one permit at most. If it holds the gate, those behind it notice that and look for free permits themselves.
 
 N is in the value block of the gate. Each permit has an NL lock on the gate as well, which keeps the block. So N can
 be changed only when nobody has a permit.
@@ -28,6 +29,7 @@ from dlm.session.deadline import Deadline, Timeout, checked_timeout
 from dlm.session.flows import Claims, blocking, blocking_call, run
 from dlm.session.handle import H, LockHandle
 from dlm.session.held import BlockingHandle, Held
+from dlm.session.keeping.kept import Keep, checked_keep
 from dlm.session.lock_client import LockClient
 from dlm.session.replies import recipe_name
 from dlm.session.requests import LockRequest, first_answered
@@ -38,6 +40,7 @@ from dlm.types.names import name_text
 __all__ = ["MAX_PERMITS", "Permit", "PermitBase", "Semaphore", "SemaphoreBase"]
 
 MAX_PERMITS = 1024
+LOOK_S = 0.5  #: between two looks of a waiter at the holder of the gate
 FIRST_LOOK = 8  #: permits that are looked at together at first
 _COUNT = struct.Struct(">4sI")  #: the gate's value block
 _MAGIC = b"sem1"
@@ -88,7 +91,10 @@ class SemaphoreBase(Generic[T]):
 
     permit_class: type[T]
 
-    def __init__(self, client: LockClient[Any], name: str | bytes, permits: int, timeout: Timeout = None) -> None:
+    def __init__(
+        self, client: LockClient[Any], name: str | bytes, permits: int, timeout: Timeout = None,
+        keep: Keep = None,
+    ) -> None:
         """``timeout`` is how long ``with`` waits, in seconds. Raises ``InvalidRequest``, ``ValueError``."""
         self.name = recipe_name(name)
         if not 1 <= permits <= MAX_PERMITS:
@@ -96,6 +102,7 @@ class SemaphoreBase(Generic[T]):
         self.permits = permits
         self.timeout = checked_timeout(timeout)
         self._client = client
+        self._keep = checked_keep(keep)
         self._gate = self.name + b"/permits"
         self._slots = [b"%s/%d" % (self._gate, number) for number in range(permits)]
         self._last = 0  #: the last permit: it is likely to be free, and its name private to this node
@@ -124,31 +131,64 @@ class SemaphoreBase(Generic[T]):
     # -- finding a permit
 
     async def _take(self, claims: Claims, session: Session, deadline: Deadline) -> T:
-        gate = await self._at_gate(claims, session, deadline)
+        gate, slot = await self._at_gate(claims, session, deadline)
         waits = gate.mode is Mode.EX
-        if not self._agree(gate) and not waits:
+        if not self._agree(gate) and not waits and slot is None:
             await gate._convert(Mode.EX, deadline.rest())  # refused if another client is writing the number
             self._agree(gate)
-        slot = await self._find(claims, session, deadline, gate.fence)
+        slot = slot or await self._find(claims, session, deadline, gate.fence)
         if slot is None and waits and not deadline.over:
-            asked = [self._ask(claims, session, number, deadline) for number in range(self.permits)]
+            group = next(session.serials)
+            asked = [self._ask(claims, session, number, deadline, one_of=group) for number in range(self.permits)]
             slot = await (await first_answered(asked, deadline)).if_free(relied_on=True)
         if slot is None:
             raise self._too_late(deadline)
         if gate.mode is Mode.EX:
             gate = await self._leave_gate(claims, gate, deadline.patient())
+        gate._keep = self._keep
         if slot.loss_now():  # while it left the gate
             await slot._wait_for_lease(deadline)
         number = self._last = self._slots.index(slot.name)
         return self.permit_class(self.name, number, slot, gate)
 
-    async def _at_gate(self, claims: Claims, session: Session, deadline: Deadline) -> LockHandle:
-        """Return the gate in EX. A try, and a call whose time is over in the queue, get it in NL."""
+    async def _at_gate(
+        self, claims: Claims, session: Session, deadline: Deadline
+    ) -> tuple[LockHandle, LockHandle | None]:
+        """Return the gate in EX. A try gets it in NL, and so does a call whose time is over in the queue, or that
+        has found a permit there. Return that permit, too.
+        """
+        slot = None
         if deadline.timeout != 0:
-            gate = await LockRequest(claims, LockHandle(session, self._gate, Mode.EX), deadline).if_free()
-            if gate is not None:
-                return gate
-        return await self._keep_gate(claims, session, deadline)
+            gate = LockHandle(session, self._gate, Mode.EX)
+            gate._keep = False  # the gate of a dead waiter must be free soon
+            asked = LockRequest(claims, gate, deadline)
+            slot = await self._past_stopped_waiter(claims, asked, deadline)
+            if slot is None and await asked.if_free() is not None:
+                return gate, None
+            gate.abandon()
+        return await self._keep_gate(claims, session, deadline.patient() if slot else deadline), slot
+
+    async def _past_stopped_waiter(
+        self, claims: Claims, gate: LockRequest[LockHandle], deadline: Deadline
+    ) -> LockHandle | None:
+        """Wait for the gate. Return a permit instead, if one is free while the holder of the gate asks for none.
+
+        A holder that runs has a request for each permit, so it is enough to look at the first.
+        """
+        session, idle = gate.held._session, None
+        while (
+            not await session.driver.wait(gate.reply.done, deadline.within(LOOK_S), gate.reply)
+            and not deadline.over
+        ):
+            first, found = await self._show(session, [self._slots[0], self._gate], deadline)
+            holders = [one for one in (found.holders or () if found else ()) if one.mode is Mode.EX]
+            before, idle = idle, holders[0].fence if holders and not (first and first.waiters) else None
+            if idle is None or idle != before or found is None or gate.reply.settled:
+                continue
+            self._agree_with(found.value or b"")
+            if slot := await self._find(claims, session, deadline, idle):
+                return slot
+        return None
 
     async def _keep_gate(self, claims: Claims, session: Session, deadline: Deadline) -> LockHandle:
         return await LockRequest(
@@ -204,33 +244,50 @@ class SemaphoreBase(Generic[T]):
         return None
 
     def _ask(
-        self, claims: Claims, session: Session, number: int, deadline: Deadline, flags: Flag = NO_FLAGS
+        self, claims: Claims, session: Session, number: int, deadline: Deadline, flags: Flag = NO_FLAGS,
+        one_of: int = 0,
     ) -> LockRequest[LockHandle]:
         slot = self._client.handle_class(session, self._slots[number], Mode.EX)
-        return LockRequest(claims, slot, deadline, flags, apart=True)
+        slot._keep = self._keep
+        return LockRequest(claims, slot, deadline, flags, apart=True, one_of=one_of)
 
     async def _taken(self, session: Session, numbers: Sequence[int]) -> set[int]:
-        """Return those of these permits that this node knows to be taken. ``ls`` would ask other nodes."""
-        args = {"space": session.space, "local": True}
-        asked = [session.request("show", {"name": self._slots[number], **args}) for number in numbers]
-        found = set()
-        for number, reply in zip(numbers, asked, strict=True):
-            try:
-                info = LockInfo.from_row(await session.answer(reply))
-            except NotHeld:
+        """Return those of these permits that this node knows to be taken."""
+        infos = await self._show(session, [self._slots[number] for number in numbers], None)
+        known = zip(numbers, infos, strict=True)
+        return {number for number, info in known if info and (info.holders or info.converting or info.waiters)}
+
+    async def _show(
+        self, session: Session, names: Sequence[bytes], deadline: Deadline | None
+    ) -> list[LockInfo | None]:
+        """Return what this node knows of some names; ``ls`` would ask other nodes.
+
+        With a deadline a daemon that does not answer is no error: the request for the gate goes on.
+        """
+        asked = [session.request("show", {"name": name, "space": session.space, "local": True}) for name in names]
+        found: list[LockInfo | None] = []
+        for reply in asked:
+            if deadline is not None:
+                await session.driver.wait(reply.done, deadline.rest(), reply)
+                found.append(LockInfo.from_row(reply.result) if reply.settled and reply.error is None else None)
                 continue
-            if info.holders or info.converting or info.waiters:
-                found.add(number)
+            try:
+                found.append(LockInfo.from_row(await session.answer(reply)))
+            except NotHeld:
+                found.append(None)
         return found
 
     def _agree(self, gate: LockHandle) -> bool:
+        return self._agree_with(gate.value)
+
+    def _agree_with(self, value: bytes) -> bool:
         """True if the gate's value block has the number of permits. Raises ``InvalidRequest`` if it has another.
 
         The bytes are right even if the block is not *valid*, as nothing else is ever written.
         """
-        if len(gate.value) != _COUNT.size:
+        if len(value) != _COUNT.size:
             return False
-        magic, permits = _COUNT.unpack(gate.value)
+        magic, permits = _COUNT.unpack(value)
         if magic != _MAGIC or permits != self.permits:
             text = f"semaphore {name_text(self.name)!r} is in use with {permits} permits"
             raise InvalidRequest(f"{text}, not {self.permits}", code="mismatch")

@@ -53,6 +53,11 @@ class AnyHandle(ABC):
         """True if it is certainly held at this moment."""
         return False not in [part.valid for part in self._parts]
 
+    @property
+    def kept(self) -> bool:
+        """True if it would outlive its session now: a restart of the daemon, or the end of the connection."""
+        return False not in [part.kept for part in self._parts]
+
     def check(self) -> None:
         """Raise ``LockLost`` or ``NotHeld`` unless it is certainly held at this moment.
 
@@ -75,8 +80,10 @@ class AnyHandle(ABC):
         return next(filter(None, [part.loss_error() for part in self._parts]), None)
 
     def lease_rest_s(self, at_most: float | None = None) -> float:
-        """Return the seconds until its lease runs out, at least a millisecond."""
-        return self._session.lease_rest_s(at_most)
+        """Return the seconds until its lease runs out, or its keep time; at least a millisecond."""
+        until = min([part.kept_until() or part._session.lease()[1] for part in self._parts])
+        rest = (until - self._session.clock_us()) / 1e6
+        return max(rest if at_most is None else min(rest, at_most), 0.001)
 
     def take_blocking(self) -> Mode | None:
         """Return a mode that another client waits for because of it, once. Only single locks report that."""

@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from dlm.errors import DLMError, NotSupported, PermissionDenied
+from dlm.session.connection import RETRY_S
 from dlm.session.inspection import show
-from dlm.session.lock_client import RETRY_S, LockClient
+from dlm.session.lock_client import LockClient
 from dlm.types.locks import Holder, Mode
 from dlm.types.names import name_bytes, name_text
 
@@ -21,7 +22,7 @@ async def break_lock(self: LockClient[Any], name: str | bytes, *, fence: int | N
 
     With ``fence`` only the holder with that fencing token loses it. Waiting requests and NL locks stay. A holder
     finds its lock lost with the reason ``broken``, and keeps its other locks. If it does not react, the call takes
-    one lease. Its process goes on: see docs/break-and-drain.md.
+    one lease, and for a kept lock the keep time, too. Its process goes on: see docs/break-and-drain.md.
 
     Raises ``PermissionDenied`` for a lock of another user; the other holders lose the lock all the same.
     Raises ``NoQuorum`` and ``NotConnected``.
@@ -52,16 +53,30 @@ async def _holders(self: LockClient[Any], name: bytes) -> list[Holder]:
 
 
 async def _ask(self: LockClient[Any], name: bytes, holder: Holder) -> bool:
-    """Begin the break of one lock. False if its holder has released it meanwhile."""
+    """Begin the break of one lock. False if its holder has released it meanwhile.
+
+    Only a node knows the user of a lock. So a parked one is broken when it has been resumed, or it expires.
+    """
+    if holder.parked:
+        return True
     args = {"name": name, "node": holder.node, "session": holder.session, "h": holder.handle, "fence": holder.fence}
     while (outcome := (await self.call("break", args))["outcome"]) == "again":
         await self.connection.driver().wait(lambda: False, RETRY_S)
-    return bool(outcome == "broken")
+    return bool(outcome == "broken") or holder.fence in [
+        one.fence for one in await _holders(self, name) if one.kept
+    ]
 
 
 async def _until_released(self: LockClient[Any], name: bytes, broken: list[Holder]) -> None:
+    """A kept lock may move before its break has reached the table. Then it is broken again."""
     locks, pause = set(map(_lock_of, broken)), FIRST_PAUSE_S
-    while locks and not locks.isdisjoint(map(_lock_of, await _holders(self, name))):
+    fences = {one.fence for one in broken}
+    while locks and (
+        left := [one for one in await _holders(self, name) if _lock_of(one) in locks or one.fence in fences]
+    ):
+        for moved in [one for one in left if _lock_of(one) not in locks]:
+            locks.add(_lock_of(moved))
+            await _ask(self, name, moved)
         await self.connection.driver().wait(lambda: False, pause)
         pause = min(2 * pause, RETRY_S)
 

@@ -2,33 +2,86 @@
 
 A session is opened when a call needs one: at the first use, after the daemon has restarted, in a forked child, in
 a new event loop. The program gets no new lock while it relies on one that has ended with a former session.
+
+A remote client also opens one to leave a node that gives no locks, if that costs it none.
 """
 
 from __future__ import annotations
 
+import contextlib
+import itertools
+import logging
+import os
+import random
 import threading
+import weakref
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Literal
 
 from dlm.errors import ConfigError, ForkedProcess, NotConnected
 from dlm.session import replies
 from dlm.session.callbacks import HandleWatch
-from dlm.session.deadline import Deadline, Timeout, checked_timeout
+from dlm.session.deadline import GRACE_S, Deadline, Timeout, checked_timeout
 from dlm.session.flows import Driver, Flow
+from dlm.session.janitor import Note
+from dlm.session.keeping.keeper import STOPPING, Keeper
+from dlm.session.keeping.kept import Keep, checked_keep
 from dlm.session.session import Registration, Session
+from vsync.errors import VsyncError
 from vsync.helpers.clock import boot_us
 from vsync.helpers.forked import close_in_child
+from vsync.helpers.url import parse
+from vsync.ipc import restart_note
 from vsync.ipc.reply import Signal
+from vsync.ipc.socket_channel import url_of
 
 if TYPE_CHECKING:
     from vsync.ipc.channel import Channel
 
-__all__ = ["Connection", "Dropped", "OnState"]
+__all__ = ["USUAL_PATIENCE", "Connection", "Dropped", "OnState"]
 
 Dropped = Literal["keep", "release"]
 OnState = Callable[[str, str], object]  #: with the state and the reason
 
 FLUSH_S = 1.0  #: how long closing waits until the daemon has read the last requests
+RETRY_S = 0.05  #: between attempts to reach a daemon that is away
+LONGEST_RETRY_S = 2.0  #: the pause grows to this for remote nodes, whose many clients all try at once
+LASTING = 5  #: attempts that fail for the same cause, before the log names it
+
+_log = logging.getLogger("dlm")
+
+
+class _UsualPatience(int):
+    """0 seconds; but a daemon that has stopped in order is waited for as long as the cluster keeps locks."""
+
+
+USUAL_PATIENCE = _UsualPatience(0)
+
+
+class Users:
+    """All clients of one connection refer to this, and nothing else does. So it ends with the last of them."""
+
+
+class _Unused(Note):
+    """Refers to the ``Users`` of a connection."""
+
+    connection: Connection
+
+    def sweep(self) -> None:
+        """Close the connection as soon as it holds nothing. Callbacks for its state keep it open."""
+        connection = self.connection
+
+        def close_if_empty() -> float | None:
+            session, keeper = connection.session, connection.keeper
+            if connection.closed or connection.on_state or session is None or session.foreign:
+                return None
+            if (session.registered and not session.closed) or keeper.locks or keeper.releasing:
+                return GRACE_S
+            connection.watch.driver.spawn(connection.close)
+            return None
+
+        if not connection.closed:
+            connection.watch.driver.worker("dlm-closer", close_if_empty)()
 
 
 class Connection:
@@ -41,11 +94,18 @@ class Connection:
         patience: Timeout,
         reconnect: bool,
         dropped: Dropped,
+        keep: Keep = None,
     ) -> None:
         if dropped not in ("keep", "release"):
             raise ConfigError(f"dropped is 'keep' or 'release', not {dropped!r}")
         self.patience = checked_timeout(patience)
+        self.waits_for_restart = patience is USUAL_PATIENCE
         self.reconnect = reconnect
+        self.keep = checked_keep(keep)
+        #: Its locks may be kept; not with a node in the same process, which never comes back.
+        self.moves = reconnect
+        self.owns_channel = True  #: else the program has given it one
+        self.jitter: Callable[[], float] = random.SystemRandom().random  #: forked children must not draw alike
         self.dropped = dropped
         self.clock_us: Callable[[], int] = boot_us
         self.confirms_breaks = True  #: else a broken lock stays until its release, or for the rest of the lease
@@ -55,17 +115,41 @@ class Connection:
         self.on_state: list[OnState] = []
         self.new_channel = new_channel
         self._new_driver = new_driver
+        self.url = ""  #: of remote nodes, for messages
+        self._users: Callable[[], Users | None] = lambda: None
         self._reset()
         close_in_child(self._reset)
 
     def _reset(self) -> None:
         """Forget what belongs to another process or event loop."""
         self.former: set[Session] = set()  #: sessions that have ended while the program relied on their locks
+        self.keeper = Keeper(self)
+        self.serials = itertools.count(1)  #: the numbers of handles
+        self.changed = Signal()  #: a handle has ended or moved, or a lease may have changed
         self._watches: list[HandleWatch] = []
+        self._unused: _Unused | None = None
+        self._back_by = 0  #: a daemon that has stopped in order is expected until then
+        self._setbacks = 0  #: attempts in a row that have found no node that serves
+        self._remote = False
+        self._next_look = 0
+        self._cause = "", 0  #: of the last attempts, and how many of them have failed for it
         self._dialing = threading.Lock()  #: only ``_dial`` takes it, where nothing interrupts
         self._dialed = Signal()
         self._attempts = 0
         self._failure: Exception | None = None
+
+    def attach(self, node: object) -> None:
+        """Note what the program has named: a URL, nothing, or a node of its own process."""
+        if node is None or isinstance(node, str | os.PathLike):
+            self.url = url_of(node) if url_of(node).startswith("vsync://") else ""
+        else:
+            self.moves = False
+
+    def users(self) -> Users:
+        """Return what a client has to refer to for as long as it may use this connection."""
+        users = self._users() or Users()
+        self._users = weakref.ref(users)
+        return users
 
     @property
     def watch(self) -> HandleWatch:
@@ -78,6 +162,7 @@ class Connection:
         """Return the driver for a call that begins. A session ends if its event loop has."""
         if not self.watch.driver.usable():
             former = self.former
+            self.keeper.end_all("session_closed")
             if self.session is not None and not self.session.closed:
                 former.add(self.session)
                 self.session.end_all("session_closed")
@@ -104,7 +189,8 @@ class Connection:
 
     async def open(self, deadline: Deadline) -> Session:
         """Return the session, after one attempt to open a new one if there is none. Raises ``NotConnected``."""
-        driver, session = self.driver(), self.session
+        self.driver()
+        session = self.session
         if session is not None and not session.closed:
             return session
         if self.closed:
@@ -113,16 +199,52 @@ class Connection:
             raise ForkedProcess("this client belongs to the parent process; connect again in the child")
         if session is not None and not self.reconnect:
             session.check_open()
-        attempts = self._attempts
-        driver.spawn(self._dial)
-        if not await driver.wait(lambda: self._attempts != attempts, deadline.patient().rest(), self._dialed):
-            raise NotConnected(replies.SILENT)
+        if not await self._try(self._dial, deadline):
+            raise NotConnected(f"{replies.SILENT}{self._tried()}")
         if (failure := self._failure) is not None:
             if isinstance(failure, NotConnected) and session is not None and session.closed == "daemon_gone":
                 raise NotConnected(f"{failure} (before that, {session.farewell})", url=failure.url) from failure
             raise failure
         assert self.session is not None
         return self.session
+
+    async def _try(self, dial: Callable[[], Flow[None]], deadline: Deadline) -> bool:
+        """Wait for the end of an attempt, this one or one that is under way. Return ``False`` at the deadline."""
+        driver, attempts = self.watch.driver, self._attempts
+        driver.spawn(dial)
+        return await driver.wait(lambda: self._attempts != attempts, deadline.patient().rest(), self._dialed)
+
+    def _tried(self) -> str:
+        return f" Tried: {self.url.partition('?')[0]}" if self.url else ""
+
+    async def leave_node(self, deadline: Deadline) -> bool:
+        """A node has not served a request. Return True if a remote client has a session with another one now."""
+        session = self.session
+        if session is None or session.closed or not (session.channel.remote and self.moves):
+            return False
+        keeping = GRACE_S if session.keep_us and session.phase else 0  # its locks are about to be kept
+        await session.driver.wait(session.channel.may_leave, deadline.patient().within(keeping), self.changed)
+        if session.channel.may_leave():
+            await self._try(lambda: self._dial(session), deadline)
+        return self.session is not session
+
+    def expects_daemon(self, url: str | None = None) -> bool:
+        """True if the daemon stops in order, or has done so less than the keep time ago."""
+        session = self.session
+        if session is not None and not session.closed and session.phase == STOPPING:
+            return True
+        return self.clock_us() < self._back_by or (url is not None and restart_note.is_expected(parse(url).path))
+
+    def pause_s(self) -> float:
+        """Return how long to wait before the next attempt."""
+        if not self._remote:
+            return RETRY_S
+        return min(RETRY_S * 2.0 ** min(self._setbacks, 10), LONGEST_RETRY_S) * (1 + self.jitter()) / 2
+
+    def dial_soon(self) -> None:
+        """Try to open a new session, beside the program."""
+        if not self._dialing.locked():
+            self.watch.driver.spawn(self._dial)
 
     def reopen(self) -> None:
         """Undo ``close``: the next call opens a session."""
@@ -135,11 +257,12 @@ class Connection:
 
     def look_for_daemon(self) -> None:
         """Try to open a new session if the daemon has gone: the program watches the state, and makes no call."""
-        if self.reconnect and self.state() == ("offline", "daemon_gone"):
-            self.watch.driver.spawn(self._dial)
+        if self.reconnect and self.state() == ("offline", "daemon_gone") and self.clock_us() >= self._next_look:
+            self._next_look = self.clock_us() + int(self.pause_s() * 1e6)
+            self.dial_soon()
 
-    async def _dial(self) -> None:
-        """Make one attempt for all who wait."""
+    async def _dial(self, instead_of: Session | None = None) -> None:
+        """Make one attempt for all who wait. A session that is open ends only for a node that gives locks."""
         if not self._dialing.acquire(blocking=False):
             return
         try:
@@ -147,12 +270,15 @@ class Connection:
                 if self.session is not None and self.session.closed == "daemon_gone":
                     self.former.add(self.session)
                     self.session.channel.close()  # the node ends it first, so that nobody waits behind it
-                self.session = Session(self, await self.new_channel())
+                self._begin(await self.new_channel())
+            elif self.session is instead_of:
+                self._replace(self.session, await self.new_channel())
             self._failure = None
             if self.closed:  # meanwhile
                 await self.close()
         except Exception as error:  # noqa: BLE001 - raised in the callers
             self._failure = error
+            self._note_setback(error)
         finally:
             self._dialing.release()
             self._attempts += 1
@@ -160,10 +286,41 @@ class Connection:
         if self._failure is None:
             self.notice()
 
+    def _begin(self, channel: Channel) -> None:
+        self._remote, self._cause = channel.remote, ("", 0)
+        self._setbacks = 0 if channel.welcome.get("wanted", True) else self._setbacks + 1
+        self.session = Session(self, channel)
+        self.keeper.news(self.session)
+        if self._unused is None and self.owns_channel and (users := self._users()) is not None:
+            self._unused = _Unused(users, self.watch.driver.later)
+            self._unused.connection = self
+
+    def _replace(self, session: Session, channel: Channel) -> None:
+        if not (session.closed or (channel.welcome.get("wanted") and session.channel.may_leave())):
+            self._setbacks += 1
+            channel.close()
+            return
+        self.former.add(session)
+        session.channel.close()
+        self._begin(channel)
+
+    def _note_setback(self, error: Exception) -> None:
+        with contextlib.suppress(VsyncError):
+            self._remote = self._remote or bool(parse(getattr(error, "url", None) or "").hosts)
+        self._setbacks += 1
+        cause = "; ".join(sorted(str(error).replace(": ", "; ").split("; ")))  # the nodes come in any order
+        self._cause = cause, 1 + (self._cause[1] if cause == self._cause[0] else 0)
+        if self._remote and self._cause[1] == LASTING:
+            _log.warning("still trying to connect: %s", error)
+
     # -- ending
 
     def ended(self, session: Session) -> None:
         """Note the end of a session."""
+        if session.phase == STOPPING:
+            self._back_by = self.clock_us() + session.keep_us
+        if self.keeper.locks:
+            self.keeper.news(session)
         if session.closed == "daemon_gone" and self.on_state:
             self.watch.states.append(("offline", "daemon_gone"))
 
@@ -174,6 +331,7 @@ class Connection:
             notes = [note for note in session.registered.copy().values() if note.relied_on and not note.told]
             if not notes:
                 self.former.discard(session)
+            notes = [note for note in notes if not self.keeper.still_holds(note)]
             found += (n for n in notes if n.holder is None or n.holder[1] == owner or n.holder[0] == xid != 0)
         return found
 
@@ -183,7 +341,11 @@ class Connection:
         session = self.session
         if session is not None and not session.foreign:
             try:
+                farewell = bool(self.keeper.locks)
+                self.keeper.end_all("session_closed")
                 session.end_all("session_closed")
+                if farewell:
+                    session.post("farewell", {})
                 await session.channel.flushed(FLUSH_S)
             finally:
                 session.channel.close()

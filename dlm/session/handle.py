@@ -1,7 +1,8 @@
 """Lock handles: what a program knows of a lock that it holds, and what operations do to it.
 
 A handle is valid if the lock was granted, and not released or reported as lost, and if the session has a valid
-lease of the generation in which the lock was granted. ``valid`` takes some microseconds and no message.
+lease of the generation in which the lock was granted. ``valid`` takes some microseconds and no message. A kept
+lock is valid for longer, also between two sessions (``dlm.session.keeping``).
 
 A handle ends when its release is *called*. In the same way a conversion gives up at its call what the new mode does
 not allow. The cluster may act on these requests before their replies arrive here.
@@ -12,32 +13,30 @@ not allow. The cluster may act on these requests before their replies arrive her
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Self, TypeVar
-from weakref import ref
 
-from dlm.errors import DLMError, InvalidRequest, LockBusy, LockLost, LockTimeout, NotHeld
+from dlm.errors import DLMError, InvalidRequest, LockLost, LockTimeout, NotHeld
 from dlm.idle_page import SLOTS
-from dlm.modes import ALTERNATIVES, COMPATIBLE
+from dlm.modes import COMPATIBLE
 from dlm.session import replies
 from dlm.session.any_handle import AnyHandle, Released, Unlock
+from dlm.session.conversion import WRITERS, Conversion, certain_mode
 from dlm.session.deadline import Deadline, Timeout
+from dlm.session.keeping.kept import PASSING, Kept
 from dlm.types.locks import NO_FLAGS, Flag, Mode, Outcome
 from dlm.types.names import name_text
-from vsync.ipc.reply import Reply
 
 if TYPE_CHECKING:
-    from dlm.session.cache_policy import Entry
+    from dlm.session.cache.cache_policy import Entry
     from dlm.session.session import Session
 
-__all__ = ["WRITERS", "H", "LockHandle", "both", "certain_mode"]
+__all__ = ["WRITERS", "H", "LockHandle"]
 
 H = TypeVar("H", bound="LockHandle")
 POLL_S = 0.01  #: a lease that is valid again is written to the page, and no push need follow
 NO_OUTCOME = Outcome(0)
 _MODES = tuple(Mode)  # by value; faster than Mode(value)
-
-WRITERS = (Mode.PW, Mode.EX)  #: the modes that may write the value block
 
 
 class LockHandle(AnyHandle):
@@ -66,7 +65,10 @@ class LockHandle(AnyHandle):
     _invalidate = False  #: the release marks the value block as not valid
     _at_node = False  #: the node may have the lock or its request, and no unlock has been sent
     _adopting = False  #: it is for an orphan, and the caller has not got it yet
-    _conversion: _Conversion | None = None  #: the latest one
+    _conversion: Conversion | None = None  #: the latest one
+    _keep: bool | float | None = None  #: the argument ``keep``; ``None``: that of the client
+    _on_moved: Callable[[], object] | None = None  #: called in the reader of the new session
+    _kept: Kept | None = None  #: from the request to keep it on
 
     def __init__(self, session: Session, name: bytes, mode: Mode, serial: int | None = None) -> None:
         self.name = name
@@ -143,6 +145,16 @@ class LockHandle(AnyHandle):
         """True while a conversion is in progress."""
         return self._conversion is not None and self._conversion.running
 
+    @property
+    def kept(self) -> bool:
+        """True if the lock would outlive its session now: a restart of the daemon, or the end of the connection."""
+        return bool(self.kept_until()) and not self._released and self.loss_now() is None
+
+    def kept_until(self) -> int:
+        """Return until when it is valid without a further lease, in µs of boot time; 0 if it is not kept."""
+        kept = self._kept
+        return kept.place.until if kept is not None and kept.keep_us else 0
+
     # -- is it still held?
 
     def loss_now(self) -> str | None:
@@ -153,11 +165,15 @@ class LockHandle(AnyHandle):
 
     def _doubt(self) -> str | None:
         """Return what the session and its lease say against the lock. The push about a loss may not be read yet."""
+        if (kept := self._kept) is not None and kept.keep_us:
+            if (reason := kept.doubt()) not in (None, "lease", "forked"):
+                self._lose(reason)
+            return reason
         session = self._session
         generation, deadline = session.lease()
         if ended := session.root._closed or ("evicted" if generation > self.generation else None):
             self.mark_lost(ended)
-            return ended
+            return self.lost_reason or (None if self.kept_until() else ended)  # it may just have been kept
         if session.marks[self.serial % SLOTS] == -self.serial:
             self.mark_lost("broken")
             return "broken"
@@ -243,9 +259,9 @@ class LockHandle(AnyHandle):
         replies.check_friendly(flags)
         self._require_unreleased("E8")
         self._raise_if_lost()
-        args = {"h": self.serial, "mode": int(new), "blocking": self.tells, **flags.args(), **deadline.args()}
+        args = {"h": self.serial, "mode": int(new), "blocking": self.tells, **flags.args()}
         args["noqueue"] = deadline.timeout == 0 or bool(flags & Flag.NOQUEUE)
-        conversion = _Conversion(self, new)
+        conversion = Conversion(self, new)
         try:
             conversion.begin()
             args |= self._block_for(self._mode, new, value, invalidate)
@@ -253,7 +269,7 @@ class LockHandle(AnyHandle):
                 session.cache.locks.drop(entry, self.user)
             self._require_unreleased("E8")  # another thread may have given the cached lock to its next use
             self._mode = certain_mode(self._mode, new, flags)
-            conversion.send(args)
+            conversion.send(self, args, deadline)
             await session.outcome(conversion, self.name, deadline)
         except BaseException as failure:
             conversion.abandon()
@@ -309,7 +325,10 @@ class LockHandle(AnyHandle):
 
     def _unlock(self, wait: bool) -> Sequence[Unlock]:
         """End the handle, then the lock. The node also ends its request or its conversion."""
-        session, args = self._session, self.begin_release(False)
+        args = self.begin_release(False)
+        if self._kept is not None:  # read after the end of the handle; see ``begin_keeping``
+            return self._unlock_kept(self._kept, args, wait)
+        session = self._session
         if (entry := self.entry) is not None:  # a later use may have the lock
             due = session.cache.locks.drop(entry, self.user) and (self._at_node or self._granted)
         else:
@@ -321,6 +340,13 @@ class LockHandle(AnyHandle):
         if self.observed:
             session.changed.notify()
         return unlocks
+
+    def _unlock_kept(self, kept: Kept, args: Mapping[str, Any], wait: bool) -> Sequence[Unlock]:
+        freed = kept.release(args)
+        self._session.registered.pop(self.serial, None)
+        self._at_node, self.entry = False, None
+        self._session.changed.notify()
+        return [(freed, len(args) > 1)] if wait else ()
 
     def begin_release(self, invalidate: bool) -> dict[str, Any]:
         """End the handle and return the arguments of the unlock."""
@@ -344,6 +370,21 @@ class LockHandle(AnyHandle):
 
     # -- events
 
+    def begin_keeping(self, kept: Kept) -> bool:
+        """Let its release go by way of ``kept``, and take it out of the cache. False if it has been released."""
+        self._kept = kept  # first: either the release reads this, or this finds the release
+        entry = self.entry
+        return (entry is None or self._session.cache.locks.drop(entry, self.user)) and not self._released
+
+    def follow(self, kept: Kept) -> None:
+        """Take in what the keeper has found: a loss, or a new session for a conversion."""
+        if kept.lost is not None and (kept.keep_us or kept.lost not in PASSING):
+            self._lose(kept.lost)
+        if self.lost_reason is not None:
+            kept.lose(self.lost_reason)
+        if self._conversion is not None:
+            self._conversion.follow(self, kept)
+
     def mark_granted(self, result: Mapping[str, Any]) -> None:
         """Note the grant; ``result`` is the node's reply."""
         self._mode = _MODES[result["mode"]] if "mode" in result else self._mode
@@ -360,7 +401,12 @@ class LockHandle(AnyHandle):
             self.mark_lost(reason)
 
     def mark_lost(self, reason: str) -> None:
-        """Note that the lock is lost. The first reason stays."""
+        """Note that the lock is lost in its session. A kept lock may outlive that."""
+        if self._kept is None or not self._kept.outlives(reason):
+            self._lose(reason)
+
+    def _lose(self, reason: str | None) -> None:
+        """The first reason stays."""
         if self.lost_reason is None and not self._released:
             self.lost_reason = reason
             if self.observed:
@@ -408,73 +454,3 @@ class LockHandle(AnyHandle):
             state = "held" if self._granted else "waiting"
         kind, name = type(self).__name__, name_text(self.name)
         return f"<{kind} {name!r} {self._mode.name} fence={self._fence} {state}>"
-
-
-class _Conversion(Reply):
-    """One conversion. Its reply changes the handle, even if the caller does not wait any longer."""
-
-    running = True
-    withdrawing = False  #: a cancel may be about to be sent, which would hit the next conversion
-    _sending = _sent = False
-
-    def __init__(self, held: LockHandle, new: Mode) -> None:
-        super().__init__()
-        self._held, self._new = ref(held), new
-        self._session, self._serial = held._session, held.serial
-
-    def begin(self) -> None:
-        """Become the conversion of the handle. Raises ``LockBusy`` if it has one."""
-        held = self._held()
-        assert held is not None
-        # In one step: of two threads one converts.
-        held._conversion = last if (last := held._conversion) and (last.running or last.withdrawing) else self
-        if held._conversion is not self:
-            raise LockBusy(f"lock {name_text(held.name)!r} is being converted", name=held.name)
-        self._old = held.mode
-
-    def send(self, args: Mapping[str, Any]) -> None:
-        self._sending = True
-        self._session.request("convert", args, self)
-        self._sent = True
-
-    def settle(self, result: Any, error: Exception | None) -> None:
-        held, old = self._held(), self._old
-        if held is not None and held._conversion is self:
-            said = result if error is None else getattr(error, "more", {})
-            demoted = said.get("flags", 0) & Outcome.DEMOTED
-            mode = Mode(result.get("mode", self._new)) if error is None else Mode.NL if demoted else old
-            written = error is None and old in WRITERS and self._new <= old
-            if not written and (demoted or mode not in WRITERS):
-                held._value_dirty = False  # others may write before this lock can again
-            if error is None:
-                held._take(result, written)
-            held._mode = mode
-        self.running = False
-        super().settle(result, error)
-
-    def abandon(self) -> None:
-        """Withdraw it. If it may not have been sent, the handle keeps the mode that is certain either way."""
-        try:
-            self.withdrawing = True
-            if self._sending and self.running:
-                self._session.post("cancel", {"h": self._serial})
-        finally:
-            self.withdrawing = False
-            if not self._sent:
-                self.running = False
-
-
-def both(a: Mode, b: Mode) -> Mode:
-    """Return the strongest mode that both include. The modes form a chain, except for CW and PR."""
-    if {a, b} == {Mode.CW, Mode.PR}:
-        return Mode.CR
-    return min(a, b)
-
-
-def certain_mode(old: Mode, new: Mode, flags: Flag) -> Mode:
-    """Return the strongest mode that every possible result of a conversion includes."""
-    mode = Mode.NL if flags & Flag.CONVDEADLK else both(old, new)
-    for flag, alternative in ALTERNATIVES:
-        if flags & flag:
-            mode = both(mode, Mode(alternative))
-    return mode

@@ -57,6 +57,8 @@ class LockHandles(AnyHandle, Sequence[H]):
         for part in ordered:
             if part.loss_now():
                 await part._wait_for_lease(deadline)
+        if ordered[0]._keep or (ordered[0]._keep is None and session.connection.keep):
+            await session.connection.keeper.keep_now(ordered, deadline)
 
     @property
     def _parts(self) -> Sequence[H]:
@@ -101,8 +103,12 @@ class LockHandles(AnyHandle, Sequence[H]):
 
     def _unlock(self, wait: bool, invalidate: bool) -> list[Unlock]:
         """End all handles, then their locks. Usually that is one request; long value blocks may need more."""
-        rows = [part.begin_release(invalidate) for part in self._parts if part._at_node]
-        unlocks: list[Unlock] = []
+        ended = [(part, part.begin_release(invalidate)) for part in self._parts if part._at_node]
+        apart = [
+            part for part, _ in ended if part._kept is not None or part._session.root is not self._session.root
+        ]
+        rows = [row for part, row in ended if part not in apart]
+        unlocks = [unlock for part in apart for unlock in part._unlock(wait)]  # each may be in another session
         for portion in list(split_by_size(rows, lambda row: len(row.get("value") or b""))):
             unlocks += self._send_unlock("unlock_all", {"locks": portion}, wait)
         for part in self._parts:

@@ -12,6 +12,7 @@ from dlm.session.connection import Connection, OnState
 from dlm.session.deadline import FOREVER, GRACE_S, Deadline, Timeout
 from dlm.session.flows import Claims, Flow
 from dlm.session.handle import H
+from dlm.session.keeping.kept import Keep, checked_keep
 from dlm.session.requests import LockRequest, WhenNoQuorum
 from dlm.session.session import Registration, Session
 from dlm.session.transaction import Transaction
@@ -25,8 +26,6 @@ __all__ = ["LockClient"]
 
 R = TypeVar("R")
 
-RETRY_S = 0.05  #: between attempts to reach a daemon that is away
-
 
 class LockClient(Generic[H]):
     """A connection and a lockspace. ``H`` is the class of its lock handles."""
@@ -36,6 +35,7 @@ class LockClient(Generic[H]):
 
     def __init__(self, connection: Connection, space: str, create: bool) -> None:
         self.connection = connection
+        self._users = connection.users()
         self._space = space
         self._create = create
         self._session: Session | None = None  #: the latest one, as a view for the lockspace
@@ -47,6 +47,7 @@ class LockClient(Generic[H]):
             return channel
 
         self.connection.new_channel, self.connection.clock_us, self.connection.reconnect = given, clock_us, False
+        self.connection.moves = self.connection.owns_channel = False
         return self
 
     @property
@@ -116,14 +117,16 @@ class LockClient(Generic[H]):
         With ``claims`` the step takes locks. If the session ends under it, which withdraws its requests, it begins
         again; not without ``repeat``, for steps that may have changed something.
         """
-        connection, patience, first = self.connection, None, self._session
+        connection, patience, first, young = self.connection, None, self._session, None
         while True:
             begun = False
             try:
                 session = self._session
                 if session is None or session.closed or not session.driver.usable():
                     session = await self._new_session(deadline)
-                    patience = None
+                    patience, young = None, Deadline(GRACE_S)
+                if claims is not None and connection.keeper.releasing:
+                    await self._after_releases(session, deadline, name)
                 if claims is not None and connection.former:
                     await self._require_told(session, deadline)
                 begun = True
@@ -138,13 +141,18 @@ class LockClient(Generic[H]):
                 patience = patience or Deadline(connection.patience)
                 if not self._may_pass(error) or (begun and not repeat):
                     raise
-                if patience.over and not (begun and session is first and await self._is_back(deadline)):
+                if claims is not None:
+                    claims.abandon()
+                if await connection.leave_node(deadline) and not (deadline.timeout and deadline.over):
+                    continue
+                proven = begun and (session is first or (young is not None and young.over))
+                if patience.over and not (
+                    self._is_restarting(error, deadline) or (proven and await self._is_back(deadline))
+                ):
                     raise
                 if deadline.timeout and deadline.over:
                     raise replies.no_daemon(name, deadline.timeout, str(error)) from error
-            if claims is not None:
-                claims.abandon()
-            await connection.driver().wait(lambda: False, RETRY_S)
+            await connection.driver().wait(lambda: False, deadline.patient().within(connection.pause_s()))
 
     async def call(self, verb: str, args: Mapping[str, Any], name: bytes = b"", repeat: bool = True) -> Any:
         """Send a request, by default about this lockspace, and return its result; see ``attempt``."""
@@ -153,9 +161,27 @@ class LockClient(Generic[H]):
 
     async def _new_session(self, deadline: Deadline) -> Session:
         root = await self.connection.open(deadline)
-        waits = "wait" if self._create and deadline.timeout != 0 else "fail"
+        waits = "wait" if (self._create or self.connection.expects_daemon()) and deadline.timeout != 0 else "fail"
         self._session = await root.open_space(self._space, self._create, waits, deadline)
         return self._session
+
+    def _is_restarting(self, error: Exception, deadline: Deadline) -> bool:
+        """True if a call waits beyond the client's patience, as its daemon has left in order."""
+        connection = self.connection
+        return (
+            connection.waits_for_restart
+            and deadline.timeout != 0
+            and connection.expects_daemon(getattr(error, "url", None))
+        )
+
+    async def _after_releases(self, session: Session, deadline: Deadline, name: bytes) -> None:
+        """Wait until no release of a kept lock is held back: this call may be about to ask for the same name."""
+        keeper = self.connection.keeper
+        if not await session.driver.wait(
+            lambda: keeper.has_moved_releases() or session.closed, deadline.patient().rest(), session.changed
+        ):
+            raise replies.no_daemon(name, deadline.timeout, "a lock that was released has not reached a node yet")
+        session.check_open()
 
     async def _is_back(self, deadline: Deadline) -> bool:
         """True if there is a new daemon. An event loop that did not run learns of a restart only by a request."""
@@ -218,6 +244,7 @@ class LockClient(Generic[H]):
         flags: Flag = NO_FLAGS,
         xid: int | None = None,
         cache: bool | None = None,
+        keep: Keep = None,
     ) -> H:
         """Acquire a lock on ``name`` and return its handle. Requests are served in one order for the whole cluster.
 
@@ -239,16 +266,19 @@ class LockClient(Generic[H]):
 
         A lock that nobody else uses is cached: the same thread or task takes it again without a message to the
         daemon (docs/locks.md). That needs PR, PW or EX, and no flags. ``cache=True`` also caches names that others
-        use, ``cache=False`` none.
+        use, ``cache=False`` none. ``keep`` replaces the argument of ``dlm.connect`` for this lock.
 
         Raises ``LockTimeout``, ``NoQuorum``, ``NotConnected``, ``Deadlock``, ``InvalidRequest``, ``SessionLost``,
         and ``LockLost`` if the lock was lost before the call could return.
         """
         key, wanted, deadline = name_bytes(name), Mode.of(mode), FOREVER if timeout is None else Deadline(timeout)
+        choice = self.connection.keep if keep is None else checked_keep(keep)
 
         def request(session: Session) -> Flow[H]:
             held = self.handle_class(session, key, wanted)
             held.tells = on_blocking is not None
+            if choice is not None:
+                held._keep = choice
             return LockRequest(claims, held, deadline, flags, no_quorum=no_quorum, xid=xid, cache=cache).granted(
                 True
             )
@@ -257,7 +287,7 @@ class LockClient(Generic[H]):
             replies.check_friendly(flags)
             # The end of a session does not withdraw a persistent lock: it may have left an orphan.
             held = await self.attempt(request, claims, deadline, key, not flags & (Flag.PERSISTENT | Flag.ORPHAN))
-        elif xid is None and (cached := self._cached(claims, key, wanted, cache)):
+        elif xid is None and keep is None and (cached := self._cached(claims, key, wanted, cache)):
             held = cached
         else:
             held = await self.attempt(request, claims, deadline, key)
@@ -293,8 +323,10 @@ class LockClient(Generic[H]):
         """
         if self._root:
             await self.connection.close()
-        elif self._session is not None and not self._session.closed:
-            self._session.close_space()
+        elif (session := self.connection.session) is not None and not session.closed:
+            session.within(self._space).close_space()  # kept locks may have moved there
+        else:
+            self.connection.keeper.end_all("space_closed", self._space)
 
     def __repr__(self) -> str:
         session, kind = self.connection.session, type(self).__name__

@@ -51,8 +51,12 @@ class LockRequest(Generic[H]):
         xid: int | None = None,
         cache: bool | None = False,
         apart: bool = False,
+        one_of: int = 0,
     ) -> None:
-        """``apart`` gives the request an owner of its own, so that deadlock detection never refuses it."""
+        """``apart`` gives the request an owner of its own, so that deadlock detection never refuses it.
+
+        Of the requests with the same ``one_of`` the node grants one, and withdraws the others.
+        """
         claims.append(held)
         session = held._session
         self.held, self._deadline = held, deadline
@@ -68,6 +72,8 @@ class LockRequest(Generic[H]):
             args["blocking"] = True
         if apart:
             args |= {"xid": 0, "owner": APART + held.serial}
+        if one_of:
+            args["one_of"] = one_of
         if cache or cache is None:
             session.cache.ask(held, cache, flags, args)
         held._at_node = True
@@ -91,6 +97,8 @@ class LockRequest(Generic[H]):
             session.cache.granted(held)
         if held._adopting:
             held._adopting = False
+        if relied_on and (held._keep or (held._keep is None and session.connection.keep)):
+            await session.connection.keeper.keep_now([held], self._deadline)
         return held
 
     async def if_free(self, relied_on: bool = False) -> H | None:

@@ -1,13 +1,13 @@
 """One session with a node: its channel, its lock handles, its lease, and how its requests wait for replies.
 
-A session never comes back after its end; ``dlm.session.connection`` opens the next one. Each handle belongs to one
-session, so a late release cannot hit a lock of the next. No state here has a mutex (``vsync.ipc.reply`` says why).
+A session never comes back after its end; ``dlm.session.connection`` opens the next one. Handle numbers are counted
+for all of them, so a late release cannot hit a lock of the next, and a kept lock moves with its number. No state
+here has a mutex (``vsync.ipc.reply`` says why).
 """
 
 from __future__ import annotations
 
 import copy
-import itertools
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Mapping
@@ -16,14 +16,14 @@ from typing import TYPE_CHECKING, Any, Self
 from dlm.arguments import VALUE_LIMIT
 from dlm.errors import ForkedProcess, InvalidRequest, NotConnected
 from dlm.session import replies
+from dlm.session.cache.lock_cache import LockCache
 from dlm.session.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Timeout
 from dlm.session.janitor import Note
-from dlm.session.lock_cache import LockCache
 from dlm.session.transaction import checked_xid, current_xid
 from dlm.types.names import name_text
 from vsync import errors as vsync_errors
 from vsync.helpers.forked import close_in_child
-from vsync.ipc.reply import Reply, Signal
+from vsync.ipc.reply import Reply
 
 if TYPE_CHECKING:
     from dlm.session.connection import Connection
@@ -41,11 +41,12 @@ _log = logging.getLogger("dlm")
 class Registration(Note):
     """A handle that has not been released. The reference is weak, so that a dropped handle is noticed."""
 
-    __slots__ = ("holder", "name", "relied_on", "serial", "session", "told")
+    __slots__ = ("holder", "name", "relied_on", "serial", "session", "space", "told")
 
     session: Session
     serial: int
     name: bytes
+    space: str
     relied_on: bool  #: the program has the handle
     told: bool  #: the last that the program has learnt is that the lock is not valid
     holder: tuple[int, int] | None  #: the transaction and the owner in its ``with`` block; else anybody
@@ -58,7 +59,10 @@ class Registration(Note):
         if session.connection.dropped == "release":
             session.registered.pop(self.serial, None)
             session.cache.locks.end(self.serial, dropped=True)
-            session.post("unlock", {"h": self.serial})
+            if (kept := session.connection.keeper.locks.get(self.serial)) is not None:
+                kept.release({"h": self.serial})
+            else:
+                session.post("unlock", {"h": self.serial})
         elif not self.relied_on or self.told:
             session.registered.pop(self.serial, None)
         elif not session.closed:
@@ -79,9 +83,12 @@ class Session:
         self.space = "default"
         self.value_limit = VALUE_LIMIT  #: the length limit of value blocks there, in bytes
         self.root = self  #: the session of which this is a view; see ``within``
-        self.changed = Signal()  #: a handle has ended, or the lease may have changed
+        self.changed = connection.changed  #: a handle has ended, or the lease may have changed
         self.changed.listeners.add(self.watch.notice)
-        self.serials = itertools.count(1)  #: the numbers of handles
+        self.serials = connection.serials  #: the numbers of handles
+        self.keeper = connection.keeper
+        self.keep_us = 0  #: the keep time of the cluster; read it in ``root``, as the next one
+        self.phase = ""  #: ``draining`` or ``stopping`` if the node says so
         self.registered: dict[int, Registration] = {}  #: by number
         self.generation = self.lease()[0]  #: ``on_lost`` has had its turn for locks of earlier generations
         self.closing: dict[object, str] = {}  #: the lockspace of each ``close_space`` in progress
@@ -96,6 +103,12 @@ class Session:
         channel.on_close(self._on_close)
         if channel.shared is not None and connection.reads_marks:
             self.post("reads_marks", {})
+        if channel.remote:
+            channel.needs_lease = lambda: bool(self.registered)
+            self.post("reads_marks", {"in_order": True})
+        if connection.moves:
+            channel.may_leave = lambda: self.keeper.may_leave(self)
+            self.post("watch_keeping", {})
 
     def within(self, space: str, value_limit: int = VALUE_LIMIT) -> Self:
         """Return a view of this session for the names of another lockspace."""
@@ -131,7 +144,11 @@ class Session:
     def check_open(self) -> None:
         """Raise ``NotConnected`` if the session has ended."""
         if self.closed:
-            raise NotConnected(self.root.farewell or f"the session has ended: {self.closed}")
+            raise self.gone()
+
+    def gone(self) -> NotConnected:
+        """Return the exception for the end of the session."""
+        return NotConnected(self.root.farewell or f"the session has ended: {self.closed}")
 
     def lease_rest_s(self, at_most: float | None = None) -> float:
         """Return the seconds until the lease runs out, at least a millisecond."""
@@ -206,8 +223,10 @@ class Session:
         """Add a handle. That happens before its request is sent, so that no loss can be missed."""
         note = Registration(handle, self.driver.later)
         note.relied_on, note.told, note.holder = False, False, None
-        note.serial, note.name, note.session = handle.serial, handle.name, self
+        note.serial, note.name, note.space, note.session = handle.serial, handle.name, handle.space, self
         self.registered[handle.serial] = note
+        if self.keeper.listens:
+            self.keeper.wake()
         if self.closing and handle.space in self.closing.copy().values():
             handle.mark_lost("space_closed")
         return note
@@ -228,12 +247,17 @@ class Session:
             for handle in self.handles():
                 if handle.space == data["space"]:
                     handle._lose_grant(data["reason"])
+        elif kind == "keeping":
+            self.keep_us, self.phase = int(data["keep_us"]), str(data["phase"])
+            self.keeper.news(self)
         elif kind == "recover":
             self.recoveries[data["space"]].append(data)
         self.changed.notify()
 
     def _on_lost(self, serial: int, reason: str) -> None:
         self.cache.locks.end(serial)
+        if (kept := self.keeper.locks.get(serial)) is not None:  # the program may have dropped its handle
+            kept.outlives(reason)
         if (note := self.registered.get(serial)) and (handle := note()):
             handle.mark_lost(reason)
             if reason == "broken":  # also during its release: after the confirmation nothing else shows the loss
@@ -252,6 +276,7 @@ class Session:
         call = object()
         try:
             self.closing[call] = self.space
+            self.keeper.end_all("space_closed", self.space)
             for handle in self.handles():
                 if handle.space == self.space:
                     handle.mark_lost("space_closed")

@@ -80,7 +80,7 @@ class Backend:
     def hold(self, name: bytes, mode: Mode, timeout: float | None) -> Held | None:
         """Acquire a lock on which the program relies. Return ``None`` if it is not granted in time."""
         try:
-            held = self.acquire(name, mode, timeout, on_lost=_log_loss)
+            held = self.acquire(name, mode, timeout, on_lost=_log_loss, keep=self.options.keep)
         except LockTimeout as late:
             if late.reason == "no_daemon":
                 raise NotConnected(str(late)) from late
@@ -91,8 +91,9 @@ class Backend:
         return held
 
     def take(self, name: bytes, mode: Mode, flags: Flag = NO_FLAGS) -> Held:
-        """Acquire a lock that others block for a moment at most."""
-        return self.acquire(name, mode, self.options.timeout, flags, no_quorum="fail")
+        """Acquire a lock that others block for a moment at most. It is not kept: a dead member must go soon."""
+        no_quorum = "wait" if self.client.connection.expects_daemon() else "fail"
+        return self.acquire(name, mode, self.options.timeout, flags, no_quorum=no_quorum, keep=False)
 
     @contextmanager
     def guard(self, name: bytes, mode: Mode) -> Iterator[Held]:

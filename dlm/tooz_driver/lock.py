@@ -10,9 +10,9 @@ from typing import NamedTuple, Self
 from tooz import ToozError, locking, utils
 
 from dlm.errors import LockLost, NotConnected
+from dlm.session.connection import RETRY_S
 from dlm.session.deadline import Deadline
 from dlm.session.held import Held
-from dlm.session.lock_client import RETRY_S
 from dlm.tooz_driver.backend import Backend, log, translated
 from dlm.tooz_driver.layout import lock_name
 from dlm.types.locks import Mode

@@ -13,8 +13,9 @@ from tooz import ToozError
 from tooz.coordination import GroupAlreadyExist, GroupNotEmpty, MemberAlreadyExist, MemberNotJoined
 
 from dlm.errors import DLMError, LockError, NotConnected
+from dlm.session.deadline import GRACE_S, Deadline
 from dlm.session.held import Held
-from dlm.tooz_driver.backend import Backend, gone, log
+from dlm.tooz_driver.backend import POLL_S, Backend, gone, log
 from dlm.tooz_driver.groups import Groups
 from dlm.tooz_driver.layout import Record, member_name
 from dlm.types.locks import Flag, LockInfo, Mode
@@ -65,8 +66,23 @@ class Members:
 
     def join(self, group: bytes, capabilities: bytes) -> None:
         """Become a member."""
+        self._outwait_remains(group)
         now = time.time_ns()
         self._join(group, Record(0, now, now, capabilities), again=False)
+
+    def _outwait_remains(self, group: bytes) -> None:
+        """A node keeps the session of a dead remote client for the rest of its lease. Its member is not a living
+        one.
+        """
+        client, name = self._backend.client, member_name(group, self._me)
+        if group in self._joined and not gone(self._joined[group].held):
+            return
+        deadline = None
+        while (info := client.show(name, fresh=True)) and (record := _record_of(info)):
+            deadline = deadline or Deadline(client.session.channel.welcome["lease_us"] / 1e6 + GRACE_S)
+            if deadline.over or any(one.pid for one in info.holders or () if one.fence == record.fence):
+                return
+            time.sleep(POLL_S)
 
     def _join(self, group: bytes, record: Record, again: bool) -> None:
         backend, name = self._backend, member_name(group, self._me)

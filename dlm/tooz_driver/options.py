@@ -23,6 +23,7 @@ class Options:
     space: str
     timeout: float
     raises_if_lost: bool
+    keep: bool | None = None
 
     @classmethod
     def read(cls, url: SplitResult, given: Mapping[str, Any]) -> Options:
@@ -32,10 +33,17 @@ class Options:
         options |= {name: each[-1] for name, each in given.items() if each not in (query.get(name), [None])}
         if (on_lost := options.get("on_lost", "log")) not in ("log", "raise"):
             raise ToozError(f"on_lost is 'log' or 'raise', not {on_lost!r}")
-        key = f"?key={quote(str(options['key']))}" if "key" in options else ""
-        address = f"vsync://{place}{key}" if place else None
+        passed = "&".join(f"{name}={quote(str(options[name]))}" for name in ("key", "order") if name in options)
+        address = f"vsync://{place}{'?' if passed else ''}{passed}" if place else None
         space = str(options.get("space", "default"))
-        return cls(address, space, _seconds(options.get("timeout", 30)), on_lost == "raise")
+        return cls(address, space, _seconds(options.get("timeout", 30)), on_lost == "raise", _keep(options))
+
+
+def _keep(options: Mapping[str, Any]) -> bool | None:
+    word = str(options.get("keep")).lower()
+    if word not in ("none", "true", "false"):
+        raise ToozError(f"keep is 'true' or 'false', not {options['keep']!r}")
+    return None if word == "none" else word == "true"
 
 
 def _seconds(given: Any) -> float:

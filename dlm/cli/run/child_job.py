@@ -24,7 +24,7 @@ class ChildJob:
 
     def __init__(self, command: Sequence[str]) -> None:
         self.signals = not_ignored((*SIGNALS, *STOPS))
-        self.lease: LocalLease | None = None  #: for the guard to watch; set it before ``start``
+        self.told: tuple[LocalLease | None, int] | None = None  #: the last arguments of ``watch``
         self.may_go_on: Callable[[], bool] = lambda: True  #: else a stopped command is killed, not continued
         self.overdue = False  #: it was killed for the lease or by ``may_go_on``
         old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, self.signals)
@@ -36,15 +36,23 @@ class ChildJob:
     def start(self, variables: Mapping[str, str], connection: int) -> None:
         foreground = self._terminal.is_free()
         try:
-            self._pid = self._guard.start(variables, connection, foreground, self.lease)
+            self._pid = self._guard.start(variables, connection, foreground)
         except OSError:
             if foreground:
                 self._terminal.give(os.getpgrp())
             raise
 
-    def kill_at(self, limit: int) -> None:
-        """Let the command be killed at this time of ``boot_us``, even if this process stands still."""
-        self._guard.kill_at(limit)
+    def watch(self, lease: LocalLease | None, limit: int) -> None:
+        """Let the command be killed when this lease and this time of ``boot_us`` are both over, even if this
+        process stands still.
+        """
+        if self.told != (lease, limit):
+            self.told = lease, limit
+            self._guard.tell({"lease": lease, "limit": min(limit, 1 << 62)})
+
+    def hold(self, connection: int) -> None:
+        """Let the guard keep the connection of a new session open."""
+        self._guard.tell({}, connection)
 
     def pass_on(self, number: int) -> None:
         if number in STOPS:

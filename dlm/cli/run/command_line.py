@@ -10,6 +10,7 @@ from functools import partial
 import dlm
 from dlm.cli.run.locked_command import LOCK_LOST, NOT_ACQUIRED, LockedCommand, Options
 from dlm.modes import NAMES
+from dlm.session.connection import USUAL_PATIENCE
 from dlm.types.names import name_bytes, name_text
 from vsync.errors import NotConnected
 from vsync.helpers.option_types import duration, whole
@@ -53,7 +54,9 @@ def main(arguments: Sequence[str], url: str | None = None) -> int:
                 "--no-fork needs a daemon on this host, as only that keeps the lock for the command"
             )
         name = name_text(name_bytes(os.path.basename(options.command[0])))
-        return dlm.Client(own_url or url, space=options.space, name=name, patience=options.wait_s or 0)
+        patience = USUAL_PATIENCE if options.wait_s is None else options.wait_s
+        keep = False if options.no_fork else options.keep
+        return dlm.Client(own_url or url, space=options.space, name=name, patience=patience, keep=keep)
 
     return LockedCommand(options, connect).run()
 
@@ -93,6 +96,8 @@ def parse(arguments: Sequence[str]) -> tuple[Options, str | None]:
         command = [os.environ.get("SHELL") or "/bin/sh", "-c", script]
     if not command:
         parser.error("no command: dlm run NAME -- CMD [ARGUMENT ...]")
+    if found["keep"] and found["no_fork"]:
+        parser.error("--keep needs dlm run to stay, so that it can move the lock: leave out --no-fork")
     url = found.pop("url")
     return Options(**{**found, "command": tuple(command)}), url
 
@@ -140,6 +145,8 @@ def command_line() -> argparse.ArgumentParser:
     add("--on-lost", choices=("kill", "warn", "ignore"), default="kill", help="when the lock is lost; default kill")
     kill = "lock lost: send SIGKILL S seconds after SIGTERM; default 0"
     add("--kill-after", dest="kill_after_s", type=duration(), default=0.0, metavar="S", help=kill)
+    keep = "keep the lock even if the daemon crashes; or never keep it. Default: across a planned restart"
+    add("--keep", action=argparse.BooleanOptionalAction, help=keep)
     add("--verbose", "-v", action="store_true", help="print how long the lock was waited for")
     return parser
 

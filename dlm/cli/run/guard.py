@@ -7,7 +7,8 @@ connection to the daemon open. So the session goes on, and nobody else gets the 
 killed at once: a disk hangs, or they belong to another user. The guard waits for them.
 
 A stopped ``dlm run`` cannot act on a loss. So the guard also kills when the lease has run out. It reads the lease
-page of a local client itself. A remote client renews its own lease, and tells the guard each deadline.
+page of a local client itself. A remote client renews its own lease, and tells the guard each deadline. So
+does the client of a kept lock, which also hands the guard each new connection.
 
 The guard has a process group of its own, and blocks the signals that ``dlm run`` passes on. So neither Ctrl-C nor a
 signal for the command ends it. It also has another name, so that a ``pkill`` for ``dlm run`` does not hit it.
@@ -24,9 +25,10 @@ import os
 import select
 import signal
 import socket
+from array import array
 from collections.abc import Iterable, Mapping, Sequence
 
-from dlm.cli.run.guard_process import MESSAGE_LIMIT, GuardProcess, LocalLease, Report
+from dlm.cli.run.guard_process import MESSAGE_LIMIT, GuardProcess, Report
 from dlm.cli.run.terminal import Terminal
 
 __all__ = ["Guard"]
@@ -51,14 +53,12 @@ class Guard:
                 os._exit(0)
         theirs.close()
 
-    def start(
-        self, variables: Mapping[str, str], connection: int, foreground: bool, lease: LocalLease | None
-    ) -> int:
+    def start(self, variables: Mapping[str, str], connection: int, foreground: bool) -> int:
         """Start the command and return its process id. Raises ``OSError``.
 
         The guard keeps ``connection`` open (-1: none).
         """
-        order = json.dumps([variables, foreground, lease]).encode()
+        order = json.dumps([variables, foreground]).encode()
         with contextlib.suppress(ConnectionError):
             socket.send_fds(self._line, [order], [connection] if connection >= 0 else [])
         report, number = self.report(None)
@@ -82,10 +82,11 @@ class Guard:
                 return Report(report), number
         return Report.GONE, 0
 
-    def kill_at(self, limit: int) -> None:
-        """Make the guard kill at this time of ``boot_us``, unless it is told another one before."""
+    def tell(self, news: Mapping[str, object], connection: int = -1) -> None:
+        """Tell the guard when to kill (``GuardProcess._take``), or give it another connection to keep open."""
         with contextlib.suppress(OSError):
-            self._line.send(b"%d" % min(limit, 1 << 62), socket.MSG_DONTWAIT)
+            rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array("i", [connection]))] if connection >= 0 else []
+            self._line.sendmsg([json.dumps(news).encode()], rights, socket.MSG_DONTWAIT)
 
     def finish(self, seconds: float) -> bool:
         """Make the guard kill all its descendants and end. Return whether it has done so within ``seconds``."""

@@ -14,7 +14,7 @@ import subprocess
 from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from dlm.cli.run.descendants import GUARD_NAME, adopt_orphans, kill_descendants
 from dlm.cli.run.job import OWN_FAILURE, kill_group, repeat_while
@@ -26,6 +26,7 @@ from vsync.ipc.lease_page import LeasePageError, LeasePageReader
 __all__ = ["MESSAGE_LIMIT", "GuardProcess", "LocalLease", "Report"]
 
 MESSAGE_LIMIT = 1 << 16
+CONNECTIONS = 2  #: the newest ones stay open; the others have ended
 LOOK_US = 100_000  #: between looks at the lease: it may end early, and timers stand still during a suspend
 _PR_SET_PDEATHSIG = 1
 _CHANGED = os.WEXITED | os.WSTOPPED | os.WNOHANG
@@ -64,7 +65,10 @@ class GuardProcess:
         self._mask = mask
         self._child: subprocess.Popen[bytes] | None = None
         self._exited = False
-        self._limit = 0  #: when to kill, by ``boot_us``; 0: never
+        self._told = 0  #: when ``dlm run`` wants the command killed, by ``boot_us``; 0: it names no time
+        self._by_lease = 0  #: the same by the lease page; the later of both counts
+        self._overdue = False
+        self._connections: list[int] = []
         self._lease: tuple[LocalLease, LeasePageReader] | None = None
 
     def run(self) -> None:
@@ -81,32 +85,44 @@ class GuardProcess:
 
     def _wait_for_start(self) -> bool:
         """Start the command when ``dlm run`` says so. Return whether it runs."""
-        while True:
-            message, connections, _, _ = socket.recv_fds(self._line, MESSAGE_LIMIT, 1)
-            if not message.isdigit():
-                break
-            self._limit = int(message)
-        if not message:
+        while isinstance(message := self._receive(), dict):
+            self._take(message)
+        if message is None:
             return False
-        variables, foreground, lease = json.loads(message)
+        variables, foreground = message
         try:
-            if lease is not None:
-                self._open(LocalLease(*lease))
             self._child = self._start(variables, foreground)
         except OSError as error:
             self._tell(Report.FAILED, error.errno or errno.EIO)
             return False
-        for standard in {0, 1, 2} - {self._line.fileno(), *connections}:  # a pipe's reader waits for all writers
+        # A pipe's reader waits for all writers.
+        for standard in {0, 1, 2} - {self._line.fileno(), *self._connections}:
             with contextlib.suppress(OSError):
                 os.close(standard)
         self._tell(Report.STARTED, self._child.pid)
         return True
 
-    def _open(self, lease: LocalLease) -> None:
+    def _receive(self) -> Any:
+        """Return the next message, ``None`` at the end. A connection that comes with it stays open."""
+        message, connections, _, _ = socket.recv_fds(self._line, MESSAGE_LIMIT, 1)
+        for connection in connections:
+            os.set_inheritable(connection, False)
+            self._connections.append(connection)
+        while len(self._connections) > CONNECTIONS:
+            os.close(self._connections.pop(0))
+        return json.loads(message) if message else None
+
+    def _take(self, news: Mapping[str, Any]) -> None:
+        """Go by another ``limit`` and ``lease``, unless the command has been killed."""
+        if not news or self._overdue:
+            return
+        self._told, lease = news["limit"], news["lease"] and LocalLease(*news["lease"])
+        if not lease or (self._lease is not None and self._lease[0] == lease):
+            return
         try:
-            self._lease = lease, LeasePageReader(lease.path, shift=lease.shift)
+            self._lease, self._by_lease = (lease, LeasePageReader(lease.path, shift=lease.shift)), 0
         except LeasePageError:  # the daemon has just ended the session
-            self._limit = boot_us() + lease.grace
+            self._lease, self._by_lease = None, boot_us() + lease.grace
 
     def _start(self, variables: Mapping[str, str], foreground: bool) -> subprocess.Popen[bytes]:
         prctl, guard = ctypes.CDLL(None).prctl, os.getpid()
@@ -129,20 +145,21 @@ class GuardProcess:
         signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
         signal.signal(signal.SIGCHLD, lambda number, frame: None)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
-        line, overdue = self._line.fileno(), False
+        line = self._line.fileno()
         while True:
             self._look_at_children(self._child.pid)
             self._look_at_lease()
-            rest = min(self._limit - boot_us(), LOOK_US) / 1e6 if self._limit else None
+            limit = max(self._told, self._by_lease)
+            rest = min(limit - boot_us(), LOOK_US) / 1e6 if limit else None
             ready = select.select([line, woken], [], [], None if rest is None else max(rest, 0))[0]
             if woken in ready:
                 os.read(woken, MESSAGE_LIMIT)
             if line in ready:
-                if not (message := self._line.recv(MESSAGE_LIMIT)):
+                if (message := self._receive()) is None:
                     break
-                self._limit = 0 if overdue else int(message)
+                self._take(message)
             elif rest is not None and rest <= 0:
-                overdue, self._limit, self._lease = True, 0, None
+                self._overdue, self._told, self._by_lease, self._lease = True, 0, 0, None
                 self._tell(Report.OVERDUE, 0)
                 kill_group(self._child.pid, signal.SIGKILL)
                 repeat_while(lambda: kill_descendants(os.getpid()))
@@ -156,9 +173,9 @@ class GuardProcess:
         with contextlib.suppress(LeasePageError):
             generation, deadline = page.read()
         if deadline and generation == lease.generation:
-            self._limit = deadline + lease.grace
+            self._by_lease = deadline + lease.grace
         else:
-            self._limit = min(self._limit or now + lease.grace, now + lease.grace)
+            self._by_lease = min(self._by_lease or now + lease.grace, now + lease.grace)
 
     def _look_at_children(self, command: int) -> None:
         """Reap orphans and report on the command. That is not reaped, so its group keeps its number."""

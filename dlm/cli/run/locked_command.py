@@ -47,6 +47,7 @@ LOCK_LOST = 76  #: and the command was killed, as far as that is possible
 
 HARMLESS = (signal.SIGWINCH, signal.SIGUSR1, signal.SIGUSR2)  #: they do not end dlm run while it waits for the lock
 
+TELL_S = 1.0  #: the guard of a remote client hears of its lease at least so often
 KILLED_S = 1.0  #: a process that is alive so long after SIGKILL cannot be killed
 NOT_ENDED = (
     "processes of the command could not be ended and go on without the lock. If they belong to another user, "
@@ -69,6 +70,7 @@ class Options:
     lost_code: int
     verbose: bool
     no_fork: bool
+    keep: bool | None = None
 
 
 class LockedCommand:
@@ -85,7 +87,10 @@ class LockedCommand:
         self._ended = threading.Event()  #: the command has exited; its process is reaped only after this is set
         self._killed_for_loss = False
         self._grace_us = int(min(options.kill_after_s, threading.TIMEOUT_MAX) * 1e6)
-        self._limit = 0  #: when the guard kills the command of a remote client; 0: never
+        #: The guard kills the command no earlier, and that of a remote client then; 0: no such time.
+        self._limit = 0
+        self._watched: Held | None = None  #: the lock whose end the guard enforces
+        self._telling = threading.Lock()
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # ignored, it would cost the exit code
         try:
             reserve_standard_descriptors()
@@ -134,10 +139,11 @@ class LockedCommand:
         options = self._options
         locks.connection.confirms_breaks = options.on_lost != "kill"  # the command ends before others begin
         xids = [*nesting.outer_xids(), locks.transaction().xid]
+        locks.connection.keeper.before_resume = self._before_resume
+        locks.connection.keeper.after_look = self._tell_guard
         held = self._acquire(locks, xids)
-        session = locks.session
         if options.on_lost == "kill":
-            self._watch_lease(held, session)
+            self._watch_lease(held)
         variables = {"DLM_LOCK": options.name, "DLM_SPACE": options.space, "DLM_MODE": held.mode.name}
         variables |= {"DLM_FENCE": str(held.fence), nesting.VARIABLE: " ".join(map(str, xids))}
         try:
@@ -147,7 +153,7 @@ class LockedCommand:
                     self._started = True
             except OSError as error:
                 return not_started(options.command[0], error)
-            threading.Thread(target=self._watch_loss, args=(held, session), name="loss", daemon=True).start()
+            threading.Thread(target=self._watch_loss, args=(held,), name="loss", daemon=True).start()
             code = self._wait_for_end()
         finally:
             held_to_the_end = self._give_back(held)
@@ -163,17 +169,37 @@ class LockedCommand:
             say(f"got {options.name!r}, fence {held.fence}, after {time.monotonic() - began:.3f} s")
         return held
 
-    def _watch_lease(self, held: Held, session: Session) -> None:
+    def _watch_lease(self, held: Held) -> None:
         """See to it that the command ends with the lease, even if this process stands still."""
-        job, channel = self._job, session.channel
-        if not isinstance(job, ChildJob):
+        if isinstance(self._job, ChildJob):
+            self._job.may_go_on = lambda: held.valid or self._options.kill_after_s > 0
+            held._session.channel.confirms_end = False
+            self._watched = held
+            self._tell_guard()
+
+    def _before_resume(self, session: Session) -> None:
+        """The end of a local connection frees the lock. So the guard must have it open, too."""
+        session.channel.confirms_end = self._options.on_lost != "kill"
+        if isinstance(self._job, ChildJob):
+            self._job.hold(session.channel.fileno())
+
+    def _tell_guard(self) -> None:
+        """Tell the guard until when the lock is valid, and where it reads the lease of a local one."""
+        held, job = self._watched, self._job
+        if held is None or not isinstance(job, ChildJob):
             return
-        job.may_go_on = lambda: held.valid or self._options.kill_after_s > 0
-        if channel.remote:
-            channel.confirms_end = False
-            self._set_limit(session.lease()[1] or boot_us())
-        elif isinstance(channel, SocketBase) and (page := channel.lease_page) is not None:
-            job.lease = LocalLease(page.path, page.shift, held.generation, self._grace_us)
+        with self._telling:
+            valid, session = held.valid, held._session
+            channel, until = session.channel, held.kept_until()
+            page = channel.lease_page if isinstance(channel, SocketBase) else None
+            if channel.remote:
+                until = until or session.lease()[1]
+            if job.told and (not valid or self._ended.is_set() or not (until or page)):
+                return
+            lease = LocalLease(page.path, page.shift, held.generation, self._grace_us) if page else None
+            page_is_gone = isinstance(channel, SocketBase) and not page
+            self._limit = (until or boot_us()) + self._grace_us if until or channel.remote or page_is_gone else 0
+            job.watch(lease, self._limit)
 
     def _wait_for_end(self) -> int:
         code = self._job.wait()
@@ -218,19 +244,13 @@ class LockedCommand:
                     # This ends the session: the node withdraws the request, or releases the lock.
                     os._exit(128 + got.si_signo)
 
-    def _set_limit(self, deadline: int) -> None:
-        assert isinstance(self._job, ChildJob)
-        self._limit = deadline + self._grace_us
-        self._job.kill_at(self._limit)
-
-    def _watch_loss(self, held: Held, session: Session) -> None:
-        options = self._options
-        while self._limit and not held.lost.wait(session.lease_rest_s() / 4):
-            with self._order:
-                if self._ended.is_set():
-                    return
-                if boot_us() < self._limit and (deadline := session.lease()[1]):
-                    self._set_limit(deadline)
+    def _watch_loss(self, held: Held) -> None:
+        options, session = self._options, held._session
+        remote = session.channel.remote and self._watched is not None
+        while remote and not held.lost.wait(min(held.lease_rest_s() / 4, TELL_S)):
+            if self._ended.is_set():
+                return
+            self._tell_guard()
         if not held.lost.wait() or options.on_lost == "ignore":
             return
         lost = f"lock {options.name!r} is lost ({held.lost.reason})"

@@ -24,7 +24,7 @@ GROUP = group_of("default", "barrier", b"g")
 class Groups:
     """A channel that knows groups only. ``answers`` are given to requests in turn; ``None``: when told."""
 
-    local = False
+    local = remote = False
     shared = None
 
     def __init__(self) -> None:

@@ -22,7 +22,8 @@ SHARED = {
     str(Path(dlm.__file__).parent / f"{name}.py")
     for name in (
         "session/session", "session/handle", "session/handle_group", "session/any_handle", "session/requests",
-        "session/connection", "session/lock_cache", "session/cache_policy", "libdlm/lockspace", "libdlm/lock",
+        "session/connection", "session/conversion", "session/cache/lock_cache", "session/cache/cache_policy",
+        "libdlm/lockspace", "libdlm/lock",
     )
 }  # fmt: skip
 GUARDED_S = 0.002  #: the second call may need the guard of the Lockspace, which the first one has

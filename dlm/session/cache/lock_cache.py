@@ -1,4 +1,4 @@
-"""The lock cache of a session: ``dlm.session.cache_policy`` with handles and requests."""
+"""The lock cache of a session: ``dlm.session.cache.cache_policy`` with handles and requests."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from os import getpid
 from typing import TYPE_CHECKING, Any
 
 from dlm.errors import InvalidRequest
-from dlm.session.cache_policy import MODES, CachedLocks
+from dlm.session.cache.cache_policy import MODES, CachedLocks
 from dlm.session.transaction import in_transaction
 from dlm.types.locks import Flag, Mode
 from vsync.service import SharedMemory
@@ -67,7 +67,13 @@ class LockCache:
             raise InvalidRequest(f"only locks in PR, PW and EX are cached, not in {held.mode.name}")
         if cache and flags:
             raise InvalidRequest(f"a cached lock takes no flags, and here is {flags!r}")
-        if args["xid"] or flags or args["mode"] not in MODES or self._session.channel.shared is None:
+        if (
+            args["xid"]
+            or flags
+            or held._keep is not None
+            or args["mode"] not in MODES
+            or self._session.channel.shared is None
+        ):
             return
         key = held.space, held.name, args["mode"], args["owner"]
         if cache or self.locks.repeats(key):

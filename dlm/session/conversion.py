@@ -1,0 +1,140 @@
+"""The conversion of a lock handle to another mode. That of a kept lock goes on in its next session (M10)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+from weakref import ref
+
+from dlm.errors import LockBusy
+from dlm.modes import ALTERNATIVES, is_down
+from dlm.session.deadline import Deadline
+from dlm.session.keeping.keeper import STOPPING
+from dlm.types.locks import Flag, Mode, Outcome
+from dlm.types.names import name_text
+from vsync.errors import RequestFailed
+from vsync.ipc.reply import Reply
+
+if TYPE_CHECKING:
+    from dlm.session.handle import LockHandle
+    from dlm.session.keeping.kept import Kept, Place
+
+__all__ = ["WRITERS", "Conversion", "both", "certain_mode"]
+
+WRITERS = (Mode.PW, Mode.EX)  #: the modes that may write the value block
+
+
+class Conversion(Reply):
+    """One conversion. Its reply changes the handle, even if the caller does not wait any longer."""
+
+    running = True
+    withdrawing = False  #: a cancel may be about to be sent, which would hit the next conversion
+    _sending = _sent = _abandoned = _demoted = False
+    _cut_off: Exception | None = None  #: its session has ended under a kept lock, so its outcome is not known yet
+    _refused_in: Place | None = None  #: a place whose node stops
+    _moves = 0  #: of the kept lock, when this was sent
+
+    def __init__(self, held: LockHandle, new: Mode) -> None:
+        super().__init__()
+        self._held, self._new = ref(held), new
+        self._session, self._serial = held._session, held.serial
+
+    def begin(self) -> None:
+        """Become the conversion of the handle. Raises ``LockBusy`` if it has one."""
+        held = self._held()
+        assert held is not None
+        # In one step: of two threads one converts.
+        held._conversion = last if (last := held._conversion) and (last.running or last.withdrawing) else self
+        if held._conversion is not self:
+            raise LockBusy(f"lock {name_text(held.name)!r} is being converted", name=held.name)
+        self._old = held.mode
+
+    def send(self, held: LockHandle, args: Mapping[str, Any], deadline: Deadline) -> None:
+        """Send it in the present session of the handle."""
+        self._args, self._deadline = args, deadline
+        self._moves = held._kept.moves if held._kept is not None else 0
+        self._session, self._sending = held._session, True
+        self._session.request("convert", {**args, **deadline.args()}, self)
+        self._sent = True
+
+    def settle(self, result: Any, error: Exception | None) -> None:
+        held = self._held()
+        if held is not None and error is not None and held._kept is not None and self._goes_on(held._kept, error):
+            self._cut_off = error
+            held._kept.keeper.wake()
+        else:
+            self._finish(result, error)
+
+    def _goes_on(self, kept: Kept, error: Exception) -> bool:
+        """True if an error says only that the session has the lock no longer. The table may have the new mode."""
+        kept.doubt()
+        stops = getattr(error, "code", "") == "lost" and self._session.root.phase == STOPPING
+        here = kept.place.session.root is self._session.root
+        self._refused_in = kept.place if stops and here else None
+        moved = kept.place.over or kept.moves != self._moves or not isinstance(error, RequestFailed)
+        return bool(kept.keep_us and (stops or moved))
+
+    def follow(self, held: LockHandle, kept: Kept) -> None:
+        """Go on, if this was cut off and the lock has been resumed. The reply to that says what the table holds."""
+        error, old, new = self._cut_off, self._old, self._new
+        ended = kept.lost or kept.unlock is not None
+        if error is None or not (ended or not (kept.place.over or kept.asking or kept.place is self._refused_in)):
+            return
+        self._cut_off = None
+        mode = Mode(kept.resumed["mode"]) if kept.moves != self._moves and not ended else old
+        if ended:
+            self._old = held.mode  # the one that is certain
+            self._finish(None, error)
+        elif mode is not old and (mode is new or mode is not Mode.NL):
+            self._finish(kept.resumed, None)
+        else:
+            if mode is not old:  # it has given up its mode while it waited
+                self._old, self._demoted, held._value_dirty = mode, True, False
+            if self._abandoned and not (new is old or is_down(old, new)):
+                self._finish(None, error)
+            else:
+                self.send(held, self._args, self._deadline)
+
+    def _finish(self, result: Any, error: Exception | None) -> None:
+        held, old = self._held(), self._old
+        if held is not None and held._conversion is self:
+            said = result if error is None else getattr(error, "more", {})
+            demoted = said.get("flags", 0) & Outcome.DEMOTED
+            mode = Mode(result.get("mode", self._new)) if error is None else Mode.NL if demoted else old
+            written = error is None and old in WRITERS and self._new <= old
+            if not written and (demoted or mode not in WRITERS):
+                held._value_dirty = False  # others may write before this lock can again
+            if error is None:
+                held._take(result, written)
+                if self._demoted:
+                    held.outcome |= Outcome.DEMOTED
+            held._mode = mode
+        self.running = False
+        super().settle(result, error)
+
+    def abandon(self) -> None:
+        """Withdraw it. If it may not have been sent, the handle keeps the mode that is certain either way."""
+        try:
+            self.withdrawing = self._abandoned = True
+            if self._sending and self.running:
+                self._session.post("cancel", {"h": self._serial})
+        finally:
+            self.withdrawing = False
+            if not self._sent:
+                self.running = False
+
+
+def both(a: Mode, b: Mode) -> Mode:
+    """Return the strongest mode that both include. The modes form a chain, except for CW and PR."""
+    if {a, b} == {Mode.CW, Mode.PR}:
+        return Mode.CR
+    return min(a, b)
+
+
+def certain_mode(old: Mode, new: Mode, flags: Flag) -> Mode:
+    """Return the strongest mode that every possible result of a conversion includes."""
+    mode = Mode.NL if flags & Flag.CONVDEADLK else both(old, new)
+    for flag, alternative in ALTERNATIVES:
+        if flags & flag:
+            mode = both(mode, Mode(alternative))
+    return mode
