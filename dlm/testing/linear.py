@@ -37,7 +37,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from dlm.modes import COMPATIBLE, NAMES
-from dlm.session.handle import both
+from dlm.session.conversion import both
 from dlm.testing.calls import BUSY, PASSING, Handle, History, Note, Op, Problem, Result, Verb, What, read
 from dlm.types.locks import Mode
 

@@ -33,8 +33,8 @@ from dlm.replication.lease import Lease, Leases
 from dlm.replication.outbox import Outbox
 from dlm.replication.replica import Replica
 from dlm.replication.surviving_state import StateSummary
-from dlm.session import handle
-from dlm.session.cache_policy import CachedLocks
+from dlm.session import conversion
+from dlm.session.cache.cache_policy import CachedLocks
 from dlm.table import lockspace_options
 from dlm.table.names.directory import FenceReserve
 from dlm.table.table import Table
@@ -270,7 +270,7 @@ MUTANTS = (
     _mutant("a node forgets how long it has promised a lease to a remote client", "K10",
         (Promise.answer, "max(self.until, came + span)", "0"), stress=CALM, plugins=remote, seed=4),
     _mutant("a converting handle forgets that it may get another mode", "K11",
-        (handle.certain_mode, FIRST, "flags &= ~(Flag.ALTPR | Flag.ALTCW)"),
+        (conversion.certain_mode, FIRST, "flags &= ~(Flag.ALTPR | Flag.ALTCW)"),
         stress=CALM, plugins=converting, seed=14),
     _mutant("a node releases an idle lock without a word in the idle page", "K11",
         (idle_page.take_back, "(slot, 0, ", "(slot, serial, "), stress=CALM, plugins=keeping_late, seed=1),

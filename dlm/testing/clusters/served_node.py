@@ -105,6 +105,11 @@ class ServedNode:
             target.reply(rid, ok, data)
             self._unsent[session] = target
 
+    def session_hung_up(self, session: int) -> None:
+        """A client has closed its socket itself."""
+        if self.node.up:
+            self.node.hung_up(session)
+
     def session_closed(self, session: int) -> None:
         self._unsent.pop(session, None)
         self._published.pop(session, None)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from copy import copy
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
 
 from dlm.session.handle import LockHandle
 from dlm.testing.simulated_clients import join_name
@@ -11,6 +13,8 @@ if TYPE_CHECKING:
     from dlm.testing.programs.program import Program
 
 __all__ = ["Belief", "would_be_valid"]
+
+_NO_KEEPER: Any = SimpleNamespace(wake=bool)
 
 
 def would_be_valid(held: LockHandle) -> bool:
@@ -21,6 +25,9 @@ def would_be_valid(held: LockHandle) -> bool:
     """
     twin = object.__new__(type(held))
     vars(twin).update(vars(held), observed=False)
+    if held._kept is not None:
+        twin._kept = kept = copy(held._kept)
+        kept.place, kept.keeper = copy(kept.place), _NO_KEEPER
     note = held._session.registered.get(held.serial)
     told = note is not None and note.told
     valid = twin.valid
@@ -40,6 +47,20 @@ class Belief:
         self.node: int = welcome["node"]["id"]
         self.lock: tuple[int, int] = welcome["session"], held.serial
         self.fence = 0  #: the last one that the rules have judged
+        self._counted: set[str] = set()
+
+    def news(self) -> list[str]:
+        """Return what has happened to a kept lock for the first time, for the counts of a run."""
+        held, kept = self.held, self.held._kept
+        found = {"kept"} if held.kept_until() else set()
+        if kept is not None and kept.resumed and not kept.lost:
+            found.add("resumed")
+        if found and held.lost_reason is not None:
+            found.add(f"kept lock lost: {held.lost_reason}")
+        if "kept" in self._counted and kept is None:
+            found.add("ordinary again")
+        found, self._counted = found - self._counted, found | self._counted
+        return sorted(found)
 
     @property
     def mode(self) -> int:

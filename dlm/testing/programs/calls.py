@@ -13,7 +13,7 @@ from dlm.aio.client import AsyncClient
 from dlm.aio.held import AsyncHandle, AsyncHeld
 from dlm.aio.recipes import AsyncPermit, AsyncTerm
 from dlm.modes import QUECVT_FROM
-from dlm.session.cache_policy import MODES as CACHED
+from dlm.session.cache.cache_policy import MODES as CACHED
 from dlm.session.flows import Flow
 from dlm.session.handle import WRITERS, LockHandle
 from dlm.testing.programs.beliefs import Belief
@@ -102,7 +102,7 @@ class RandomCalls:
                 await self._recipe()
             else:
                 await (self._lock_all() if self._happens(habits.together) else self._lock())
-        else:
+        elif not self._happens(habits.staying):
             await self._use(rng.choice(self.held))
         self._trouble()
 
@@ -206,7 +206,12 @@ class RandomCalls:
             "no_quorum": "fail" if self._happens(0.2) else "wait",
             "xid": self._rng.choice(XIDS) if self._happens(self._habits.flags) else None,
             "on_lost": self._on_lost if self._happens(0.2) else None,
+            "keep": self._keep(),
         }
+
+    def _keep(self) -> bool | float | None:
+        lease = self._world.cluster.options.timing.lease / SECOND
+        return self._rng.choice([True, True, True, lease, False]) if self._happens(self._habits.keeping) else None
 
     # -- calls
 
@@ -259,9 +264,13 @@ class RandomCalls:
         client, timeout = await self._client(self._space()), self._timeout()
         got: AsyncPermit | AsyncTerm
         if self._happens(0.5):
-            got = await self._make("semaphore.acquire()", client.semaphore("s", PERMITS).acquire(timeout))
+            got = await self._make(
+                "semaphore.acquire()", client.semaphore("s", PERMITS, keep=self._keep()).acquire(timeout)
+            )
         else:
-            got = await self._make(CAMPAIGN, client.election("e", str(self.program.pid)).campaign(timeout))
+            got = await self._make(
+                CAMPAIGN, client.election("e", str(self.program.pid), keep=self._keep()).campaign(timeout)
+            )
         self._world.met["permit" if isinstance(got, AsyncPermit) else "term"] += 1
         self.held.append(got)
         self.program.got(got.held)

@@ -40,7 +40,10 @@ class SimChannel(Channel):
         super().__init__()
         process, node = seat.process, end.door.node
         self.end = end
-        self.welcome = {"session": end.number, "node": {"id": node.id, "name": f"n{node.id}"}}
+        self.welcome = {
+            "session": end.number, "node": {"id": node.id, "name": f"n{node.id}"},
+            "lease_us": node.core.config.timing.lease, "wanted": end.door.wants_clients(),
+        }  # fmt: skip
         self._seat = seat
         self._sending = True
         self._up = Wire(process.scheduler, end.take, seat.way, lambda: not (self.cut or node.paused))
@@ -99,6 +102,10 @@ class LocalChannel(SimChannel):
             return 0, 0
         return page.generation, page.deadline + self._shift
 
+    def hang_up_watch(self) -> Callable[[], bool]:
+        """Read that word of the page."""
+        return lambda: self._page.hung_up
+
 
 class RemoteChannel(SimChannel):
     """A session from another host. It asks for its lease, and gives up a node that is silent."""
@@ -109,7 +116,7 @@ class RemoteChannel(SimChannel):
         super().__init__(seat, RemoteEnd(door, number))
         lease = door.node.core.config.timing.lease
         self._answer = Answer(0, 0, 0, lease, SILENT_LEASES * lease)
-        self._heard = seat.clock()
+        self._heard = self._had_lease = seat.clock()
         self._ask()
 
     def lease_deadline(self) -> tuple[int, int]:
@@ -140,7 +147,11 @@ class RemoteChannel(SimChannel):
     def _handle(self, frame: Frame) -> None:
         self._heard = self._seat.clock()
         if frame[0] == "lease":
-            self._answer = Answer.of(frame)
+            self._answer = answer = Answer.of(frame)
+            if answer.span or not answer.generation:
+                self._had_lease = answer.asked
+            elif answer.asked - self._had_lease > answer.timeout and self.may_leave():
+                self._end("the daemon gives no lease")
         else:
             super()._handle(frame)
 

@@ -55,6 +55,10 @@ class Door:
         """True if a lease that the service has given out still runs, published or not."""
         return self._locker.lease(0)[1] > self.node.clock()
 
+    def wants_clients(self) -> bool:
+        """False if a remote client should prefer another node."""
+        return self._locker.wants_clients()
+
     def lets_leave(self) -> bool:
         """Dismiss the remote sessions. True when all of them are over."""
         remote = [end for end in self.ends.values() if isinstance(end, RemoteEnd)]
@@ -117,7 +121,13 @@ class LocalEnd(NodeEnd):
         super().__init__(door, number)
         self.generation = self.deadline = 0
         self.written = door.node.clock()
+        self.hung_up = False  #: a word of the page
         self._renewed = renewed
+
+    def _finish(self) -> None:
+        self.hung_up = True
+        self.door.node.hung_up(self.number)
+        super()._finish()
 
     def lease(self, generation: int, deadline: int) -> None:
         """Write the page."""
@@ -151,7 +161,7 @@ class RemoteEnd(NodeEnd):
         if not self._ending:
             lease = config.timing.lease
             answer = self._promise.answer(*self._lease, lease, SILENT_LEASES * lease)
-            if answer is not None and answer != self._told:
+            if answer is not None and answer.is_news(self._told):
                 self._told = answer
                 self.send(["lease", *answer])
 

@@ -44,6 +44,8 @@ class Habits:
     recipes: float = 0.0  #: share of permits of a semaphore and of terms of an election
     caching: float = 0.0  #: share of requests with ``cache=True``
     repeating: float = 0.0  #: share of requests that repeat the last one, as a cache needs it
+    keeping: float = 0.0  #: share of requests with ``keep=True``, or with a shorter time than the cluster's
+    staying: float = 0.0  #: chance that a task goes on holding a lock
     breaking: float = 0.0  #: chance to break the locks of a name
     late: int = 0  #: until a slow program reads a frame, at most; half of the programs are slow
     stop: float = 0.0  #: chance to be stopped, for two leases at most

@@ -134,6 +134,8 @@ class Programs(Plugin):
         channels = [program.channel for program in self.running if program.node is node and program.channel]
         if any(getattr(channel.end, "deadline", 0) > node.clock() for channel in channels):
             return False
+        if any(program.client.connection.keeper.locks for program in self.running if program.node is node):
+            return False
         return not (self.running and node.id in self.doors and self.doors[node.id].gives_leases())
 
     def reply(self, node: SimNode, session: int, rid: int, ok: bool, data: Any) -> None:
@@ -167,7 +169,9 @@ class Programs(Plugin):
     def patience(self, cluster: SimCluster) -> int:
         """A frame that was sent before may still be late, and a cable may still be cut."""
         cut = 6 * cluster.options.longest_lease if self.serves_remote else 0
-        return self.habits.late + cut + 200_000 * bool(self.running)  # the client's own pauses are not scaled
+        kept = 4 * (cluster.options.timing.keep + cluster.options.longest_lease) * bool(cluster.options.timing.keep)
+        # The client's own pauses are not scaled.
+        return self.habits.late + cut + kept + 200_000 * bool(self.running)
 
     def settled(self, cluster: SimCluster) -> str:
         """Return which call has not ended. A program without calls closes its client."""

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from dlm.aio.client import AsyncClient
 from dlm.client.base import ClientBase
 from dlm.errors import NotConnected
-from dlm.session.connection import Connection
+from dlm.session.connection import USUAL_PATIENCE, Connection
 from dlm.session.handle import LockHandle
 from dlm.testing.programs.beliefs import Belief
 from dlm.testing.programs.channels import LocalChannel, RemoteChannel, Seat, SimChannel
@@ -51,8 +51,12 @@ class Program:
         drift = world.cluster.options.drift_ppm
         self._ppm = rng.choice([-drift, drift]) if remote else rng.choice([0, -1_000, 1_000]) if other_clock else 0
         patience = rng.choice([0, None, timing.token / MILLION])
-        connection = Connection(lambda: self.process, self._connect, patience, True, "keep")
-        connection.clock_us = self.clock
+        usual = timing.keep and not patience and patience is not None
+        connection = Connection(
+            lambda: self.process, self._connect, USUAL_PATIENCE if usual else patience, True, "keep"
+        )
+        connection.clock_us, connection.jitter = self.clock, Random(self.pid).random
+        connection.moves = bool(timing.keep)
         self.client = AsyncClient.__new__(AsyncClient)  # its own constructor would choose asyncio and a socket
         ClientBase.__init__(self.client, connection, "default", True)
 
@@ -71,6 +75,8 @@ class Program:
         door = world.doors.get(self.home.id)
         if door is None or not door.open or door.node is not self.home or (self.node is None and self.home.leaving):
             raise NotConnected("no daemon listens", url=URL)
+        if self.client.connection.state()[0] in ("open", "suspended") and not door.wants_clients():
+            raise NotConnected("this node is no better than the present one", url=URL)
         lag = lambda: self._way + int(rng.random() * self.lag)  # noqa: E731
         seat, number = Seat(self.process, self.clock, lambda: self._way, lag, self.judge), world.new_number()
         if self.node is None:
@@ -97,6 +103,8 @@ class Program:
     def judge(self) -> None:
         """Show the rules all handles as they are now. Raises ``Violation``."""
         if self.beliefs:
+            for belief in self.beliefs:
+                self.world.met.update(belief.news())
             self.beliefs = [belief for belief in self.beliefs if not belief.over]
             for belief in self.beliefs:
                 self.world.judge(belief)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import argparse
+from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 
 from dlm.testing.swarm.plan import draw_plan
 from dlm.testing.swarm.run import run_seed
@@ -20,17 +22,26 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog=PROG, description="Run short simulations of everything around locks.")
     add_seed_options(parser, 200)
     parser.add_argument("--seed", type=SEED, metavar="N", help="run this seed alone, and show its plan")
+    parser.add_argument("--kept", action="store_true", help="give each seed a keep time")
     args = parser.parse_args(argv)
     seeds = args.seeds if args.seed is None else [args.seed]
     if args.seed is not None:
-        print("\n".join(draw_plan(args.seed).lines()))
-    failed, cpu, events, granted = [], 0.0, 0, 0
-    for outcome in spread(run_seed, seeds, args.jobs):
+        print("\n".join(draw_plan(args.seed, args.kept).lines()))
+    failed, cpu, events, granted, met = [], 0.0, 0, 0, Counter[str]()
+    for outcome in spread(partial(run_seed, kept=args.kept), seeds, args.jobs):
         cpu, events, granted = cpu + outcome.cpu, events + outcome.events, granted + outcome.granted
+        met += outcome.met
         if outcome.rule:
             failed.append(outcome.seed)
             print(f"seed {outcome.seed}: {outcome.text}", flush=True)
-    verdict = f"{len(failed)} with a violation; repeat one: {PROG} --seed {failed[0]}" if failed else "no violation"
+    if args.kept:
+        print(
+            ", ".join(
+                f"{met[what]} {what}" for what in sorted(met) if what.startswith(("kept", "resumed", "ordinary"))
+            )
+        )
+    again = f"{PROG}{' --kept' * args.kept} --seed"
+    verdict = f"{len(failed)} with a violation; repeat one: {again} {failed[0]}" if failed else "no violation"
     work = f"{events} events, {granted} grants, {cpu / len(seeds):.3f} s CPU per seed"
     print(f"{len(seeds)} seeds, {work}, {verdict}")
     return 1 if failed else 0

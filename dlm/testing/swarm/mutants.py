@@ -18,7 +18,7 @@ from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.lockspaces.access import LockspaceAccess
 from dlm.replication.former_holders import FormerHolders
-from dlm.session import handle
+from dlm.session import conversion
 from dlm.table.state import TableState
 from dlm.table.table import Table
 from dlm.testing.swarm.run import run_seed
@@ -44,7 +44,7 @@ MUTANTS = (
         (deferred_replies.stable_after, "table.spaces.changed_at(handle.key)", "0"),
         (Replies._nothing_waits, "table.spaces.last_change > replica.replay_log.stable", "False")),
     Mutant("a converting handle forgets that it may get another mode", "GRANT-Q2",
-        (handle.certain_mode, FIRST, "flags &= ~(Flag.ALTPR | Flag.ALTCW)")),
+        (conversion.certain_mode, FIRST, "flags &= ~(Flag.ALTPR | Flag.ALTCW)")),
     Mutant("a command that turns fencing on leaves absent nodes alone", "FAILURE",
         (LockspaceAccess.set_options, "self._view if PLAIN.changed(changes).fencing else None", "None")),
     Mutant("a failure without names clears an earlier one", "FAILURE",

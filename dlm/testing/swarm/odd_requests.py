@@ -20,7 +20,7 @@ _WORDS = (
     "h", "space", "name", "mode", "value", "xid", "owner", "timeout_us", "fences", "no_quorum", "locks", "keep",
     "node", "pid", "session", "fence", "position", "limit", "prefix", "after", "contains", "fresh", "local", "on",
     "force", "exclusive", "permissions", "value_limit", "answer", "lock_delay_ms", "fencing", "recovery", "parent",
-    "range", *FLAGS,
+    "range", "secret", "move", "keep_us", "one_of", "in_order", *FLAGS,
 )  # fmt: skip
 _ON_LOCKS = ("lock", "lock", "lock", "lock_all", "convert", "convert", "unlock", "unlock_all", "cancel")
 _MORE: dict[str, dict[str, Any]] = {
@@ -29,6 +29,8 @@ _MORE: dict[str, dict[str, Any]] = {
     "space_release": {"force": 0},
     "drain": {"on": None},
     "purge": {"pid": 101},
+    "keep": {"secret": bytes(16)},
+    "resume": {"secret": bytes(16), "move": 1},
 }
 
 

@@ -25,6 +25,7 @@ ACTS = (
     "restart", "fence", "odd", "orphan", "burst", "damage",
 )  # fmt: skip
 _PROGRAMS_ALONE = 0.06  #: the share of seeds that have only programs
+_KEPT = 0.15  #: the share of seeds that have a keep time
 _TAKE_OVER = 0.6  #: the share of seeds with the focus "force" that get the act "take_over" instead
 #: The share of seeds that have an act, if it is not the usual one.
 _SHARES = {"damage": 0.1, "restart": 0.05, "stop": 0.2, "crash": 0.2, "look": 0.5, "odd": 0.5}
@@ -71,8 +72,36 @@ class Plan:
         return [f"{field.name} = {getattr(self, field.name)}" for field in fields(self)]
 
 
-def draw_plan(seed: int) -> Plan:
-    """Return the plan of a seed."""
+def draw_plan(seed: int, kept: bool = False) -> Plan:
+    """Return the plan of a seed. Some have a keep time; with ``kept`` all."""
+    rng = Random(f"swarm/keep/{seed}")
+    return _with_kept_locks(_draw(seed), rng) if rng.random() < _KEPT or kept else _draw(seed)
+
+
+def _with_kept_locks(plan: Plan, rng: Random) -> Plan:
+    """Return a run in which programs hold their locks through faults and restarts."""
+    assert plan.locks.programs is not None
+    keep = TIMING.lease * rng.choice([1, 2, 3, 4])
+    ring = replace(
+        plan.ring, nodes=max(plan.ring.nodes, 3), timing=replace(plan.ring.timing, keep=keep),
+        crash=rng.choice([1, 2]), leave=rng.choice([1, 3, 6]), chaos=2 * keep + 3 * TOKEN,
+        fault_interval=TOKEN * rng.choice([1, 2, 3]),
+    )  # fmt: skip
+    programs = replace(
+        plan.locks.programs, programs=rng.choice([1, 2]), interval=TOKEN // rng.choice([2, 4]),
+        remote=rng.choice([0.0, 0.5, 1.0]), cut=rng.choice([0.0, 0.03, 0.1]), keeping=rng.choice([0.0, 0.9, 0.9]),
+        staying=rng.choice([0.7, 0.95, 0.98]), apart=rng.choice([0.5, 0.9]), breaking=rng.choice([0.0, 0.0, 0.05]),
+    )  # fmt: skip
+    locks = replace(plan.locks, programs=programs, interval=3 * plan.locks.interval)
+    if rng.random() < 0.7:  # with fencing or recovery no lock is kept
+        plan = replace(plan, habit="", created=plan.created._replace(fencing=False, recovery=False))
+        locks = replace(locks, space=locks.space._replace(fencing=False, recovery=False))
+    return replace(
+        plan, ring=ring, locks=locks, acting=3 * plan.acting, remote=plan.remote or bool(programs.remote)
+    )
+
+
+def _draw(seed: int) -> Plan:
     rng = Random(f"swarm/{seed}")
     focus = rng.choice(_FOCUSES)
     agents = "restart" in focus or rng.random() < 0.35

@@ -39,11 +39,12 @@ class Outcome:
     sent: Counter[str]  #: see ``SwarmPlugin``
     served: Counter[str]  #: likewise
     trace: str  #: equal runs have equal ones
+    met: Counter[str]  #: see ``Programs``
 
 
-def run_seed(seed: int) -> Outcome:
+def run_seed(seed: int, kept: bool = False) -> Outcome:
     """Run a seed, in the main thread. A broken rule or an exception ends the run and is in the outcome."""
-    return run_plan(draw_plan(seed))
+    return run_plan(draw_plan(seed, kept))
 
 
 def run_plan(plan: Plan) -> Outcome:
@@ -64,7 +65,8 @@ def run_plan(plan: Plan) -> Outcome:
                 plugin.close()
     granted = swarm.granted + (swarm.programs.granted if swarm.programs else 0)
     cpu, events = time.process_time() - began, cluster.scheduler.steps
-    return Outcome(plan.seed, rule, text, events, granted, cpu, swarm.sent, swarm.served, cluster.trace.hash)
+    met = swarm.programs.met if swarm.programs else Counter()
+    return Outcome(plan.seed, rule, text, events, granted, cpu, swarm.sent, swarm.served, cluster.trace.hash, met)
 
 
 class _Raising(logging.Handler):

@@ -15,7 +15,7 @@ from dataclasses import replace
 import pytest
 
 from dlm.modes import COMPATIBLE, NAMES
-from dlm.session.handle import both
+from dlm.session.conversion import both
 from dlm.testing.calls import History, Note, Result, Verb, What, read
 from dlm.testing.linear import Grant, grants_of, judge, order_problems
 from dlm.types.locks import Mode
