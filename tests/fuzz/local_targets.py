@@ -17,7 +17,7 @@ from msgpack import packb
 from dlm.replication import recording
 from tests.fuzz.mutation import BYTES, NUMBERS, ODD, TEXTS, at_each_place
 from tests.fuzz.target import Target
-from tests.fuzz.traffic import LAST_REQUESTS, NAME, REQUESTS, ROOT, USER, Cluster, story
+from tests.fuzz.traffic import KEEPING, LAST_REQUESTS, NAME, REQUESTS, ROOT, USER, Cluster, story
 from vsync.core import flight_recorder
 from vsync.core.core import Push, Reply
 from vsync.errors import ConfigError, ProtocolError, RecordingError, StateDirectoryError
@@ -98,10 +98,10 @@ class Requests(Target):
     LARGE = (("<deep>", msgpack.unpackb(b"\x91" * 1010 + b"\0")), ("<long>", "\0" * 600_000))
 
     def prepare(self):
-        self.seeds = [packb([[who, *each]]) for each in (*REQUESTS, *LAST_REQUESTS) for who in (ROOT, USER)]
+        self.seeds = [packb([[who, *each]]) for each in (*REQUESTS, *KEEPING, *LAST_REQUESTS) for who in (ROOT, USER)]
         self.sweep = [
             packb([[ROOT, service, verb, changed]])
-            for service, verb, args in (*REQUESTS, *LAST_REQUESTS)
+            for service, verb, args in (*REQUESTS, *KEEPING, *LAST_REQUESTS)
             for value in (*NUMBERS, *TEXTS, *BYTES, *ODD, *dict(self.LARGE))
             for changed in at_each_place(args, value)
         ]

@@ -185,6 +185,7 @@ class Story:
         cluster.request(1, "dlm", "record_read", {})
         self._run(1000)
         self._ask(REQUESTS)
+        self._run(SECOND)
         self._keep_a_lock()
         cluster.cores[2].close_session(ROOT, cluster.now)
         cluster.cores[3].leave(cluster.now)
