@@ -2,6 +2,7 @@
 
 import pytest
 
+from dlm.testing.storm.losses import fates
 from dlm.testing.storm.remote import RemoteStorm
 from dlm.testing.storm.run import Plan
 from tests.live.arena import needs_network, short
@@ -16,3 +17,14 @@ def test_never_two_holders(tmp_path):
         verdict = storm.finish()
     assert verdict.good, verdict.report()
     assert verdict.lost
+
+
+@pytest.mark.rotating(3)
+@pytest.mark.parametrize("fault", ["leave", "kill", "minority"])
+def test_kept_locks_move_and_have_one_holder(tmp_path, fault):
+    with RemoteStorm(Plan(seed=20, clients=4, fast=True, pace=0.02, keep_leases=5), short(tmp_path)) as storm:
+        while storm.counts[fault] < 8 and not fates(storm.notes.all)[0]:  # it may hit a node without a holder
+            storm.strike(fault)
+        verdict = storm.finish()
+    assert verdict.good, verdict.report()
+    assert fates(storm.notes.all)[0]

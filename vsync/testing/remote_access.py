@@ -31,5 +31,6 @@ class RemoteAccess:
         return path
 
     def url(self, *nodes: str, key: Path | None = None) -> str:
-        """Return the address of these nodes."""
-        return f"vsync://{','.join(self._addresses[name] for name in nodes)}?key={key or self.key}"
+        """Return the address of these nodes, for a client that tries them in this order."""
+        order = "&order=listed" if len(nodes) > 1 else ""
+        return f"vsync://{','.join(self._addresses[name] for name in nodes)}?key={key or self.key}{order}"

@@ -20,6 +20,7 @@ from typing import Any
 
 from dlm.testing.linear import Verdict
 from dlm.testing.storm.faults import FAULTS
+from dlm.testing.storm.losses import fates
 from dlm.testing.storm.remote import RemoteStorm
 from dlm.testing.storm.run import Plan, Storm
 from dlm.testing.storm.space_faults import SPACE_FAULTS
@@ -29,6 +30,7 @@ from vsync.testing import corosync_cluster
 from vsync.testing.network_namespaces import missing
 
 CHOICES = FAULTS | SPACE_FAULTS
+KEEP_LEASES = 5
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -36,6 +38,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     more = argparse.ArgumentParser(add_help=False)
     more.add_argument("--remote", action="store_true", help="clients on hosts of their own, whose cables are cut")
     more.add_argument("--spaces", action="store_true", help="with lockspaces, and operations on them as faults")
+    more.add_argument("--kept", action="store_true", help=f"with kept locks, for {KEEP_LEASES} leases")
     return run(parse(argv, "python -m dlm.testing.storm", [more]))
 
 
@@ -47,6 +50,7 @@ def run(args: argparse.Namespace) -> int:
         seed=args.seed, nodes=args.nodes, clients=args.clients, hot=args.names, fast=args.fast, rough=args.rough,
         namespaces=not why, pace=args.pace, stable=args.stable, transport=args.transport,
         spaces=getattr(args, "spaces", False) or any(name in SPACE_FAULTS for name in args.fault),
+        keep_leases=KEEP_LEASES * getattr(args, "kept", False),
     )  # fmt: skip
     remote = getattr(args, "remote", False)
     if why and (remote or any(CHOICES[name].network for name in args.fault)):
@@ -88,6 +92,11 @@ def _tell(storm: Storm, verdict: Verdict, seconds: float) -> None:
     print(f"grants       {verdict.grants} in {seconds:.0f} s, conversions {verdict.conversions}")
     print(f"             longest time without a grant {pause:.1f} s")
     print(f"not granted  {verdict.refused}; lost {verdict.lost}; of unknown outcome {verdict.unknown}")
+    if storm.plan.keep_leases:
+        moved, losses = fates(storm.notes.all)
+        print(f"long locks   {moved} were valid in a later session; {losses.total()} were lost")
+        for (fault, reason, kept), count in sorted(losses.items()):
+            print(f"             {count} {'kept' if kept else 'not kept'}, at the fault {fault!r}: {reason}")
     if verdict.good:
         print("good: linearizable, never held twice, fences rising, registers exact, everything free at the end")
     else:

@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 import dlm
 from dlm.session.handle import WRITERS
 from dlm.testing.calls import BUSY, PASSING, Notebook, Result, Verb, What
+from dlm.testing.storm.losses import KEPT, MOVED
 from dlm.testing.storm.registers import (
     OWN_NAMES,
     SPACES,
@@ -39,6 +40,7 @@ from dlm.testing.storm.views import Views
 from vsync.errors import NotConnected
 from vsync.helpers.clock import boot_us
 from vsync.ipc import socket_channel as ipc
+from vsync.ipc.channel import Channel
 
 __all__ = ["Worker", "main"]
 
@@ -62,9 +64,10 @@ class Session(NamedTuple):
     """A session with one node."""
 
     node: str
-    channel: ipc.SocketChannel
+    channel: Channel
     locks: dlm.Client
     views: Views | None = None  #: if the client uses named lockspaces
+    moves: bool = False  #: the client goes on in further sessions, with its kept locks
 
 
 class Book(Notebook):
@@ -104,6 +107,8 @@ class Grip:
         self._checking = threading.Lock()  #: serializes ``check``, so that notes are in order; guards the next
         self._lost = ""  #: the reason of the last noted loss, until the lock is valid again
         self._held: dlm.Held | None = None
+        self._channel = session.channel  #: of the grant
+        self._for_good = session.channel.remote  #: once the lock is kept, it stays so
 
     @property
     def held(self) -> dlm.Held:
@@ -122,7 +127,9 @@ class Grip:
         try:
             on_lost = self._on_lost if keep else None
             locks = self._session.locks if views is None else views.get(space)
-            self._held = locks.acquire(name, mode, timeout, on_lost=on_lost)
+            at_once = (self._session.moves and self._chance.random() < (0.5 if keep else 0.05)) or None
+            self._held = locks.acquire(name, mode, timeout, on_lost=on_lost, keep=at_once)
+            self._channel, self._for_good = self._held._session.channel, self._for_good or bool(at_once)
         except (dlm.LockError, dlm.NotConnected, *SPACE_ERRORS) as error:
             self._book.answer(op, Result.NO, reason=_reason(error, timeout))
             if views is not None and isinstance(error, dlm.NoSuchSpace):
@@ -172,7 +179,8 @@ class Grip:
                     self._book.write(What.LOST, handle=self._handle, reason=lost.reason, deadline=self._deadline())
                 return False
             self._lost = ""
-            self._book.write(What.SEEN, t, handle=self._handle, deadline=deadline)
+            state = KEPT * bool(self.held.kept_until()) + MOVED * (self.held._session.channel is not self._channel)
+            self._book.write(What.SEEN, t, handle=self._handle, deadline=deadline, value=state)
             return True
 
     def still_held(self) -> bool:
@@ -189,9 +197,12 @@ class Grip:
         self.pushed.set()
 
     def _deadline(self) -> int:
-        """Return the end of the lease as it is known now, 0 if the lease is not that of this grant."""
-        generation, deadline = self._session.channel.lease_deadline()
-        return deadline if generation == self.held.generation else 0
+        """Return the end of the lease as it is known now, 0 if the lease is not that of this grant.
+
+        The keep time counts only if the client cannot give it up.
+        """
+        generation, deadline = self.held._session.channel.lease_deadline()
+        return max(deadline if generation == self.held.generation else 0, self.held.kept_until() * self._for_good)
 
     # -- the register; it may be used after a loss, which the fence must detect
 
@@ -244,7 +255,7 @@ class Worker:
 
     def __init__(
         self, name: str, index: int, number: int, folder: Path, urls: Sequence[tuple[str, str]], hot: int,
-        kept: int, seed: str, pace: float, spaces: bool = False,
+        kept: int, seed: str, pace: float, spaces: bool = False, moves: bool = False,
     ) -> None:  # fmt: skip
         self.name = name
         self.stopping = False
@@ -255,6 +266,8 @@ class Worker:
         self._hot, self._kept_names = hot, kept
         self._pace = pace
         self._spaces = spaces
+        self._moves = moves
+        self._longest_s = KEEP_S * (4 if moves else 1)  #: a move takes some seconds
         self._chance = random.Random(seed)
         self._book = Book(name, folder / f"{name}.notes", number)
         self._session: Session | None = None
@@ -267,9 +280,11 @@ class Worker:
         """Do rounds until ``stopping``."""
         while not self.stopping:
             session = self._session
-            if session is None or session.locks.closed:
+            if session is not None and session.moves and (now := session.locks.connection.session) is not None:
+                session = self._session = session._replace(node=now.channel.welcome["node"]["name"])
+            if session is None or (session.locks.closed and not self._waits_for_move()):
                 self._connect()
-            elif self._one_round(session):
+            elif self._one_round(session) or self._waits_for_move():
                 self._keep(session)
                 time.sleep(self._chance.expovariate(1 / self._pace))
             else:
@@ -283,13 +298,24 @@ class Worker:
         self._disconnect()
         for node, url in self._urls:
             try:
-                channel = ipc.connect(url, f"storm-{self.name}")
-                locks = dlm.Client.over(channel)
-                self._session = Session(node, channel, locks, Views(locks) if self._spaces else None)
+                name = f"storm-{self.name}"
+                if self._moves:
+                    locks = dlm.connect(url, name=name, patience=0)
+                else:
+                    locks = dlm.Client.over(ipc.connect(url, name))
+                views = Views(locks) if self._spaces else None
+                self._session = Session(node, locks.session.channel, locks, views, self._moves)
             except (NotConnected, dlm.NotConnected):
                 continue
             return
         time.sleep(RETRY_S)  # no node answers
+
+    def _waits_for_move(self) -> bool:
+        """True if the client stays, as it has a lock that may still be resumed."""
+        if not self._moves or self._kept is None or self._kept.gone:
+            return False
+        time.sleep(RETRY_S)
+        return True
 
     def _disconnect(self) -> None:
         """End the session; next time another node is tried first."""
@@ -364,7 +390,7 @@ class Worker:
             if grip.acquire(mode, self._chance.choice((0, 0.05)), keep=True):
                 with self._keeping:
                     self._kept = grip
-                    self._kept_until = time.monotonic() + self._chance.uniform(0.5, KEEP_S)
+                    self._kept_until = time.monotonic() + self._chance.uniform(0.5, self._longest_s)
                 grip.use()
 
     def _give_up_kept(self) -> None:
@@ -404,12 +430,13 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--seed", required=True)
     parser.add_argument("--pace", type=float, required=True)
     parser.add_argument("--spaces", action="store_true")
+    parser.add_argument("--moves", action="store_true")
     parser.add_argument("urls", nargs="+", metavar="NODE=URL")
     args = parser.parse_args(argv)
     urls = [(node, url) for node, _, url in (each.partition("=") for each in args.urls)]
     worker = Worker(
         args.name, args.index, args.number, args.folder, urls, args.hot, args.kept, args.seed, args.pace,
-        args.spaces,
+        args.spaces, args.moves,
     )  # fmt: skip
 
     def stop(number: int, frame: FrameType | None) -> None:

@@ -320,7 +320,7 @@ class Faults:
             keepers[:] = self.storm.notes.keepers(self.storm.client_names, wanted)
             return bool(keepers)
 
-        self.storm.until(found, "nobody keeps a lock", END_S)
+        self.storm.until(found, "nobody keeps a lock", END_S + self.storm.plan.parked_s)
         return self.chance.choice(keepers)
 
     def _apart(self, *groups: Sequence[str]) -> None:

@@ -57,4 +57,7 @@ class RemoteStorm(Storm):
         return self._faults.net.inside(f"c{index + 1}")
 
     def _url(self, index: int, node: LocalNode) -> str:
-        return node.url if index == LOCAL else self._access.url(node.name)
+        if index == LOCAL:
+            return node.url
+        others = [name for name in self.cluster.names if name != node.name and self.plan.keep_leases]
+        return self._access.url(node.name, *others)

@@ -76,6 +76,7 @@ class Plan:
     from the last one. ``namespaces``: each node has a network namespace, which needs root; else all are on the
     loopback. ``pace``: mean pause of a client between two rounds, in seconds. ``stable``: ``answer = "stable"``.
     ``spaces``: clients lock in named lockspaces too, and operations on these are among the faults.
+    ``keep_leases``: the keep time. With one, clients go on in new sessions and resume their locks.
     """
 
     seed: int = 1
@@ -90,6 +91,7 @@ class Plan:
     stable: bool = False
     transport: str = "zmq"
     spaces: bool = False
+    keep_leases: int = 0
 
     @property
     def on_corosync(self) -> bool:
@@ -100,6 +102,11 @@ class Plan:
     def lease_s(self) -> float:
         """The lease of the configuration in seconds."""
         return FAST_MS["lease_ms"] / 1000 if self.fast else Timing().lease / 1e6
+
+    @property
+    def parked_s(self) -> float:
+        """How long a kept lock may stay after its client has gone: a silence, a lease and the keep time."""
+        return self.keep_leases and (self.keep_leases + 3) * self.lease_s
 
     @property
     def processes(self) -> int:
@@ -225,7 +232,7 @@ class Storm:
             dead = {note.client for note in notes if note.what is What.DIED}
             notes += [Note(now, name, What.DIED) for name in sorted({note.client for note in notes} - dead)]
         history = read(notes)
-        verdict = judge(history, bound_us=int((2 * self.lease_s + 1.5) * 1e6))
+        verdict = judge(history, bound_us=int((2 * self.lease_s + 1.5 + self.plan.parked_s) * 1e6))
         verdict.problems += judge_registers(history, verdict.stretches, final)
         return verdict
 
@@ -277,8 +284,9 @@ class Storm:
         of each of these nodes is enough. Raises ``StormError``.
         """
         since = boot_us()
+        limit_s = PROGRESS_S + self.plan.parked_s
         try:
-            self.until(lambda: not self._behind(since, nodes), f"not everybody gets a lock {when}", PROGRESS_S)
+            self.until(lambda: not self._behind(since, nodes), f"not everybody gets a lock {when}", limit_s)
         except StormError as error:
             states = {name: self.cluster.status(name) for name in self.cluster.names}
             raise StormError(f"{error}: not {self._behind(since, nodes)}; the nodes say {states}") from None
@@ -345,7 +353,7 @@ class Storm:
             sys.executable, "-m", "dlm.testing.storm.client", "--name", name, "--index", str(index),
             "--number", str(index * 1000 + life), "--folder", str(self.folder), "--hot", str(plan.hot),
             "--kept", str(plan.kept), "--seed", f"{plan.seed}/{name}", "--pace", str(plan.pace),
-            *(["--spaces"] if plan.spaces else []),
+            *(["--spaces"] if plan.spaces else []), *(["--moves"] if plan.keep_leases else []),
             *(f"{node.name}={self._url(index, node)}" for node in (*nodes[first:], *nodes[:first])),
         ]  # fmt: skip
         return start_child([*self._host(index), *command], self.folder / f"{name}.log")
@@ -390,7 +398,9 @@ class Storm:
 
     def _cluster(self) -> LocalCluster:
         plan = self.plan
-        timing = FAST_MS if plan.fast else None
+        timing = dict(FAST_MS) if plan.fast else {}
+        if plan.keep_leases:
+            timing["keep_ms"] = round(1000 * plan.lease_s * plan.keep_leases)
         if plan.namespaces:
             prefix = f"v{os.getpid()}{chr(97 + next(_networks) % 26)}"  # several storms may run at once
             make = CorosyncCluster if plan.on_corosync else partial(NetnsCluster, transport=plan.transport)
