@@ -13,6 +13,10 @@ data:
     [node]
     listen = "0.0.0.0:7410"
 
+    # Locks stay valid for so long while their programs move to another node.
+    [timing]
+    keep_ms = 10000
+
     # For programs in other pods.
     [remote]
     listen = "0.0.0.0:7412"
@@ -111,10 +115,10 @@ spec:
             - {name: ring, containerPort: 7410}
             - {name: clients, containerPort: 7412}
           lifecycle:
-            preStop:
+            preStop:  # waits only for locks that cannot be kept
               exec:
                 command: [vsync, drain, --timeout, "60"]
-          livenessProbe:  # patient, as a restart costs the clients their locks
+          livenessProbe:  # patient, as a restart costs the locks that are not kept
             httpGet: {path: /livez, port: 9405}
             timeoutSeconds: 3
             periodSeconds: 10
