@@ -30,9 +30,10 @@ def drain(url: str | None, as_json: bool, timeout: float, undo: bool) -> int:
     """Prepare this node for a restart: give no new locks, and wait for the holders.
 
     Cached locks are given back, and waiting requests are withdrawn. The node stays a member. It drains until it is
-    restarted, or until --undo.
+    restarted, or until --undo. With [timing] keep_ms, locks that can be kept are not waited for: they outlive the
+    restart.
 
-    Exit code 0 when no lock is held here, 1 if some still are after the time-out.
+    Exit code 0 when a restart would cost no lock, 1 if it still would after the time-out.
     """
     with connect(url, "vsync") as client:
         report, node = _ask(client, not undo), as_word(client.node)
@@ -41,10 +42,13 @@ def drain(url: str | None, as_json: bool, timeout: float, undo: bool) -> int:
     drained = bool(report["draining"]) and not report["held"]
     if as_json:
         print_json({"drained": drained, **report})
-    elif undo or drained:
-        say(
-            f"node {node} gives locks again" if undo else f"node {node} is drained: it holds no lock and gives none"
-        )
+    elif undo:
+        say(f"node {node} gives locks again")
+    elif drained and (kept := report.get("kept")):
+        locks, keep_s = f"{kept} kept lock{'s' * (kept > 1)}", report["keep_us"] / 1e6
+        say(f"node {node} is drained but for {locks}: restart it so that it is back within {keep_s:g} s")
+    elif drained:
+        say(f"node {node} is drained: it holds no lock and gives none")
     elif report["held"]:
         _name_holders(f"vsync: node {node} still has locks after {timeout:g} s:", report)
         say("Wait again, end these processes, or use dlm break NAME.", err=True)

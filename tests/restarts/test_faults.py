@@ -1,0 +1,147 @@
+"""Which locks outlive which fault of node a, as their programs see it. Each has a waiter at node c."""
+
+import asyncio
+import os
+import signal
+
+import pytest
+
+import dlm
+from tests.dlm_client.fakes import InThread
+from tests.restarts.site import LONG_S, Watch
+from tests.waiting import until
+
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(240)]
+
+
+def waiter_for(site, name):
+    locks = site.local("c")
+    waiter = InThread(lambda: locks.acquire(name, timeout=LONG_S))
+    until(lambda: locks.lock(name).contenders())
+    return waiter
+
+
+def passes_on(held, waiter):
+    assert waiter.is_alive()
+    held.release()
+    assert waiter.outcome().fence > held.fence
+
+
+def test_a_crash_costs_only_an_ordinary_local_lock(site):
+    handles = {
+        "remote": site.remote().acquire("remote"),
+        "local": site.local("a").acquire("local", keep=True),
+        "client": site.local("a", keep=True).acquire("client"),
+        "pair": site.remote().acquire_all("pair", "other", keep=True),
+    }
+    ordinary, unkept = site.local("a").acquire("ordinary"), site.remote().acquire("unkept", keep=False)
+    waiters = {name: waiter_for(site, name) for name in handles}
+    heir = waiter_for(site, "ordinary")
+    until(lambda: handles["remote"].kept)
+    assert (ordinary.kept, unkept.kept) == (False, False)
+    with Watch(handles.values()):
+        site.cluster.kill("a")
+        assert heir.outcome().valid  # long before the keep time is over
+        assert (ordinary.valid, unkept.valid) == (False, False)
+        until(lambda: site.locks("c")["parked"] == 2)
+        assert site.local("c").show("local", fresh=True).holders[0].parked
+        site.heal()
+    for name, waiter in waiters.items():
+        assert waiter.is_alive()
+        handles[name].release()
+        assert waiter.outcome().valid
+
+
+def test_a_local_lock_is_kept_only_during_a_planned_restart(site):
+    held, waiter = site.local("a").acquire("planned"), waiter_for(site, "planned")
+    with Watch([held]):
+        site.restart("a")
+        until(lambda: not held.kept and not site.locks("c")["kept"])
+    site.cluster.kill("a")
+    assert waiter.outcome().fence > held.fence
+    assert not held.valid
+
+
+def test_a_call_waits_for_a_daemon_that_has_left_unless_it_has_a_limit(site):
+    usual, hasty = site.local("a"), site.local("a", patience=0)
+    assert site.cluster.leave("a") == 0
+    calls = [InThread(lambda: usual.acquire("old")), InThread(lambda: site.local("a").acquire("new"))]
+    with pytest.raises(dlm.NotConnected):
+        hasty.acquire("hasty")
+    with pytest.raises((dlm.NotConnected, dlm.LockTimeout)):
+        usual.acquire("try", timeout=0)
+    with pytest.raises(dlm.LockTimeout):
+        usual.acquire("short", timeout=0.2)
+    site.heal()
+    assert all(call.outcome().valid for call in calls)
+
+
+def test_a_release_with_a_value_waits_for_the_daemon(site):
+    held, waiter = site.local("a").acquire("value"), waiter_for(site, "value")
+    assert site.cluster.leave("a") == 0
+    held.value = b"written"
+    release = InThread(held.release)
+    site.heal()
+    release.outcome()
+    assert (waiter.outcome().value, waiter.outcome().value_valid) == (b"written", True)
+
+
+@pytest.mark.parametrize("fault", ["reset", "cut"])
+def test_a_remote_lock_outlives_its_connection(site, fault):
+    relay, url = site.cable("b")
+    locks = site.connect(url)
+    held, first = locks.acquire(fault, keep=True), locks.session
+    waiter = waiter_for(site, fault)
+    with Watch([held]):
+        getattr(relay, fault)()
+        until(lambda: held._session is not first)
+    passes_on(held, waiter)
+
+
+def test_tasks_keep_their_locks(site):
+    async def program():
+        async with dlm.AsyncClient(site.url(*"abc")) as remote, dlm.AsyncClient(site.cluster["a"].url) as local:
+            handles = [await locks.acquire(f"task/{n}", keep=True) for n, locks in enumerate((remote, local))]
+            fences = [held.fence for held in handles]
+            fault = asyncio.create_task(asyncio.to_thread(site.cluster.kill, "a"))
+            await fault
+            site.cluster.restart("a")
+            healed = asyncio.create_task(asyncio.to_thread(site.heal))
+            while not healed.done():
+                assert [held.fence for held in handles if held.valid] == fences
+                await asyncio.sleep(0.01)
+            await healed
+            for held in handles:
+                await held.release()
+
+    asyncio.run(program())
+
+
+def test_a_job_goes_on_and_its_lock_ends_with_it(site):
+    job, waiter = site.job("job", site.cluster["a"].url), waiter_for(site, "job")
+    site.restart("a")
+    assert job.poll() is None
+    assert waiter.is_alive()
+    os.kill(job.pid, signal.SIGKILL)
+    assert waiter.outcome().valid  # long before the keep time is over
+
+
+def test_a_drain_ends_beside_a_leader(site):
+    term = site.local("a").election("chair").campaign()
+    with Watch([term]):
+        drain = site.start("vsync", "drain", url=site.cluster["a"].url)
+        assert "1 kept lock" in drain.communicate(timeout=LONG_S)[0]
+        assert drain.returncode == 0
+        site.restart("a")
+
+
+def test_a_broken_lock_cannot_move_away(site):
+    relay, url = site.cable()
+    held, waiter = site.connect(url).acquire("broken", keep=3), waiter_for(site, "broken")
+    relay.cut()
+    breaking = InThread(lambda: site.local("b").break_lock("broken"))
+    until(lambda: site.locks("c")["parked"] or not breaking.is_alive())
+    relay.heal()
+    assert waiter.outcome().valid
+    assert not held.valid
+    breaking.outcome()
