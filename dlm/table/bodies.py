@@ -30,8 +30,8 @@ class Operation(NamedTuple):
     """LOCK, CONVERT, UNLOCK, CANCEL, IN_USE, KEEP, RESUME and EXPIRE. Only LOCK and RESUME have ``pid`` and
     ``program``.
 
-    KEEP has the keep time in ms as ``flags``, RESUME the move number; both have the ticket as ``value``. EXPIRE has
-    the key of a parked lock in ``session`` and ``h``.
+    KEEP has the keep time in ms as ``flags``, RESUME the move number. EXPIRE has the key of a parked lock in
+    ``session`` and ``h``. All three have the ticket as ``value``.
 
     These are most of all messages, so senders and the table pass the fields as arguments and make no such object.
     """

@@ -50,8 +50,8 @@ class ParkedLocks:
                 self._paused_until = now + PAUSE_US
                 return
             lock = heappop(self.timers)[2]
-            if lock in index.parked:
-                replica.send(Kind.EXPIRE, (index.parked[lock].name, *lock.key[1:], 0, 0, None))
+            if lock in index.parked and lock.kept is not None:
+                replica.send(Kind.EXPIRE, (index.parked[lock].name, *lock.key[1:], 0, 0, lock.kept.ticket))
 
     def next_deadline(self) -> int | None:
         """When ``run`` has something to do."""

@@ -75,8 +75,13 @@ def resume(resource: Resource, op: Op, out: LockEffects) -> None:
 
 
 def expire(resource: Resource, op: Op, out: LockEffects) -> None:
-    """EXPIRE. Release a lock if it is still in the parking that the message names (M4)."""
-    resource.unlock((NOBODY, op.session, op.h), IVVALBLK, None, out, "not resumed in time")
+    """EXPIRE. Release a lock if it is still in the parking that the message names (M4).
+
+    The key is not enough for that: a lock that is kept again has a new ticket, and its move numbers begin anew.
+    """
+    lock = resource.locks.get((NOBODY, op.session, op.h))
+    if lock is not None and lock.kept is not None and lock.kept.ticket == op.value:
+        resource.unlock(lock.key, IVVALBLK, None, out, "not resumed in time")
 
 
 def _move(resource: Resource, old: Lock, key: Key, pid: int, program: str, what: str, why: str) -> Lock:
