@@ -8,6 +8,9 @@ and the scenario of ``tests/regressions/lock-recovery.md`` that tells what happe
 
 The runs are short, and each has many faults and requests of one kind. Timers are a tenth of the defaults: a lease
 takes 200 ms, a view change some milliseconds.
+
+``KEPT`` has those for the rules M1–M11 of kept locks. Random runs are too slow for them, so each has a staged one
+in ``tests/dlm/testing/test_mutants_kept.py``.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ from dlm import idle_page
 from dlm.modes import EX, MODES
 from dlm.node.failures.node_fencing import Fencing
 from dlm.node.locks import deferred_replies
+from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.locks.private_names import PrivateNames
 from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
@@ -29,13 +33,18 @@ from dlm.node.node import LockNode
 from dlm.node.service import DlmService
 from dlm.replication import lease, surviving_state
 from dlm.replication.catch_up import ReplayLog
+from dlm.replication.keep_time import KeepTime
 from dlm.replication.lease import Lease, Leases
 from dlm.replication.outbox import Outbox
 from dlm.replication.replica import Replica
 from dlm.replication.surviving_state import StateSummary
 from dlm.session import conversion
 from dlm.session.cache.cache_policy import CachedLocks
-from dlm.table import lockspace_options
+from dlm.session.keeping.keeper import Keeper
+from dlm.session.keeping.kept import Kept
+from dlm.table import lockspace_messages, lockspace_options
+from dlm.table.grants import kept_locks
+from dlm.table.grants.resource import Resource
 from dlm.table.names.directory import FenceReserve
 from dlm.table.table import Table
 from dlm.testing.programs.habits import Habits
@@ -47,7 +56,7 @@ from vsync.testing.mutants import FIRST, Mutant
 from vsync.testing.simulator.options import LinkOptions, Options, scaled
 from vsync.testing.tools.seeds import Plugins
 
-__all__ = ["MUTANTS", "main"]
+__all__ = ["KEPT", "MUTANTS", "main"]
 
 # ------------------------------------------------------------ faults
 
@@ -288,6 +297,45 @@ MUTANTS = (
         (Fencing.spawned, "code == 0", "not code"), stress=AWAY, plugins=fencing),
     _mutant("losses are not told", "reported losses",
         (Replies.lose, "self._host.push(", "False and self._host.push("), stress=AWAY, plugins=holding),
+)  # fmt: skip
+
+KEPT = (
+    Mutant("KEEP is answered before all members have it", "M1",
+        (Replies._keep_done, "wrote(replica.table.applied,", "wrote(0,")),
+    Mutant("a kept lock ends with its node", "M2", (Resource.remove_nodes, "lock.kept is not None", "False")),
+    Mutant("a kept lock ends with its session", "M2", (Resource.session_ended, "lock.kept is not None", "False")),
+    Mutant("the end of a former session finds a lock that has moved", "M3",
+        (Resource.session_ended, "self.locks.get(key)",
+            "next((each for each in self.locks.values() if each.kept and each.key[2] == key[2]), None)")),
+    Mutant("the parked locks of a name have one key", "M3", (kept_locks.park, "lock.fence)", "0)")),
+    Mutant("expiry waits for no lease", "M4", (ParkedLocks.run, "replica.lease.all_over(now)", "now")),
+    Mutant("expiry waits for no keep time", "M4", (ParkedLocks.run, "lock.kept.keep_ms", "0")),
+    # Either guard is enough: a holder that hears of the move resumes its lock again.
+    Mutant("a late RESUME takes a lock from its holder in silence", "M5",
+        (kept_locks.resume, "op.flags <= old.kept.move", "old.kept.move == SEALED"),
+        (Replies.outcome, 'self.lose(handle, "moved")', "pass")),
+    Mutant("RESUME is answered before all members have it", "M6",
+        (Replies.outcome, "handle.after = self.", "handle.after = 0 if handle.resuming else self.")),
+    Mutant("leases count from a place that has the lock no longer", "M7",
+        (Kept.doubt, "not place.over and not self.lost and generation == place.generation", "not self.lost")),
+    Mutant("a kept handle outlives the socket that its client has closed", "M7",
+        (Kept.doubt, "in self.hang_ups", "in ()")),
+    Mutant("a handle whose time has run out is resumed", "M8", (Kept.doubt, "(late or ", "(")),
+    Mutant("a break waits for no keep time", "M9", (TakenLocks._seal, "stretched(keep)", "0")),
+    Mutant("the end of the session ends a break", "M9",
+        (TakenLocks.close, "self._forget(which)", "self._release(which)")),
+    Mutant("a forced release drops kept locks", "M9",
+        (lockspace_messages.on_forced_release, "table.waits.has_kept(space.prefix)", "False")),
+    Mutant("a table that begins empty waits for no keep time", "M9", (KeepTime._wait_in, FIRST, "return 0")),
+    Mutant("a node that joins an empty table waits for no keep time", "M9",
+        (KeepTime._wait_in, "rest and stretched(rest)", "0")),
+    Mutant("a keep time is forgotten as soon as it is lowered", "M9",
+        (KeepTime._store, FIRST, "longest = self.setting")),
+    Mutant("a conversion is answered before all members have it", "M10",
+        (Replies.outcome, "handle.after = self.", "handle.after = 0 if not handle.resuming else self.")),
+    Mutant("a conversion without a reply has failed", "M10",
+        (conversion.Conversion._goes_on, FIRST, "return False")),
+    Mutant("the table steps back before the handle", "M11", (Keeper._see_to, "self._forget(kept)", "pass")),
 )  # fmt: skip
 
 
