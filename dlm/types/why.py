@@ -43,11 +43,7 @@ class Party(Row):
         """Its owner, for people."""
         xid = f", transaction {self.xid}" if self.xid else ""
         orphan = ", an orphan" if self.orphan else ""
-        where = (
-            ", whose lock is parked until it comes back"
-            if self.fence and not self.node
-            else f" of node {self.node}"
-        )
+        where = " with a parked lock" if self.fence and not self.node else f" of node {self.node}"
         return f"process {self.pid or '?'} ({as_word(self.program or '?')}){where}{xid}{orphan}"
 
 

@@ -85,7 +85,8 @@ def test_the_exporter_has_neither_the_key_nor_the_rights_of_the_daemon(cluster):
 def test_a_pod_drains_before_it_stops_and_returns_at_another_address(cluster):
     pod, before = cluster.pods[2], fence(cluster.pods[2])
     work = "touch /run/vsync/busy; while [ -e /run/vsync/busy ]; do sleep 0.1; done"
-    pod.main.spawn("holder.log", "dlm", "run", "--wait=60", "--on-lost=ignore", "job", "--", "sh", "-c", work)
+    options = "--wait=60", "--on-lost=ignore", "--no-keep"  # a drain does not wait for a kept lock
+    pod.main.spawn("holder.log", "dlm", "run", *options, "job", "--", "sh", "-c", work)
     until((pod.volumes["run"] / "busy").exists, "the holder")
     hook = pod.pre_stop()
     until(lambda: "holds 'job'" in (pod.folder / "pre-stop.log").read_text(), "the drain")

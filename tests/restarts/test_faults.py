@@ -45,6 +45,8 @@ def test_a_crash_costs_only_an_ordinary_local_lock(site):
         assert (ordinary.valid, unkept.valid) == (False, False)
         until(lambda: site.locks("c")["parked"] == 2)
         assert site.local("c").show("local", fresh=True).holders[0].parked
+        status = site.start("vsync", "status", url=site.cluster["c"].url).communicate(timeout=LONG_S)[0]
+        assert "by 60 s; kept now: 5, 2 of them parked until their programs are back" in status
         site.heal()
     for name, waiter in waiters.items():
         assert waiter.is_alive()
@@ -124,6 +126,25 @@ def test_a_job_goes_on_and_its_lock_ends_with_it(site):
     assert waiter.is_alive()
     os.kill(job.pid, signal.SIGKILL)
     assert waiter.outcome().valid  # long before the keep time is over
+
+
+def test_a_job_goes_on_when_its_next_session_has_the_same_number(site):
+    job = site.job("same", site.cluster["a"].url)
+    for _ in range(3):
+        assert site.cluster.leave("a") == 0
+        site.cluster.restart("a")
+        until(lambda: not site.locks("c")["kept"])  # nobody else connects to node a
+    site.heal()
+    job.communicate("\n", LONG_S)
+    assert job.returncode == 0
+
+
+def test_a_holder_hears_of_a_waiter_that_came_while_its_lock_was_parked(site):
+    held = site.local("a").acquire("wanted", on_blocking=lambda held, *_: held.release())
+    assert site.cluster.leave("a") == 0
+    waiter = waiter_for(site, "wanted")
+    site.heal()
+    assert waiter.outcome().fence > held.fence
 
 
 def test_a_drain_ends_beside_a_leader(site):

@@ -23,9 +23,8 @@ class Programs:
     def __init__(self, site, pool):
         self.site, self.pool = site, pool
         self.over = threading.Event()
-        self.urls = itertools.cycle(
-            url for n, name in enumerate(NODES) for url in (site.cluster[name].url, site.url(*NODES[n:], *NODES[:n]))
-        )
+        pairs = [(site.cluster[name].url, site.url(*NODES[n:], *NODES[:n])) for n, name in enumerate(NODES)]
+        self.urls = itertools.cycle(itertools.chain(*pairs))
         self.count = 0
         self.running = []
         self.handles = []

@@ -72,9 +72,18 @@ def _remote(remote: Mapping[str, Any]) -> None:
         say(f"Refused a client at {last['source']}, {duration(last['ago_us'])} ago: {last['why']}")
 
 
+def _kept(locks: Mapping[str, Any]) -> None:
+    keep_s = locks["keep_ms"] / 1000
+    keep = f"a lock can outlive its daemon by {keep_s:g} s" if keep_s else "no further lock is kept"
+    parked = f", {locks['parked']} of them parked until their programs are back" if locks["parked"] else ""
+    say(f"Kept    {keep}; kept now: {locks['kept']}{parked}")
+
+
 def _complaints(answer: Mapping[str, Any]) -> None:
     if "remote" in answer:
         _remote(answer["remote"])
+    if (locks := answer["services"].get("dlm", {})).get("keep_ms") or locks.get("kept"):
+        _kept(locks)
     if remedy := answer["services"].get("nodes", {}).get("remedy"):
         say(f"Nodes   {remedy}")
     for row in answer["services"].get("nodes", {}).get("settings", ()):

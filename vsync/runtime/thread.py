@@ -43,8 +43,11 @@ STOP_S = 3.0
 
 
 def leave_limit_s(config: ClusterConfig) -> float:
-    """Return how long a graceful leave may take. It may wait a lease for remote holders, and one for local ones."""
-    return LEAVE_S + 2 * config.timing.lease / 1e6
+    """Return how long a graceful leave may take.
+
+    It may wait a lease for remote holders, one for local ones, and before both one for locks to be kept.
+    """
+    return LEAVE_S + (3 if config.timing.keep else 2) * config.timing.lease / 1e6
 
 
 _log = get_logger("vsync.node")

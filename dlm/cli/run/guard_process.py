@@ -51,6 +51,7 @@ class LocalLease(NamedTuple):
     shift: int  #: between the daemon's clock and the client's
     generation: int  #: under which the lock was granted
     grace: int  #: the command is killed so long after the end of the lease
+    life: int  #: the incarnation of the daemon: the next one may use the same path and generation
 
 
 class GuardProcess:

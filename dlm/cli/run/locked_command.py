@@ -196,7 +196,8 @@ class LockedCommand:
                 until = until or session.lease()[1]
             if job.told and (not valid or self._ended.is_set() or not (until or page)):
                 return
-            lease = LocalLease(page.path, page.shift, held.generation, self._grace_us) if page else None
+            life = channel.welcome["node"].get("incarnation", 0)
+            lease = LocalLease(page.path, page.shift, held.generation, self._grace_us, life) if page else None
             page_is_gone = isinstance(channel, SocketBase) and not page
             self._limit = (until or boot_us()) + self._grace_us if until or channel.remote or page_is_gone else 0
             job.watch(lease, self._limit)

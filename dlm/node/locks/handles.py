@@ -51,6 +51,7 @@ class Request:
     deadline: int = 0  #: local clock at which it gives up, 0: never
     timed_out: bool = False  #: it has given up, and the cancel is on its way
     one_of: int = 0  #: its grant ends the other requests of its session that have this number
+    move: int = 0  #: of a resume request, whose ``value`` is the hash of the secret
 
 
 @dataclass(slots=True, eq=False)

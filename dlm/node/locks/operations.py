@@ -82,7 +82,7 @@ class Operations:
         handle.sent = True
         who = self._sessions[handle.session].who
         if request.kind is not LOCK:
-            body = handle.key, handle.session, handle.h, 0, request.flags, request.value, who.pid, who.name
+            body = handle.key, handle.session, handle.h, 0, request.move, request.value, who.pid, who.name
             self._replica.send(Kind.RESUME, body, (handle.key,))
             return
         self._private.operate(

@@ -167,7 +167,7 @@ class Replies:
         assert request is not None
         handle.advised = NONE  # the next callback is not a repetition of the last one
         if effect.what is GRANTED:
-            if handle.blocking != NONE and not request.flags & NOTIFY:
+            if handle.blocking != NONE and not request.flags & NOTIFY and not request.move:
                 self.callbacks.forget(handle)  # from its place in the order on it wants no callbacks
             self._host.reply(handle.session, request.rid, self._granted(handle, effect))
             if request.one_of:

@@ -49,7 +49,7 @@ def _resume(service: LockNode, session: int, rid: int, args: Args) -> None:
     if h in caller.handles or (session, h) in service.taken.unreleased:
         raise BadArgument(f"handle {h} is in use", code="exists")
     take_number(service, session, h)
-    request = Request(Kind.RESUME, rid, NL, move, ticket)
+    request = Request(Kind.RESUME, rid, NL, 0, ticket, move=move)
     service.operations.resume(Handle(session, h, key, request, uid=caller.who.uid, size=lock_size(space, key)))
 
 

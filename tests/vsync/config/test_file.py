@@ -68,7 +68,7 @@ def test_the_three_node_example_is_right_for_each_node(node: str) -> None:
 def test_the_example_documents_the_defaults() -> None:
     from vsync.types import Timing
 
-    assert load(CONFIGS / "three-nodes.toml", "a").cluster.timing == Timing()
+    assert load(CONFIGS / "three-nodes.toml", "a").cluster.timing == Timing(keep=10_000_000)
 
 
 def test_a_token_need_not_linger(tmp_path: Path) -> None:
