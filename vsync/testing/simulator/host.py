@@ -210,10 +210,10 @@ class SimNode:
         """Ask the process to leave gracefully; it ends with its ``Stopped`` output."""
         if self.up and not self.paused:
             self.leaving = True
-            self._prepared_by = 0
+            self._prepared_by, stops = 0, self.stops
             if self.core.config.timing.keep:
-                self._do(self._prepare)
-            self._leave_when_let(self.stops)
+                self._do(self._prepare)  # it may crash in that
+            self._leave_when_let(stops)
 
     def _prepare(self, now: int) -> None:
         self._prepared_by = self.core.prepare_to_leave(now)
@@ -223,11 +223,8 @@ class SimNode:
             return
         if self.clock() >= self._prepared_by or self.core.is_prepared():
             self._prepared_by = 0
-        if (
-            self.paused
-            or self._prepared_by
-            or False in [plugin.lets_leave(self) for plugin in self.cluster.plugins]
-        ):
+        waits = self.paused or self._prepared_by
+        if waits or False in [plugin.lets_leave(self) for plugin in self.cluster.plugins]:
             self.cluster.scheduler.after(self.config.timing.join, self._leave_when_let, stops)
         else:
             self.cluster.disturbed()
