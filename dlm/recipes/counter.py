@@ -64,6 +64,7 @@ class CounterBase:
 
     def _keep(self, pair: list[LockHandle]) -> None:
         self._keepers += pair
+        pair[0]._keeps_block = True
         self._watch(pair[0])
 
     def _watch(self, keeper: LockHandle) -> None:

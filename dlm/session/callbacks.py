@@ -114,7 +114,7 @@ class HandleWatch:
     def _check(self, entry: Subscription) -> None:
         held = entry.held
         reason = held.loss_now()
-        if reason == "lease" and held._session.lease() == (0, 0):
+        if reason == "lease" and any(part._session.lease() == (0, 0) and part.loss_now() for part in held._parts):
             reason = "daemon_gone"  # a node that ends a session says so in the lease first, then in a frame
         if reason is not None and entry.on_lost is not None:
             self._telling.add(held)

@@ -67,6 +67,7 @@ class LockHandle(AnyHandle):
     _adopting = False  #: it is for an orphan, and the caller has not got it yet
     _conversion: Conversion | None = None  #: the latest one
     _keep: bool | float | None = None  #: the argument ``keep``; ``None``: that of the client
+    _keeps_block = False  #: an NL lock that its client must not give up for another node
     _on_moved: Callable[[], object] | None = None  #: called in the reader of the new session
     _kept: Kept | None = None  #: from the request to keep it on
 

@@ -98,7 +98,9 @@ class Requests(Target):
     LARGE = (("<deep>", msgpack.unpackb(b"\x91" * 1010 + b"\0")), ("<long>", "\0" * 600_000))
 
     def prepare(self):
-        self.seeds = [packb([[who, *each]]) for each in (*REQUESTS, *KEEPING, *LAST_REQUESTS) for who in (ROOT, USER)]
+        self.seeds = [
+            packb([[who, *each]]) for each in (*REQUESTS, *KEEPING, *LAST_REQUESTS) for who in (ROOT, USER)
+        ]
         self.sweep = [
             packb([[ROOT, service, verb, changed]])
             for service, verb, args in (*REQUESTS, *KEEPING, *LAST_REQUESTS)

@@ -170,6 +170,16 @@ def test_the_load_table_of_locks(capsys: pytest.CaptureFixture[str], monkeypatch
     assert all(row["view_changes"] for row in found if "joins" in row["case"])
 
 
+def test_the_load_table_of_restarts(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in {"LOCKS": (600,), "KEPT": 20, "KEEP_MS": 60_000, "CLIENTS": (20, 200)}.items():
+        monkeypatch.setattr(f"dlm.bench.load.restarts.{name}", value)
+    assert dlm_main([*SMALL, "--only", "load-remote", "--only", "load-restart"]) == 0
+    connect, idle, restart = (row["note"] for row in json.loads(capsys.readouterr().out)["rows"])
+    assert "s of CPU" in connect
+    assert "% of a CPU" in idle
+    assert restart.startswith("20 of 20 locks are valid")
+
+
 @pytest.mark.alone
 def test_the_load_table_of_waiters(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     """The bench itself checks that all requests wait, and how each one ends."""

@@ -3,13 +3,17 @@
 import asyncio
 import os
 import signal
+import subprocess
+import sys
 
 import pytest
+from click.testing import CliRunner
 
 import dlm
 from tests.dlm_client.fakes import InThread
-from tests.restarts.site import LONG_S, Watch
+from tests.restarts.site import KEEP_MS, LONG_S, Watch
 from tests.waiting import until
+from vsync.cli import drain
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(240)]
 
@@ -150,10 +154,27 @@ def test_a_holder_hears_of_a_waiter_that_came_while_its_lock_was_parked(site):
 def test_a_drain_ends_beside_a_leader(site):
     term = site.local("a").election("chair").campaign()
     with Watch([term]):
-        drain = site.start("vsync", "drain", url=site.cluster["a"].url)
-        assert "1 kept lock" in drain.communicate(timeout=LONG_S)[0]
-        assert drain.returncode == 0
+        command = site.start("vsync", "drain", url=site.cluster["a"].url)
+        assert "1 kept lock" in command.communicate(timeout=LONG_S)[0]
+        assert command.returncode == 0
         site.restart("a")
+
+
+def test_a_drain_warns_of_a_table_that_is_too_large(site, monkeypatch):
+    def said(*options):
+        return CliRunner().invoke(drain.drain, [*options, "--url", site.cluster["a"].url]).output
+
+    with site.local("a").lock("large", keep=True):
+        assert "warning" not in said()
+        monkeypatch.setattr(drain, "NAMES_PER_S", 0.001)
+        assert "a restart may outlast the kept locks; run vsync drain --undo" in said()
+        assert "gives locks again" in said("--undo")
+
+
+def test_a_remote_program_that_ends_is_not_waited_for(site):
+    program = "import dlm, sys; held = dlm.connect(sys.argv[1]).acquire('to the end', keep=True); assert held.kept"
+    subprocess.run([sys.executable, "-c", program, site.url("a")], check=True)
+    assert site.local("c").acquire("to the end", timeout=KEEP_MS / 2000).valid
 
 
 def test_a_broken_lock_cannot_move_away(site):

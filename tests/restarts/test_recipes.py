@@ -49,6 +49,17 @@ def test_each_program_hears_that_a_counter_has_begun_again(site):
             counter.add()
 
 
+def test_a_remote_client_does_not_leave_its_counter_behind(site):
+    counter = site.stack.enter_context(site.remote().counter("tickets"))
+    assert counter.add() == 1
+    url = site.cluster[counter._client.session.channel.welcome["node"]["name"]].url
+    assert site.start("vsync", "drain", url=url).wait(LONG_S) == 0
+    with pytest.raises(dlm.NotConnected):
+        counter.add()
+    assert site.start("vsync", "drain", "--undo", url=url).wait(LONG_S) == 0
+    assert counter.add() == 2
+
+
 def test_a_stopped_waiter_costs_at_most_one_permit(site):
     locks = site.local("a")
     permits = [locks.semaphore("licences", 4).acquire() for _ in range(4)]

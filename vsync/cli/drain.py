@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from typing import Any
 
@@ -17,6 +18,7 @@ __all__ = ["drain"]
 
 POLL_S = 0.1
 CALL_S = 10.0
+NAMES_PER_S = 7000  #: of keep time: so many a restart has time for (docs/restarts.md)
 WAY_BACK = "The node is still draining; vsync drain --undo ends that."
 
 Report = dict[str, Any]
@@ -39,6 +41,7 @@ def drain(url: str | None, as_json: bool, timeout: float, undo: bool) -> int:
         report, node = _ask(client, not undo), as_word(client.node)
         if not undo:
             report = _wait(client, report, timeout)
+            _warn_of_size(report)
     drained = bool(report["draining"]) and not report["held"]
     if as_json:
         print_json({"drained": drained, **report})
@@ -96,6 +99,14 @@ def _warn(report: Report, said: str) -> str:
     if text and text != said:
         say(f"warning: {text}", err=True)
     return text
+
+
+def _warn_of_size(report: Report) -> None:
+    """A daemon that starts needs the whole table before it can resume a lock."""
+    if report.get("kept") and report["names"] > NAMES_PER_S * report["keep_us"] / 1e6:
+        needed = f"vsync config set timing.keep_ms={math.ceil(report['names'] / NAMES_PER_S) * 1000}"
+        cause = f"with {report['names']} names in the lock table, a restart may outlast the kept locks"
+        say(f"warning: {cause}; run vsync drain --undo, {needed}, and drain again", err=True)
 
 
 def _name_holders(heading: str, report: Report) -> None:

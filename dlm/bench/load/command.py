@@ -10,6 +10,7 @@ from dlm.bench.load.clients import many_clients, overload
 from dlm.bench.load.groups import many_groups, many_members
 from dlm.bench.load.locks import many_locks, many_permits
 from dlm.bench.load.operators import operators
+from dlm.bench.load.restarts import many_remote_clients, restart
 from dlm.bench.load.waiters import many_waiters
 from dlm.bench.load.watching import LoadRow
 from dlm.bench.measuring import Bench
@@ -26,6 +27,8 @@ PARTS: dict[str, Callable[[Bench], Iterator[LoadRow]]] = {
     "load-permits": many_permits,
     "load-locks": many_locks,
     "load-clients": many_clients,
+    "load-remote": many_remote_clients,
+    "load-restart": restart,
     "load-overload": overload,
     "load-groups": many_groups,
     "load-members": many_members,

@@ -15,7 +15,7 @@ from vsync.errors import VsyncError
 from vsync.ipc.framing import Decoder, encode
 from vsync.ipc.socket_channel import RECEIVE, hello
 
-__all__ = ["Crowd", "Member", "request"]
+__all__ = ["SPARE", "Crowd", "Member", "request"]
 
 PATIENCE_S = 60.0
 SPARE = 200  #: file descriptors

@@ -79,13 +79,17 @@ def _longest_ms(pauses: Sequence[Span], stalls: Sequence[Span]) -> float:
 
 
 @contextlib.contextmanager
-def watched(transport: str, nodes: int = 3, at: Sequence[str] = ("a",), sender: bool = False) -> Iterator[Watched]:
+def watched(
+    transport: str | LocalCluster, nodes: int = 3, at: Sequence[str] = ("a",), sender: bool = False
+) -> Iterator[Watched]:
     """Start the nodes a, b, c, …, and a bystander's process at each node of ``at``. Raises ``VsyncError``.
 
     With ``sender`` one more bystander sends group messages at node a. These need the ring, but no lock service.
+    A cluster that has not started may stand in place of the transport.
     """
+    cluster = LocalCluster(nodes, settings={"transport": transport}) if isinstance(transport, str) else transport
     with (
-        LocalCluster(nodes, settings={"transport": transport}) as cluster,
+        cluster,
         Workers((_stand_by, (cluster[name].url, name)) for name in at) as bystanders,
         Workers([(_send, (cluster["a"].url,))] if sender else []) as senders,
         Sleepers() as sleepers,

@@ -7,7 +7,11 @@ lease.
 
 from __future__ import annotations
 
+import atexit
+import contextlib
 import itertools
+import sys
+import weakref
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
@@ -51,12 +55,14 @@ class Keeper:
         self._refused: set[int] = set()
         self._spaces: dict[str, tuple[Session, Reply]] = {}  #: the last request to open each lockspace
         self._idle_looks = 0
+        self._exits = False
         self._next_try = 0  #: of a RESUME that has failed, or of a new session
 
     def wake(self) -> None:
         """Look soon."""
         self.listens = False
         if not self._workers:
+            _keepers.add(self)
             self._workers.append(self._connection.watch.driver.worker("dlm-keeper", self._look))
         self._workers[0]()
 
@@ -96,11 +102,8 @@ class Keeper:
         for note in _oldest(session, MOST + 1):
             held = note()
             needed = note.relied_on if held is None else held._granted and not (held.released or held.lost_reason)
-            if (
-                needed
-                and (note.relied_on or held is None or held.mode is not Mode.NL)
-                and not self.still_holds(note)
-            ):
+            matters = note.relied_on or held is None or held.mode is not Mode.NL or held._keeps_block
+            if needed and matters and not self.still_holds(note):
                 return False
         return len(session.registered) <= MOST
 
@@ -112,6 +115,17 @@ class Keeper:
         if self.locks or self.releasing:
             self.wake()
 
+    def at_exit(self) -> None:
+        """Step back: a remote program that ends must not be waited for. Its last handlers still have the locks."""
+        self._exits = True
+        for kept in self.locks.copy().values():
+            session = kept.place.session
+            at_rest = kept.doubt() is None and not (kept.asking or kept.unlock or kept.place.over)
+            if at_rest and session.channel.remote:
+                self._forget(kept)
+                with contextlib.suppress(RuntimeError):  # its event loop has ended
+                    session.post("unkeep", {"h": kept.note.serial})
+
     # -- the worker
 
     def _look(self) -> float | None:
@@ -119,17 +133,15 @@ class Keeper:
         if session is None or session.foreign:
             return None
         now, tick = connection.clock_us(), session.channel.welcome.get("lease_us", 0) // LOOKS_PER_LEASE or 1000
-        all_asked = session.closed or self._keep_due(session, now, tick)
+        phase = session.phase  # first: the node is ready only for what was done in this phase
+        all_asked = session.closed or self._exits or self._keep_due(session, now, tick)
         every = dict.fromkeys(self.locks.copy().values()) | self.releasing
         back = [kept for kept in every if self._see_to(kept, now)]
+        ready = all_asked and not [kept for kept in self.locks.copy().values() if kept.asking]
         self.after_look()
         for kept in back:
             kept.place.session.post("unkeep", {"h": kept.note.serial})
-        if (
-            session.phase == STOPPING
-            and all_asked
-            and not [kept for kept in self.locks.copy().values() if kept.asking]
-        ):
+        if ready and phase == STOPPING:
             session.post("ready", {})
         return self._rest_s(session, now, tick)
 
@@ -310,6 +322,17 @@ class Keeper:
         kept.parked_until = kept.place.until = 0
         if kept.unlock is not None:
             kept.settle(known)
+
+
+_keepers: weakref.WeakSet[Keeper] = weakref.WeakSet()
+
+
+@atexit.register
+def _at_exit() -> None:
+    for keeper in list(_keepers):
+        keeper.at_exit()
+    if _keepers and (tunnel := sys.modules.get("vsync.ipc.remote.tunnel")):  # only remote clients load it
+        tunnel.flush()
 
 
 def _oldest(session: Session, count: int) -> list[Registration]:

@@ -2,7 +2,7 @@
 
 Only OpenSSL reads a stranger's bytes. Strangers are limited in number, in age, and in the time that they take from
 the ring. A handshake that proves a key gets its time back, or many clients that come at once would lock each other
-out.
+out. That time may be of an earlier tick, so the door opens wider while all who come have a key.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ class Door:
             took = boot_us() - began
             if descriptor in self.strangers:
                 self._spent[descriptor] = (spent or 0) + took
-            self.budget = min(self.budget + (spent or 0), BUDGET_US) if proved else self.budget - took
+            self.budget = min(self.budget + (spent or 0), TICK_US) if proved else self.budget - took
 
     def tick(self, now: int) -> None:
         """Renew the budget, and close the strangers that are too old."""

@@ -45,6 +45,11 @@ class Answer(NamedTuple):
         return self.span < self.lease * 3 // 4
 
     @property
+    def idle_pause(self) -> int:
+        """The time between two requests of a client without locks: its session stays open, and its lease runs."""
+        return min(self.timeout // 3, self.lease * 2 // 3)
+
+    @property
     def deadline(self) -> int:
         """By the client's clock."""
         return self.asked + self.span * DRIFT[0] // DRIFT[1] if self.span else 0

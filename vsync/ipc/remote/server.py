@@ -62,6 +62,7 @@ class RemoteSession(SocketSession):
         self.patience = server.timeout
         self.ending = False  #: it gets no more lease, and its requests are dropped
         self.told: Answer | None = None
+        self._told_little = True  #: it should hear of a longer lease at once
         self._lease = 0, 0
         self._remote = server
 
@@ -72,8 +73,8 @@ class RemoteSession(SocketSession):
         super().welcome({**body, "wanted": self._remote.host.wants_clients()})
 
     def lease(self, generation: int, deadline: int) -> None:
-        (before, until), told, self._lease = self._lease, self.told, (generation, deadline)
-        if told is None or generation != before or deadline < until or told.is_short:
+        (before, until), self._lease = self._lease, (generation, deadline)
+        if self._told_little or generation != before or deadline < until:
             self._remote.host.flush_later(self.number)
 
     def flush(self) -> None:
@@ -83,6 +84,7 @@ class RemoteSession(SocketSession):
             answer = self.promise.answer(*self._lease, config.timing.lease, self._remote.timeout)
             if answer is not None and answer.is_news(self.told):
                 self.told, self.patience = answer, max(self.patience, answer.timeout)
+                self._told_little = answer.is_short
                 self._put(["lease", *answer])
         super().flush()
 
@@ -193,8 +195,9 @@ class RemoteServer(Server):
         timeout, admitted = self.timeout, self._keys.admitted
         terms = admitted, self._leave, self.host.config.settings
         changed, self._terms = terms != self._terms, terms
+        recently = 0 if changed else now - timeout
         for session in self._remote:
-            if session.ending:
+            if session.ending or (0 < recently < session.heard and not (session.held or session.queued)):
                 continue
             if changed:
                 self.host.flush_later(session.number)

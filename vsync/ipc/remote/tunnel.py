@@ -25,9 +25,9 @@ from vsync.ipc.remote.tls import reason
 from vsync.ipc.socket_channel import RECEIVE
 from vsync.ipc.socket_writer import hang_up
 
-__all__ = ["Tunnel"]
+__all__ = ["Tunnel", "flush"]
 
-ASKS_PER_LEASE = 8  #: a session without locks asks only so often that it stays open, and its lease runs
+ASKS_PER_LEASE = 8  #: of a session with locks
 LONGEST_WAIT_MS = 500  #: the lease may have become shorter meanwhile
 LAST_S = 1.0  #: for the last frames
 _BUFFER = 1 << 18  # bytes; with more in one direction its sender has to wait
@@ -88,7 +88,7 @@ class Tunnel:
         """Wait, and move what can be moved. Return false when the channel has ended."""
         answer, before = self.answer, boot_us()
         usual = self._asked + answer.lease // ASKS_PER_LEASE
-        ask_at = usual if self.needs_lease() else self._asked + min(answer.timeout // 3, answer.lease * 2 // 3)
+        ask_at = usual if self.needs_lease() else self._asked + answer.idle_pause
         ready = self._wait(ask_at - before)
         now = boot_us()
         if ready.get(self._near.fileno(), 0) & ~select.POLLOUT and not self._from_channel():
@@ -168,7 +168,7 @@ def _send(end: socket.socket, unsent: bytearray) -> None:
 
 
 @atexit.register
-def _flush() -> None:
+def flush() -> None:
     """The last releases of a program must leave before its threads end."""
     limit = time.monotonic() + LAST_S
     while any(tunnel.busy() for tunnel in _running.copy()) and time.monotonic() < limit:
