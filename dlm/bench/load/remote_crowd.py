@@ -112,7 +112,9 @@ class RemoteCrowd:
     def _tick(self, now: int) -> None:
         for member in [member for member in self._members.values() if now >= member.due]:
             if member.answer is None:
-                self._drop(member)
+                self._step(member)  # the daemon may have answered, while this thread worked for others
+                if member.socket.fileno() in self._members and now >= member.due:
+                    self._drop(member)
             else:
                 member.due = now + member.answer.idle_pause
                 member.socket.send(encode(["lease", now]))
