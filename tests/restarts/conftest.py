@@ -1,6 +1,7 @@
 import pytest
 
 from tests.restarts.site import Site
+from vsync.ipc.remote import dial
 
 
 @pytest.fixture(scope="module")
@@ -11,7 +12,9 @@ def running():
 
 
 @pytest.fixture
-def site(running):
+def site(running, monkeypatch):
+    monkeypatch.setattr(dial, "NEXT_S", 10)  # a slow node is not passed over
+    monkeypatch.setattr(dial, "_failed", {})
     running.heal()
     with running.stack:
         yield running

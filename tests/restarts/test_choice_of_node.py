@@ -20,11 +20,6 @@ from vsync.testing.local_cluster import free_ports
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(240)]
 
 
-@pytest.fixture(autouse=True)
-def _no_node_has_failed():
-    dial._failed.clear()
-
-
 def node_of(locks):
     return locks.session.channel.welcome["node"]["name"]
 
@@ -43,8 +38,7 @@ def drained(site, node):
             operator.channel.call("dlm", "drain", {"on": False}, LONG_S)
 
 
-def test_open_clients_leave_a_node_that_drains(site, monkeypatch):
-    monkeypatch.setattr(dial, "NEXT_S", 10)  # a slow node is not passed over
+def test_open_clients_leave_a_node_that_drains(site):
     idle, holder, candidate = site.remote(), site.remote(), site.remote()
     held, term = holder.acquire("held"), site.local("b").election("chair").campaign()
     campaign = InThread(candidate.election("chair").campaign)
@@ -66,7 +60,6 @@ def test_a_name_with_several_addresses_stands_for_several_nodes(monkeypatch):
 
 def test_a_client_behind_a_balancer_tries_again(site, monkeypatch):
     ports, connect = iter(site.ports[name] for name in "aab"), socket.create_connection
-    monkeypatch.setattr(dial, "NEXT_S", 10)
     monkeypatch.setattr(socket, "create_connection", lambda _, limit: connect(("127.0.0.1", next(ports)), limit))
     with drained(site, "a"):
         assert node_of(site.remote("a")) == "b"
@@ -74,6 +67,7 @@ def test_a_client_behind_a_balancer_tries_again(site, monkeypatch):
 
 def test_a_silent_node_does_not_use_up_the_time(site, monkeypatch):
     monkeypatch.setattr(dial, "CONNECT_S", 10 * LONG_S)
+    monkeypatch.setattr(dial, "NEXT_S", 0.3)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = address(site, silent.getsockname()[1], site.ports["b"]) + "&order=listed"
         assert node_of(InThread(lambda: site.connect(url)).outcome()) == "b"
@@ -85,12 +79,12 @@ def test_clients_spread(site):
 
 def test_retries_slow_down_and_name_their_cause_once(site, caplog):
     ports = free_ports(2)
-    locks = dlm.Client(address(site, *ports), patience=3)
+    locks = dlm.Client(address(site, *ports), patience=6)
     with caplog.at_level(logging.WARNING, "dlm"), pytest.raises(dlm.NotConnected) as failed:
         locks.acquire("x")
     assert all(f"127.0.0.1:{port} is not there" in str(failed.value) for port in ports)
     assert [record.getMessage().split(":")[0] for record in caplog.records] == ["still trying to connect"]
-    assert locks.connection._attempts < 12  # with a constant pause: 60
+    assert locks.connection._attempts < 20  # with a constant pause: 120
 
 
 def test_a_shorter_lease_costs_no_remote_holder_its_lock(site):

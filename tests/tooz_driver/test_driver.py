@@ -311,11 +311,14 @@ def test_a_daemon_that_stands_still_makes_no_second_holder_or_leader(cluster, at
 
 
 @pytest.mark.parametrize("fault", ["cut", "reset"])
-def test_a_remote_member_loses_its_lock_and_joins_at_another_node(cluster, at, fault):
+def test_a_remote_member_loses_its_lock_and_joins_at_another_node(cluster, at, fault, monkeypatch):
+    monkeypatch.setattr("vsync.ipc.remote.dial.NEXT_S", 10)  # a slow node is not passed over
+    monkeypatch.setattr("vsync.ipc.remote.dial._failed", {})
     remote, group = cluster.remote, fault.encode()
     with closing(TcpRelay(remote.ports["c"])) as cable:
         a = at("a", space="default")
-        far = at("far", url=f"vsync://127.0.0.1:{cable.port},127.0.0.1:{remote.ports['b']}", key=remote.key)
+        url = f"vsync://127.0.0.1:{cable.port},127.0.0.1:{remote.ports['b']}?order=listed"
+        far = at("far", url=url, key=remote.key)
         far.join_group_create(group, {"n": 1})
         lock = far.get_lock(group)
         assert lock.acquire()

@@ -1,0 +1,44 @@
+"""Services that use tooz, while their daemon or they themselves restart."""
+
+import signal
+import subprocess
+import sys
+
+import pytest
+
+tooz = pytest.importorskip("tooz.coordination", reason="tooz is not installed: pip install -e '.[tooz-tests]'")
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(240)]
+
+SERVICE = """
+import os, signal, sys
+from tooz import coordination
+me = coordination.get_coordinator(sys.argv[1], b"service")
+me.start()
+me.join_group_create(b"g")
+os.kill(os.getpid(), signal.SIGKILL)
+"""
+
+
+def started(site, url, member):
+    coordinator = tooz.get_coordinator(url, member)
+    coordinator.start(start_heart=True)
+    site.stack.callback(coordinator.stop)
+    return coordinator
+
+
+def test_a_lock_outlives_a_restart(site):
+    mine, other = (started(site, f"vsync://{site.cluster[n].socket}", n.encode()).get_lock(b"x") for n in "ac")
+    assert mine.acquire()
+    assert site.cluster.leave("a") == 0
+    assert not other.acquire(blocking=False)
+    site.heal()
+    assert mine.is_still_owner()
+    assert mine.release()
+    assert other.acquire()
+
+
+def test_a_remote_service_that_restarts_at_once_is_a_member_again(site):
+    again = started(site, site.url("b"), b"service")
+    assert subprocess.run([sys.executable, "-c", SERVICE, site.url("a")], check=False).returncode == -signal.SIGKILL
+    again.join_group(b"g").get()
+    assert again.get_members(b"g").get() == {b"service"}
