@@ -217,11 +217,15 @@ class Connection:
     def _tried(self) -> str:
         return f" Tried: {self.url.partition('?')[0]}" if self.url else ""
 
-    async def leave_node(self, deadline: Deadline) -> bool:
-        """A node has not served a request. Return True if a remote client has a session with another one now."""
-        session = self.session
-        if session is None or session.closed or not (session.channel.remote and self.moves):
+    async def leave_node(self, session: Session, deadline: Deadline) -> bool:
+        """A session has not served a request. Return True if a remote client has another one now.
+
+        Only that session is left. Else two threads would end each other's new sessions for ever.
+        """
+        if not (session.channel.remote and self.moves):
             return False
+        if session.closed or session is not self.session:
+            return self.session is not None and not self.session.closed
         keeping = GRACE_S if session.keep_us and session.phase else 0  # its locks are about to be kept
         await session.driver.wait(session.channel.may_leave, deadline.patient().within(keeping), self.changed)
         if session.channel.may_leave():

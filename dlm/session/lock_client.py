@@ -25,6 +25,7 @@ from vsync.ipc.channel import Channel
 __all__ = ["LockClient"]
 
 R = TypeVar("R")
+PROMPT_MOVES = 3  #: to other nodes in one call; each further one takes a pause, and counts against the patience
 
 
 class LockClient(Generic[H]):
@@ -117,13 +118,14 @@ class LockClient(Generic[H]):
         With ``claims`` the step takes locks. If the session ends under it, which withdraws its requests, it begins
         again; not without ``repeat``, for steps that may have changed something.
         """
-        connection, patience, first, young = self.connection, None, self._session, None
+        connection, patience, first, young, moves = self.connection, None, self._session, None, 0
         while True:
             begun = False
             try:
                 session = self._session
                 if session is None or session.closed or not session.driver.usable():
-                    session = await self._new_session(deadline)
+                    session = await connection.open(deadline)
+                    session = await self._open_space(session, deadline)
                     patience, young = None, Deadline(GRACE_S)
                 if claims is not None and connection.keeper.releasing:
                     await self._after_releases(session, deadline, name)
@@ -143,8 +145,10 @@ class LockClient(Generic[H]):
                     raise
                 if claims is not None:
                     claims.abandon()
-                if await connection.leave_node(deadline) and not (deadline.timeout and deadline.over):
-                    continue
+                if session is not None and await connection.leave_node(session.root, deadline):
+                    moves += 1
+                    if moves <= PROMPT_MOVES and not (deadline.timeout and deadline.over):
+                        continue
                 proven = begun and (session is first or (young is not None and young.over))
                 if patience.over and not (
                     self._is_restarting(error, deadline) or (proven and await self._is_back(deadline))
@@ -159,8 +163,7 @@ class LockClient(Generic[H]):
         args = {"space": self._space, **args}
         return await self.attempt(lambda session: session.call(verb, args, name), repeat=repeat)
 
-    async def _new_session(self, deadline: Deadline) -> Session:
-        root = await self.connection.open(deadline)
+    async def _open_space(self, root: Session, deadline: Deadline) -> Session:
         waits = "wait" if (self._create or self.connection.expects_daemon()) and deadline.timeout != 0 else "fail"
         self._session = await root.open_space(self._space, self._create, waits, deadline)
         return self._session

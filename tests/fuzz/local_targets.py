@@ -75,7 +75,7 @@ class IpcServer(Target):
         self.seeds = [packb([["vsync", 1, {"name": "x", "pid": 1}], [1, "node", "status", {"a": 1}]])]
         self.new_session = itertools.count(1).__next__
         self.session_opened = self.session_request = self.session_closed = self.session_reply = lambda *args: None
-        self.releasing = ()
+        self.session_hung_up, self.releasing = self.session_closed, ()
         server.time, server.boot_us = SimpleNamespace(monotonic=float), int  # clocks stand still: runs repeat
         self.server = server.Server(self.folder / "socket", self.folder, self)
 

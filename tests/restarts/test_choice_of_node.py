@@ -52,6 +52,17 @@ def test_open_clients_leave_a_node_that_drains(site):
         assert campaign.outcome().valid
 
 
+def test_threads_of_one_client_leave_a_node_together(site):
+    locks, held, other = site.remote(), site.local("b").acquire("queue"), site.local("c")
+    calls = [InThread(lambda: locks.acquire("queue", "PR")) for _ in range(4)]
+    until(lambda: len(locks.contenders("queue") or ()) == 4)
+    with drained(site, "a"):
+        until(lambda: sum(one.node != 1 for one in other.contenders("queue") or ()) == 4)
+        held.release()
+        assert all(call.outcome().valid for call in calls)
+    assert locks.connection._attempts <= 1 + len(calls)
+
+
 def test_a_name_with_several_addresses_stands_for_several_nodes(monkeypatch):
     found = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (f"127.0.0.{n}", 7)) for n in (1, 2, 3)]
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
