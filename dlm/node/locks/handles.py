@@ -195,7 +195,8 @@ class Handles:
     def holds(self, prefix: bytes) -> bool:
         """True if the client may rely on a lock in one lockspace, or in any."""
         packed = any(each.startswith(prefix) for each in self._packed)
-        return packed or any(each.mode != NONE and not each.ending for each in self.busy(prefix))
+        granted = (each for each in self._objects.values() if each.mode != NONE and not each.ending)
+        return packed or any(each.key.startswith(prefix) for each in granted)
 
     def held(self, prefix: bytes) -> set[int]:
         """Return the numbers of these locks."""

@@ -55,6 +55,7 @@ class Power(LockPlugin):
         self.runs.append((node.id, target))
         after, code = self.agent(node.id, target)
         if code == 0:
+            self._failures.agent_succeeds(wanted.stdin)
             self.cluster.scheduler.after(max(0, after - 1), self._switch_off, self.cluster[target])
         return after, code, b"" if code == 0 else b"no power switch"
 

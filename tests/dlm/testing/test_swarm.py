@@ -65,7 +65,7 @@ def test_every_verb_flag_and_option_succeeds() -> None:
     for seed in range(1, 601):
         if not never_sent(served):
             break
-        served += run_seed(seed).served
+        served += run_seed(seed, kept=set(never_sent(served)) <= {"keep", "unkeep", "resume"}).served
     assert not never_sent(served)
 
 
