@@ -188,6 +188,8 @@ class FailureRules:
         if request.loosens and (ok or data["code"] != "lost"):
             self._loosening.remove(request)
             self._note_loosened(request)
+        if ok and request.verb == "space_release":  # the next lockspace of that name may demand less
+            self._known = {key: known for key, known in self._known.items() if key[1] != request.space}
         if not ok or request.verb == "space_release":
             return
         if request.verb.startswith("space_"):

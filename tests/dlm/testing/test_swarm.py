@@ -69,6 +69,16 @@ def test_every_verb_flag_and_option_succeeds() -> None:
     assert not never_sent(served)
 
 
+def test_the_demands_of_a_released_lockspace_are_forgotten() -> None:
+    rules = FailureRules(SimCluster(1), PLAIN)
+    rules.asked(1, 1, 1, "space_open", {"space": "s"})
+    rules.answered(1, 1, 1, True, Options(recovery=True).row())
+    assert rules._demands(1, "s") != (0, 0)
+    rules.asked(2, 1, 1, "space_release", {"space": "s"})
+    rules.answered(2, 1, 1, True, {})
+    assert rules._demands(1, "s") == (0, 0)
+
+
 def test_a_node_that_has_not_heard_of_its_failure_may_convert_its_own_lock() -> None:
     rules = FailureRules(SimCluster(1), Options(lock_delay_ms=1000))
     rules.asked(3, 1, 1, "lock", {"h": 1, "name": b"x"})
