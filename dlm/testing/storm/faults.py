@@ -255,8 +255,9 @@ class Faults:
         name = self._one()
         self._kill(name)
         path, line = self.cluster[name].config, f"lease_ms = {self._other_lease_ms()}"
-        text, found = re.subn(r"^lease_ms = .*$", line, path.read_text(), flags=re.MULTILINE)
-        path.write_text(text if found else f"{text}\n[timing]\n{line}\n")
+        text = re.sub(r"^lease_ms = .*\n", "", path.read_text(), flags=re.MULTILINE)
+        text = text if "[timing]\n" in text else f"{text}\n[timing]\n"
+        path.write_text(text.replace("[timing]\n", f"[timing]\n{line}\n"))
         self._start(name)
 
     def _other_lease_ms(self) -> int:
