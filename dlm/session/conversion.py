@@ -33,6 +33,7 @@ class Conversion(Reply):
     _cut_off: Exception | None = None  #: its session has ended under a kept lock, so its outcome is not known yet
     _refused_in: Place | None = None  #: a place whose node stops
     _moves = 0  #: of the kept lock, when this was sent
+    _meets_resume = False  #: a RESUME was under way then, beside which the node refuses a conversion
 
     def __init__(self, held: LockHandle, new: Mode) -> None:
         super().__init__()
@@ -53,6 +54,7 @@ class Conversion(Reply):
         """Send it in the present session of the handle."""
         self._args, self._deadline = args, deadline
         self._moves = held._kept.moves if held._kept is not None else 0
+        self._meets_resume = bool(self._moves and held._kept is not None and held._kept.asking)
         self._session, self._sending = held._session, True
         self._session.request("convert", {**args, **deadline.args()}, self)
         self._sent = True
@@ -72,7 +74,8 @@ class Conversion(Reply):
         here = kept.place.session.root is self._session.root
         self._refused_in = kept.place if stops and here else None
         moved = kept.place.over or kept.moves != self._moves or not isinstance(error, RequestFailed)
-        return bool(kept.keep_us and (stops or moved))
+        too_early = self._meets_resume and getattr(error, "code", "") == "busy"
+        return bool(kept.keep_us and (stops or moved or too_early))
 
     def follow(self, held: LockHandle, kept: Kept) -> None:
         """Go on, if this was cut off and the lock has been resumed. The reply to that says what the table holds."""

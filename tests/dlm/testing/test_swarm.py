@@ -42,6 +42,10 @@ def test_the_first_seeds_break_no_rule(first_seeds: list[Outcome]) -> None:
     assert sum(each.granted for each in first_seeds) > 10 * len(first_seeds)
 
 
+def test_a_conversion_beside_a_resume_in_the_same_session_goes_on() -> None:
+    assert not broken([run_seed(2441, kept=True)])
+
+
 def never_sent(sent: Counter[str]) -> list[str]:
     options = [f"{verb}.{word}" for verb in ("space_create", "space_set") for word in PLAIN.row()]
     flags = [flag for flag in FLAGS if not any(sent[f"{verb}.{flag}"] for verb in ("lock", "convert", "unlock"))]
