@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 from weakref import ref
 
-from dlm.errors import LockBusy
+from dlm.errors import LockBusy, NotConnected
 from dlm.modes import ALTERNATIVES, is_down
 from dlm.session.deadline import Deadline
 from dlm.session.keeping.keeper import STOPPING
@@ -61,6 +61,8 @@ class Conversion(Reply):
 
     def settle(self, result: Any, error: Exception | None) -> None:
         held = self._held()
+        if self._meets_resume and getattr(error, "code", "") == "busy":
+            error = NotConnected("the lock was on its way to a session")
         if held is not None and error is not None and held._kept is not None and self._goes_on(held._kept, error):
             self._cut_off = error
             held._kept.keeper.wake()
@@ -74,8 +76,7 @@ class Conversion(Reply):
         here = kept.place.session.root is self._session.root
         self._refused_in = kept.place if stops and here else None
         moved = kept.place.over or kept.moves != self._moves or not isinstance(error, RequestFailed)
-        too_early = self._meets_resume and getattr(error, "code", "") == "busy"
-        return bool(kept.keep_us and (stops or moved or too_early))
+        return bool(kept.keep_us and (stops or moved))
 
     def follow(self, held: LockHandle, kept: Kept) -> None:
         """Go on, if this was cut off and the lock has been resumed. The reply to that says what the table holds."""
