@@ -247,6 +247,7 @@ def a_node_dies_after_a_planned_restart(stage: KeepStage) -> None:
 
 @pytest.mark.parametrize("story", dict.fromkeys(story for story, _, _ in CAUGHT))
 def test_a_story_ends_well(story: Story) -> None:
+    """The story has the assertions, and the simulator's checkers raise."""
     story(KeepStage())
 
 
