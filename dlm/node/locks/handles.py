@@ -327,6 +327,7 @@ class Session:
     """A local client."""
 
     __slots__ = (
+        "chosen",
         "closing",
         "dropped",
         "handles",
@@ -348,6 +349,7 @@ class Session:
         self.reads_in_order = False  #: it reads its leases in one order with its pushes, as remote clients do
         self.dropped: dict[int, bytes] = {}  #: by number: names of closed handles that may still get an outcome
         self.closing: list[Handles] = []  #: of lockspaces that it has closed: those that are not released yet
+        self.chosen: tuple[int, ...] = ()  #: the latest ``one_of`` numbers that have had their grant
         self.left_orphans = False  #: orphans may have some of its handle numbers
 
 

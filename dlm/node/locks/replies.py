@@ -25,6 +25,7 @@ __all__ = ["Replies"]
 _BLOCKING, _CANCEL_DONE = EffectKind.BLOCKING, EffectKind.CANCEL_DONE  # Python 3.11 is slow to look these up
 _KEEP_DONE, _MOVED = EffectKind.KEEP_DONE, EffectKind.MOVED
 _MOVES = frozenset({"evicted", "diverged", "leaving", "moved"})  #: no losses for a kept lock
+_REMEMBERED = 64  #: ``one_of`` numbers of a session; a late request for an older one could get a second grant
 _TEXTS = {
     "again": "not available at once",
     "canceled": "the request was cancelled",
@@ -163,15 +164,17 @@ class Replies:
 
     def send(self, handle: Handle, effect: Effect) -> None:
         """Reply to the request of a handle."""
-        request, handle.request, handle.outcome = handle.request, None, None
+        request = handle.request
         assert request is not None
+        if request.one_of and effect.what is GRANTED and not self._choose(handle.session, request.one_of):
+            handle.outcome = effect  # ``Operations.end_unchosen`` refuses the request and releases the lock
+            return
+        handle.request = handle.outcome = None
         handle.advised = NONE  # the next callback is not a repetition of the last one
         if effect.what is GRANTED:
             if handle.blocking != NONE and not request.flags & NOTIFY and not request.move:
                 self.callbacks.forget(handle)  # from its place in the order on it wants no callbacks
             self._host.reply(handle.session, request.rid, self._granted(handle, effect))
-            if request.one_of:
-                self.chosen.append((handle.session, request.one_of))
             return
         if handle.mode == NONE:
             self.forget(handle)
@@ -186,6 +189,16 @@ class Replies:
         self._host.refuse(handle.session, request.rid, code, _TEXTS.get(code, code), **more)
         if effect.what is EffectKind.CANCELED or handle.mode == NONE:  # the cancel's outcome finds no handle
             self.answer_cancel(handle, code == "canceled")
+
+    def _choose(self, session: int, one_of: int) -> bool:
+        """Note a grant to a request with ``one_of``. Return True if it is the first for that number."""
+        caller = self._sessions[session]
+        if (session, one_of) not in self.chosen:
+            self.chosen.append((session, one_of))
+        if one_of in caller.chosen:
+            return False
+        caller.chosen = (one_of, *caller.chosen[: _REMEMBERED - 1])
+        return True
 
     def _cycle(self, session: int, steps: Sequence[Step]) -> list[DeadlockStep]:
         """The requests of a deadlock, as far as this client may see them."""
