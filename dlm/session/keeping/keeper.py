@@ -336,5 +336,8 @@ def _at_exit() -> None:
 
 
 def _oldest(session: Session, count: int) -> list[Registration]:
-    """Return the first registrations of a session, in one step: other threads add some."""
-    return list(itertools.islice(session.registered.values(), count))
+    """Return the first registrations of a session, in one step: other threads add some.
+
+    ``chain`` begins to iterate only inside ``list``, where no other thread runs.
+    """
+    return list(itertools.islice(itertools.chain(session.registered.values()), count))
