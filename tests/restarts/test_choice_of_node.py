@@ -5,7 +5,6 @@ import gc
 import logging
 import os
 import socket
-import threading
 
 import pytest
 
@@ -116,8 +115,9 @@ def test_a_shorter_lease_costs_no_remote_holder_its_lock(site):
 def test_a_dropped_client_that_holds_nothing_is_closed(site):
     def count():
         gc.collect()
-        return threading.active_count(), len(os.listdir("/proc/self/fd"))
+        return len(os.listdir("/proc/self/task")), len(os.listdir("/proc/self/fd"))
 
+    dlm.connect(site.url("a")).close()  # starts the threads that all clients share
     before = count()
     for url in 5 * [site.url("a"), site.cluster["a"].url]:
         dlm.connect(url).acquire("dropped").release()

@@ -64,14 +64,14 @@ def test_a_busy_thread_stands_beside_none_and_beside_embedded() -> None:
 
 def test_a_caller_computes_between_busy_and_calm() -> None:
     busy = Busy()
-    before = threading.active_count()
+    before = set(threading.enumerate())
     for _ in range(2):
         busy.start()
         busy.start()
-        assert threading.active_count() == before + 1
+        assert len(set(threading.enumerate()) - before) == 1
         busy.close()
         busy.close()
-        assert threading.active_count() == before
+        assert not set(threading.enumerate()) - before
 
 
 def test_what_was_not_measured_has_no_row() -> None:

@@ -61,7 +61,7 @@ async def test_two_nodes_take_turns_and_a_cancelled_wait_is_gone(cluster: LocalC
                 await waiting
             while await at_a.contenders("turns"):
                 await asyncio.sleep(0.01)
-        assert set(threading.enumerate()) == threads
+        assert not set(threading.enumerate()) - threads
 
 
 @in_loop

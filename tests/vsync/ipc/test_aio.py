@@ -52,7 +52,7 @@ async def test_calls_posts_and_pushes_without_a_thread(way: str, served: Served)
     assert (0, "fake", "silence", {"x": 1}) in [request[1:] for request in served.core.requests]
     with pytest.raises(RequestFailed, match="refused"):
         await answer(channel, "refuse", {})
-    assert set(threading.enumerate()) == threads
+    assert not set(threading.enumerate()) - threads
     channel.close()
 
 
