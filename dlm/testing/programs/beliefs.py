@@ -7,6 +7,8 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from dlm.session.handle import LockHandle
+from dlm.session.keeping.kept import PASSING
+from dlm.testing.programs.losses import cause
 from dlm.testing.simulated_clients import join_name
 
 if TYPE_CHECKING:
@@ -56,10 +58,13 @@ class Belief:
         if kept is not None and kept.resumed and not kept.lost:
             found.add("resumed")
         if found and held.lost_reason is not None:
-            found.add(f"kept lock lost: {held.lost_reason}")
+            found.add("lost")
         if "kept" in self._counted and kept is None:
             found.add("ordinary again")
         found, self._counted = found - self._counted, found | self._counted
+        if "lost" in found and kept is not None:
+            why = cause(self.program, kept) if held.lost_reason in PASSING else held.lost_reason
+            found = found - {"lost"} | {f"kept lock lost: {why}"}
         return sorted(found)
 
     @property

@@ -149,6 +149,7 @@ class RandomCalls:
             program.stop(self._rng.randint(1, longest))
         if isinstance(channel := program.channel, RemoteChannel) and self._happens(habits.cut):
             world.met["cut"] += 1
+            program.cut_at = world.cluster.scheduler.now
             if self._happens(0.3):
                 channel.reset()
             else:

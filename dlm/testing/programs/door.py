@@ -31,6 +31,7 @@ class Door:
         self.open = True  #: the process runs
         self.ends: dict[int, NodeEnd] = {}  #: by session, until services hear of its end
         self.unsent: dict[int, NodeEnd] = {}
+        self.without_lease_at = 0  #: the last turn in which it gave none, by the scheduler; only with a keep time
         self._locker = locker
         self._leases = Leases(locker.lease, locker.common_lease, lambda: node.core.config.timing, locker.own_leases)
 

@@ -155,6 +155,8 @@ class Programs(Plugin):
     def carried_out(self, node: SimNode) -> None:
         """End the daemon's turn."""
         if door := self.doors.get(node.id):
+            if self.cluster.options.timing.keep and not door.gives_leases():
+                door.without_lease_at = self.cluster.scheduler.now
             door.end_turn()
 
     def settle(self, cluster: SimCluster) -> None:

@@ -43,6 +43,7 @@ class Program:
         self.process = Process(world.cluster.scheduler, rng, self.judge)
         self.channel: SimChannel | None = None  #: the latest one
         self.beliefs: list[Belief] = []
+        self.stopped_until = self.cut_at = -HOUR  #: of the last time, by the scheduler
         self._timing = timing = world.cluster.options.timing
         self._way = rng.choice([200, timing.lease // 50]) if remote else SOCKET_US
         self._other_clock = other_clock
@@ -114,7 +115,7 @@ class Program:
     def stop(self, micros: int) -> None:
         """Stop the process for so long. Its tasks that are ready still finish their steps."""
         if not self.process.stopped:
-            self.process.stopped = True
+            self.process.stopped, self.stopped_until = True, self.process.scheduler.now + micros
             self.process.scheduler.after(micros, self.process.resume)
 
     def kill(self) -> None:

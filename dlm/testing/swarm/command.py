@@ -34,12 +34,9 @@ def main(argv: Sequence[str] | None = None) -> int:
         if outcome.rule:
             failed.append(outcome.seed)
             print(f"seed {outcome.seed}: {outcome.text}", flush=True)
-    if args.kept:
-        print(
-            ", ".join(
-                f"{met[what]} {what}" for what in sorted(met) if what.startswith(("kept", "resumed", "ordinary"))
-            )
-        )
+    for what in sorted(met) if args.kept else ():
+        if what.startswith(("kept", "resumed", "ordinary")):
+            print(f"{met[what]:8} {what}")
     again = f"{PROG}{' --kept' * args.kept} --seed"
     verdict = f"{len(failed)} with a violation; repeat one: {again} {failed[0]}" if failed else "no violation"
     work = f"{events} events, {granted} grants, {cpu / len(seeds):.3f} s CPU per seed"
