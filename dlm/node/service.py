@@ -274,26 +274,23 @@ class DlmService(LockNode, Service):
                 self.cached.run(now)
             if self.taken.unreleased:
                 self.taken.run(now)
-            if replica.keep.longest or self.parked.timers or self.table.waits.parked or self.lockspaces.repeats:
-                self._run_keeping(now)
+            if self.parked.timers or replica.table.waits.parked:
+                self.parked.run(now)
+            if self.lockspaces.repeats:
+                self.lockspaces.run(now)
+            if (keep := replica.keep).longest > keep.setting and now >= keep.review_at:
+                keep.review((1000 * lock.kept.keep_ms for lock in replica.table.waits.kept if lock.kept), now)
         if self.questions.waiting:
             self.questions.run()
 
-    def _run_keeping(self, now: int) -> None:
-        keep, kept = self.replica.keep, self.table.waits.kept
-        self.parked.run(now)
-        self.lockspaces.run(now)
-        if keep.longest > keep.setting and now >= keep.review_at:
-            keep.review((1000 * lock.kept.keep_ms for lock in kept if lock.kept), now)
-
     def next_deadline(self) -> int | None:
         """When ``fire`` wants to be called. This is asked after every input, so it calls no part that is idle."""
-        replica, operations = self.replica, self.operations
+        replica = self.replica
+        table = replica.table
         if (
-            (replica.table.deferred and replica.table.pending_up_to)
+            (table.deferred and table.pending_up_to)
             or (self.jobs.unfinished and self.jobs)
             or (replica.joiner is not None and replica.joiner.busy)
-            or (self._goodbye_due and replica.open and self._holders_know())
             or self.recorders.chores
             or self.replies.chosen
             or replica.backlog.busy
@@ -303,22 +300,26 @@ class DlmService(LockNode, Service):
         if replica.lease.alone or self._retried < replica.lease.grace_until:
             first = replica.lease.next_deadline(self.waits_for_grace_period)
         if self._goodbye_due and replica.open:
+            if self._holders_know():
+                return replica.now
             first = min(self._holders_until, first or self._holders_until)
         timed: tuple[_Timed, ...] = ()
-        if operations.timeouts.watching and not replica.installing:
-            timed += (operations.timeouts,)
+        if self.operations.timeouts.watching and not replica.installing:
+            timed += (self.operations.timeouts,)
         if replica.may_reply:
-            if self.private.queued or self.private.unused.since:
+            if self.private.queued:
                 timed += (self.private,)
+            elif self.private.unused.since:
+                timed += (self.private.unused,)
             if self.cached.names or self.cached.in_the_way:
                 timed += (self.cached,)
             if self.taken.unreleased:
                 timed += (self.taken,)
-            if replica.table.waits.parked:
+            if table.waits.parked:
                 timed += (self.parked,)
             if self.lockspaces.repeats:
                 timed += (self.lockspaces,)
-            if replica.table.failures.all:
+            if table.failures.all:
                 timed += (self.recovery, self.fencing)
         if replica.donor is not None and replica.catch_up_sender is None and not replica.frozen:
             timed += (replica.donor,)  # what lagging members have missed goes first

@@ -28,6 +28,7 @@ from tests.vsync.ring.harness import Talk
 from vsync.client.events import messages_of
 from vsync.client.group import Group
 from vsync.client.send_buffer import SendBuffer
+from vsync.timing import Timing
 
 pytestmark = pytest.mark.long
 
@@ -62,9 +63,9 @@ def kept_blocks(act: Callable[[], object]) -> int:
     return sys.getallocatedblocks() - before
 
 
-def shared_or_private(keeper: int) -> Cores:
+def shared_or_private(keeper: int, **config: Any) -> Cores:
     """Three nodes; a name that is shared with ``keeper``, which has an NL lock on it, or private to node 1."""
-    cores = Cores(3)
+    cores = Cores(3, **config)
     if keeper:
         assert "fence" in cores.call(keeper, "dlm", "lock", h=1, name=b"n", mode=NL)
     pairs(cores, 10)
@@ -174,6 +175,13 @@ def test_steps_of_a_shared_pair() -> None:
     """Of all three cores: two messages, and the turns of the token that they need."""
     cores = shared_or_private(2)
     assert 500 < steps(partial(pairs, cores, 100)) / 100 <= 820
+
+
+@pytest.mark.parametrize("keeper", [0, 2])
+def test_a_keep_time_costs_a_brief_lock_no_step(keeper: int) -> None:
+    clusters = [shared_or_private(keeper, timing=Timing(keep=keep)) for keep in (0, 10_000_000)]
+    without, with_keep_time = (steps(partial(pairs, cores, 100)) for cores in clusters)
+    assert with_keep_time <= without
 
 
 def busy_caller() -> Caller:
