@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import re
 import signal
 import zlib
@@ -32,6 +33,11 @@ def pytest_configure(config: pytest.Config) -> None:
     """Ctrl-C works in all that tests start, also where a shell began this in the background, with it ignored."""
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_collection_finish() -> None:
+    """Hide what pytest keeps from the collector: scanning it takes time, and stops embedded nodes."""
+    gc.freeze()
 
 
 @pytest.fixture(autouse=True)

@@ -52,21 +52,12 @@ def never_sent(sent: Counter[str]) -> list[str]:
     return [each for each in (*VERBS, *options) if not sent[each]] + flags
 
 
-def test_every_verb_flag_and_option_is_sent(first_seeds: list[Outcome]) -> None:
-    sent = sum((each.sent for each in first_seeds), Counter[str]())
-    for seed in range(len(first_seeds) + 1, 200):
-        if not never_sent(sent):
-            break
-        sent += run_seed(seed).sent
-    assert not never_sent(sent)
-
-
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_every_verb_flag_and_option_succeeds() -> None:
     """The odd requests name a new verb or flag by themselves, but the node may refuse all of them."""
     served = Counter[str]()
-    for seed in range(1, 601):
+    for seed in (141, 205, *range(1, 601)):  # the first two have the rarest verbs, which only saves time
         if not never_sent(served):
             break
         served += run_seed(seed, kept=set(never_sent(served)) <= {"keep", "unkeep", "resume"}).served

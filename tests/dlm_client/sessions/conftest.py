@@ -11,9 +11,8 @@ from tests.dlm_client.sessions.hosts import Daemons, Embedded
 
 @pytest.fixture(scope="module", params=[Daemons, Embedded])
 def kind(request):
-    gc.freeze()  # a collection of all that pytest keeps would stop the embedded nodes
-    yield request.param
-    gc.unfreeze()
+    gc.freeze()  # a collection of all that earlier tests have left would stop the embedded nodes
+    return request.param
 
 
 @pytest.fixture(scope="module")
