@@ -192,7 +192,9 @@ class Replies:
 
     def _choose(self, session: int, one_of: int) -> bool:
         """Note a grant to a request with ``one_of``. Return True if it is the first for that number."""
-        caller = self._sessions[session]
+        caller = self._sessions.get(session)
+        if caller is None:  # it has ended, and its locks are being released
+            return False
         if (session, one_of) not in self.chosen:
             self.chosen.append((session, one_of))
         if one_of in caller.chosen:

@@ -3,7 +3,9 @@
 import pytest
 
 from dlm.modes import EX
-from tests.dlm.bus import Bus
+from dlm.table.budget import ITEM_COST
+from tests.dlm.bus import LEASE, Bus
+from tests.dlm.told import Told
 
 NAMES = [b"p0", b"p1", b"p2", b"p3"]
 
@@ -46,3 +48,24 @@ def test_other_numbers_and_sessions_are_apart():
     asked = [bus.lock(2, name, session=1 + n // 2, one_of=1 + n % 2)[0] for n, name in enumerate(NAMES)]
     bus.run()
     assert all(map(bus.granted, asked))
+
+
+def test_a_grant_may_be_due_while_its_session_is_being_closed(monkeypatch):
+    monkeypatch.setattr("dlm.table.budget.TURN_BUDGET", 2 * ITEM_COST)
+    bus = Told({0: {"default": {"answer": "stable"}}})
+    _, h = bus.lock(1, NAMES[0])
+    for number in range(20):
+        bus.lock(2, b"other%d" % number)
+    bus.advance(LEASE)
+    asked, _ = bus.lock(2, NAMES[0], one_of=7)
+    bus.run()
+    bus.call(1, "unlock", h=h)
+    bus.sequence()
+    bus.deliver()
+    assert bus.result(asked) is None
+    bus.close(2)
+    bus.settle()
+    bus.advance(LEASE)
+    again, _ = bus.lock(3, NAMES[0])
+    bus.advance(LEASE)
+    assert bus.granted(again)
