@@ -20,7 +20,7 @@ import struct
 from collections.abc import Iterator, Sequence
 from typing import Any, Generic, TypeVar
 
-from dlm.errors import InvalidRequest, LockLost, LockTimeout, NotHeld
+from dlm.errors import InvalidRequest, LockCancelled, LockLost, LockTimeout, NotHeld
 from dlm.recipes.lock_object import none_if_taken
 from dlm.session import inspection
 from dlm.session.any_handle import AnyHandle, Released
@@ -138,9 +138,7 @@ class SemaphoreBase(Generic[T]):
             self._agree(gate)
         slot = slot or await self._find(claims, session, deadline, gate.fence)
         if slot is None and waits and not deadline.over:
-            group = next(session.serials)
-            asked = [self._ask(claims, session, number, deadline, one_of=group) for number in range(self.permits)]
-            slot = await (await first_answered(asked, deadline)).if_free(relied_on=True)
+            slot = await self._next_free(claims, session, deadline)
         if slot is None:
             raise self._too_late(deadline)
         if gate.mode is Mode.EX:
@@ -150,6 +148,17 @@ class SemaphoreBase(Generic[T]):
             await slot._wait_for_lease(deadline)
         number = self._last = self._slots.index(slot.name)
         return self.permit_class(self.name, number, slot, gate)
+
+    async def _next_free(self, claims: Claims, session: Session, deadline: Deadline) -> LockHandle | None:
+        """Request all permits, and return the first that is granted."""
+        group = next(session.serials)
+        asked = [self._ask(claims, session, number, deadline, one_of=group) for number in range(self.permits)]
+        try:
+            return await (await first_answered(asked, deadline)).if_free(relied_on=True)
+        except LockCancelled:
+            if not deadline.over:  # else another one was granted just after it had been given up
+                raise
+            return None
 
     async def _at_gate(
         self, claims: Claims, session: Session, deadline: Deadline
@@ -173,16 +182,16 @@ class SemaphoreBase(Generic[T]):
     ) -> LockHandle | None:
         """Wait for the gate. Return a permit instead, if one is free while the holder of the gate asks for none.
 
-        A holder that runs has a request for each permit, so it is enough to look at the first.
+        A holder that runs has a request for each permit, so it is enough to look at the one it asks for last.
         """
         session, idle = gate.held._session, None
         while (
             not await session.driver.wait(gate.reply.done, deadline.within(LOOK_S), gate.reply)
             and not deadline.over
         ):
-            first, found = await self._show(session, [self._slots[0], self._gate], deadline)
+            last, found = await self._show(session, [self._slots[-1], self._gate], deadline)
             holders = [one for one in (found.holders or () if found else ()) if one.mode is Mode.EX]
-            before, idle = idle, holders[0].fence if holders and not (first and first.waiters) else None
+            before, idle = idle, holders[0].fence if holders and not (last and last.waiters) else None
             if idle is None or idle != before or found is None or gate.reply.settled:
                 continue
             self._agree_with(found.value or b"")

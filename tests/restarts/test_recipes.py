@@ -9,6 +9,7 @@ import sys
 import pytest
 
 import dlm
+from dlm.session.deadline import Deadline
 from tests.dlm_client.fakes import InThread
 from tests.restarts.site import LONG_S, Site
 from tests.waiting import until
@@ -32,9 +33,10 @@ def counters_at(site, name, nodes):
 def test_a_counter_goes_on_after_a_rolling_restart(site):
     counters = counters_at(site, "invoices", "abc")
     assert [counter.add() for counter in counters] == [1, 2, 3]
+    observer = site.local("a", patience=LONG_S)
     for node in "abc":
         site.restart(node)
-        until(lambda: len(site.local("a").show("invoices/counter/life", fresh=True).holders) == 3)
+        until(lambda: len(observer.show("invoices/counter/life", fresh=True).holders) == 3)
     assert [counter.add() for counter in counters] == [4, 5, 6]
 
 
@@ -42,7 +44,8 @@ def test_each_program_hears_that_a_counter_has_begun_again(site):
     counters = counters_at(site, "orders", "aaa")
     assert [counter.add() for counter in counters] == [1, 2, 3]
     site.cluster.kill("a")
-    until(lambda: site.local("b").show("orders/counter/life", fresh=True) is None)
+    observer = site.local("b")
+    until(lambda: observer.show("orders/counter/life", fresh=True) is None)
     site.heal()
     for counter in counters:
         with pytest.raises(dlm.LockLost):
@@ -75,6 +78,37 @@ def test_a_stopped_waiter_costs_at_most_one_permit(site):
         others = site.local("c").semaphore("licences", 4)
         taken = [others.acquire(timeout=LONG_S) for _ in range(3)]
         assert len({permit.number for permit in taken}) == 3
+
+
+def test_a_waiter_that_is_stopped_between_its_requests_costs_no_permit(site):
+    locks = site.local("a")
+    permits = sorted((locks.semaphore("halves", 4).acquire() for _ in range(4)), key=lambda permit: permit.number)
+    gate = site.local("b").acquire("halves/permits")
+    first_request = InThread(lambda: site.local("b").acquire("halves/permits/0"))
+    until(lambda: locks.contenders("halves/permits/0"))
+    permits[3].release()
+    assert InThread(site.local("c").semaphore("halves", 4).acquire).outcome().number == 3
+    permits[0].release()
+    assert first_request.outcome().valid
+    assert gate.valid
+
+
+def test_a_permit_that_is_granted_at_the_deadline_gives_a_timeout(site, monkeypatch):
+    async def too_late(asked, deadline):
+        while not deadline.over:
+            await asked[0].held._session.driver.wait(lambda: False, deadline.rest())
+        permits[1].release()
+        until(asked[0].reply.done)
+        return asked[0]
+
+    def without_node_timeout(self, claims, session, number, deadline, *flags, **more):
+        return ask(self, claims, session, number, Deadline(None) if more else deadline, *flags, **more)
+
+    permits, ask = [site.local("a").semaphore("late", 2).acquire() for _ in range(2)], dlm.Semaphore._ask
+    monkeypatch.setattr("dlm.recipes.semaphore.first_answered", too_late)
+    monkeypatch.setattr(dlm.Semaphore, "_ask", without_node_timeout)
+    with pytest.raises(dlm.LockTimeout):
+        site.local("b").semaphore("late", 2).acquire(timeout=1)
 
 
 def test_observers_hear_that_a_term_was_broken(site):
