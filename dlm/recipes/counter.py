@@ -9,6 +9,7 @@ an id in the block of ``NAME/counter/life``, written with its first change. An o
 
 from __future__ import annotations
 
+import contextlib
 import operator
 from contextlib import suppress
 from typing import Any, Self
@@ -100,7 +101,9 @@ class CounterBase:
             for each in (former[::-1] if self._keepers else pair):
                 if not each._session.foreign:
                     each.abandon()
-            self._keepers[:] = [each for each in self._keepers if each not in former]
+            for each in former:  # one by one, as other threads change the list
+                with contextlib.suppress(ValueError):
+                    self._keepers.remove(each)
 
     def abandon(self) -> None:
         """Close the counter."""

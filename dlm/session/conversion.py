@@ -38,6 +38,7 @@ class Conversion(Reply):
     def __init__(self, held: LockHandle, new: Mode) -> None:
         super().__init__()
         self._held, self._new = ref(held), new
+        self._old = held.mode  # the keeper may read it before ``begin`` has ended
         self._session, self._serial = held._session, held.serial
 
     def begin(self) -> None:

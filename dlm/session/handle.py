@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
-from dlm.errors import DLMError, InvalidRequest, LockLost, LockTimeout, NotHeld
+from dlm.errors import DLMError, InvalidRequest, LockLost, LockTimeout, NotConnected, NotHeld
 from dlm.idle_page import SLOTS
 from dlm.modes import COMPATIBLE
 from dlm.session import replies
@@ -263,6 +263,7 @@ class LockHandle(AnyHandle):
         args = {"h": self.serial, "mode": int(new), "blocking": self.tells, **flags.args()}
         args["noqueue"] = deadline.timeout == 0 or bool(flags & Flag.NOQUEUE)
         conversion = Conversion(self, new)
+        unkept_nl = self._mode is Mode.NL and not self.kept_until()  # a node that stops refuses its conversion
         try:
             conversion.begin()
             args |= self._block_for(self._mode, new, value, invalidate)
@@ -276,7 +277,10 @@ class LockHandle(AnyHandle):
             conversion.abandon()
             if isinstance(failure, DLMError):
                 self._raise_if_lost()
-            raise
+            refused = unkept_nl and isinstance(failure, NotConnected)
+            if not (refused and await session.keeper.keep_for_restart(self, deadline)):
+                raise
+            await self._convert(new, deadline.rest(), flags=flags)  # that of a kept lock outlasts the restart
         self._raise_if_lost()
 
     def _raise_if_lost(self) -> None:

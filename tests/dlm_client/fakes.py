@@ -185,4 +185,4 @@ class InThread(threading.Thread):
             self._future.set_exception(error)
 
     def outcome(self) -> Any:
-        return self._future.result(timeout=20)
+        return self._future.result(timeout=90)

@@ -41,7 +41,7 @@ def test_open_clients_leave_a_node_that_drains(site):
     idle, holder, candidate = site.remote(), site.remote(), site.remote()
     held, term = holder.acquire("held"), site.local("b").election("chair").campaign()
     campaign = InThread(candidate.election("chair").campaign)
-    until(lambda: site.local("b").election("chair").candidates())
+    until(site.local("b").election("chair").candidates)
     assert {node_of(each) for each in (idle, holder, candidate)} == {"a"}
     with drained(site, "a"), Watch([held]):
         assert idle.acquire("first", timeout=LONG_S).valid
@@ -103,6 +103,7 @@ def test_a_shorter_lease_costs_no_remote_holder_its_lock(site):
             operator.change_settings({"timing.lease_ms": ms})
 
     set_lease(60_000)
+    site.stack.callback(set_lease, 2000)
     locks = site.remote(keep=False)
     with Watch([locks.acquire("lease", timeout=LONG_S)]):
         lease = locks.session.lease()

@@ -177,6 +177,13 @@ def test_a_remote_program_that_ends_is_not_waited_for(site):
     assert site.local("c").acquire("to the end", timeout=KEEP_MS / 2000).valid
 
 
+def test_a_kept_lock_that_is_released_twice_leaves_nothing(site):
+    locks = site.remote()
+    with locks.lock("twice", keep=True) as held:
+        held.release(wait=True)
+    until(lambda: not locks.connection.keeper.releasing)
+
+
 def test_a_broken_lock_cannot_move_away(site):
     relay, url = site.cable()
     held, waiter = site.connect(url).acquire("broken", keep=3), waiter_for(site, "broken")

@@ -62,7 +62,7 @@ class Keeper:
         """Look soon."""
         self.listens = False
         if not self._workers:
-            _keepers.add(self)
+            _keepers[id(self)] = self
             self._workers.append(self._connection.watch.driver.worker("dlm-keeper", self._look))
         self._workers[0]()
 
@@ -85,8 +85,21 @@ class Keeper:
                 raise replies.too_late(parts[0].name, deadline.timeout)
             if reply.error is not None and getattr(reply.error, "code", "") not in _REFUSED:
                 raise NotConnected(f"the lock was granted, but not kept: {reply.error}")
+
+        def taken_in() -> bool:  # a reply is settled before its listeners run
+            return all(part._kept is None or (part._kept.asking or False) not in asked for part in parts)
+
+        await session.driver.wait(taken_in, deadline.patient().rest(), session.changed)
         for part in parts:
             await part._wait_for_lease(deadline)
+
+    async def keep_for_restart(self, held: LockHandle, deadline: Deadline) -> bool:
+        """Have an ordinary lock kept now, if its node stops and the keeper is about to. Return True if it is kept.
+        """
+        if held._session.root.phase != STOPPING or self._choice(held) is False or not self._connection.moves:
+            return False
+        await self.keep_now([held], deadline)
+        return bool(held.kept_until())
 
     def has_moved_releases(self) -> bool:
         """True if no release waits for a move. A new request for its name would wait for its own caller."""
@@ -190,6 +203,8 @@ class Keeper:
             return kept.asking
         if (held is not None and not held.begin_keeping(kept)) or session.registered.get(note.serial) is not note:
             self._forget(kept)
+            kept.asking = None
+            reply.settle({}, None)  # another thread may wait for it
             return None
         reply.then(lambda: self._kept(kept, reply))
         at_most = {} if choice is None or isinstance(choice, bool) else {"keep_us": max(int(choice * 1e6), 1000)}
@@ -274,12 +289,13 @@ class Keeper:
         space = kept.note.space
         if space == "default":
             return root
-        if space not in self._spaces or self._spaces[space][0] is not root:
-            self._spaces[space] = root, root.request("space_open", {"space": space})
-            self._spaces[space][1].then(self.wake)
-        reply = self._spaces[space][1]
+        opened = self._spaces.get(space)  # once: the channel's reader may remove it
+        if opened is None or opened[0] is not root:
+            opened = self._spaces[space] = root, root.request("space_open", {"space": space})
+            opened[1].then(self.wake)
+        reply = opened[1]
         if reply.settled and reply.error is not None:
-            del self._spaces[space]
+            self._spaces.pop(space, None)
             self._failed(kept, getattr(reply.error, "code", ""), now)
         return root.within(space, kept.place.session.value_limit) if reply.settled and not reply.error else None
 
@@ -324,13 +340,14 @@ class Keeper:
             kept.settle(known)
 
 
-_keepers: weakref.WeakSet[Keeper] = weakref.WeakSet()
+_keepers: weakref.WeakValueDictionary[int, Keeper] = weakref.WeakValueDictionary()
 
 
 @atexit.register
 def _at_exit() -> None:
-    for keeper in list(_keepers):
-        keeper.at_exit()
+    for reference in _keepers.valuerefs():  # a copy, made in one step
+        if (keeper := reference()) is not None:
+            keeper.at_exit()
     if _keepers and (tunnel := sys.modules.get("vsync.ipc.remote.tunnel")):  # only remote clients load it
         tunnel.flush()
 

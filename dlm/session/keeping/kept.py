@@ -70,7 +70,7 @@ class Kept:
         self.asking: Reply | None = None  #: KEEP or RESUME is under way
         self.lost: str | None = None  #: for good
         self.unlock: Mapping[str, Any] | None = None  #: the arguments of its release
-        self.unlock_sent = False
+        self.unlock_sent = self._release_over = False
         self.freed = Reply()  #: the table has the release, or that cannot be found out
         #: For each session that may have the lock: whether its end has freed it (M2).
         self.hang_ups: list[Callable[[], bool]] = [session.channel.hang_up_watch()]
@@ -111,6 +111,8 @@ class Kept:
         """Send the unlock, now or after the next move. Return the reply that says whether the table has it."""
         self.unlock = self.unlock or args
         self.keeper.releasing[self] = None
+        if self._release_over:  # an earlier one; read after the entry, as ``settle`` may be running
+            self.keeper.releasing.pop(self, None)
         if not self.unlock_sent:
             self.send_unlock()
         self.keeper.wake()
@@ -136,6 +138,7 @@ class Kept:
 
     def settle(self, known: bool) -> None:
         """The release has ended; ``known``: the table has it."""
+        self._release_over = True
         if not self.freed.settled:
             self.freed.settle({}, None if known else NotConnected("no node has confirmed the release"))
         self.keeper.releasing.pop(self, None)
