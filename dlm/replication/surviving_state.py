@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
 
 import msgpack
 
@@ -72,6 +73,7 @@ class StateSummary:
         return packed
 
     @classmethod
+    @lru_cache(maxsize=128)  # a view change reads each summary many times, and most are equal
     def decode(cls, data: bytes) -> StateSummary:
         """Reverse ``encode``. No bytes (a node without the service) and nonsense mean a node without state."""
         try:

@@ -41,11 +41,14 @@ _CLASSES: dict[str, type] = {
 }
 #: By class: attributes that older recordings lack, with the values that change nothing.
 _ADDED: dict[type, dict[str, Any]] = {
-    Engine: {"left_out": frozenset(), "parting": None, "counts_passed_aru": False},
+    Engine: {
+        "left_out": frozenset(), "parting": None, "counts_passed_aru": False, "laps_grow": False,
+        "agreement": engine_state.Agreement(),
+    },
     node_list.NodeList: {"word": None},
     timing.Timing: {"keep": 0},
     types.ClusterConfig: {"former_keep": 0},
-}
+}  # fmt: skip
 _REMOVED: dict[type, set[str]] = {paths.Paths: {"understood_by"}}  #: by class: attributes of older recordings
 _PLAIN = frozenset({type(None), bool, int, float, str, bytes})
 

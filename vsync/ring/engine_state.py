@@ -7,9 +7,9 @@ stands above them: it takes the inputs and calls these functions.
 from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, NamedTuple
 
 from vsync.node_list import NodeList
 from vsync.ring.membership.paths import Paths
@@ -32,6 +32,8 @@ DecodePayload = Callable[[bytes], tuple[Any, ...]]
 
 DELIVERIES = 4096  #: messages delivered in one step; the rest follow after the token has been passed on
 MANY_GATHERS = 12  #: attempts in a row after which the network must be at fault, not a node
+MEMBERS_PER_LAP = 8  #: so many members add ``Timing.consensus`` to the time for a lap of the commit token
+LONGEST_LAP = 4  #: failed attempts multiply that time up to this factor
 NOTE_EVERY = 10_000_000  #: µs between two log events with the same complaint about the same node
 
 
@@ -55,6 +57,14 @@ class Gathering:
     def candidates(self) -> set[Member]:
         """Return the members that the next ring would have."""
         return self.proc - self.failed
+
+
+class Agreement(NamedTuple):
+    """The last consensus of a view change."""
+
+    members: frozenset[Member] = frozenset()
+    times: int = 1  #: how often in a row these members have agreed
+    attempt: int = 0  #: of the view change
 
 
 @dataclass(slots=True, eq=False)
@@ -114,6 +124,8 @@ class EngineState:
         self.timers: dict[Timer, int] = {}  #: deadlines of those that run
         self.queue: deque[tuple[int, bytes]] = deque()  #: flags (SAFE or none) and message
         self.counts_passed_aru = True  #: for ``RingWindow.stable``; false to behave as 0.2.0, as in its recordings
+        self.laps_grow = True  #: for ``lap_time``; likewise
+        self.agreement = Agreement()
         self.pieces: deque[tuple[bytes, int]] = deque()  #: the rest of a large message that is being sent
         self.whole: tuple[int, bytes] = (0, b"")  #: that message, until its last piece has a sequence number
         #: members that are alive but could not be taken in: when to try again, and the delay
@@ -207,6 +219,22 @@ class EngineState:
         self.state = state
         self.timers = {timer: deadline for timer, deadline in self.timers.items() if timer in TIMERS[state]}
 
+    def agree_on(self, members: Iterable[Member]) -> None:
+        """Note a consensus: this node has seen it itself, or a commit token proves it."""
+        last, agreed = self.agreement, frozenset(members)
+        if agreed != last.members:
+            self.agreement = Agreement(agreed, 1, self.change.attempts)
+        elif last.attempt != self.change.attempts:
+            self.agreement = Agreement(agreed, last.times + 1, self.change.attempts)
+
+    def lap_time(self) -> int:
+        """Return how long a lap of the commit token may take: the members write to their disks one after another.
+
+        If the same members have to agree again, the time was probably too short.
+        """
+        factor = (1 + len(self.agreement.members) // MEMBERS_PER_LAP) * min(self.agreement.times, LONGEST_LAP)
+        return self.timing.consensus * (factor if self.laps_grow else 1)
+
     def change_ends(self) -> None:
         """The new view is installed: report why the view changed and how long it took."""
         self.last_change = self.change.report(str(self.ring.id)) | {
@@ -214,6 +242,7 @@ class EngineState:
         }
         self.log("view_change", **self.last_change)
         self.change = ViewChangeLog()
+        self.agreement = Agreement()
 
     # ------------------------------------------------------------ outputs
 

@@ -83,6 +83,7 @@ def _first_lap_is_mine(e: EngineState, token: Commit) -> bool:
 def _accept(e: EngineState, token: Commit, now: int) -> None:
     e.forming = Forming(RingWindow(token.ring, token.members, e.me))
     e.ring_seq = token.ring.seq
+    e.agree_on(token.members)
     e.enter(State.COMMIT)
     old = e.ring
     recovered = interrupted.recovered_views(e)
@@ -96,7 +97,7 @@ def _accept(e: EngineState, token: Commit, now: int) -> None:
         old.id, old.aru, old.high, payload, senders, old.stable, recovered, e.not_recovered
     )
     token.hop += 1
-    e.timers[Timer.TOKEN] = now + e.timing.consensus
+    e.timers[Timer.TOKEN] = now + e.lap_time()
     _send_on(e, token, now)
 
 

@@ -308,8 +308,9 @@ def _on_leave(e: EngineState, sender: Member, now: int) -> None:
 def _try_commit(e: EngineState, now: int) -> None:
     candidates = e.gathering.candidates()
     if e.gathering.agreed >= candidates:
+        e.agree_on(candidates)
         e.log("consensus", members=sorted(m.node for m in candidates))
         if min(candidates) == e.me:
             commit.start(e, tuple(sorted(candidates)), now)
         else:  # the representative's commit token must arrive before that
-            e.timers[Timer.CONSENSUS] = now + e.timing.consensus
+            e.timers[Timer.CONSENSUS] = now + e.lap_time()

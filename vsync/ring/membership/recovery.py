@@ -64,7 +64,7 @@ def begin(e: EngineState, now: int) -> None:
     low, high = min(c.aru for c in came), max(c.high for c in came)
     if low < high:
         forming.queue = [old.packets[seq] for seq in sorted(old.packets) if seq > low]
-    e.timers[Timer.TOKEN] = now + e.timing.token
+    e.timers[Timer.TOKEN] = now + max(e.timing.token, e.lap_time())
 
 
 def next_body(e: EngineState, size: int) -> bytes | None:

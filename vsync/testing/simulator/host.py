@@ -78,6 +78,8 @@ class SimNode:
         self._carrying = False
         self._frozen_at: int | None = None  # true time at which its clock stopped
         self._lag = 0  # µs that frames wait before a slow process takes them
+        self.write_time = 0  #: µs that its disk takes for a record; it stands still meanwhile
+        self._written_at = 0  # true time at which the last write ends
         self._late: deque[tuple[int, bytes]] = deque()  # such frames, with their senders
         self._programs: set[tuple[str, int]] = set()  # that run: service and ticket
 
@@ -381,6 +383,9 @@ class SimNode:
         if self.cluster.scheduler.steps % 16 == 0:
             check_buffers(self.id, self.core)
         self._arm()
+        if self._written_at > self.cluster.scheduler.now and not self.paused:
+            self.pause()
+            self.cluster.scheduler.at(self._written_at, self.resume)
         if self.cluster.rules:
             self.cluster.on_state(self)
         while self._asked and self.up:  # by clients that answered at once: it comes behind what was decided before
@@ -408,6 +413,7 @@ class SimNode:
         elif kind is Persist:
             if self._die_at_persist != "before":
                 self.disk = output.record
+            self._written_at = max(self._written_at, cluster.scheduler.now) + self.write_time
             if self._die_at_persist:
                 self._end(f"crashed {self._die_at_persist} fsync")
                 return False
@@ -437,7 +443,11 @@ class SimNode:
         if self.phase:  # else it is a core without an engine
             check_sent(frame, self.phase, self.id, to)
         for node in to:
-            if not cluster.rules or not cluster.broken(self, "sent", node, frame):
+            if cluster.rules and cluster.broken(self, "sent", node, frame):
+                continue
+            if self._written_at > cluster.scheduler.now:
+                cluster.scheduler.at(self._written_at, cluster.network.send, self.id, node, frame)
+            else:
                 cluster.network.send(self.id, node, frame)
 
     def _to_session(self, output: Any) -> None:
