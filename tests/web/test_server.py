@@ -5,6 +5,7 @@ from __future__ import annotations
 import codecs
 import contextlib
 import json
+import socket
 from urllib.parse import urlsplit
 
 import pytest
@@ -82,6 +83,15 @@ def test_it_only_gives_its_own_files(address):
     codes = {"/../server.py": 404, "/names?after=x": 400, "/names?space=ff": 400, "/names?text=" + "x" * 5000: 414}
     assert {path: get(address, path)[0] for path in codes} == codes
     assert get(address, "/state", "POST")[0] == 501
+
+
+def test_slow_clients_keep_no_viewer_out(address, monkeypatch):
+    monkeypatch.setattr("vsync.web.server._Handler.timeout", None)
+    where = urlsplit(address).hostname, urlsplit(address).port
+    with contextlib.ExitStack() as stack:
+        slow = [stack.enter_context(socket.create_connection(where, 30)) for _ in range(MAX_CONNECTIONS)]
+        assert get(address, "/")[0] == 200
+        assert slow[0].recv(1) == b""
 
 
 def test_mistakes_end_in_a_sentence(cluster, address, monkeypatch, capsys):

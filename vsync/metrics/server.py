@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import contextlib
-import socket
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler
-from socketserver import ThreadingTCPServer
 from typing import Any
 
 from prometheus_client import CollectorRegistry
 from prometheus_client.exposition import choose_encoder
 
+from vsync.helpers.bounded_server import BoundedServer
 from vsync.metrics.collector import StatusCollector
 from vsync.metrics.probes import why_not_live, why_not_ready
 from vsync.metrics.reader import Reader
@@ -22,26 +21,14 @@ MAX_CONNECTIONS = 64
 PROBES = {"/livez": why_not_live, "/readyz": why_not_ready}
 
 
-class Exporter(ThreadingTCPServer):
+class Exporter(BoundedServer):
     """Serves the metrics and probes of the daemon at ``url``. Raises ``OSError`` if it cannot listen."""
 
-    allow_reuse_address = True
-    daemon_threads = True
-    request_queue_size = MAX_CONNECTIONS
+    request_queue_size = most_connections = MAX_CONNECTIONS
 
     def __init__(self, host: str, port: int, url: str | None) -> None:
-        self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
         self.reader = Reader(url)
-        self._connections: list[socket.socket] = []
         super().__init__((host, port), _Handler)
-
-    def process_request(self, request: Any, client_address: Any) -> None:
-        """The oldest connection gives way, as a probe that silent ones keep out would get the daemon killed."""
-        self._connections = [each for each in self._connections if each.fileno() >= 0] + [request]
-        if len(self._connections) > MAX_CONNECTIONS:
-            with contextlib.suppress(OSError):
-                self._connections.pop(0).shutdown(socket.SHUT_RDWR)
-        super().process_request(request, client_address)
 
 
 class _Handler(BaseHTTPRequestHandler):

@@ -6,15 +6,14 @@ import hmac
 import ipaddress
 import json
 import socket
-import socketserver
 import sys
-import threading
 from collections.abc import Iterable
 from http.server import BaseHTTPRequestHandler
 from importlib.resources import files
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
+from vsync.helpers.bounded_server import BoundedServer
 from vsync.web.locks import Query
 from vsync.web.shared_answers import SharedAnswers
 
@@ -37,23 +36,20 @@ HEADERS = {
 Response = tuple[int, str, bytes]  #: code, media type, body
 
 
-class PageServer(socketserver.ThreadingTCPServer):
+class PageServer(BoundedServer):
     """Listens from its creation on, which raises ``OSError``."""
 
-    allow_reuse_address = daemon_threads = True
-    request_queue_size = MAX_CONNECTIONS
+    request_queue_size = most_connections = MAX_CONNECTIONS
 
     def __init__(self, address: tuple[str, int], answers: SharedAnswers, secret: str, hosts: Iterable[str]) -> None:
         """Data are for those who know ``secret``, or for all if it is empty. ``hosts``: more names of this host."""
         self._answers, self._secret = answers, secret
         self._hosts = {name.lower() for name in ("localhost", socket.gethostname(), address[0], *hosts)}
-        self._places = threading.Semaphore(MAX_CONNECTIONS)
         self._files = {
             f"/{file.name}".removesuffix("index.html"): (200, kind, file.read_bytes())
             for file in (files("vsync.web") / "static").iterdir()
             if (kind := TYPES.get(file.name.rpartition(".")[2]))
         }
-        self.address_family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
         super().__init__(address, _Handler)
 
     def respond(self, target: str, host: str, secret: str) -> Response:
@@ -81,15 +77,6 @@ class PageServer(socketserver.ThreadingTCPServer):
             return name in self._hosts or bool(ipaddress.ip_address(name))
         except ValueError:
             return False
-
-    def verify_request(self, request: Any, client_address: Any) -> bool:
-        return self._places.acquire(blocking=False)
-
-    def finish_request(self, request: Any, client_address: Any) -> None:
-        try:
-            super().finish_request(request, client_address)
-        finally:
-            self._places.release()
 
     def handle_error(self, request: Any, client_address: Any) -> None:
         if not isinstance(sys.exception(), ConnectionError):  # a viewer may leave at any time
