@@ -62,6 +62,15 @@ groups:
             This is a bug or faulty memory. Check the data that the locks protect, run vsync report on each node,
             and report it.
 
+      - alert: VsyncAllHostsDown
+        expr: max by (job) (up{job=~"vsync.*"}) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus can scrape no host of {{ $labels.job }}."
+          description: >-
+            Start the hosts, or repair the network to them. Until then no other alert of this cluster can fire.
+
       - alert: VsyncExporterDown
         expr: up{job=~"vsync.*"} == 0
         for: 2m

@@ -77,10 +77,16 @@ tests:
     interval: 1m
     input_series:
       - {series: 'up{job="vsync", instance="a"}', values: 0x5}
+      - {series: 'up{job="vsync", instance="b"}', values: 1 1 1 0 0 0}
       - {series: 'up{job="other", instance="a"}', values: 0x5}
     promql_expr_test:
       - {eval_time: 1m, expr: *firing, exp_samples: []}
       - {eval_time: 2m, expr: *firing, exp_samples: [{labels: '{alertname="VsyncExporterDown"}', value: 1}]}
+      - eval_time: 4m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="VsyncAllHostsDown"}', value: 1}
+          - {labels: '{alertname="VsyncExporterDown"}', value: 1}
 
   - name: links to an absent node are no news
     interval: 1m
