@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
-from dlm.node.lockspaces.owners import other_owners
+from dlm.node.lockspaces.owners import other_owners, without_room
 from dlm.replication.lease import leases_of
 from dlm.table.lockspace_options import ANSWERS, Options
 from vsync.helpers.text import as_word, shell_words
@@ -31,7 +31,8 @@ def notices(service: LockNode) -> dict[str, str]:
         found[LEASES] = leases_of(service.last_view.entries.values()).notice(service.host.config.name)
     if service.replica.complete:
         owners = other_owners(service.configured, service.table.spaces)
-        found[OPTIONS] = "; ".join([*owners, *_other_options(service)])
+        missing = without_room(service.configured, service.table.spaces)
+        found[OPTIONS] = "; ".join([*owners, *missing, *_other_options(service)])
         wanting = [space.name for space in service.table.spaces if space.options.fencing]
         found[AGENTS] = without_agent(wanting, service.fencing.uncovered_by_all())
     return {event: text for event, text in found.items() if text}

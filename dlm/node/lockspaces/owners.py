@@ -6,14 +6,16 @@ node sends, never what it does with a message. So all tables stay equal when fil
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
+from dlm.table import protocol
 from dlm.table.lockspace_options import Configured, Ownership
 from dlm.table.lockspaces import CREATE, Spaces
 from vsync.helpers.text import as_word, shell_words
 
-__all__ = ["creation", "other_owners"]
+__all__ = ["creation", "other_owners", "without_room"]
 
 
 def creation(configured: Configured, name: str) -> tuple[Any, ...] | None:
@@ -31,3 +33,21 @@ def other_owners(configured: Configured, spaces: Spaces) -> Iterator[str]:
                 f"lockspace {as_word(name)} has {force}, this node's file says {file}: make all files alike, "
                 f"then dlm space release {shell_words(name)} creates it anew"
             )
+
+
+def without_room(configured: Configured, spaces: Spaces) -> Iterator[str]:
+    """Name the first lockspace of this node's file that a limit keeps out of the table."""
+    missing = {name: file.uid for name, file in configured.owners.items() if spaces.get(name) is None}
+    owned = Counter(space.uid for space in spaces) if missing else Counter()
+    for name, uid in sorted(missing.items()):
+        if len(spaces.by_name) >= protocol.MAX_SPACES:
+            why = f"the cluster has {protocol.MAX_SPACES}"
+        elif uid and owned[uid] >= protocol.MAX_PER_USER:
+            why = f"user {uid} has {protocol.MAX_PER_USER}"
+        else:
+            continue
+        yield (
+            f"lockspace {as_word(name)} of this node's file is missing, as {why} lockspaces already: "
+            "correct the files, or make room with dlm space release"
+        )
+        return

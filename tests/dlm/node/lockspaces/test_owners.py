@@ -140,3 +140,13 @@ def test_with_a_daemon_and_its_file():
     with cluster, dlm.connect(cluster["a"].url, space="web", create=False) as locks:
         web = locks.spaces()[1]
         assert (web.uid, web.gid, web.permissions) == (me.pw_uid, 77, 0o660)
+
+
+@pytest.mark.parametrize(("limit", "why"), [("MAX_PER_USER", f"user {ANN} has 2"), ("MAX_SPACES", "cluster has 2")])
+def test_a_lockspace_beyond_a_limit_is_named(monkeypatch, limit, why):
+    monkeypatch.setattr(f"dlm.table.protocol.{limit}", 2)
+    bus = Told({0: {name: {"owner": ANN} for name in "xyz"}})
+    bus.run()
+    (finding,) = bus[1].service.status()["findings"]
+    assert "of this node's file is missing" in finding["cause"]
+    assert why in finding["cause"]
