@@ -1,4 +1,4 @@
-"""Checks of each node's host and process: pauses, disk, descriptors, clock, version."""
+"""Checks of each node's host and process: pauses, disk, descriptors, clock, version, its next start."""
 
 from __future__ import annotations
 
@@ -46,6 +46,10 @@ def check(status: Status) -> Iterator[Finding]:
         yield from _pauses(row)
         yield from _disk(row)
         yield from _descriptors(row)
+        yield from _next_start(row)
+        if row.get("drains") and not row["local"]:  # its own lock service says more
+            remedy = f"restart vsyncd on {row['name']}, or run vsync drain --undo there"
+            yield warning("locks", f"{row['name']} drains and grants no new locks", remedy)
     yield from _clocks(facts)
     yield from _versions(status)
 
@@ -78,6 +82,16 @@ def _descriptors(row: NodeFacts) -> Iterator[Finding]:
         used = f"{descriptors['open']} of {descriptors['limit']} are open"
         remedy = f"raise LimitNOFILE of vsyncd on {name}, or end programs that leak connections (ss -xp)"
         yield warning("descriptors", f"{name} is short of file descriptors for new clients: {used}", remedy)
+
+
+def _next_start(row: NodeFacts) -> Iterator[Finding]:
+    name = row["name"]
+    if row.get("start_fails"):
+        cause = f"{name} would not start again: its configuration or a key file cannot be used"
+        yield warning("configuration", cause, f"run vsyncd --check-config on {name}, and correct what it names")
+    for keys, remedy in row.get("not_applied", ()):
+        cause = f"the file of {name} has changes that are not in force: {keys}"
+        yield warning("configuration", cause, f"undo them, or on {name}: {remedy}")
 
 
 def _clocks(facts: list[NodeFacts]) -> Iterator[Finding]:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from vsync.errors import TransportError
 
-__all__ = ["listen", "lock", "second_socket"]
+__all__ = ["listen", "lock", "lock_again", "second_socket"]
 
 
 def second_socket(path: str) -> str:
@@ -26,6 +26,15 @@ def lock(path: Path) -> int:
         os.close(fd)
         raise TransportError(f"the socket {path} is in use by another daemon; stop it or set another one") from e
     return fd
+
+
+def lock_again(path: Path, held: int) -> int:
+    """Return ``held``, or a new lock in its place if its file was deleted. Raises what ``lock`` raises."""
+    if os.fstat(held).st_nlink:
+        return held
+    new = lock(path)
+    os.close(held)
+    return new
 
 
 def listen(path: Path) -> socket.socket:

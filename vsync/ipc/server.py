@@ -26,7 +26,7 @@ from vsync.helpers.forked import close_in_child
 from vsync.helpers.logs import get_logger
 from vsync.ipc import restart_note
 from vsync.ipc.framing import PROTOCOL_VERSION, encode
-from vsync.ipc.listener import listen, lock
+from vsync.ipc.listener import listen, lock, lock_again
 from vsync.ipc.room import NO_DESCRIPTORS, Room
 from vsync.ipc.sessions import SessionHost
 from vsync.ipc.socket_session import SocketSession
@@ -64,6 +64,7 @@ class Server:
         self._host = host
         self._pages = (runtime_dir / f"{path.name}.pages").absolute()  # clients have other working directories
         self.sweep_at: int | None = None  #: when ``sweep`` is to be called, by ``boot_us``
+        self._place = path.absolute()  # a program may change its working directory
         self._room = Room()
         # By user, and whether they have greeted: a session is dear to open, and must not delay those that are open.
         self._queues: WeakValueDictionary[tuple[int, bool], UserQueue] = WeakValueDictionary()
@@ -207,6 +208,26 @@ class Server:
     def before_leaving(self, leave: Callable[[], None]) -> None:
         """Call ``leave`` when the node may say goodbye. Local clients learn that from their lease pages."""
         leave()
+
+    def socket_is_gone(self) -> bool:
+        """True if somebody has deleted the socket, but not its directory. Any thread may ask."""
+        return not os.path.lexists(self._place) and os.path.isdir(self._place.parent)
+
+    def listen_again(self) -> None:
+        """Make the socket anew if it is gone. Open sessions are not affected."""
+        if self._epoll.closed or not self.socket_is_gone():
+            return
+        try:
+            self._lock = lock_again(self._place, self._lock)
+            self._pages.mkdir(mode=0o755, exist_ok=True)
+            listener = listen(self._place)
+        except OSError:  # the next look tries again
+            return
+        self._epoll.unregister(self._listener)
+        self._listener.close()
+        self._listener = listener
+        self._epoll.register(listener, select.EPOLLIN if self._spare >= 0 else 0)
+        _log.warning("socket_made_again", path=str(self.path))
 
     def status(self) -> dict[str, Any]:
         """Return what the server adds to the node's status."""

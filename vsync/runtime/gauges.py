@@ -35,11 +35,14 @@ class Gauges:
         self.descriptors: dict[str, Any] = {}
         self._state_dir, self._file, self._node, self._changed = state_dir, file, node, changed
         self._read = self._edition()
+        self._looks: tuple[Callable[[], None], ...] = ()
         self._closed = threading.Event()
         self._thread = threading.Thread(target=self._run, name="vsync-gauges", daemon=True)
         self._measure()
 
-    def start(self) -> None:
+    def start(self, *looks: Callable[[], None]) -> None:
+        """Begin to look. The thread also calls ``looks`` each time."""
+        self._looks = looks
         self._thread.start()
 
     def close(self) -> None:
@@ -50,6 +53,8 @@ class Gauges:
     def _run(self) -> None:
         while not self._closed.wait(LOOK_S):
             self._measure()
+            for look in self._looks:
+                look()
             if (edition := self._edition()) not in (None, self._read):
                 self._read = edition
                 with contextlib.suppress(VsyncError, OSError):  # what it has said before counts

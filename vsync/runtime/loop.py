@@ -154,6 +154,11 @@ class Loop:
         self._calls.append(call)
         self._ring()
 
+    def _look_for_socket(self) -> None:
+        if self._server is not None and self._server.socket_is_gone():
+            with contextlib.suppress(NotConnected):
+                self.post(self._server.listen_again)
+
     def adopt(self, session: Session) -> None:
         """Send ``session`` a last frame when the loop ends. Raises ``NotConnected`` when it has ended."""
         with self._lock:
@@ -206,7 +211,7 @@ class Loop:
         """Work until the end. Never raises: see ``failure``."""
         try:
             if self._vitals is not None:
-                self._vitals.start(self._server.path if self._server else None)
+                self._vitals.start(self._server.path if self._server else None, self._look_for_socket)
             self._core.start(boot_us())
             self._carry_out()
             while self.stopped is None:

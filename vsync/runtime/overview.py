@@ -95,6 +95,12 @@ class Overview:
         }
         if KEY_LIST in facts:
             said["key_list"] = facts[KEY_LIST]
+        if facts.get("start_fails"):
+            said["start_fails"] = True
+        if facts.get("not_applied"):
+            said["not_applied"] = [list(pair) for pair in facts["not_applied"]]
+        if facts.get("drains"):
+            said["drains"] = True
         return said
 
     def _end(self, node: int) -> tuple[str, str] | None:

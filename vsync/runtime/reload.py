@@ -11,7 +11,7 @@ from vsync.config.file import Settings
 from vsync.errors import VsyncError
 from vsync.helpers.logs import get_logger, set_format
 
-__all__ = ["not_applied", "reload"]
+__all__ = ["needs_restart", "not_applied", "reload"]
 
 _log = get_logger("vsync.daemon")
 
@@ -65,6 +65,11 @@ def not_applied(started: Settings, now: Settings) -> dict[str, list[str]]:
             remedy = next((text for start, text in _REMEDIES.items() if key.startswith(start)), _RESTART)
             found.setdefault(remedy, []).append(key)
     return found
+
+
+def needs_restart(started: Settings, now: Settings) -> dict[str, list[str]]:
+    """As ``not_applied``, without the keys that commands change in a running cluster."""
+    return {how: keys for how, keys in not_applied(started, now).items() if how in (_RESTART, _ALL_AT_ONCE)}
 
 
 def _by_key(settings: Settings) -> dict[str, Any]:

@@ -16,6 +16,7 @@ from vsync.node_list import NodeList
 from vsync.ring.outputs import LogEvent
 from vsync.runtime.disk_watch import DiskWatch
 from vsync.runtime.gauges import Gauges
+from vsync.runtime.next_start import NextStart
 from vsync.runtime.overview import Overview
 from vsync.settings import Settings
 from vsync.transport import Transport
@@ -38,6 +39,7 @@ class Vitals:
         self._links = transport if isinstance(transport, RedundantLinks) else None  # others carry no notices
         self._exchange = self._links.facts if self._links else FactExchange(0, core.me.node)
         self._gauges = Gauges(state_dir, file, core.me.node, self._file_changed)
+        self._next_start = NextStart(file, core.me.node)
         self._file: Settings | None = None  # what the file says, if it was edited
         self._started = boot_us()
         self._pauses = {"count": 0, "last_us": 0, "longest_us": 0}
@@ -45,12 +47,15 @@ class Vitals:
         self._ended: str | None = None
         self._view = core.view
 
-    def start(self, socket: Path | None) -> None:
-        """Begin to watch and to tell. ``socket``: where the node serves clients."""
+    def start(self, socket: Path | None, *looks: Callable[[], None]) -> None:
+        """Begin to watch and to tell. ``socket``: where the node serves clients. ``looks`` are called each second.
+
+        A node without a socket is part of a program, which may have other plans for the file.
+        """
         self._exchange.own = self._own
         self._core.nodes.edited_settings = self._edited_settings
         self.disk.start(socket)
-        self._gauges.start()
+        self._gauges.start(*looks, *([self._next_start.look] if socket else []))
         self._tell_soon()
 
     def close(self, last_words: str | None) -> None:
@@ -103,6 +108,8 @@ class Vitals:
             "file": self._file.encode() if self._file else b"",
             "ended": self._ended,
             **self._remote_facts(),
+            **self._next_start.facts,
+            **({} if all(service.wants_clients() for service in core.by_name.values()) else {"drains": True}),
         }
 
     def _remote_facts(self) -> Facts:

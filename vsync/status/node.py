@@ -216,6 +216,9 @@ class SaidFacts(TypedDict):
     view: str | None
     primary: bool
     key_list: NotRequired[str]
+    start_fails: NotRequired[bool]  #: its configuration, or a key file, cannot be used any more
+    not_applied: NotRequired[list[list[str]]]  #: keys that were changed in its file, and what applies them
+    drains: NotRequired[bool]
     uptime_us: int
     members: list[int]
     hears: list[int]

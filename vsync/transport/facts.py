@@ -15,7 +15,7 @@ from typing import Any
 
 import msgpack
 
-from vsync.helpers.shapes import either, unpacked
+from vsync.helpers.shapes import either, fits, unpacked
 from vsync.transport.link_monitor import NEVER
 
 __all__ = [
@@ -45,6 +45,7 @@ _SHAPE = {
     "disk": {"state": str, "free_bytes": _AGO, "slow_writes": _NUMBER, "slow_us": _NUMBER, "slow_ago_us": _AGO},
     "descriptors": {"open": _NUMBER, "limit": _NUMBER, "short": bool},
 }  # fmt: skip
+_OPTIONAL = {KEY_LIST: str, "start_fails": bool, "not_applied": [(str, str)], "drains": bool}
 
 
 def encode_facts(tag: int, sender: int, about: int, age: int, facts: Facts) -> bytes:
@@ -64,7 +65,7 @@ def decode_facts(tag: int, frame: bytes) -> tuple[int, int, int, Facts] | None:
         said = unpacked(frame[_HEAD.size :], _SHAPE)
     except ValueError:
         return None
-    optional = {KEY_LIST: said[KEY_LIST]} if type(said.get(KEY_LIST)) is str else {}
+    optional = {key: said[key] for key, shape in _OPTIONAL.items() if fits(said.get(key), shape)}
     return sender, about, age, _known(said, _SHAPE) | optional
 
 

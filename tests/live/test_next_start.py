@@ -1,0 +1,86 @@
+"""What happens to the files of a running daemon: other nodes' checks tell of it, and a deleted socket comes back.
+"""
+
+import contextlib
+import shutil
+
+import pytest
+
+import dlm
+import vsync
+from tests.waiting import until
+from vsync.health import findings
+from vsync.testing.local_cluster import LocalCluster
+from vsync.transport.cluster_key import create_key_file
+
+pytestmark = [pytest.mark.live, pytest.mark.long]
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    key = tmp_path_factory.mktemp("key") / "cluster.key"
+    create_key_file(key)
+    with LocalCluster(2, settings={"key": str(key)}) as running:
+        running.wait_view("ab")
+        yield running
+
+
+def causes(cluster, check="configuration"):
+    """What a says, also about b."""
+    return [each.cause for each in findings(cluster.status("a")) if each.check == check]
+
+
+@contextlib.contextmanager
+def edited(cluster, change):
+    file = cluster["b"].config
+    before = file.read_text()
+    file.write_text(change(before))
+    try:
+        yield
+    finally:
+        file.write_text(before)
+        until(lambda: not causes(cluster))
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda text: text + "\npassword = secret word\n",
+        lambda text: text.replace("cluster.key", "gone.key"),
+        lambda text: text + '\n[dlm.lockspace.x]\nanswer = "secret word"\n',
+    ],
+    ids=["no TOML", "no key file", "a service refuses"],
+)
+def test_a_node_that_would_not_start_again_is_a_warning(cluster, change):
+    with edited(cluster, change):
+        (cause,) = until(lambda: causes(cluster))
+        assert cause.startswith("b would not start again")
+        assert "secret" not in str(cluster.status("a"))
+
+
+def test_a_change_that_needs_a_restart_is_a_warning(cluster):
+    with edited(cluster, lambda text: text.replace("[daemon]", '[daemon]\nrecorder_mb = 3\nlog_level = "error"')):
+        until(lambda: causes(cluster) == ["the file of b has changes that are not in force: daemon.recorder_mb"])
+
+
+def test_a_drain_shows_at_other_nodes(cluster):
+    with vsync.connect(cluster["b"].url) as operator:
+        for on, expected in ((True, ["b drains and grants no new locks"]), (False, [])):
+            operator.channel.call("dlm", "drain", {"on": on}, 90)
+            until(lambda expected=expected: causes(cluster, "locks") == expected)
+
+
+@pytest.mark.parametrize("everything", [False, True])
+def test_a_deleted_socket_is_made_anew(cluster, everything):
+    path = cluster["b"].socket
+    with dlm.connect(cluster["b"].url) as old, old.lock("before") as held:
+        if everything:
+            shutil.rmtree(f"{path}.pages")
+            path.with_name(f"{path.name}.lock").unlink()
+        path.unlink()
+        until(lambda: cluster.status("b"))
+        with dlm.connect(cluster["b"].url) as new:
+            assert new.lock("before").locked()
+            new.acquire("after", timeout=90).release()
+        until(lambda: held.valid)
+    assert path.with_name(f"{path.name}.lock").exists()

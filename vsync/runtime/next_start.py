@@ -1,0 +1,52 @@
+"""Finds out whether a running node would survive its restart, by reading its configuration as the start would.
+
+The text of an error stays here: it may quote a password, and all users of all nodes can read the facts.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+
+from vsync.config.file import Settings, load
+from vsync.config.plugins import load_services
+from vsync.errors import VsyncError
+from vsync.helpers.text import one_line
+from vsync.runtime.reload import needs_restart
+from vsync.transport.facts import Facts
+
+__all__ = ["NextStart"]
+
+LOOKS_PER_READ = 5  #: while all is well; a finding should go as soon as its cause has
+KEYS_SHOWN = 200  #: characters
+
+
+class NextStart:
+    """``look`` can hang with a disk, so the node's thread only reads ``facts``."""
+
+    def __init__(self, file: str, node: int) -> None:
+        self.facts: Facts = {}
+        self._file, self._node, self._looks = os.path.abspath(file), node, 0
+        self._started: Settings | None = None
+        if os.path.isfile(file):  # a pipe can be read only once
+            with contextlib.suppress(VsyncError, OSError):
+                self._started = load(self._file, node)
+        self._accepted = self._started and self._started.cluster.sections  # by the services
+
+    def look(self) -> None:
+        """Bring ``facts`` up to date, now and then."""
+        self._looks += 1
+        if self._started is not None and (self.facts or not self._looks % LOOKS_PER_READ):
+            self.facts = self._judge(self._started)
+
+    def _judge(self, started: Settings) -> Facts:
+        try:
+            now = load(self._file, self._node)
+            if now.cluster.sections != self._accepted:
+                load_services(now.cluster)
+                self._accepted = now.cluster.sections
+        except (VsyncError, OSError):
+            return {"start_fails": True}
+        changed = needs_restart(started, now)
+        changes = [(one_line(", ".join(keys))[:KEYS_SHOWN], how) for how, keys in changed.items()]
+        return {"not_applied": changes} if changes else {}
