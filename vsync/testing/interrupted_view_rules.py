@@ -6,6 +6,7 @@ can have worked in the view, and no member that meets that one installs it. This
 
 * If a member has stayed in a view for a while, no member of that view has a later one without it.
 * Members that install a later view together have all come through the interrupted one, or none of them has.
+  That leaves out a member without which a view in between has confirmed it: it was not there to object.
 """
 
 from __future__ import annotations
@@ -71,8 +72,8 @@ class InterruptedViewRules:
         there = self._there.setdefault(view.id, {})
         there[who] = through
         for member, passed in there.items():
-            for attempt in passed:
-                for other in attempt.members:
+            for index, attempt in enumerate(passed):
+                for other in [one for one in attempt.members if all(one in v.members for v in passed[index:])]:
                     if other in there and attempt.id not in self._lives[other].views:
                         text = f"through {attempt.id}, and node {other.node}, a member of that, does not"
                         raise Violation("CHAIN-K7", f"node {member.node} comes to {view.id} {text}")

@@ -56,6 +56,11 @@ def test_through_two_attempts_at_once() -> None:
     broken((5, A, ATTEMPT), (5, A, second), (5, A, LATER), (5, B, second), (5, B, LATER))
 
 
+def test_a_view_without_the_other_member_has_confirmed_it() -> None:
+    """A may have worked in the second one, so it cannot give up the first when B is back and objects."""
+    evaluate((5, A, ATTEMPT), (5, A, view(MINE, A, C)), (5, A, LATER), (5, B, LATER))
+
+
 def test_one_acted_in_it() -> None:
     """A has been in it; B goes on without."""
     found = broken((1, A, ATTEMPT), (4, A, view(MINE, A, primary=False)), (5, B, view(THEIRS, B, C)))
