@@ -64,9 +64,11 @@ class Conversion(Reply):
         held = self._held()
         if self._meets_resume and getattr(error, "code", "") == "busy":
             error = NotConnected("the lock was on its way to a session")
-        if held is not None and error is not None and held._kept is not None and self._goes_on(held._kept, error):
+        if held is not None and error is not None and (kept := held._kept) and self._goes_on(kept, error):
             self._cut_off = error
-            held._kept.keeper.wake()
+            kept.keeper.wake()
+            if kept.lost or kept.unlock is not None:  # the keeper may have forgotten the lock already
+                self.follow(held, kept)
         else:
             self._finish(result, error)
 

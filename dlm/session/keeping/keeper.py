@@ -240,7 +240,7 @@ class Keeper:
         elif kept.lost and not kept.asking:
             if kept.lost in PASSING and kept.moves and not place.over:  # it was resumed too late (M8)
                 kept.release({"h": kept.note.serial, "ivvalblk": True})
-            self.locks.pop(kept.note.serial, None)
+            self._drop(kept)
         elif kept.asking or not kept.keep_us:
             pass
         elif place.over:
@@ -249,6 +249,12 @@ class Keeper:
             self._forget(kept)  # before the table does (M11)
             return True
         return False
+
+    def _drop(self, kept: Kept) -> None:
+        """A lock has ended, perhaps only during this look. No later one will end its conversion."""
+        self.locks.pop(kept.note.serial, None)
+        if (held := kept.note()) is not None:
+            held.follow(kept)
 
     def _may_step_back(self, held: LockHandle | None, session: Session, now: int) -> bool:
         if self._choice(held) is not None or session.channel.remote or session.phase:
@@ -262,7 +268,7 @@ class Keeper:
         elif kept.place.over and kept.lost and not kept.freed.settled:  # nobody waits for the move
             kept.freed.settle(None, kept.place.session.gone())
         if kept not in self.releasing:
-            self.locks.pop(kept.note.serial, None)
+            self._drop(kept)
         elif kept.place.over and not kept.asking:
             self._resume(kept, now)
 

@@ -46,6 +46,10 @@ def test_a_conversion_beside_a_resume_in_the_same_session_goes_on() -> None:
     assert not broken([run_seed(2441, kept=True)])
 
 
+def test_a_conversion_ends_whose_refusal_comes_after_the_loss_of_its_kept_lock() -> None:
+    assert not broken([run_seed(9729, kept=True)])
+
+
 def never_sent(sent: Counter[str]) -> list[str]:
     options = [f"{verb}.{word}" for verb in ("space_create", "space_set") for word in PLAIN.row()]
     flags = [flag for flag in FLAGS if not any(sent[f"{verb}.{flag}"] for verb in ("lock", "convert", "unlock"))]
