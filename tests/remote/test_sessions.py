@@ -176,7 +176,9 @@ def test_another_node_is_tried(site, fault):
 
 def test_a_client_with_a_choice_leaves_a_node_without_quorum(site):
     choosing, bound = site.connect(site.url("a", "b")), site.connect(site.url("a"))
+    held = bound.acquire("bound", timeout=90)  # else it would leave, too: its address may be that of a balancer
     site.cluster.kill("b")
     site.cluster.kill("c")
     until(lambda: choosing.closed)
+    until(lambda: held.suspended)
     assert bound.state == "suspended"

@@ -103,7 +103,6 @@ def test_a_shorter_lease_costs_no_remote_holder_its_lock(site):
             operator.change_settings({"timing.lease_ms": ms})
 
     set_lease(60_000)
-    site.stack.callback(set_lease, 2000)
     locks = site.remote(keep=False)
     with Watch([locks.acquire("lease", timeout=LONG_S)]):
         lease = locks.session.lease()

@@ -140,7 +140,7 @@ def test_a_replica_whose_messages_are_refused_ends(nodes, name):
         shared.set("k", 1)
         shared._replica._group.send_buffer.end(vsync.Backpressure("refused"))
         with pytest.raises(vsync.VsyncError, match="has ended: Backpressure"):
-            shared.get("k")
+            until(lambda: shared.get("k") is None)  # the replica's thread has to notice it
 
 
 def test_a_coroutine_function_is_refused(nodes, name):
