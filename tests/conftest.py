@@ -77,6 +77,7 @@ def of_other_commits(items: list[pytest.Item], commit: int) -> set[pytest.Item]:
             test, file = item.nodeid.partition("[")[0], item.nodeid.partition("::")[0]
             folder = file.rpartition("/")[0]
             units = {"cases": (test, item.nodeid), "tests": (file, item.nodeid), "files": (folder, file)}
+            units["suite"] = "", test
             among, unit = units[rotating.kwargs.get("of", "cases")]
             rounds.setdefault((among, rotating.args[0]), {}).setdefault(unit, []).append(item)
     return {

@@ -35,6 +35,7 @@ def test_all_is_in_order_after(arena: Arena, fault: str) -> None:
 
 @needs_network
 @pytest.mark.alone  # beside other tests five nodes miss these timers, and lose the token without a fault
+@pytest.mark.rotating(2, of="suite")
 def test_faults_at_random_with_stable_answers(tmp_path: Path) -> None:
     """Five nodes; short timers, so that there is more trouble in less time."""
     with Storm(Plan(seed=23, nodes=5, fast=True, stable=True), short(tmp_path)) as storm:

@@ -149,6 +149,7 @@ def search(views, crashes):
 
 @pytest.mark.long
 @pytest.mark.parametrize(("views", "crashes"), [(3, 1), (100, 0)])
+@pytest.mark.rotating(3, of="suite")
 def test_no_history_does_harm(views, crashes):
     """Without crashes the search runs out of new states, so it covers histories of any length."""
     what, trace, states = search(views, crashes)

@@ -56,6 +56,7 @@ def test_a_cluster_goes_on_from_its_state_directories(release: Path, running: Cl
 
 
 @pytest.mark.live
+@pytest.mark.long
 def test_scripts_find_every_field_of_json(release: Path, running: Cluster) -> None:
     running.together()
     before, now = json.loads((release / "surface.json").read_text())["answers"], answers(running)

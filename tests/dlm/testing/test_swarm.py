@@ -138,6 +138,7 @@ def test_seeds_of_this_commit_break_no_rule(record_property: Callable[[str, obje
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
+@pytest.mark.rotating(3, of="suite")
 def test_300_seeds_reach_nearly_all_statements() -> None:
     left, count = coverage.unreached(range(1, 301), jobs=2, enough=coverage.GOAL)
     assert len(left) <= (1 - coverage.GOAL) * count, "python -m dlm.testing.swarm.coverage prints what is left"

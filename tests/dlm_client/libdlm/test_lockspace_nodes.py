@@ -101,6 +101,7 @@ def test_ping(spaces: dict[str, Lockspace]) -> None:
     assert len(players) == 3
 
 
+@pytest.mark.long
 def test_the_owner_of_ex_is_cut_off(three: Three, spaces: dict[str, Lockspace]) -> None:
     """L7, K10: it is told of the loss; who waited gets the lock, and a value block that is not valid."""
     lost: list[tuple[int, str]] = []

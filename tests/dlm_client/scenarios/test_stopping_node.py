@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 import dlm
 import vsync
 from dlm.plugin import service
@@ -9,6 +11,7 @@ from tests.vsync.support import ALONE
 from vsync.transport.memory import MemoryHub
 
 
+@pytest.mark.long
 def test_a_stop_ends_with_the_goodbye_although_it_waits_for_a_whole_lease(monkeypatch):
     """Without the goodbye the node counts as failed, and may be fenced."""
     monkeypatch.setattr("vsync.runtime.thread.LEAVE_S", 0.2)

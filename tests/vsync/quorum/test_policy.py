@@ -363,6 +363,7 @@ def histories(draw: st.DrawFn) -> tuple[QuorumConfig, dict[int, int], list[Step]
 
 @given(histories())
 @settings(max_examples=300, deadline=None, phases=(Phase.reuse, Phase.generate, Phase.shrink))
+@pytest.mark.long
 def test_primaries_that_follow_each_other_share_one_that_knows(
     history: tuple[QuorumConfig, dict[int, int], list[Step]],
 ) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.vsync.scenarios.world import LOSE, PASS, World
 from vsync.ring import State
 
@@ -77,6 +79,7 @@ def test_who_is_known_by_its_probes_only_is_backed_off_from_too() -> None:
     world.until(lambda: world.ring(1) == world.ring(2) == [1, 2], 5000)
 
 
+@pytest.mark.long
 def test_a_member_that_loses_large_packets_does_not_break_up_the_ring_every_second() -> None:
     """It joined well, stalled at the first large packet, was failed, and was back with the next probe."""
     world = World(3).together()

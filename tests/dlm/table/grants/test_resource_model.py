@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
@@ -130,6 +131,7 @@ class Pair:
 
 @settings(max_examples=400, deadline=None, phases=(Phase.explicit, Phase.generate, Phase.shrink))
 @given(st.lists(STEPS, max_size=40))
+@pytest.mark.long
 def test_one_name_against_the_model(steps: list[Step]) -> None:
     """An orphan has no session that could convert or cancel, but the table must not mind if one did."""
     pair = Pair()

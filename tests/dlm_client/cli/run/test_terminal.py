@@ -16,6 +16,8 @@ import pytest
 
 from tests.waiting import until
 
+pytestmark = pytest.mark.sampled(3)
+
 PROGRAM = Path(__file__).parents[2] / "fake_run.py"
 ROOT = PROGRAM.parents[2]
 
