@@ -54,7 +54,9 @@ def test_the_configuration_with_every_key_lacks_none(release: Path, api: dict[st
 @pytest.mark.live
 @pytest.mark.long
 def test_every_metric_is_there(api: dict[str, Any], mixed: Cluster) -> None:
+    def missing(text: str) -> list[str]:
+        return [name for name in api["metrics"] if f"# TYPE {name} " not in text]
+
     with exporter(mixed.url("b")) as port:
         becomes(lambda: get(port, "/readyz"), (200, "ok\n"))
-        text = get(port, "/metrics")[1]
-    assert not [name for name in api["metrics"] if f"# TYPE {name} " not in text]
+        becomes(lambda: missing(get(port, "/metrics")[1]), [])  # a link has no round trip before its first ping
