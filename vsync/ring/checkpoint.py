@@ -42,8 +42,8 @@ _CLASSES: dict[str, type] = {
 #: By class: attributes that older recordings lack, with the values that change nothing.
 _ADDED: dict[type, dict[str, Any]] = {
     Engine: {
-        "left_out": frozenset(), "parting": None, "counts_passed_aru": False, "laps_grow": False,
-        "agreement": engine_state.Agreement(),
+        "left_out": frozenset(), "parting": None, "counts_passed_aru": False, "timers_adapt": False,
+        "agreement": engine_state.Agreement(), "waits_since": 0, "usual_wait": 0, "repeated_at": 0,
     },
     node_list.NodeList: {"word": None},
     timing.Timing: {"keep": 0},

@@ -23,7 +23,7 @@ from vsync.errors import Backpressure, FrameError, MessageTooLarge
 from vsync.node_list import NodeList
 from vsync.ring.engine_state import DELIVERIES, EngineState, Gathering
 from vsync.ring.membership import admission, commit, gather, merge_detect, node_lists, outdated, survey
-from vsync.ring.ordering import delivery, token_hold, token_visit
+from vsync.ring.ordering import delivery, lost_token, token_hold, token_visit
 from vsync.ring.outputs import Output, Stopped
 from vsync.ring.states import (
     ASK_TIMER,
@@ -388,6 +388,8 @@ class Engine(EngineState):
         if forming is not None and forming.commit_frame is not None:
             self.send(forming.ring.successor.node, forming.commit_frame)
             self.timers[RETRANSMIT_TIMER] = now + self.timing.join
+        elif self.waits_since:
+            lost_token.ask_all(self, self.ring, now)
         elif ring is not None and ring.sent_token is not None:
             self.counters["token_retransmit"] += 1
             self.send(ring.successor.node, ring.sent_token)

@@ -124,8 +124,11 @@ class EngineState:
         self.timers: dict[Timer, int] = {}  #: deadlines of those that run
         self.queue: deque[tuple[int, bytes]] = deque()  #: flags (SAFE or none) and message
         self.counts_passed_aru = True  #: for ``RingWindow.stable``; false to behave as 0.2.0, as in its recordings
-        self.laps_grow = True  #: for ``lap_time``; likewise
+        self.timers_adapt = True  #: for ``lap_time`` and ``lost_token``; likewise
         self.agreement = Agreement()
+        self.waits_since = 0  #: for the token of a working ring; 0: this member does not need it now
+        self.usual_wait = 0  #: µs of such waits, smoothed
+        self.repeated_at = 0  #: when the token was last sent again for a member that waits
         self.pieces: deque[tuple[bytes, int]] = deque()  #: the rest of a large message that is being sent
         self.whole: tuple[int, bytes] = (0, b"")  #: that message, until its last piece has a sequence number
         #: members that are alive but could not be taken in: when to try again, and the delay
@@ -215,7 +218,7 @@ class EngineState:
                 "cannot_agree", attempts=MANY_GATHERS, advice="look for a firewall, a broken link, a wrong address"
             )
         if state is State.GATHER:
-            self.lease_basis = None
+            self.lease_basis, self.waits_since = None, 0
         self.state = state
         self.timers = {timer: deadline for timer, deadline in self.timers.items() if timer in TIMERS[state]}
 
@@ -233,7 +236,7 @@ class EngineState:
         If the same members have to agree again, the time was probably too short.
         """
         factor = (1 + len(self.agreement.members) // MEMBERS_PER_LAP) * min(self.agreement.times, LONGEST_LAP)
-        return self.timing.consensus * (factor if self.laps_grow else 1)
+        return self.timing.consensus * (factor if self.timers_adapt else 1)
 
     def change_ends(self) -> None:
         """The new view is installed: report why the view changed and how long it took."""

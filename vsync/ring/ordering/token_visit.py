@@ -28,7 +28,7 @@ from __future__ import annotations
 
 from vsync.ring.engine_state import EngineState
 from vsync.ring.membership import recovery
-from vsync.ring.ordering import delivery, token_hold
+from vsync.ring.ordering import delivery, lost_token, token_hold
 from vsync.ring.ordering.window import PACKETS_PER_VISIT, RingWindow
 from vsync.ring.states import (
     HOLD_TIMER,
@@ -134,8 +134,11 @@ def wake(e: EngineState, now: int) -> None:
         if now - ring.last_sent_at >= e.timing.linger:  # lingering would not have caught this message
             ring.sole_sender_visits = 0
         pass_held_token(e, now)
-    elif ring.quiet_visits or token_hold.sole_sender(ring):
-        token_hold.ask(e, ring)
+    else:
+        if not e.waits_since:
+            lost_token.expect(e, now)
+        if ring.quiet_visits or token_hold.sole_sender(ring):
+            token_hold.ask(e, ring)
 
 
 def on_hold_cancel(e: EngineState, sender: Member, ring_id: RingId, now: int) -> None:
@@ -143,6 +146,7 @@ def on_hold_cancel(e: EngineState, sender: Member, ring_id: RingId, now: int) ->
     ring = e.ring
     if e.state is OPERATIONAL and ring_id == ring.id and sender in ring.member_set:
         e.counters["token_hold_cancel_rx"] += 1
+        lost_token.repeat(e, ring, now)
         if ring.sent_last:
             ring.quiet_visits = 0
             token_hold.release(e, now)
@@ -176,6 +180,9 @@ def on_data(e: EngineState, sender: Member, ring_id: RingId, packet: Packet) -> 
 def _accept(e: EngineState, ring: RingWindow, token: Token, now: int) -> None:
     if ring.visits:
         e.rotation += (now - ring.last_accepted - e.rotation) // 8
+    if e.waits_since:
+        e.usual_wait += (now - e.waits_since - e.usual_wait) // 8
+        e.waits_since = 0
     ring.token_seq = token.token_seq
     ring.visits += 1
     if token.seq != ring.last_seq:
@@ -371,3 +378,5 @@ def _pass_on(e: EngineState, ring: RingWindow, token: Token, now: int) -> None:
     e.send(ring.successor.node, ring.sent_token)
     fast = e.state is RECOVERY
     e.timers[RETRANSMIT_TIMER] = now + (e.timing.join if fast else e.timing.token_retransmit)
+    if not fast and (ring.stable < token.seq or e.queue):
+        lost_token.expect(e, now)

@@ -22,7 +22,7 @@ class FormerCore(Core):
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
-        self.engine.counts_passed_aru = self.engine.laps_grow = False
+        self.engine.counts_passed_aru = self.engine.timers_adapt = False
         self.engine.info = replace(self.engine.info, wire_max=LEAST_VERSION)
         self.groups.asides = lambda attempts=(): {}  # type: ignore[method-assign]
 

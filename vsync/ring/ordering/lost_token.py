@@ -1,0 +1,50 @@
+"""Find a lost token within a few rotations, if a member waits for it.
+
+Nobody acknowledges a token, and in an idle ring a member may hold it. So its sender cannot tell a loss, and repeats
+it only after ``Timing.token_retransmit``. But a member that has something to send, or a packet that is not yet
+stable, knows that the token should be on its way. If it stays away much longer than usual, that member sends
+HOLD_CANCEL to all. Each of them then repeats its last token, and all copies but that of the lost one are dropped.
+
+The usual time is measured, so a ring that is slow for its size or its load does not add to that load.
+"""
+
+from __future__ import annotations
+
+from vsync.ring.engine_state import EngineState
+from vsync.ring.ordering.window import RingWindow
+from vsync.ring.states import RETRANSMIT_TIMER
+from vsync.wire.frames import FrameType, encode_hold_cancel
+
+__all__ = ["ask_all", "expect", "repeat"]
+
+SLACK = 32  #: this part of ``Timing.hold`` is added to the time that the token should take
+
+
+def _patience(e: EngineState) -> int:
+    return e.timing.hold // SLACK + e.timing.linger + 2 * e.usual_wait
+
+
+def expect(e: EngineState, now: int) -> None:
+    """This member has passed the token on, and begins to wait for it."""
+    if e.timers_adapt and RETRANSMIT_TIMER in e.timers:
+        e.waits_since = now
+        e.timers[RETRANSMIT_TIMER] = min(e.timers[RETRANSMIT_TIMER], now + _patience(e))
+
+
+def ask_all(e: EngineState, ring: RingWindow, now: int) -> None:
+    """The token is late. The pauses between two such requests grow."""
+    e.counters["token_late"] += 1
+    e.multicast(ring, encode_hold_cancel(e.headers[FrameType.HOLD_CANCEL], ring.id))
+    repeat(e, ring, now)
+    pause = max(_patience(e), (now - e.waits_since) // 2)
+    e.timers[RETRANSMIT_TIMER] = now + min(pause, e.timing.token_retransmit)
+
+
+def repeat(e: EngineState, ring: RingWindow, now: int) -> None:
+    """A member waits for the token. Send the last one again, unless it has only just left."""
+    if not e.timers_adapt or ring.held is not None or ring.sent_token is None or ring.sent_at is None:
+        return
+    if now - max(ring.sent_at, e.repeated_at) >= min(_patience(e), e.timing.token_retransmit) // 2:
+        e.repeated_at = now
+        e.counters["token_retransmit"] += 1
+        e.send(ring.successor.node, ring.sent_token)
