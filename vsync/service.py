@@ -112,6 +112,13 @@ class Host(Protocol):
         Call this when something waits for ``stable`` or the lease to advance.
         """
 
+    def ask_receipts(self) -> None:
+        """Ask all members whether they have the messages that were delivered here.
+
+        ``Service.received`` is called after one round trip, unless a frame is lost or a member is of release 0.2.0.
+        ``stable`` tells the same later in any case.
+        """
+
     def store_lease(self, lease: int) -> None:
         """Store that locks may be valid for this long, in µs. See ``ClusterConfig.former_lease``."""
 
@@ -168,7 +175,8 @@ class Service:
 
         It travels in the commit token, so that all members come to the same result with the view. ``attempts``:
         views that may have been installed elsewhere; describe the state as if they had been installed here.
-        During this call ``submit`` raises ``Backpressure``, and ``hurry`` and ``reform`` do nothing.
+        During this call ``submit`` raises ``Backpressure``, and ``hurry``, ``ask_receipts`` and ``reform`` do
+        nothing.
         """
         return b""
 
@@ -204,6 +212,9 @@ class Service:
 
     def token(self, now: int) -> None:
         """The node has just accepted a token: ``lease_basis`` may have moved, and the send queue may have room."""
+
+    def received(self, position: int, now: int) -> None:
+        """After ``ask_receipts``: all members have the messages of the current ring at positions below this."""
 
     def fire(self, now: int) -> None:
         """The time of ``next_deadline`` has come. It may be called at any other time, too."""

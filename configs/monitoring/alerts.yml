@@ -89,6 +89,14 @@ groups:
           description: >-
             Run vsync check on a member to learn why. If the node is gone for good, run vsync nodes remove.
 
+      - alert: VsyncNodeDroppedOut
+        expr: max by (job, peer) (vsync_dropped_out) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.peer }} has left {{ $labels.job }} without a goodbye, so it may have lost locks."
+          description: >-
+            vsync check names the cause. Check that the work of the programs there was finished or repeated.
+
       - alert: VsyncLinkDown
         expr: vsync_link_up == 0 and on (job, instance, peer) vsync_member == 1
         for: 2m

@@ -26,7 +26,6 @@ Each part imports only those above it:
 
 ==================  ===========================================================================================
 ``jobs``            runs long work in the background, a little in each turn
-``present_rules``   whether all members know the newest kinds of messages
 ``locks/``          handles, operations, replies, private names, cached locks, and how locks end
 ``failures/``       recovery and node fencing
 ``lockspaces/``     who may use which lockspace

@@ -32,12 +32,12 @@ from dlm.node.lockspaces.access import LockspaceAccess
 from dlm.node.notices import notices
 from dlm.node.operators.breaks import Breaks
 from dlm.node.operators.drain import Drain
-from dlm.node.present_rules import all_know_rules
 from dlm.replication.backlog import Delivered, Installed
 from dlm.replication.catch_up import MissedMessages
 from dlm.replication.forecast import Forecast
 from dlm.replication.former_holders import cause_of
 from dlm.replication.lease import Lease
+from dlm.replication.present_rules import all_know_rules
 from dlm.replication.replica import Replica, State
 from dlm.replication.state_transfer import Donor
 from dlm.replication.surviving_state import (

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from dlm.node.lockspaces.owners import other_owners, without_room
 from dlm.replication.lease import leases_of
 from dlm.table.lockspace_options import ANSWERS, Options
-from vsync.helpers.text import as_word, shell_words
+from vsync.helpers.text import as_word, duration, shell_words
 from vsync.status.locks import ServiceFinding
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ def notices(service: LockNode) -> dict[str, str]:
 
 
 def findings(service: LockNode) -> list[ServiceFinding]:
-    """Return the same for ``vsync check``, and whether all locks are refused for lack of fence agents."""
+    """Return the same for ``vsync check``, whether locks were lost, and whether all are refused."""
     rows = [_finding("warning", text, event) for event, text in notices(service).items()]
     quorum = service.host.config.quorum
     if not quorum.excludes and (nodes := ", ".join(service.fencing.uncovered())):
@@ -50,6 +50,12 @@ def findings(service: LockNode) -> list[ServiceFinding]:
         cause = f"[timing] keep_ms = {timing.keep // 1000} is too short for a client to leave a silent node"
         remedy = f"vsync config set timing.keep_ms={(KEEP_LEASES + 1) * timing.lease // 1000}"
         rows.append({"level": "warning", "cause": cause, "check": "configuration", "remedy": remedy})
+    lost, now = service.replies.lost_lately, service.replica.now
+    if count := lost.count(now):
+        locks = f"{count} locks" if count > 1 else "a lock"
+        cause = f"programs at this node have lost {locks}, the last time {duration(now - lost.last_at)} ago"
+        remedy = "check that their work was finished or repeated; dlm history NAME shows how a lock ended"
+        rows.append({"level": "warning", "cause": cause, "check": "locks", "remedy": remedy})
     return rows
 
 

@@ -27,11 +27,11 @@ from dlm.node.node import LockNode
 from dlm.node.notices import EVENTS, without_agent
 from dlm.node.operators.breaks import BREAKS_ASIDE
 from dlm.node.ordered_inputs import OrderedInputs
-from dlm.node.present_rules import RULES_ASIDE
 from dlm.node.requests import verbs
 from dlm.node.requests.inspection_requests import status
 from dlm.replication.backlog import Delivered
 from dlm.replication.lease import ASIDE
+from dlm.replication.present_rules import RULES_ASIDE
 from dlm.replication.remote_holders import report
 from dlm.replication.surviving_state import NOTHING, StateSummary, summary_if_installed
 from dlm.table import budget
@@ -159,6 +159,12 @@ class DlmService(LockNode, Service):
         self.retry(now)
         if self.questions.unsent:
             self.questions.flush()
+
+    def received(self, position: int, now: int) -> None:
+        """All members have more messages. During a long event the token tells that later."""
+        self._at(now)
+        if not (self.replica.backlog.event or self.overtaken) and self.replica.on_receipts(position):
+            self.replies.retry_stable()
 
     # -- clients ---------------------------------------------------------------------------------------------
 

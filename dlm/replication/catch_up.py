@@ -81,6 +81,16 @@ class ReplayLog(deque[tuple[int, Member, Message]]):
         known_to_all, self._line_before, self._line = self._line_before, self._line, line
         if not self:
             return False
+        more = self.advance(line)
+        while self and self[0][0] < known_to_all:
+            self.popleft()
+            self.base, self._whole = self.base + 1, False
+        return more
+
+    def advance(self, line: int) -> bool:
+        """All members have the messages below this place in the ring. True if more of the table is stable."""
+        if not self._growing or not self:
+            return False
         before = stable = self.stable - self.base
         if self[-1][0] < line:
             stable = len(self)
@@ -88,9 +98,6 @@ class ReplayLog(deque[tuple[int, Member, Message]]):
             while stable < len(self) and self[stable][0] < line:
                 stable += 1
         self.stable = self.base + stable
-        while self and self[0][0] < known_to_all:
-            self.popleft()
-            self.base, self._whole = self.base + 1, False
         return stable > before
 
     def since(self, applied: int) -> list[HeldMessage]:

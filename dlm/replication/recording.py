@@ -9,8 +9,9 @@ begins with one of the words below. A file may end anywhere, because a recorder 
 | head | map: node, cluster, position, every (positions between marks), now |
 | table | a piece of the snapshot |
 | message | now, node, incarnation, kind, membership's ring, serial, body |
-| view | now, view, members, who continues, (node, membership's ring, split) of the entries, messages before it, |
-| | and behind it; under policy ``manual`` also the node list and the stored voters, which tell who is a guest |
+| view | now, view, members, who continues, (node, membership's ring, split, knows the present rules) of the |
+| | entries, messages before it, and behind it; under policy ``manual`` also the node list and the stored voters, |
+| | which tell who is a guest |
 | mark | position, value (``dlm.table.checksum``) |
 | end | position, digest of the table, reason |
 
@@ -26,6 +27,7 @@ from zlib import crc32
 
 import msgpack
 
+from dlm.replication.present_rules import RULES_ASIDE
 from dlm.replication.surviving_state import HeldMessage, StateSummary, primary_view
 from dlm.table.messages import TAG, Message
 from dlm.table.names.history import Event
@@ -40,7 +42,8 @@ from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
 __all__ = ["MAGIC", "Replay", "frame", "header", "message_row", "read", "word_row"]
 
 MAGIC = b"dlmrec"
-VERSION = 3
+VERSION = 4
+OLDEST = 3  #: its views do not say which members know the present rules, as none does
 LONGEST = 1 << 26  #: bytes of one record
 OBSERVER = 0  #: no node has this number: the replayed table is of a node without private names
 
@@ -61,12 +64,11 @@ def _view_from(ring: Row, members: Iterable[Row], memberships: Iterable[Row]) ->
     """Return a view, as far as the lock table looks at it."""
     present = tuple(Member(*member) for member in members)
     incarnation = {member.node: member for member in present}
-    entries = {
-        node: Entry(
-            incarnation[node], NO_RING, 1, {TAG: StateSummary(admitted=RingId(*admitted), split=split).encode()}
-        )
-        for node, admitted, split in memberships
-    }
+    entries = {}
+    for node, admitted, split, *knows_rules in memberships:
+        said = {RULES_ASIDE: b""} if any(knows_rules) else {}
+        said[TAG] = StateSummary(admitted=RingId(*admitted), split=split).encode()
+        entries[node] = Entry(incarnation[node], NO_RING, 1, said)
     return View(RingId(*ring), present, (), (), QuorumResult(True), False, "recorded", entries, NO_RING)
 
 
@@ -106,8 +108,8 @@ def read(data: bytes, where: str) -> tuple[list[Any], str]:
     if not data.startswith(MAGIC):
         raise RecordingError(f"{where}: is not a recorded lock table")
     version = int.from_bytes(data[len(MAGIC) : start], "big")
-    if version != VERSION:
-        raise RecordingError(f"{where}: is of format {version}, this release reads {VERSION}")
+    if not OLDEST <= version <= VERSION:
+        raise RecordingError(f"{where}: is of format {version}, this release reads {OLDEST} to {VERSION}")
     rows: list[Any] = []
     for begin, packed, code in _frames(data, start):
         if packed is None or crc32(packed) != code:

@@ -167,6 +167,13 @@ class Replica:
             self.table.history.forget_stable(self.replay_log.stable)
         return more
 
+    def on_receipts(self, line: int) -> bool:
+        """All members have the messages below this place in the ring. Returns the same as ``on_token``."""
+        more = self.replay_log.advance(line)
+        if more and self.table.history.written:
+            self.table.history.forget_stable(self.replay_log.stable)
+        return more
+
     # -- views -----------------------------------------------------------------------------------------------
 
     def continue_in(

@@ -14,6 +14,7 @@ from functools import lru_cache
 
 import msgpack
 
+from dlm.replication.present_rules import all_know_rules
 from dlm.table.budget import ITEM_COST, Start
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.table.messages import TAG, Message
@@ -225,7 +226,7 @@ def _enter(
     yield from _replay(table, prefix, done)
     done.before = len(done.applied)
     # 2
-    table.begin_epoch(view.id)
+    table.begin_epoch(view.id, all_know_rules(view))
     # 3
     yield from _replay(table, rest, done)
     # 4
@@ -261,7 +262,7 @@ def empty_view(me: int, view: View) -> Table:
     every = [summary for _, summary in summaries_of(view).values()]
     for lowest in every[:1]:
         table.spaces.set_options(table.spaces.by_name["default"], lowest.options)
-    table.begin_epoch(view.id)
+    table.begin_epoch(view.id, all_know_rules(view))
     admit_members(table, view, [])
     absent = {node for summary in every for node in summary.nodes} - set(table.members)
     absent |= {

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, TypeVar
 __all__ = [
     "Answer", "Break", "Broken", "CancelAll", "CatchUp", "Cause", "Chunk", "Cleared", "ClearedUpTo", "End",
     "FenceTried", "GiveBack", "LockAll", "Look", "Mark", "Operation", "Ownership", "Publish", "Purge",
-    "Question", "SpaceAnswer", "SpaceCreate", "SpaceRelease", "SpaceSet", "UnlockAll", "read",
+    "Question", "RefillSome", "SpaceAnswer", "SpaceCreate", "SpaceRelease", "SpaceSet", "UnlockAll", "read",
 ]  # fmt: skip
 
 Body = TypeVar("Body", bound=NamedTuple)
@@ -97,6 +97,14 @@ class Ownership(NamedTuple):
 
     key: bytes
     epoch: int
+
+
+class RefillSome(NamedTuple):
+    """REFILL_SOME: a REFILL with the size of the block."""
+
+    key: bytes
+    epoch: int
+    size: int
 
 
 class Publish(NamedTuple):

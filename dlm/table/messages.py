@@ -77,6 +77,7 @@ class Kind(IntEnum):
     KEEP = 34
     RESUME = 35
     EXPIRE = 36
+    REFILL_SOME = 37
 
 
 LOCK, UNLOCK = Kind.LOCK, Kind.UNLOCK  # Python 3.11 is slow to look up a member of an enum
@@ -187,6 +188,7 @@ _BODIES: dict[int, Any] = {
     Kind.NO_HOLDERS: (int, int, int, int, ...),
     Kind.GIVE_BACK: (_are_numbered_names,),
     Kind.REFILL: (bytes, int),
+    Kind.REFILL_SOME: (bytes, int, range(1, 1 << 16)),
     Kind.CHUNK: (int, int, int, bool, bytes),
     Kind.PURGE: (int, int, ...),
     Kind.LOCK_ALL: (int, range(1 << 63), [(_is_key, _MODE, _FLAGS)], *_REQUESTER),

@@ -10,7 +10,10 @@ Read them as ``protocol.NAME`` at each use, so that the simulator can shrink the
 
 from __future__ import annotations
 
-__all__ = ["DEMOTE_AFTER", "FENCE_BLOCK", "MARK_EVERY", "MAX_PER_USER", "MAX_SPACES", "VACANT_KEPT"]
+__all__ = [
+    "DEMOTE_AFTER", "FENCE_BLOCK", "FIRST_BLOCK", "MARK_EVERY", "MAX_PER_USER", "MAX_SPACES", "OPERATION_BLOCK",
+    "VACANT_KEPT",
+]  # fmt: skip
 
 #: Operations of one node in a row that make a shared name private again. A node with a smaller value would grant
 #: locks on its own while the others still grant them through the ring.
@@ -20,9 +23,15 @@ DEMOTE_AFTER = 8
 #: forgets earlier would see a master where the others see a shared name.
 VACANT_KEPT = 1024
 
-#: Fencing tokens that are reserved for a master at once. Every member counts them, so with another value a token
-#: would be given twice, or fall.
+#: Fencing tokens that are reserved for a master at once, at most. Every member counts them, so with another value a
+#: token would be given twice, or fall. In a view with a member of release 0.2.0 all blocks have this size.
 FENCE_BLOCK = 4096
+
+#: The block of a name that becomes private. Most names are locked once or twice, and a view has 2^31 tokens.
+FIRST_BLOCK = 24
+
+#: The block for an ordered operation on a private name. It needs one token at most, now or later.
+OPERATION_BLOCK = 2
 
 #: Positions from one mark to the next (``dlm.table.checksum``). A member without a mark where the others have one
 #: counts as diverged, and loses its locks.

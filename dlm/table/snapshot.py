@@ -31,7 +31,8 @@ from vsync.types import RingId
 
 __all__ = ["Damage", "StateCopy", "StateReader", "decode", "digest", "encode"]
 
-FORMAT = 2
+FORMAT = 3  #: says that the table has ``small_blocks``; nothing else differs from format 2
+FORMER = 2  #: in views with a member of release 0.2.0, which reads no other
 MODULUS = 1 << 64
 
 _PACK: Callable[[Any], bytes] = msgpack.Packer().pack
@@ -74,7 +75,8 @@ def _objects(table: TableState) -> list[bytes]:
 def _head(table: TableState) -> bytes:
     members = tuple(table.members[node].encode() for node in sorted(table.members))
     state = tuple(table.ring), table.applied, table.last_fence, members, tuple(table.vacant)
-    return _PACK((FORMAT, *state, table.spaces.encode(), table.failures.encode(), table.history.rolling.value))
+    version = FORMAT if table.small_blocks else FORMER
+    return _PACK((version, *state, table.spaces.encode(), table.failures.encode(), table.history.rolling.value))
 
 
 def _end(count: int, total: int) -> bytes:
@@ -218,9 +220,9 @@ class StateReader:
 
 def _put_head(table: TableState, row: tuple[Any, ...], now: int) -> None:
     version, ring, applied, last_fence, members, vacant, registry, failures, chain = row
-    if version != FORMAT:
+    if version not in (FORMER, FORMAT):
         raise Damage(f"it is of format {version}, this release has {FORMAT}")
-    table.now = now
+    table.now, table.small_blocks = now, version == FORMAT
     table.ring, table.applied, table.last_fence = RingId(*ring), applied, last_fence
     for member in map(Membership.decode, members):
         table.members[member.node] = member

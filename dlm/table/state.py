@@ -35,6 +35,7 @@ class TableState:
         self.ring = NO_RING  #: the last primary view: with ``applied`` it identifies this state
         self.applied = 0  #: this state's position: how many ordered events have led to it
         self.last_fence = 0  #: fencing tokens used or reserved in this primary view
+        self.small_blocks = False  #: all members of that view know blocks below ``protocol.FENCE_BLOCK``
         self.members: dict[int, Membership] = {}
         self.names: MutableMapping[bytes, DirectoryEntry] = {}  #: replaced when it gets large, or small again
         self._sharded = False
@@ -146,21 +147,28 @@ class TableState:
             entry.fences = fences = FenceReserve()
             entry.resource = resource = resource or Resource(self.context, key)
             resource.context = Context(fences.take, fences.take_more, self.history)
-        self.reserve_fences(entry)
+        self.refill_fences(entry, protocol.FIRST_BLOCK if self.small_blocks else protocol.FENCE_BLOCK)
         return entry
 
-    def reserve_fences(self, entry: DirectoryEntry) -> None:
+    def refill_fences(self, entry: DirectoryEntry, count: int) -> None:
         """Reserve a block of fencing tokens for the master. All members count it; only the master keeps it."""
         if entry.fences is not None:
-            entry.fences.add(self.ring.seq << 32 | (self.last_fence + 1), protocol.FENCE_BLOCK)
-        self.last_fence += protocol.FENCE_BLOCK
+            entry.fences.refill(self.ring.seq << 32 | (self.last_fence + 1), count)
+        self.last_fence += count
+
+    def reserve_fences(self, entry: DirectoryEntry) -> None:
+        """The same for what an ordered operation of the master may grant."""
+        count = protocol.OPERATION_BLOCK if self.small_blocks else protocol.FENCE_BLOCK
+        if entry.fences is not None:
+            entry.fences.add(self.ring.seq << 32 | (self.last_fence + 1), count)
+        self.last_fence += count
 
     def _next_fence(self) -> int:
         """Return the fencing token for a grant of a shared name."""
         self.last_fence += 1
         return self.ring.seq << 32 | self.last_fence
 
-    def _more_fences(self, count: int) -> int:
+    def _more_fences(self, count: int, locks: int) -> int:
         """Take ``count`` tokens that follow the last one, for the same grant."""
         self.last_fence += count
         return count
@@ -209,9 +217,9 @@ class TableState:
             if len(self.vacant) > protocol.VACANT_KEPT and self.find(eldest := next(iter(self.vacant))) is not None:
                 self.remove(eldest)
 
-    def begin_epoch(self, ring: RingId) -> None:
+    def begin_epoch(self, ring: RingId, small_blocks: bool = True) -> None:
         """Continue this state in a primary view, with a new identity and fencing tokens counted anew."""
-        self.ring = ring
+        self.ring, self.small_blocks = ring, small_blocks
         self.applied += 1
         self.last_fence = 0
 

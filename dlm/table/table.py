@@ -304,7 +304,15 @@ class Table(TableState):
     def _on_refill(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
         entry = self._private_since(sender, *bodies.Ownership(*body))
         if entry is not None:
-            self.reserve_fences(entry)
+            self.refill_fences(entry, protocol.FENCE_BLOCK)
+
+    def _on_refill_some(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
+        key, epoch, count = bodies.RefillSome(*body)
+        entry = self._private_since(sender, key, epoch)
+        if entry is not None and self.small_blocks:
+            self.refill_fences(entry, count)
+        elif entry is not None and entry.fences is not None:
+            entry.fences.refill_requested = False  # a node has joined that passes over this message
 
     def _on_goodbye(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> Iterator[int]:
         """The sender leaves cleanly: it has released its locks, so nobody has to wait for its leases."""
@@ -412,6 +420,7 @@ _HANDLERS: dict[int, Callable[[Table, Membership, tuple[Any, ...], Effects], Non
     Kind.YIELD: Table._on_yield,
     Kind.GIVE_BACK: Table._on_give_back,
     Kind.REFILL: Table._on_refill,
+    Kind.REFILL_SOME: Table._on_refill_some,
     Kind.PURGE: Table._on_purge,
     Kind.LOCK_ALL: multilock_messages.on_lock_all,
     Kind.UNLOCK_ALL: multilock_messages.on_unlock_all,

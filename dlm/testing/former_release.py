@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from dlm.node.present_rules import RULES_ASIDE
 from dlm.node.service import DlmService
+from dlm.replication.present_rules import RULES_ASIDE
 from vsync.types import View
 
 __all__ = ["FormerService"]

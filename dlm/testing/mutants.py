@@ -51,6 +51,7 @@ from dlm.testing.programs.habits import Habits
 from dlm.testing.workload import LockOptions, LockPlugin
 from vsync.ipc import lease_page
 from vsync.ipc.remote.lease import Promise
+from vsync.ring.ordering import receipts
 from vsync.testing import mutants
 from vsync.testing.mutants import FIRST, Mutant
 from vsync.testing.simulator.options import LinkOptions, Options, scaled
@@ -144,6 +145,8 @@ visiting = _clients(clients=1, names=6, interval=8_000, idle=500)
 unheard = _clients(names=2, interval=10_000, unheard=60_000)
 #: The same with names that are mostly free.
 unheard_at_rest = _clients(clients=1, names=2, interval=8_000, idle=500, unheard=40_000)
+#: The same with ``answer = "stable"``.
+unheard_stable = _clients(names=2, interval=10_000, unheard=40_000, space=lockspace_options.Options(stable=True))
 #: They hold their locks for half a lease, and their clocks are not their daemons'.
 elsewhere = _programs(interval=100_000, other_clocks=1.0)
 #: Whoever vanishes is fenced, and often nobody knows whether that has worked.
@@ -229,6 +232,10 @@ MUTANTS = (
         (Lease.entered_primary, FIRST, "return"), stress=DEATHS, plugins=holding),
     _mutant("private names of any age need not wait", "K10, D1",
         (Lease.left_primary, FIRST, "applied = 1 << 60"), seed=7, stress=CALM, plugins=claiming),
+    _mutant("a member forges receipts for packets that it lacks", "K10, D1",
+        (receipts.on_receipt, "answer(e, ring)",
+            "e.send(sender.node, encode_receipt(e.headers[RECEIPT], Receipt(ring.id, receipt.wanted, 0)))"),
+        stress=CALM, plugins=unheard_stable),
     _mutant("the grace period does not mind drifting clocks", "K10, D3",
         (lease.stretched, FIRST, "return lease"), seed=141, stress=DRIFT, plugins=holding),
     _mutant("a lease in a minority's ring", "K10",
@@ -262,7 +269,7 @@ MUTANTS = (
         (Table._on_give_back, "self._private_since(sender, key, epoch) is not None", "key in self.names"),
         seed=105, stress=PAUSES, plugins=claiming),
     _mutant("a name has its own fence counter", "K14",
-        (Table.reserve_fences, FIRST, "self.last_fence = 0"), stress=CALM, plugins=visiting),
+        (Table.refill_fences, FIRST, "self.last_fence = 0"), stress=CALM, plugins=visiting),
     _mutant("a node has its own range of fences", "K14, B2",
         (Table.make_private, "= FenceReserve()",
             "= vars(self).setdefault('ranges', {}).setdefault(key, FenceReserve())"),

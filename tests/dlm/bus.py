@@ -61,6 +61,9 @@ class FakeHost:
     def hurry(self) -> None:
         """The bus has no token."""
 
+    def ask_receipts(self) -> None:
+        """The bus has no receipts."""
+
     def store_lease(self, lease: int) -> None:
         """The bus has no disk."""
 

@@ -11,7 +11,7 @@ from dlm.table import protocol
 #: The reasons for these stand in ``dlm/table/protocol.py``.
 TABLE = {
     "DEMOTE_AFTER": 8, "VACANT_KEPT": 1024, "FENCE_BLOCK": 4096, "MARK_EVERY": 1024, "MAX_SPACES": 1000,
-    "MAX_PER_USER": 100,
+    "MAX_PER_USER": 100, "FIRST_BLOCK": 24, "OPERATION_BLOCK": 2,
 }  # fmt: skip
 #: Those that belong to other layers: the value, and what depends on it.
 OTHERS = {

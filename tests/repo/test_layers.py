@@ -49,7 +49,7 @@ PURE = (
     "vsync.wire", "vsync.quorum", "vsync.ring", "vsync.services", "vsync.core", "vsync.config.table",
     "vsync.errors", "vsync.node_list", "vsync.service", "vsync.settings", "vsync.helpers.text", "vsync.timing",
     "vsync.types", "vsync.limits", "vsync.helpers.shapes", "vsync.manual_membership", "vsync.health",
-    "vsync.status",
+    "vsync.status", "vsync.helpers.lately", "vsync.transport.quality.loss", "vsync.transport.quality.size_probe",
     "dlm.idle_page", "vsync.ipc.remote.lease",
     "dlm.modes", "dlm.types", "dlm.errors", "dlm.arguments", "dlm.table", "dlm.replication", "dlm.node",
 )  # fmt: skip
@@ -124,7 +124,7 @@ def test_imports_run_downwards(path: Path) -> None:
 
 #: The parts of ``dlm.node``. Each imports only those before it.
 NODE = (
-    "jobs", "present_rules", "locks", "failures", "lockspaces", "inspection", "operators", "notices", "node",
+    "jobs", "locks", "failures", "lockspaces", "inspection", "operators", "notices", "node",
     "ordered_inputs", "requests", "service",
 )  # fmt: skip
 

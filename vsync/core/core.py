@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from vsync.core.commit_entry import as_view, compose, decode_payload
+from vsync.core.commit_entry import all_of_this_release, as_view, compose, decode_payload
 from vsync.core.delivery_lag import DeliveryLag
 from vsync.core.flight_recorder import RecordedEngine, Recorder
 from vsync.core.under_way import UnderWay
@@ -24,7 +24,7 @@ from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import node_list_of
 from vsync.quorum.policy import MemberFlags, cluster_id_of, voter_set_of
 from vsync.ring import Configuration, Deliver, Engine, Install, LogEvent, Persist, Send, Stopped
-from vsync.ring.outputs import Outdated, SendOnce, StoreKeep, StoreLease, UpdatePeers
+from vsync.ring.outputs import Outdated, Received, SendOnce, StoreKeep, StoreLease, UpdatePeers
 from vsync.ring.state_record import PendingView
 from vsync.ring.states import OPERATIONAL, STOPPED
 from vsync.service import Credentials, Kill, Service, Spawn, complete, overriding
@@ -115,6 +115,7 @@ class Core:
         if len(self.by_name) <= len(self.services) or len(self._by_tag) < len(self.services):
             raise ValueError("two services have the same name or tag")
         self._on_token, self._on_fire = overriding(self.services, "token"), overriding(self.services, "fire")
+        self._on_received = overriding(self.services, "received")
         self._timed = overriding(self.services, "next_deadline")
         rules = tuple(sorted((s.name, s.rule_version) for s in self.services))
         self.recorder = recorder
@@ -129,6 +130,7 @@ class Core:
         self._asking: int | None = None  # the session whose request is being handled
         self._announcing = False  # the engine is calling the services, so they must not call it
         self._tokens = 0
+        self._receipts = False  # all members of the view give them
         self._lag = DeliveryLag()
         self._leave_by: int | None = None
         self._waiting = True  # not in a primary view since the start (wait_for_all)
@@ -252,6 +254,10 @@ class Core:
         self.engine.peer_gone(node, evidence, now)
         self._drain(now)
 
+    def host_loses_packets(self, node: int, heavily: bool, now: int) -> None:
+        """The transport has found the loss on the paths of this node. With 0 it takes that back."""
+        self.engine.host_loses_packets(node, heavily, now)
+
     def veto(self, vetoed: bool, now: int) -> None:
         """Corosync forbids a primary view from now on, or does so no longer."""
         self.now, self.vetoed = now, vetoed
@@ -345,6 +351,12 @@ class Core:
         if not self._announcing:
             self.engine.release_token(self.now)
 
+    def ask_receipts(self) -> None:
+        if not self._receipts:
+            self.hurry()
+        elif not self._announcing and self.in_view():
+            self.engine.ask_receipts(self.now)
+
     def store_lease(self, lease: int) -> None:
         self._out.append(StoreLease(lease))
 
@@ -417,6 +429,9 @@ class Core:
                     self._out.append(output)
                 elif type(output) is Deliver:
                     self._deliver(output, now)
+                elif type(output) is Received:
+                    for service in self._on_received:
+                        service.received(output.seq + 1 << INDEX_BITS, now)
                 elif isinstance(output, Install):
                     self._install(output.configuration, now)
                 elif isinstance(output, Outdated):
@@ -442,7 +457,7 @@ class Core:
         view = as_view(c)
         fields = view_fields(view, self.view, self.engine.last_change, self.config.name)
         if not view.transitional:
-            self.view = view
+            self.view, self._receipts = view, all_of_this_release(view)
             self._log_decisions(view)
             self._tell_ring(view, now)
             self._store_record()

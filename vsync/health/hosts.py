@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from typing import Protocol
 
 from vsync.health.finding import LOG, Finding, Level, fresh_facts, names, warning
+from vsync.helpers.lately import LATELY_US
 from vsync.helpers.text import duration
 from vsync.status.node import NodeFacts, Status
 
 __all__ = ["check", "unreachable"]
 
-LATELY_US = 300_000_000  #: a pause is a finding for this time, so that a monitoring system sees it
 CLOCK_US = 10_000_000  #: by which wall clocks may differ
 
 

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from vsync.health.finding import LOG, Finding, Level, advice, names, warning
-from vsync.health.network import broken_paths, refused_nodes
-from vsync.status.node import Status
+from vsync.health.finding import LOG, Finding, Level, advice, fresh_facts, names, warning
+from vsync.health.network import broken_paths, refused_nodes, troubled_nodes
+from vsync.helpers.text import duration
+from vsync.status.node import Dropped, Status
 
-__all__ = ["check"]
+__all__ = ["check", "dropped"]
 
 LATELY_US = 60_000_000
 BREAKS = 4  #: of the ring in that time, if they cost the same node or none
@@ -28,7 +29,25 @@ def check(status: Status) -> Iterator[Finding]:
     """Return the findings."""
     yield from _quorum(status)
     yield from _absent(status)
+    yield from _dropped(status)
     yield from _breaks(status)
+
+
+def dropped(status: Status) -> dict[int, Dropped]:
+    """Return the nodes that have dropped out lately. The others know the cause better than the node itself."""
+    rows = [(row["id"] != each["id"], each) for row in fresh_facts(status) for each in row.get("dropped", ())]
+    return {each["id"]: each for _, each in sorted(rows, key=lambda row: (row[0], -row[1]["ago_us"]))}
+
+
+def _dropped(status: Status) -> Iterator[Finding]:
+    """One that is still absent has another finding."""
+    members = {row["id"] for row in status["nodes"] if row["member"]}
+    for node, row in sorted(dropped(status).items()):
+        if node in members and status["view"] is not None and status["view"]["primary"]:
+            name = names(status, [node])
+            cause = f"{name} dropped out of the cluster {duration(row['ago_us'])} ago, and is back: {row['why']}"
+            remedy = f"read the log of {name} ({LOG}), and check the programs that held locks there"
+            yield warning("members", cause, remedy)
 
 
 def _quorum(status: Status) -> Iterator[Finding]:
@@ -54,7 +73,7 @@ def _absent(status: Status) -> Iterator[Finding]:
     refused, cut = refused_nodes(status), broken_paths(status)
     by_remedy: dict[str, dict[int, str]] = {}
     spare = status["services"].get("nodes", {}).get("manual", {}).get("not_named", ())  # absent on purpose
-    if status["node"]["name"] in spare:
+    if status["node"]["name"] in spare or _own_fault(status):
         return
     for node in (row["id"] for row in status["nodes"] if not row["member"] and row["name"] not in spare):
         cause, text = told.get(node, ("silent", "for a cause that this daemon does not tell"))
@@ -63,11 +82,20 @@ def _absent(status: Status) -> Iterator[Finding]:
             remedy, text = "correct the side that differs from the rest, and restart it", "refused"
         elif cut and cause in ("cut", "apart"):
             remedy = "repair the broken path; the nodes then join by themselves"
+        elif cause == "apart" and node in troubled_nodes(status):
+            remedy, text = "repair the path that loses packets; the nodes then join by themselves", "runs"
         elif cause == "never_heard" and "corosync" in status.get("transport", {}):
             remedy = "run vsync check on {}; if vsyncd runs there, compare the names of the cluster"
         by_remedy.setdefault(remedy, {})[node] = f"{names(status, [node])}, {text}"
     for remedy, texts in by_remedy.items():
         yield warning("members", f"absent: {'; '.join(texts.values())}", remedy.format(names(status, texts)))
+
+
+def _own_fault(status: Status) -> bool:
+    """True if all others are absent for a cause at this node, which has its own finding."""
+    outside = status["services"].get("nodes", {}).get("outside")
+    alone = sum(row["member"] for row in status["nodes"]) == 1
+    return alone and bool(outside or status.get("transport", {}).get("lost_addresses"))
 
 
 def _breaks(status: Status) -> Iterator[Finding]:
@@ -77,4 +105,5 @@ def _breaks(status: Status) -> Iterator[Finding]:
     most = max([*breaks, [row for row in lately if not row["left"] and not row["joined"]]], key=len)
     if len(most) >= BREAKS:
         cause = f"the ring was formed anew {len(most)} times in the last minute; last: {most[-1]['text']}"
-        yield warning("ring", cause, "look for pauses and loss in vsync status; or raise token_ms and lease_ms")
+        remedy = "look for pauses and loss in vsync status; or raise token_ms and lease_ms"
+        yield warning("ring", cause, "repair the path that loses packets" if troubled_nodes(status) else remedy)

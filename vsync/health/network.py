@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from vsync.health.finding import Finding, Level, advice, fresh_facts, names, warning
 from vsync.status.node import Corosync, Refusal, Status
 
-__all__ = ["broken_paths", "check", "refused_nodes"]
+__all__ = ["broken_paths", "check", "refused_nodes", "troubled_nodes"]
 
 STARTED_US = 5_000_000  #: a younger daemon may not have its connections yet
 
@@ -18,8 +18,11 @@ def check(status: Status) -> Iterator[Finding]:
     transport = status.get("transport", {})
     if "corosync" in transport:
         yield from _corosync(transport["corosync"])
+    yield from _lost_addresses(status)
     yield from _refused(status)
     yield from _paths(status)
+    yield from _small_only(status)
+    yield from _loss(status)
     yield from _links(status)
     for text in transport.get("warnings", ()):
         yield warning("links", *advice(text, "correct the address, or repair the name server or the route"))
@@ -40,6 +43,58 @@ def broken_paths(status: Status) -> set[tuple[int, int]]:
     found = {(a["id"], b["id"]) for a in running for b in running if a is not b and a["id"] not in b["hears"]}
     refused = refused_nodes(status)
     return {path for path in found if refused.isdisjoint(path)}
+
+
+def troubled_nodes(status: Status) -> set[int]:
+    """Return the nodes at either end of a path that loses packets."""
+    return {node for path in (*_lossy_paths(status), *_narrow_paths(status)) for node in path[:2]}
+
+
+def _lossy_paths(status: Status) -> dict[tuple[int, int], float]:
+    rows = (loss for row in fresh_facts(status) for loss in row.get("loss", ()))
+    return {(loss["source"], loss["target"]): loss["percent"] for loss in rows}
+
+
+def _narrow_paths(status: Status) -> set[tuple[int, int, int]]:
+    """Return sender, receiver and link wherever large packets are dropped."""
+    return {(row["id"], node, link) for row in fresh_facts(status) for node, link in row.get("small_only", ())}
+
+
+def _lost_addresses(status: Status) -> Iterator[Finding]:
+    alone = not (status["view"] and status["view"]["primary"])
+    for address in status.get("transport", {}).get("lost_addresses", ()):
+        me = status["node"]["name"]
+        cause = f"the host of {me} no longer has the address {address}, at which the other nodes expect it"
+        remedy = "give it that address again (ip address); or change the node's address (vsync nodes set)"
+        yield Finding(Level.CRITICAL if alone else Level.WARNING, "daemon", cause, remedy)
+
+
+def _small_only(status: Status) -> Iterator[Finding]:
+    narrow, udp = _narrow_paths(status), status.get("transport", {}).get("name") == "udp"
+    for link in sorted({link for _, _, link in narrow}):
+        for node, others in _by_common_end({(min(a, b), max(a, b)) for a, b, each in narrow if each == link}):
+            one, rest = names(status, [node]), names(status, others)
+            senders = [other for other in others if (other, node, link) in narrow]
+            cause = f"{one} gets small packets from {names(status, senders)}" if senders else ""
+            cause = cause or f"{rest} {'get' if len(others) > 1 else 'gets'} small packets from {one}"
+            remedy = f"set the same MTU at {one}, at {rest}, and in all switch ports and tunnels between them"
+            remedy += "; or set [cluster] mtu to the smallest one" if udp else ""
+            yield warning("paths", f"{cause} but no large ones{f' over link {link}' if link else ''}", remedy)
+
+
+def _loss(status: Status) -> Iterator[Finding]:
+    """Large packets that are dropped count as loss, too, but have their own finding."""
+    narrow = {frozenset(path[:2]) for path in _narrow_paths(status)}
+    loss = {path: percent for path, percent in _lossy_paths(status).items() if frozenset(path) not in narrow}
+    for node, others in _by_common_end({(min(path), max(path)) for path in loss}):
+        most = max(percent for path, percent in loss.items() if node in path and not set(path).isdisjoint(others))
+        one, rest = names(status, [node]), names(status, others)
+        if len(others) > 1:
+            cause, where = f"the host of {one} loses packets: up to {most:.0f} % on its paths with {rest}", one
+        else:
+            where = f"{one} and {rest}"
+            cause = f"the path between {where} loses {most:.0f} % of its packets"
+        yield warning("paths", cause, f"check cable, interface and switch port of {where} (ip -s link)")
 
 
 def _corosync(said: Corosync) -> Iterator[Finding]:

@@ -63,7 +63,7 @@ def longest_wait(status: Status, limit_us: float | None = None) -> Finding | Non
 
 
 def _files(status: Status, nodes: NodeListStatus) -> Iterator[Finding]:
-    if nodes.get("remedy"):
+    if nodes.get("remedy") and nodes["remedy"] != status["quorum"]["why"]:
         yield warning("configuration", *advice(nodes["remedy"], "see vsync nodes"))
     alike: dict[tuple[str, str, str], list[int]] = {}
     for row in nodes.get("settings", ()):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from vsync.health.membership import dropped
 from vsync.metrics.metric import Metric, one_of, seconds
 from vsync.status.node import Link, NodeFacts, Status
 
@@ -34,6 +35,11 @@ def _each_link(read: Callable[[Link], Any]) -> Callable[[Status], Any]:
     return lambda status: {(row["name"], row["link"]): read(row) for row in status["transport"]["links"]}
 
 
+def _dropped(status: Status) -> dict[str, bool]:
+    nodes = dropped(status)
+    return {row["name"]: row["id"] in nodes for row in status["nodes"]}
+
+
 def _clock_offsets(status: Status) -> dict[str, float | None]:
     others = [row for row in status["facts"] if row["fresh"] and not row["local"]]
     return {row["name"]: seconds(row["clock_offset_us"]) for row in others}
@@ -54,6 +60,8 @@ NODE: tuple[Metric[Status], ...] = (
            lambda s: s["expected_votes"]),
     Metric("vsync_member", "For each configured node: 1 if it is in this node's view.",
            lambda s: {row["name"]: row["member"] for row in s["nodes"]}, ("peer",)),
+    Metric("vsync_dropped_out", "For each node: 1 if it has left without a goodbye in the last five minutes.",
+           _dropped, ("peer",)),
     Metric("vsync_view_changes_total", "Rings that the node has installed.",
            _counted("operational_entered")),
 

@@ -44,7 +44,9 @@ _ADDED: dict[type, dict[str, Any]] = {
     Engine: {
         "left_out": frozenset(), "parting": None, "counts_passed_aru": False, "timers_adapt": False,
         "agreement": engine_state.Agreement(), "waits_since": 0, "usual_wait": 0, "repeated_at": 0,
+        "late_since": 0, "lossy_node": 0, "heavy_loss": False,
     },
+    window.RingWindow: {"asked_up_to": 0, "receipts": {}, "receipts_owed": {}, "received_by_all": 0},
     node_list.NodeList: {"word": None},
     timing.Timing: {"keep": 0},
     types.ClusterConfig: {"former_keep": 0},
@@ -172,7 +174,7 @@ def decode_state(raw: Any) -> dict[str, Any]:
 
 def _object(cls: Any, items: list[Any]) -> Any:
     made = cls.__new__(cls)
-    values = _ADDED.get(cls, {}) | {name: decode(inner) for name, inner in items}
+    values = _copy(_ADDED.get(cls, {})) | {name: decode(inner) for name, inner in items}
     values = {name: inner for name, inner in values.items() if name not in _REMOVED.get(cls, ())}
     if sorted(values) != sorted(getattr(cls, "__slots__", ())):
         raise ValueError(f"a checkpoint has another {cls.__name__} than this release")

@@ -23,7 +23,7 @@ from vsync.errors import Backpressure, FrameError, MessageTooLarge
 from vsync.node_list import NodeList
 from vsync.ring.engine_state import DELIVERIES, EngineState, Gathering
 from vsync.ring.membership import admission, commit, gather, merge_detect, node_lists, outdated, survey
-from vsync.ring.ordering import delivery, lost_token, token_hold, token_visit
+from vsync.ring.ordering import delivery, lost_token, receipts, token_hold, token_visit
 from vsync.ring.outputs import Output, Stopped
 from vsync.ring.states import (
     ASK_TIMER,
@@ -42,6 +42,7 @@ from vsync.types import MAX_PAYLOAD, Member, RingId, VoterSet, VoterSets
 from vsync.wire.frames import (
     DATA,
     HEADER_SIZE,
+    RECEIPT,
     SAFE,
     TOKEN,
     FrameType,
@@ -49,6 +50,7 @@ from vsync.wire.frames import (
     decode_data,
     decode_header,
     decode_hold_cancel,
+    decode_receipt,
     decode_token,
     encode_header,
 )
@@ -143,6 +145,10 @@ class Engine(EngineState):
         self._at(now)
         gather.on_peer_gone(self, node, evidence, now)
         self._run(now)
+
+    def host_loses_packets(self, node: int, heavily: bool, now: int) -> None:
+        """The transport has found the loss on the paths of this node. With 0 it takes that back."""
+        self.lossy_node, self.heavy_loss = (node, heavily) if node not in (0, self.me.node) else (0, False)
 
     def leave(self, now: int) -> None:
         """Leave the ring. The other members are told, so they form a new ring at once. Ends with ``Stopped``."""
@@ -252,6 +258,10 @@ class Engine(EngineState):
         """Have the token passed on now if a member is holding it to send more."""
         token_hold.release(self, now)
 
+    def ask_receipts(self, now: int) -> None:
+        """Ask all members whether they have what was delivered here. All of them must speak wire version 4."""
+        receipts.ask(self)
+
     def next_deadline(self) -> int | None:
         """Return when ``fire`` should be called, or ``None``."""
         return min(self.timers.values()) if self.timers else None
@@ -320,9 +330,11 @@ class Engine(EngineState):
             elif kind is TOKEN:
                 stalled = token_visit.on_token(self, sender, decode_token(frame), now)
                 if stalled is not None:
-                    gather.give_up(self, stalled, Reason.STALLED, now)
+                    gather.on_stalled(self, stalled, now)
                 elif self.parting is not None:
                     self._part(now)
+            elif kind is RECEIPT:
+                receipts.on_receipt(self, sender, decode_receipt(frame))
             elif kind is FrameType.COMMIT:
                 commit.on_commit(self, sender, decode_commit(frame), now)
             elif kind is FrameType.HOLD_CANCEL:
@@ -388,7 +400,7 @@ class Engine(EngineState):
         if forming is not None and forming.commit_frame is not None:
             self.send(forming.ring.successor.node, forming.commit_frame)
             self.timers[RETRANSMIT_TIMER] = now + self.timing.join
-        elif self.waits_since:
+        elif self.timers_adapt and self.state is OPERATIONAL:
             lost_token.ask_all(self, self.ring, now)
         elif ring is not None and ring.sent_token is not None:
             self.counters["token_retransmit"] += 1

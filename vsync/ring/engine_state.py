@@ -127,6 +127,7 @@ class EngineState:
         self.timers_adapt = True  #: for ``lap_time`` and ``lost_token``; likewise
         self.agreement = Agreement()
         self.waits_since = 0  #: for the token of a working ring; 0: this member does not need it now
+        self.late_since = 0  #: when it began to search for that token; 0: it does not
         self.usual_wait = 0  #: µs of such waits, smoothed
         self.repeated_at = 0  #: when the token was last sent again for a member that waits
         self.pieces: deque[tuple[bytes, int]] = deque()  #: the rest of a large message that is being sent
@@ -134,6 +135,8 @@ class EngineState:
         #: members that are alive but could not be taken in: when to try again, and the delay
         self.backoff: dict[Member, tuple[int, int]] = {}
         self.paths = Paths()
+        self.lossy_node = 0  #: another node, whose host loses packets (``lossy_host``); 0: none
+        self.heavy_loss = False
         self.last_change: dict[str, Any] = {}  #: why and how fast the present view was formed
         self.lease_basis: int | None = None
         self.tokens = 0  #: number of tokens accepted
@@ -218,7 +221,7 @@ class EngineState:
                 "cannot_agree", attempts=MANY_GATHERS, advice="look for a firewall, a broken link, a wrong address"
             )
         if state is State.GATHER:
-            self.lease_basis, self.waits_since = None, 0
+            self.lease_basis, self.waits_since, self.late_since = None, 0, 0
         self.state = state
         self.timers = {timer: deadline for timer, deadline in self.timers.items() if timer in TIMERS[state]}
 

@@ -14,8 +14,8 @@ from typing import Any, final
 from vsync.types import Entry, Member, Peer, RingId
 
 __all__ = [
-    "Configuration", "Deliver", "Install", "LogEvent", "Outdated", "Output", "Persist", "Send", "SendOnce",
-    "Stopped", "StoreKeep", "StoreLease", "UpdatePeers",
+    "Configuration", "Deliver", "Install", "LogEvent", "Outdated", "Output", "Persist", "Received", "Send",
+    "SendOnce", "Stopped", "StoreKeep", "StoreLease", "UpdatePeers",
 ]  # fmt: skip
 
 
@@ -85,6 +85,14 @@ class Deliver:
     installing: bool
 
 
+@final
+@dataclass(slots=True)
+class Received:
+    """Receipts show that all members of the installed ring have its packets up to ``seq``."""
+
+    seq: int
+
+
 @dataclass(frozen=True, slots=True)
 class Configuration:
     """A view as the ring knows it, without the quorum result.
@@ -124,4 +132,4 @@ class Stopped:
     reason: str
 
 
-Output = Send | Persist | Deliver | Install | LogEvent | Stopped | UpdatePeers | SendOnce | Outdated
+Output = Send | Persist | Deliver | Install | LogEvent | Stopped | UpdatePeers | SendOnce | Outdated | Received

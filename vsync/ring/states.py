@@ -86,5 +86,6 @@ class Reason(Enum):
     SILENT = "nobody hears a node"
     MERGE = "another ring was found"
     STALLED = "a member stopped receiving"
+    LOSSY = "a host loses packets"
     ASKED = "asked by a layer above"
     NODES = "the set of nodes was changed"

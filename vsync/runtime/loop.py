@@ -45,6 +45,7 @@ from vsync.service import Credentials, Kill, Spawn
 from vsync.transport import Hosted, Transport
 from vsync.transport.facts import LEFT
 from vsync.transport.link_monitor import NEVER
+from vsync.transport.quality.loss import NOBODY
 from vsync.transport.redundant import RedundantLinks
 from vsync.types import ClusterConfig
 
@@ -89,6 +90,7 @@ class Loop:
         if self._hosted is not None:
             self._hosted.timing, core.vetoed = lambda: core.config.timing, self._hosted.vetoed
             core.hosted = True
+        self._lossy_host = NOBODY  # as the core knows it
         self._storage = storage
         self._recordings = recordings
         self._vitals = vitals
@@ -289,6 +291,9 @@ class Loop:
     def _fire(self, transport_due: int | None, now: int) -> None:
         if transport_due is not None and transport_due <= now:
             self._transport.fire(now)
+            if self._links is not None and self._links.quality.lossy_host != self._lossy_host:
+                self._lossy_host = self._links.quality.lossy_host
+                self._core.host_loses_packets(*self._lossy_host, now)
         if self._hosted is not None and self._hosted.vetoed != self._core.vetoed:
             self._core.veto(self._hosted.vetoed, now)
             self._carry_out()

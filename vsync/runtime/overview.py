@@ -99,6 +99,12 @@ class Overview:
             said["start_fails"] = True
         if facts.get("not_applied"):
             said["not_applied"] = [list(pair) for pair in facts["not_applied"]]
+        if facts.get("loss"):
+            said["loss"] = [{"source": a, "target": b, "percent": loss / 10} for a, b, loss in facts["loss"]]
+        if facts.get("small_only"):
+            said["small_only"] = [[node, link] for node, link, _ in facts["small_only"]]
+        if facts.get("dropped"):
+            said["dropped"] = [{"id": node, "ago_us": ago + age, "why": why} for node, ago, why in facts["dropped"]]
         if facts.get("drains"):
             said["drains"] = True
         return said

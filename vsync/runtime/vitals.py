@@ -109,6 +109,8 @@ class Vitals:
             "ended": self._ended,
             **self._remote_facts(),
             **self._next_start.facts,
+            **({"dropped": dropped} if (dropped := core.node.history.dropped(now)) else {}),
+            **(links.quality.facts if links else {}),
             **({} if all(service.wants_clients() for service in core.by_name.values()) else {"drains": True}),
         }
 

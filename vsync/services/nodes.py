@@ -32,7 +32,7 @@ from vsync.settings import Settings
 from vsync.status.node import NodeListStatus
 from vsync.types import ClusterConfig, Member, Peer, View
 
-__all__ = ["NodesService"]
+__all__ = ["OUTSIDE", "NodesService"]
 
 TAG = 3
 VERBS = ("ls", "settings", *KINDS, "word", "set_view")

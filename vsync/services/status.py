@@ -12,6 +12,7 @@ from vsync.quorum.policy import PolicyFlags, bootstrapped, evaluate, policy_flag
 from vsync.ring import State
 from vsync.service import Service
 from vsync.services.host import NodeHost, check_administrator
+from vsync.services.nodes import OUTSIDE
 from vsync.services.view_history import ViewHistory
 from vsync.status.node import MemberRow, NodeRow, Quorum, Services, Status, ViewRow
 from vsync.types import ClusterConfig, Member, QuorumResult, View
@@ -147,6 +148,8 @@ class StatusService(Service):
             self.host.reply(session, rid, groups)
 
     def _quorum(self, why: str) -> Quorum:
+        if why.endswith("run vsync bootstrap") and self.host.engine.peers.is_removed:
+            why = OUTSIDE  # the cluster exists, and has told this node so
         record, config = self.host.engine.record, self.host.config.quorum
         return {
             "policy": config.policy,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
+from vsync.helpers.lately import LATELY_US
 from vsync.quorum.manual import is_guest
 from vsync.quorum.policy import vetoed_at
 from vsync.ring.states import Reason
@@ -15,17 +16,25 @@ __all__ = ["VIEWS", "ViewHistory"]
 
 VIEWS = 32  #: that are kept
 
-_CAUSES = {Reason.LEAVE: "left", Reason.CONNECTION: "died", Reason.STALLED: "stalled"}
+_CAUSES = {Reason.LEAVE: "left", Reason.CONNECTION: "died", Reason.STALLED: "stalled", Reason.LOSSY: "lossy"}
 _WORDS = {
     "left": "said goodbye",
     "died": "left: the process ended",
     "stalled": "left: no messages arrived there",
+    "lossy": "left: its host loses packets",
     "silent": "left: not heard by all",
     "removed": "left: removed from the cluster",
     "unnamed": "left: not named",
     "restarted": "restarted",
     "joined": "joined",
     "apart": "joined again after a time apart",
+}
+#: How a node drops out, in words that follow its name.
+_DROPS = {
+    "died": "its process ended without a goodbye",
+    "stalled": "no messages arrived there",
+    "lossy": "its host lost packets",
+    "silent": "it was not heard by all",
 }
 _SAME_MEMBERS = {
     Reason.NODES: "the nodes or settings of the cluster were changed",
@@ -41,7 +50,8 @@ class ViewHistory:
         self.left: dict[int, tuple[int, str]] = {}  #: former members: when they left, and the cause
         self._views: deque[tuple[int, PastView]] = deque(maxlen=VIEWS)
         self._members: dict[int, int] = {}  # incarnations
-        self._vetoed = False
+        self._dropped: dict[int, tuple[int, str]] = {}  # from a primary view: when, and why
+        self._primary = self._vetoed = False
         self._names: dict[int, str] = {}  # of removed nodes, too
 
     def add(self, view: View, config: ClusterConfig, now: int) -> None:
@@ -56,6 +66,13 @@ class ViewHistory:
         causes = {node: _cause(node, view.reason) if config.peer(node) else "removed" for node in left}
         self.left |= {node: (now, cause) for node, cause in causes.items()}
         causes |= {node: "unnamed" for node in left if causes[node] == "silent" and is_guest(view.entries, node)}
+        dropped = {node: _DROPS[cause] for node, cause in causes.items() if cause in _DROPS}
+        if self._primary and not view.primary:  # it may be this node that is cut off
+            died = {node: why for node, why in dropped.items() if causes[node] == "died"}
+            dropped = died if died == dropped else {config.node: "it lost contact with the others"}
+        if self._primary:
+            self._dropped |= {node: (now, why) for node, why in dropped.items()}
+        self._primary = view.primary
         for node in joined:
             causes[node] = "restarted" if node in before else "joined"
             self.left.pop(node, None)
@@ -69,6 +86,10 @@ class ViewHistory:
             "left": left, "reason": view.reason, "text": text, "ago_us": 0,
         }  # fmt: skip
         self._views.append((now, row))
+
+    def dropped(self, now: int) -> list[tuple[int, int, str]]:
+        """Return the nodes that have left without a goodbye lately: how long ago, and why."""
+        return [(node, now - at, why) for node, (at, why) in sorted(self._dropped.items()) if now - at < LATELY_US]
 
     def rows(self, now: int) -> list[PastView]:
         """Return the views, the oldest first."""

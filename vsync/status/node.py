@@ -8,9 +8,10 @@ from typing import Any, Literal, NotRequired, TypedDict
 from vsync.status.locks import LockStatus
 
 __all__ = [
-    "Absent", "ClientPort", "Corosync", "Descriptors", "Disk", "FileSetting", "HostStatus", "KeyStatus", "Link",
-    "LinkHealth", "LinkStatus", "MemberRow", "NodeFacts", "NodeKeys", "NodeListStatus", "NodeRow", "PastView",
-    "Pauses", "Quorum", "Refusal", "RingStatus", "SaidFacts", "Services", "Status", "TransportStatus", "ViewRow",
+    "Absent", "ClientPort", "Corosync", "Descriptors", "Disk", "Dropped", "FileSetting", "HostStatus", "KeyStatus",
+    "Link", "LinkHealth", "LinkStatus", "MemberRow", "NodeFacts", "NodeKeys", "NodeListStatus", "NodeRow",
+    "PastView", "PathLoss", "Pauses", "Quorum", "Refusal", "RingStatus", "SaidFacts", "Services", "Status",
+    "TransportStatus", "ViewRow",
 ]  # fmt: skip
 
 # -- membership
@@ -116,6 +117,7 @@ class LinkStatus(TypedDict):
     links: list[Link]
     refused: list[Refusal]
     warnings: Sequence[str]
+    lost_addresses: list[str]  #: this node listens there, but its host no longer has them
 
 
 class NodeKeys(TypedDict):
@@ -149,6 +151,7 @@ class TransportStatus(TypedDict):
     links: list[Link]
     refused: NotRequired[list[Refusal]]
     warnings: NotRequired[Sequence[str]]
+    lost_addresses: NotRequired[list[str]]
     key: NotRequired[str | None]
     keys: NotRequired[list[NodeKeys]]
     packet_bytes: NotRequired[int]
@@ -207,6 +210,22 @@ class Descriptors(TypedDict):
     short: bool
 
 
+class PathLoss(TypedDict):
+    """Of the last ten seconds."""
+
+    source: int
+    target: int
+    percent: float
+
+
+class Dropped(TypedDict):
+    """A node that has left a primary view without a goodbye, in the last five minutes."""
+
+    id: int
+    ago_us: int
+    why: str
+
+
 class SaidFacts(TypedDict):
     """What a node has said of itself ``age_us`` ago."""
 
@@ -219,6 +238,9 @@ class SaidFacts(TypedDict):
     start_fails: NotRequired[bool]  #: its configuration, or a key file, cannot be used any more
     not_applied: NotRequired[list[list[str]]]  #: keys that were changed in its file, and what applies them
     drains: NotRequired[bool]
+    dropped: NotRequired[list[Dropped]]
+    loss: NotRequired[list[PathLoss]]
+    small_only: NotRequired[list[list[int]]]  #: node, link: its large packets do not arrive there
     uptime_us: int
     members: list[int]
     hears: list[int]

@@ -12,7 +12,9 @@ from vsync.errors import ConfigError
 from vsync.node_list import parse_address
 from vsync.types import Peer
 
-__all__ = ["Target", "check_loopback", "ip_version", "is_loopback", "join_address", "not_bound", "target_of"]
+__all__ = [
+    "Target", "check_loopback", "ip_version", "is_loopback", "is_lost", "join_address", "not_bound", "target_of",
+]  # fmt: skip
 
 Target = tuple[socket.AddressFamily, tuple[Any, ...]]  #: what ``socket.connect`` wants
 
@@ -45,6 +47,17 @@ def target_of(address: str) -> Target:
     host, port = parse_address(address)
     family, _, _, _, target = socket.getaddrinfo(host.encode(), port, flags=socket.AI_NUMERICHOST)[0]
     return family, target
+
+
+def is_lost(address: str) -> bool:
+    """True if ``address`` has an IP address, and no interface of this host has it."""
+    try:
+        family, (host, _, *more) = target_of(address)
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.bind((host, 0, *more))
+    except OSError as error:
+        return error.errno == errno.EADDRNOTAVAIL
+    return False
 
 
 def not_bound(address: str, error: Any, command: str) -> OSError:

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from vsync.errors import FrameError
-from vsync.wire.frames import DATA, TOKEN, decode_messages, pack
+from vsync.wire.frames import DATA, RECEIPT, TOKEN, decode_messages, pack
 
 __all__ = ["BUNDLE_MAGIC", "Outgoing", "by_receiver", "decode_bundle", "encode_bundle"]
 
@@ -35,7 +35,7 @@ def by_receiver(outgoing: Outgoing, room: int) -> dict[int, list[bytes]] | None:
     size = 0
     for to, frame in outgoing:
         size += len(frame) + _FRAMING
-        if size > room or size > MAX_BYTES or frame[3] not in (DATA, TOKEN):
+        if size > room or size > MAX_BYTES or frame[3] not in (DATA, TOKEN, RECEIPT):
             return None
         for node in to:
             if node not in found:

@@ -1,7 +1,8 @@
 """The facts that nodes tell each other for ``vsync status``, and who hears whom. Pure: time is an argument, in µs.
 
 Notices travel beside the ring, so nodes outside it take part. A node passes on what it knows of those that the
-receiver does not hear. Nothing but the status depends on a notice. A release that does not know it drops it for its
+receiver does not hear. The status depends on notices, and which node counts as lossy (``quality``); no safety
+does. A release that does not know it drops it for its
 size, and this one passes over keys that it does not know.
 """
 
@@ -45,7 +46,10 @@ _SHAPE = {
     "disk": {"state": str, "free_bytes": _AGO, "slow_writes": _NUMBER, "slow_us": _NUMBER, "slow_ago_us": _AGO},
     "descriptors": {"open": _NUMBER, "limit": _NUMBER, "short": bool},
 }  # fmt: skip
-_OPTIONAL = {KEY_LIST: str, "start_fails": bool, "not_applied": [(str, str)], "drains": bool}
+_OPTIONAL = {
+    KEY_LIST: str, "start_fails": bool, "not_applied": [(str, str)], "drains": bool,
+    "loss": [(_NODE, _NODE, range(1001))], "small_only": [(_NODE, _NODE, bool)], "dropped": [(_NODE, _NUMBER, str)],
+}  # fmt: skip
 
 
 def encode_facts(tag: int, sender: int, about: int, age: int, facts: Facts) -> bytes:

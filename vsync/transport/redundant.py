@@ -18,12 +18,15 @@ from typing import ClassVar
 from vsync.errors import ConfigError, FrameError
 from vsync.helpers.clock import boot_us
 from vsync.helpers.logs import get_logger
+from vsync.node_list import parse_address
 from vsync.status.node import KeyStatus, Link, LinkStatus, NodeKeys
 from vsync.transport import new_counters
+from vsync.transport.address import is_loopback
 from vsync.transport.bundles import Outgoing, by_receiver, decode_bundle, encode_bundle
 from vsync.transport.facts import FactExchange
 from vsync.transport.key_change import Fingerprints, Keys, decode_notice, encode_notice, obstacle
 from vsync.transport.link_monitor import NEVER, LinkState, LinkTiming
+from vsync.transport.quality.watch import PathWatch, Sample
 from vsync.transport.refusals import Refusals
 from vsync.transport.remote_peer import RemotePeer
 from vsync.transport.routes import NoRoutes, Routes, Sockets
@@ -39,9 +42,11 @@ ASK_BUNDLES_US = 1_000_000  #: between two questions to a peer that does not ans
 
 _PING, _PONG, _TOUCH, _TROUBLE = 1, 2, 3, 4  # no reply to a touch; trouble: that link fails to another node
 _ASK_BUNDLES, _KNOWS_BUNDLES = 5, 6  # release 0.1 ignores them
+_PROBE, _PROBED = 7, 8  # see ``SizeProbe``; the number is 1 for a large probe, which has padding
 _COMMIT = bytes([FrameType.COMMIT])
 _FRAME = struct.Struct("!2sBBQIBI")  # magic, version, kind, cluster tag, sender, link, number
 _VERSION = 1
+_PROBE_START = LINK_MAGIC + bytes([_VERSION, _PROBE])
 _log = get_logger("vsync.transport")
 
 
@@ -65,6 +70,7 @@ class RedundantLinks(ABC):
         self._refusals = Refusals()
         self._tag = cluster_tag(config.cluster)
         self.facts = FactExchange(self._tag, me.node)
+        self.quality = PathWatch(me.node, self.facts)
         now = boot_us()
         self._peers: dict[int, RemotePeer] = {}
         self._peers = {peer.node: self._remote(peer, now) for peer in config.peers if peer.node != me.node}
@@ -153,6 +159,8 @@ class RedundantLinks(ABC):
             if now >= remote.links.deadline:
                 self._tick(remote, now)
         if now >= self.facts.due:
+            if self.quality.look(self._sample, {node: each.links.use for node, each in self._peers.items()}, now):
+                self._probe_sizes(now)
             self.tell_facts(now)
         self._plan()
 
@@ -179,7 +187,9 @@ class RedundantLinks(ABC):
             for remote in self._peers.values()
             for row in remote.links.rows()
         ]
-        return {"links": links, "refused": self._refusals.rows(boot_us()), "warnings": self._routes.warnings}
+        refused, routes = self._refusals.rows(boot_us()), self._routes
+        lost = routes.lost_addresses() if self.links_down() else []
+        return {"links": links, "refused": refused, "warnings": routes.warnings, "lost_addresses": lost}
 
     def key_status(self) -> KeyStatus:
         """Return the fingerprint of the key in use, and one row for each node with those of its keys."""
@@ -206,15 +216,23 @@ class RedundantLinks(ABC):
     def _put(self, node: int, link: int, wire: bytes) -> bool:
         """Send over one link. Return false if that is not possible now."""
 
+    def _sample(self, node: int) -> Sample:
+        """Return the packets between this node and a peer since the last call, in the direction that is known."""
+        return self.me.node, node, 0, 0
+
+    def _put_probe(self, node: int, link: int, frame: bytes, large: bool) -> None:
+        """Send a probe so that its loss holds up no other frame. Pad a ``large`` one to fill a packet."""
+        return
+
     def _link_frame(self, frame: bytes) -> None:
         """A ping or a reply to one has come. Frames that make no sense are counted and dropped."""
-        if len(frame) != _FRAME.size:
+        if len(frame) != _FRAME.size and not (len(frame) > _FRAME.size and frame.startswith(_PROBE_START)):
             if self.facts.take(frame, self._peers, boot_us()):
                 self._deadline = min(self._deadline, self.facts.due)
             else:
                 self._hear_keys(frame)
             return
-        _, version, kind, tag, node, link, number = _FRAME.unpack(frame)
+        _, version, kind, tag, node, link, number = _FRAME.unpack_from(frame)
         remote = self._peers.get(node)
         if remote is None or tag != self._tag or version != _VERSION or link >= len(remote.links.links):
             self.counters["link_frames_bad"] += 1
@@ -223,6 +241,10 @@ class RedundantLinks(ABC):
         self._deadline = min(self._deadline, self.facts.due)
         if kind == _PING:
             self._put_link_frame(node, link, _PONG, number)
+        elif kind == _PROBE:
+            self._put_link_frame(node, link, _PROBED, number)
+        elif kind == _PROBED:
+            self.quality.probes[node, link].answered(bool(number), boot_us())
         elif kind == _TROUBLE:
             self._suspect(link)
         elif kind == _ASK_BUNDLES:
@@ -368,6 +390,13 @@ class RedundantLinks(ABC):
         if pings and now >= remote.tell_keys_at and self._keys.key is not None:
             self._tell_keys(remote, now)
         self._moved(remote)
+
+    def _probe_sizes(self, now: int) -> None:
+        for (node, link), address in self._peer_addresses().items():
+            if self._link_up(node, link) and not is_loopback(parse_address(address)[0]):
+                for large in self.quality.probes[node, link].due(now):
+                    frame = _FRAME.pack(LINK_MAGIC, _VERSION, _PROBE, self._tag, self.me.node, link, large)
+                    self._put_probe(node, link, frame, large)
 
     def _tell_keys(self, remote: RemotePeer, now: int) -> None:
         wire = self._wrap(remote.node, encode_notice(self._tag, self.me.node, self._fingerprints))

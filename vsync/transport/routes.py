@@ -14,6 +14,8 @@ from typing import Protocol
 
 from vsync.errors import TransportError
 from vsync.helpers.logs import get_logger
+from vsync.node_list import parse_address
+from vsync.transport.address import is_lost
 from vsync.transport.host_names import HostNames
 from vsync.transport.link_monitor import NEVER
 
@@ -79,6 +81,10 @@ class Routes:
     def warnings(self) -> list[str]:
         """What keeps links from working now."""
         return list(dict.fromkeys(why for _, _, why in self._warnings))
+
+    def lost_addresses(self) -> list[str]:
+        """Return where this node listens although its host no longer has that address. No socket notices that."""
+        return [parse_address(at)[0] for _, at in sorted(self._bound) if is_lost(at)]
 
     def start(self, own: Sequence[str], peers: Mapping[tuple[int, int], str], now: int) -> None:
         """As ``update``, but wait a moment for names. Raises ``TransportError`` if a port is taken or forbidden."""
@@ -223,6 +229,10 @@ class NoRoutes:
 
     deadline = NEVER
     warnings: Sequence[str] = ()
+
+    def lost_addresses(self) -> list[str]:
+        """It listens nowhere."""
+        return []
 
     def _nothing(self, *_: object) -> None:
         """There is no socket to open or close."""

@@ -33,6 +33,7 @@ from vsync.transport.config import TransportConfig
 from vsync.transport.facts import FACTS_MAGIC
 from vsync.transport.key_change import Keys, decode_notice
 from vsync.transport.link_monitor import LinkTiming
+from vsync.transport.quality.watch import Sample
 from vsync.transport.redundant import BATCH, LINK_MAGIC, SocketLinks
 from vsync.transport.refusals import USES_UDP, USES_ZMQ, other_transport, transport_notice
 from vsync.transport.udp_encryption import (
@@ -200,6 +201,12 @@ class UdpTransport(SocketLinks):
                     self._link_broke(node, link, boot_us())
                 return False
         return False
+
+    def _put_probe(self, node: int, link: int, frame: bytes, large: bool) -> None:
+        self._put(node, link, self._wrap(node, frame.ljust(large * (self.packet_bytes + ENCAPSULATION), b"\0")))
+
+    def _sample(self, node: int) -> Sample:
+        return node, self.me.node, *self._decryptor.take_sample(node)
 
     def _was_refused(self, endpoint: _Endpoint) -> None:
         """The peer's kernel reports that no process listens there. The report may be forged.

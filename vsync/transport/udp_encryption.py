@@ -60,10 +60,10 @@ class ReplayWindow:
     window.
     """
 
-    __slots__ = ("_seen", "_top")
+    __slots__ = ("_sampled", "_seen", "_top")
 
     def __init__(self) -> None:
-        self._top = -1
+        self._top = self._sampled = -1
         self._seen = bytearray(WINDOW)  # 1 if it has come, by the counter's place in the window
 
     def fresh(self, counter: int) -> bool:
@@ -82,6 +82,12 @@ class ReplayWindow:
         if ahead > 0:
             self._top = counter
         self._seen[counter % WINDOW] = 1
+
+    def take_sample(self) -> tuple[int, int]:
+        """Return how many counters have passed since the last sample, and how many gaps are among them."""
+        count, self._sampled = min(self._top - self._sampled, WINDOW - 1), self._top
+        end = self._top % WINDOW + 1
+        return count, (self._seen[end:] + self._seen[:end])[-count - 1 :].count(b"\1\0")
 
 
 class Encryptor:
@@ -141,6 +147,11 @@ class Decryptor:
         if self.unproven is not None:
             life, counter = self.unproven
             life.proven_from = counter
+
+    def take_sample(self, node: int) -> tuple[int, int]:
+        """See ``ReplayWindow.take_sample``; for the datagrams of this node."""
+        life = self._by_node.get(node)
+        return life.window.take_sample() if life is not None else (0, 0)
 
     def admit(self, senders: frozenset[int]) -> None:
         """From now on these are the nodes of the cluster."""

@@ -39,6 +39,7 @@ from vsync.transport.bundles import BUNDLE_MAGIC
 from vsync.transport.config import TransportConfig
 from vsync.transport.key_change import Keys
 from vsync.transport.link_monitor import NEVER, LinkTiming
+from vsync.transport.quality.watch import Sample
 from vsync.transport.redundant import BATCH, LINK_MAGIC, SocketLinks
 from vsync.transport.refusals import USES_UDP, USES_ZMQ, other_transport, transport_notice
 from vsync.transport.zmq_auth import FAILURES, Curve, open_handler, other_key, reason
@@ -52,6 +53,7 @@ _RECEIVE_QUEUE = 2048  # frames per connection
 _LINK_MS = 1500  # a connection that is silent for this time is closed and made again
 _LINGER_MS = 50  # for the frame that says that this node leaves
 _ONCE_MS = 1000
+_LARGE_PROBE = 18_000  # bytes: TCP makes at least one full packet of it, also a jumbo frame
 _EVIDENCE = "connection reset, then refused"
 _DONTWAIT, _POLLIN = int(zmq.DONTWAIT), int(zmq.POLLIN)
 _send = zmq.backend.Socket.send  # without the wrapper that pyzmq has written in Python
@@ -93,11 +95,7 @@ class ZmqTransport(SocketLinks):
     def send_once(self, node: int, address: str, frame: bytes) -> None:
         """Send it over a connection of its own for each key, which is closed after a moment."""
         for at, key in itertools.product(self._numeric(address), range(len(self._curves) or 1)):
-            with contextlib.suppress(zmq.ZMQError), self._sender(key) as push:
-                push.setsockopt(zmq.IMMEDIATE, 0)
-                push.setsockopt(zmq.LINGER, _ONCE_MS)
-                push.connect(f"tcp://{at}")
-                push.send(frame, zmq.DONTWAIT)
+            self._send_apart(f"tcp://{at}", key, frame)
 
     def receive(self) -> list[bytes]:
         """Return a batch of frames, the oldest first for each peer and link."""
@@ -247,6 +245,25 @@ class ZmqTransport(SocketLinks):
             return False
         return True
 
+    def _put_probe(self, node: int, link: int, frame: bytes, large: bool) -> None:
+        connection = self._connections.get((node, link))
+        if connection is not None and connection.connected:
+            key = next((i for i, curve in enumerate(self._curves) if curve.key == connection.key), 0)
+            self._send_apart(connection.url, key, frame.ljust(large * _LARGE_PROBE, b"\0"))
+
+    def _send_apart(self, url: str, key: int, frame: bytes) -> None:
+        with contextlib.suppress(zmq.ZMQError), self._sender(key) as push:
+            push.setsockopt(zmq.IMMEDIATE, 0)
+            push.setsockopt(zmq.LINGER, _ONCE_MS)
+            push.connect(url)
+            push.send(frame, zmq.DONTWAIT)
+
+    def _sample(self, node: int) -> Sample:
+        links = self._peers[node].links
+        connections = (self._connections.get((node, link.index)) for link in links.links)
+        samples = {each.link: each.tcp.take_sample() for each in connections if each and each.tcp}
+        return self.me.node, node, *samples.get(links.use[-1], (0, 0))
+
     def _use_keys(self, keys: Keys) -> None:
         curves = [Curve(key) for key in keys.accepted]
         if keys.key != self._keys.key:
@@ -314,7 +331,7 @@ class ZmqTransport(SocketLinks):
         now = boot_us()
         for kind, value in read_events(connection.monitor):
             if kind == zmq.EVENT_CONNECTED:
-                connection.accepted_at = now
+                connection.accepted(value, now)
             elif kind == zmq.EVENT_HANDSHAKE_SUCCEEDED:
                 connection.made()
                 self._dead.discard(connection.node)

@@ -20,7 +20,9 @@ from socket import SO_ERROR, SOCK_CLOEXEC, SOCK_DGRAM, SOCK_NONBLOCK, SOCK_STREA
 import zmq
 
 from vsync.transport.address import target_of
+from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.link_monitor import NEVER
+from vsync.transport.quality.tcp import TcpConnection
 from vsync.transport.zmq_auth import Curve
 
 __all__ = ["EVENTS", "Connection", "read_events"]
@@ -70,6 +72,7 @@ class Connection:
         self.push = push
         self.monitor: zmq.Socket[bytes] = push.get_monitor_socket(EVENTS)
         self.connected = False
+        self.tcp: TcpConnection | None = None
         self.refused = False  #: it broke, and the port refuses
         self.accepted_at = 0  #: when the last handshake began
         self._hang_ups = 0  # handshakes in a row that the peer has ended
@@ -89,6 +92,15 @@ class Connection:
             self.connected = False
             self._connect_again()
 
+    @property
+    def key(self) -> ClusterKey | None:
+        """The key with which it connects."""
+        return self._curves[0].key if self._curves else None
+
+    def accepted(self, descriptor: int, now: int) -> None:
+        """The peer's kernel has accepted a connection, and the handshake begins."""
+        self.accepted_at, self.tcp = now, TcpConnection(descriptor, self._target)
+
     def made(self) -> None:
         """libzmq has connected, and the handshake has succeeded."""
         self.connected, self.refused = True, False
@@ -99,6 +111,7 @@ class Connection:
 
     def broke(self, now: int) -> bool:
         """The connection is gone. Return false if it never worked."""
+        self.tcp = None
         if not self.connected:
             return False
         self.connected = False
@@ -148,7 +161,7 @@ class Connection:
             self._connect_again()
 
     def _connect_again(self) -> None:
-        self._reconnect_at = None
+        self._reconnect_at = self.tcp = None
         with contextlib.suppress(zmq.ZMQError):  # it may have given up, or not
             self.push.disconnect(self.url)
         if self._curves:

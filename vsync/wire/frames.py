@@ -1,11 +1,11 @@
-"""The header of every frame, and the frames of a working ring: DATA, TOKEN, HOLD_CANCEL.
+"""The header of every frame, and the frames of a working ring: DATA, TOKEN, HOLD_CANCEL, RECEIPT.
 
 Every frame begins with the same header::
 
     magic "VS" | wire version u8 | type u8 | cluster tag u64 | sender node u32 | sender incarnation u64
 
 The cluster tag is a hash of the cluster's name. So a frame of another cluster is dropped before its body is read.
-DATA has a fixed binary header, because most frames are DATA. The body of every other frame is one msgpack array.
+DATA and RECEIPT have fixed binary fields, as they are many. The body of every other frame is one msgpack array.
 Sequence numbers have 64 bits, so they never roll over.
 
 Frames are checked here and trusted afterwards. ``decode_*`` raise ``FrameError`` for anything that is not exactly
@@ -20,7 +20,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import IntEnum
 from functools import lru_cache
-from typing import Any, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 import msgpack
 
@@ -29,15 +29,16 @@ from vsync.node_list import MAX_NODE
 from vsync.types import Member, RingId
 
 __all__ = [
-    "DATA", "HEADER_SIZE", "LEAST_VERSION", "SAFE", "SPOKEN_VERSION", "TOKEN", "WIRE_VERSION", "FrameType",
-    "Packet", "PacketFlag", "Token", "bad", "claimed_sender", "cluster_tag", "decode_data", "decode_header",
-    "decode_hold_cancel", "decode_messages", "decode_packet", "decode_token", "encode_data", "encode_header",
-    "encode_hold_cancel", "encode_packet", "encode_token", "pack", "read_ring", "unpack",
+    "DATA", "HEADER_SIZE", "LEAST_VERSION", "RECEIPT", "SAFE", "SPOKEN_VERSION", "TOKEN", "WIRE_VERSION",
+    "FrameType", "Packet", "PacketFlag", "Receipt", "Token", "bad", "claimed_sender", "cluster_tag", "decode_data",
+    "decode_header", "decode_hold_cancel", "decode_messages", "decode_packet", "decode_receipt", "decode_token",
+    "encode_data", "encode_header", "encode_hold_cancel", "encode_packet", "encode_receipt", "encode_token", "pack",
+    "read_ring", "unpack",
 ]  # fmt: skip
 
 WIRE_VERSION = 1  #: in the header of each frame
 LEAST_VERSION = 3  #: what nodes demand in JOIN frames: node lists with settings, and PATHS frames
-SPOKEN_VERSION = 4  #: what they offer: kept locks. They demand it once their node list has had a keep time
+SPOKEN_VERSION = 4  #: what they offer: kept locks and receipts. They demand it once they have had a keep time
 MAGIC = b"VS"
 MAX_REQUESTS = 64  #: retransmission requests one token carries
 MAX_RING_SEQ = (1 << 31) - 1  #: fencing tokens have 31 bits for it
@@ -45,6 +46,7 @@ MAX_U64 = (1 << 64) - 1
 
 _HEADER = struct.Struct("!2sBBQIQ")
 _DATA = struct.Struct("!QIQIB")
+_RECEIPT = struct.Struct("!QIQQ")
 _PACKET = struct.Struct("!QIB")
 HEADER_SIZE = _HEADER.size
 _BODY_AT = HEADER_SIZE + _DATA.size
@@ -65,6 +67,7 @@ class FrameType(IntEnum):
     HOLD_CANCEL = 6  #: pass on the token that you are holding
     NODE_LIST = 7  #: the newest node list, for a node that has an older one
     PATHS = 8  #: who hears whom, while a living node is outside the ring
+    RECEIPT = 9  #: which packets the sender has; it may ask for the same
 
 
 _KINDS = {int(kind): kind for kind in FrameType}
@@ -80,7 +83,7 @@ class PacketFlag(IntEnum):
 
 
 # For code that runs for every frame: a look-up in an enum costs as much as a call.
-DATA, TOKEN, SAFE = FrameType.DATA, FrameType.TOKEN, int(PacketFlag.SAFE)
+DATA, TOKEN, RECEIPT, SAFE = FrameType.DATA, FrameType.TOKEN, FrameType.RECEIPT, int(PacketFlag.SAFE)
 
 
 @dataclass(slots=True)
@@ -111,6 +114,14 @@ class Token:
     backlog: int = 0
     fcc: int = 0
     requests: list[int] = field(default_factory=list)
+
+
+class Receipt(NamedTuple):
+    """The sender has all packets up to ``aru``. It asks for a receipt of packet ``wanted``, unless that is 0."""
+
+    ring: RingId
+    aru: int
+    wanted: int
 
 
 def cluster_tag(name: str) -> int:
@@ -218,6 +229,19 @@ def encode_hold_cancel(header: bytes, ring: RingId) -> bytes:
 def decode_hold_cancel(frame: bytes) -> RingId:
     """Return the ring that a HOLD_CANCEL frame belongs to."""
     return read_ring(unpack(frame[HEADER_SIZE:]))
+
+
+def encode_receipt(header: bytes, receipt: Receipt) -> bytes:
+    """A RECEIPT frame."""
+    return header + _RECEIPT.pack(*receipt.ring, receipt.aru, receipt.wanted)
+
+
+def decode_receipt(frame: bytes) -> Receipt:
+    """Return what a RECEIPT frame says."""
+    if len(frame) != HEADER_SIZE + _RECEIPT.size:
+        bad("RECEIPT frame of a wrong size")
+    ring_seq, rep, aru, wanted = _RECEIPT.unpack_from(frame, HEADER_SIZE)
+    return Receipt(_ring_id(ring_seq, rep), aru, wanted)
 
 
 def read_ring(raw: Any) -> RingId:

@@ -18,12 +18,14 @@ from dlm.replication.replica import Replica
 from dlm.table.budget import ITEM_COST
 from dlm.table.grants.lock import GONE, GRANTED, Effect, EffectKind, Step
 from dlm.table.messages import split_key
+from vsync.helpers.lately import Lately
 from vsync.status.rows import DeadlockStep
 
 __all__ = ["Replies"]
 
 _BLOCKING, _CANCEL_DONE = EffectKind.BLOCKING, EffectKind.CANCEL_DONE  # Python 3.11 is slow to look these up
 _KEEP_DONE, _MOVED = EffectKind.KEEP_DONE, EffectKind.MOVED
+_BY_FAILURE = frozenset({"evicted", "diverged"})
 _MOVES = frozenset({"evicted", "diverged", "leaving", "moved"})  #: no losses for a kept lock
 _REMEMBERED = 64  #: ``one_of`` numbers of a session; a late request for an older one could get a second grant
 _TEXTS = {
@@ -53,6 +55,7 @@ class Replies:
         self.callbacks = BlockingCallbacks(replica.host)
         self.deferred = DeferredReplies()
         self.lost = 0  #: locks that have ended although their clients did not release them
+        self.lost_lately = Lately()  #: those of them that no operator has ended
         self.grants = 0  #: of which clients were told
         self.refusals = dict.fromkeys(("again", "timeout", "deadlock", "canceled", "other"), 0)  #: by code
         self._suspended = False  #: clients have heard so, and not yet that it is over
@@ -100,7 +103,7 @@ class Replies:
         elif rid:
             result = {"keep_us": self._sessions.keep_time(handle), "generation": self._generation(handle)}
             self.deferred.wrote(replica.table.applied, handle.session, rid, replica.now, result)
-            self._host.hurry()
+            self._host.ask_receipts()
             self._send_writes()
 
     def _generation(self, handle: Handle) -> int:
@@ -157,7 +160,9 @@ class Replies:
     def _defer(self, handle: Handle, effect: Effect) -> None:
         why = why_deferred(self._replica, handle, effect)
         self.deferred.add(handle, why, self._replica.now)
-        if why in (STABLE, LEASE):
+        if why == STABLE:
+            self._host.ask_receipts()
+        elif why == LEASE:
             self._host.hurry()
 
     # -- replies to lock and convert requests ----------------------------------------------------------------
@@ -280,6 +285,7 @@ class Replies:
         wrote = handle.writes and table.history.last_write == table.applied
         if wrote and handle.unlock_rid and table.applied > self._replica.replay_log.stable:
             self.deferred.wrote(table.applied, handle.session, handle.unlock_rid, self._replica.now, {})
+            self._host.ask_receipts()
         elif handle.unlock_rid:
             self._host.reply(handle.session, handle.unlock_rid, {})
         self.forget(handle)
@@ -318,6 +324,8 @@ class Replies:
         self.forget(handle)
         if handle.mode != NONE and not handle.ending:
             self.lost += not moves
+            if not moves and reason in _BY_FAILURE:
+                self.lost_lately.add(self._replica.now)
             self._host.push(handle.session, "dlm", "lost", {"h": handle.h, "reason": reason})
         what = "the node has ended the request" if handle.mode == NONE else "the lock was lost"
         self.refuse(handle, "lost", f"{what}: {reason}")

@@ -24,7 +24,7 @@ from dlm.node.locks.orphan_permissions import administers
 from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.lockspaces.owners import creation
-from dlm.node.present_rules import all_know_rules
+from dlm.replication.present_rules import all_know_rules
 from dlm.replication.replica import Replica
 from dlm.table import bodies
 from dlm.table.budget import ITEM_COST
@@ -69,7 +69,7 @@ class Pending:
     body: tuple[Any, ...]
     again: bool = False  #: it may be made twice
     sent: bool = False
-    view: RingId | None = None  #: it counts only in this view (``dlm.node.present_rules``)
+    view: RingId | None = None  #: it counts only in this view (``dlm.replication.present_rules``)
 
 
 class LockspaceAccess:

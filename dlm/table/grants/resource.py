@@ -67,12 +67,13 @@ class Context:
     def __init__(
         self,
         next_fence: Callable[[], int],
-        more_fences: Callable[[int], int] = lambda count: 0,
+        more_fences: Callable[[int, int], int] = lambda count, locks: 0,
         history: History = NO_HISTORY,
         waits: WaitIndex | None = None,
     ) -> None:
         self.next_fence = next_fence
-        self.more_fences = more_fences  #: takes up to so many tokens that follow the last one; returns how many
+        #: Takes up to so many tokens that follow the last one, in a name with so many locks. Returns how many.
+        self.more_fences = more_fences
         self.history = history
         self.waits = waits  #: only for shared names
 
@@ -269,7 +270,7 @@ class Resource:
         if old == NONE or not (new == old or is_down(old, new)):
             lock.fence = self.context.next_fence()  # a weaker mode keeps the token
             if flags & CACHE:
-                lock.cached, fences = True, 1 + self.context.more_fences(fences_of(flags) - 1)
+                lock.cached, fences = True, 1 + self.context.more_fences(fences_of(flags) - 1, len(self.locks))
         result = lock.result | (ALTMODE if new != lock.asked else 0)
         if flags & VALBLK and not self.valid:
             result |= VALNOTVALID

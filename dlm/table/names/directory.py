@@ -29,21 +29,24 @@ class Placement(IntEnum):
 _PLACEMENTS = tuple(Placement)  # by number, which is faster than a call of the class
 PRIVATE, SHARED, HANDOVER = _PLACEMENTS  # Python 3.11 is slow to look up a member of an enum
 
+GROWTH = 8  #: a master asks for a block of so many times the size of its last one
+
 
 class FenceReserve:
     """The fencing tokens that a master may give out without a message.
 
-    Each ordered operation of the master on its name reserves another block. The master decides alone only with
-    more tokens left than one event can need, so ``take`` never finds the reserve empty. All blocks were reserved
+    The reserve always has a token for each queued request, so ``take`` never finds it empty: an ordered operation
+    of the master reserves more, and the master decides alone only if some are left over. All blocks were reserved
     during this ownership: tokens of an earlier one could be lower than some that others got since.
     """
 
-    __slots__ = ("_blocks", "_last", "_lent", "left", "refill_requested")
+    __slots__ = ("_blocks", "_last", "_lent", "block", "left", "refill_requested")
 
     def __init__(self) -> None:
         self._blocks: list[list[int]] = []
         self._last = 0  #: the token taken last
         self._lent = False  #: a client has taken several tokens at once
+        self.block = 0  #: the size of the last block, apart from those for single operations
         self.left = 0
         self.refill_requested = False  #: a request for another block is in flight
 
@@ -51,7 +54,11 @@ class FenceReserve:
         """Add the tokens ``first .. first+count-1``, which are higher than all before."""
         self._blocks.append([first, first + count])
         self.left += count
-        self.refill_requested = False
+
+    def refill(self, first: int, count: int) -> None:
+        """The same for the first block, and for one that was asked for."""
+        self.add(first, count)
+        self.block, self.refill_requested = count, False
 
     def take(self) -> int:
         """Return the next token."""
@@ -63,13 +70,13 @@ class FenceReserve:
             del self._blocks[0]
         return number
 
-    def take_more(self, count: int) -> int:
-        """Take up to ``count`` tokens that follow the last one. Return how many; enough for one event stay."""
+    def take_more(self, count: int, locks: int = 0) -> int:
+        """Take up to ``count`` tokens that follow the last one. Return how many; enough for the ``locks`` stay."""
         self._lent = True
         block = self._blocks[0] if self._blocks else None
         if block is None or block[0] != self._last + 1:
             return 0
-        given = max(0, min(count, block[1] - block[0], self.left - protocol.FENCE_BLOCK // 2))
+        given = max(0, min(count, block[1] - block[0], self.left - max(locks, self.block // 3)))
         block[0] += given
         self._last += given
         self.left -= given
@@ -80,12 +87,17 @@ class FenceReserve:
     @property
     def is_low(self) -> bool:
         """True if it is time to ask for another block."""
-        block = protocol.FENCE_BLOCK
-        return self.left < block // 2 or (self._lent and self.left < block * 3 // 4)
+        block = self.block
+        return self.left <= block // 2 or (self._lent and self.left < block * 3 // 4)
+
+    @property
+    def next_block(self) -> int:
+        """The size to ask for. So a name takes tokens in proportion to its use."""
+        return min(self.block * GROWTH, protocol.FENCE_BLOCK)
 
     def encode(self, base: int) -> tuple[Any, ...]:
         """Return a msgpack-able tuple. It has the distances of the tokens from ``base``, which are short."""
-        return self.refill_requested, tuple((first - base, end - first) for first, end in self._blocks)
+        return self.refill_requested, tuple((first - base, end - first) for first, end in self._blocks), self.block
 
     @classmethod
     def decode(cls, row: tuple[Any, ...], base: int) -> FenceReserve:
@@ -93,7 +105,7 @@ class FenceReserve:
         fences = cls()
         for first, count in row[1]:
             fences.add(base + first, count)
-        fences.refill_requested = row[0]
+        fences.refill_requested, fences.block = row[0], row[2]
         return fences
 
 

@@ -17,15 +17,15 @@ about a third would keep each other from ever timing out. And a node that leaves
 from __future__ import annotations
 
 from vsync.ring.engine_state import EngineState, Gathering
-from vsync.ring.membership import backoff, commit, connectivity, interrupted, node_lists, survey
+from vsync.ring.membership import backoff, commit, connectivity, interrupted, lossy_host, node_lists, survey
 from vsync.ring.states import Reason, State, Timer
 from vsync.types import Member
 from vsync.wire.frames import FrameType
 from vsync.wire.membership_frames import Join, MergeDetect, encode_join, encode_merge_detect
 
 __all__ = [
-    "enter", "give_up", "on_consensus_timeout", "on_join", "on_join_interval", "on_node_list", "on_peer_gone",
-    "send_leave",
+    "enter", "on_consensus_timeout", "on_join", "on_join_interval", "on_node_list", "on_peer_gone",
+    "on_stalled", "send_leave",
 ]  # fmt: skip
 
 
@@ -34,6 +34,7 @@ __all__ = [
 #: would form ring after ring, one for each of their JOINs.
 MAY_RING_ALONE = {
     Reason.NO_CONSENSUS, Reason.LEAVE, Reason.STALLED, Reason.ASKED, Reason.CONNECTION, Reason.SILENT, Reason.NODES,
+    Reason.LOSSY,
 }  # fmt: skip
 
 SILENT_JOINS = 4  #: join intervals after which a node that no other receives from is failed
@@ -82,7 +83,16 @@ def on_join_interval(e: EngineState, now: int) -> None:
         send_join(e, now)
 
 
-def give_up(e: EngineState, member: Member, reason: Reason, now: int) -> None:
+def on_stalled(e: EngineState, member: Member, now: int) -> None:
+    """A member misses a packet for good. That need not be its fault: the packet may never leave its sender."""
+    lossy = e.ring.by_node.get(e.lossy_node)
+    if lossy is not None and e.heavy_loss:
+        _give_up(e, lossy, Reason.LOSSY, now)
+    else:
+        _give_up(e, member, Reason.STALLED, now)
+
+
+def _give_up(e: EngineState, member: Member, reason: Reason, now: int) -> None:
     """Form a new ring without this member.
 
     It is alive. The others are told that, so they leave it alone for a while instead of taking it in at once.
@@ -131,8 +141,8 @@ def on_join(e: EngineState, sender: Member, join: Join, now: int) -> None:
 def on_consensus_timeout(e: EngineState, now: int) -> None:
     """Decide which nodes the next ring goes without.
 
-    These are, in this order: nodes that no other receives from, or that were removed from the cluster; those
-    outside the clique of this node; those that do not agree. If all agree and yet
+    These are, in this order: nodes that no other receives from, or that were removed from the cluster; a host
+    that loses packets; those outside the clique of this node; those that do not agree. If all agree and yet
     there is no ring, the commit token was lost: no node is failed, and all are asked again.
     """
     g = e.gathering
@@ -141,6 +151,10 @@ def on_consensus_timeout(e: EngineState, now: int) -> None:
     present = frozenset(g.heard & candidates | {e.me})
     _note_row(e)
     failed = connectivity.unreachable(candidates, present, g.rows) or e.peers.removed(candidates)
+    lossy = None if failed else lossy_host.dispensable(e)
+    if lossy is not None:
+        _give_up(e, lossy, Reason.LOSSY, now)
+        return
     if not failed:
         failed = candidates - connectivity.clique(e.me, candidates, _completed_rows(e))
         if failed:
@@ -194,7 +208,7 @@ def _note_row(e: EngineState) -> None:
 
 def _concerns_operational(e: EngineState, sender: Member, join: Join) -> bool:
     """True if a JOIN may break up a working ring. One that does not concern it must not."""
-    if backoff.backing_off(e, sender) or survey.keeps_out(e, sender):
+    if backoff.backing_off(e, sender) or survey.keeps_out(e, sender) or lossy_host.keeps_out(e, sender):
         return False
     return sender in e.ring.member_set or e.me not in join.failed  # that ring will send MERGE_DETECT
 
@@ -262,8 +276,10 @@ def _learn(e: EngineState, sender: Member, join: Join) -> bool:
     if e.me in join.failed:
         g.failed.add(sender)  # the two cannot be in one ring
         g.rejected_by[sender] = join.ring_seq
-        if unheard and sender in e.ring.member_set:
+        if unheard and sender in e.ring.member_set and sender.node != e.lossy_node:
             _step_back(g, (join.proc - join.failed) & e.ring.member_set, join.ring_seq)
+    elif sender.node == e.lossy_node:
+        pass  # whom it misses may be alive and well
     elif sender in e.ring.member_set:
         g.failed |= join.failed  # what another ring says about members of this one does not count
     elif e.state is State.GATHER and g.intervals >= SILENT_JOINS:
@@ -308,6 +324,9 @@ def _on_leave(e: EngineState, sender: Member, now: int) -> None:
 def _try_commit(e: EngineState, now: int) -> None:
     candidates = e.gathering.candidates()
     if e.gathering.agreed >= candidates:
+        if e.heavy_loss and (lossy := lossy_host.dispensable(e)) is not None:
+            _give_up(e, lossy, Reason.LOSSY, now)
+            return
         e.agree_on(candidates)
         e.log("consensus", members=sorted(m.node for m in candidates))
         if min(candidates) == e.me:

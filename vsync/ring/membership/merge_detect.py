@@ -7,7 +7,7 @@ receives one begins to gather.
 from __future__ import annotations
 
 from vsync.ring.engine_state import EngineState
-from vsync.ring.membership import backoff, gather, node_lists, survey
+from vsync.ring.membership import backoff, gather, lossy_host, node_lists, survey
 from vsync.ring.outputs import Send
 from vsync.ring.states import Reason, State, Timer
 from vsync.types import Member
@@ -25,7 +25,7 @@ def probe(e: EngineState, now: int) -> None:
     if strangers and e.ring.representative == e.me and not node_lists.may_not_probe(e):
         e.counters["memb_merge_detect_tx"] += 1
         frame = encode_merge_detect(e.headers[FrameType.MERGE_DETECT], MergeDetect(e.info, e.ring.id))
-        kept_out = {member.node for member in e.paths.outside if survey.keeps_out(e, member)}
+        kept_out = {member.node for member in e.paths.outside if _keeps_out(e, member)}
         if invited := tuple(node for node in strangers if node not in kept_out):
             e.output(Send(invited, frame))
         node_lists.send_now_and_then(e, strangers)
@@ -37,7 +37,7 @@ def on_merge_detect(e: EngineState, sender: Member, now: int) -> None:
     looking = e.state is State.GATHER and e.ring.alone  # then every member of the other ring counts
     if not looking and backoff.backing_off(e, sender):
         return
-    if e.state is State.OPERATIONAL and survey.keeps_out(e, sender):
+    if e.state is State.OPERATIONAL and _keeps_out(e, sender):
         return
     e.gathering.probed.add(sender)
     if (e.state is State.OPERATIONAL and sender not in e.ring.member_set) or (
@@ -45,3 +45,7 @@ def on_merge_detect(e: EngineState, sender: Member, now: int) -> None:
     ):
         e.gathering.proc.add(sender)
         gather.enter(e, Reason.MERGE, now, node=sender.node)
+
+
+def _keeps_out(e: EngineState, member: Member) -> bool:
+    return survey.keeps_out(e, member) or lossy_host.keeps_out(e, member)

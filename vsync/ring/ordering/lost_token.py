@@ -4,6 +4,7 @@ Nobody acknowledges a token, and in an idle ring a member may hold it. So its se
 it only after ``Timing.token_retransmit``. But a member that has something to send, or a packet that is not yet
 stable, knows that the token should be on its way. If it stays away much longer than usual, that member sends
 HOLD_CANCEL to all. Each of them then repeats its last token, and all copies but that of the lost one are dropped.
+In an idle ring the same search begins after ``Timing.token_retransmit``.
 
 The usual time is measured, so a ring that is slow for its size or its load does not add to that load.
 """
@@ -26,7 +27,7 @@ def _patience(e: EngineState) -> int:
 
 def expect(e: EngineState, now: int) -> None:
     """This member has passed the token on, and begins to wait for it."""
-    if e.timers_adapt and RETRANSMIT_TIMER in e.timers:
+    if e.timers_adapt and RETRANSMIT_TIMER in e.timers and not e.late_since:
         e.waits_since = now
         e.timers[RETRANSMIT_TIMER] = min(e.timers[RETRANSMIT_TIMER], now + _patience(e))
 
@@ -34,9 +35,10 @@ def expect(e: EngineState, now: int) -> None:
 def ask_all(e: EngineState, ring: RingWindow, now: int) -> None:
     """The token is late. The pauses between two such requests grow."""
     e.counters["token_late"] += 1
+    e.late_since = e.late_since or now
     e.multicast(ring, encode_hold_cancel(e.headers[FrameType.HOLD_CANCEL], ring.id))
     repeat(e, ring, now)
-    pause = max(_patience(e), (now - e.waits_since) // 2)
+    pause = max(_patience(e), (now - e.late_since) // 2)
     e.timers[RETRANSMIT_TIMER] = now + min(pause, e.timing.token_retransmit)
 
 

@@ -27,8 +27,8 @@ One packet a visit is always allowed, so every member can send.
 from __future__ import annotations
 
 from vsync.ring.engine_state import EngineState
-from vsync.ring.membership import recovery
-from vsync.ring.ordering import delivery, lost_token, token_hold
+from vsync.ring.membership import lossy_host, recovery
+from vsync.ring.ordering import delivery, lost_token, receipts, token_hold
 from vsync.ring.ordering.window import PACKETS_PER_VISIT, RingWindow
 from vsync.ring.states import (
     HOLD_TIMER,
@@ -169,6 +169,8 @@ def on_data(e: EngineState, sender: Member, ring_id: RingId, packet: Packet) -> 
         return
     e.counters["mcast_rx"] += 1
     if e.state is OPERATIONAL:
+        if ring.receipts_owed:
+            receipts.answer(e, ring)
         delivery.deliver(e, ring, installing=False)
     elif e.state is RECOVERY:
         recovery.absorb(e, packet)
@@ -182,7 +184,7 @@ def _accept(e: EngineState, ring: RingWindow, token: Token, now: int) -> None:
         e.rotation += (now - ring.last_accepted - e.rotation) // 8
     if e.waits_since:
         e.usual_wait += (now - e.waits_since - e.usual_wait) // 8
-        e.waits_since = 0
+    e.waits_since = e.late_since = 0
     ring.token_seq = token.token_seq
     ring.visits += 1
     if token.seq != ring.last_seq:
@@ -201,7 +203,7 @@ def _accept(e: EngineState, ring: RingWindow, token: Token, now: int) -> None:
         del e.timers[HOLD_TIMER]
     ring.held = None
     if not ring.alone:
-        e.timers[TOKEN_TIMER] = now + e.timing.token
+        e.timers[TOKEN_TIMER] = lossy_host.token_deadline(e, now) if e.lossy_node else now + e.timing.token
 
 
 def _answer_requests(e: EngineState, ring: RingWindow, token: Token) -> int:

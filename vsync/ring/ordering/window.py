@@ -22,11 +22,12 @@ class RingWindow:
     """
 
     __slots__ = (
-        "alone", "aru", "assembling", "by_node", "cancel_sent", "delivered", "held", "held_until", "high", "id",
-        "last_accepted", "last_aru", "last_origin", "last_sent_at", "last_seq", "member_set", "members",
-        "must_deliver_from", "others", "own_backlog", "packets", "predecessor", "quiet_visits", "released",
-        "resent", "sent", "sent_at", "sent_last", "sent_last_visit", "sent_token", "sole_sender_visits", "stable",
-        "stalled_visits", "successor", "token_seq", "undelayed", "visits",
+        "alone", "aru", "asked_up_to", "assembling", "by_node", "cancel_sent", "delivered", "held", "held_until",
+        "high", "id", "last_accepted", "last_aru", "last_origin", "last_sent_at", "last_seq", "member_set",
+        "members", "must_deliver_from", "others", "own_backlog", "packets", "predecessor", "quiet_visits",
+        "receipts", "receipts_owed", "received_by_all", "released", "resent", "sent", "sent_at", "sent_last",
+        "sent_last_visit", "sent_token", "sole_sender_visits", "stable", "stalled_visits", "successor", "token_seq",
+        "undelayed", "visits",
     )  # fmt: skip
 
     def __init__(self, ring_id: RingId, members: tuple[Member, ...], me: Member) -> None:
@@ -47,6 +48,11 @@ class RingWindow:
         self.delivered = 0  #: packets up to here have been delivered
         self.stable = 0  #: every member has all packets up to here, so SAFE ones may be delivered
         self.released = 0  #: packets up to here have been dropped, as every member has them
+
+        self.asked_up_to = 0  #: the last packet for which this member has asked for receipts
+        self.receipts: dict[int, int] = {}  #: by node: the aru in its last receipt
+        self.receipts_owed: dict[int, int] = {}  #: by node: the packet for which it has asked
+        self.received_by_all = 0  #: as ``stable``, but known from receipts
 
         self.assembling: dict[int, list[bytes]] = {}  #: pieces of large messages, by sender
         #: their messages must be delivered when this ring is left (``recovery``)

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from random import Random
 
 from vsync.ring.state_record import StateRecord
+from vsync.testing.faults.lossy_hosts import LossyHosts
 from vsync.testing.faults.silences import Silences
 from vsync.testing.frame_faults import Cell, Rule, draw_rule
 from vsync.testing.simulator.cluster import SimCluster
@@ -42,10 +43,12 @@ class Nemesis:
         self.active = True  #: the first phase goes on
         self._strange: SimNode | None = None  #: has the disk of another cluster
         self.silences = Silences(cluster)
+        self._lossy_hosts = LossyHosts(cluster)
 
     def begin(self) -> None:
         """Schedule the first faults."""
         self.silences.begin()
+        self._lossy_hosts.begin()
         self._act_later()
 
     def _act_later(self) -> None:
@@ -63,6 +66,7 @@ class Nemesis:
             node.resume()
             self._start(node)
         self.silences.end()
+        self._lossy_hosts.end()
 
     def _start(self, node: SimNode) -> None:
         """Start the node; if it is just leaving, as soon as it has left."""

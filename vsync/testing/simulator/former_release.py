@@ -26,6 +26,9 @@ class FormerCore(Core):
         self.engine.info = replace(self.engine.info, wire_max=LEAST_VERSION)
         self.groups.asides = lambda attempts=(): {}  # type: ignore[method-assign]
 
+    def host_loses_packets(self, node: int, heavily: bool, now: int) -> None:
+        """Its transport measures no loss."""
+
     def start(self, now: int) -> None:
         """See ``Core.start``."""
         super().start(now)

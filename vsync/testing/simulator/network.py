@@ -34,6 +34,7 @@ class Network:
         self._deliver = deliver
         self._cut: set[Link] = set()
         self._limits: dict[Link, int] = {}
+        self._lossy = 0, 0.0  # a node, and the share of its frames that are lost
         self._rngs: dict[Link, Random] = {}
         self._last_arrival: dict[Link, int] = {}
         self._still: set[Link] = set()
@@ -64,6 +65,11 @@ class Network:
         """From now on frames of more than ``size`` bytes do not get from ``src`` to ``dst``."""
         self.changed()
         self._limits[src, dst] = size
+
+    def lose(self, node: int, share: float) -> None:
+        """From now on this node, and no other, loses this share of the frames from and to it."""
+        self.changed()
+        self._lossy = node, share
 
     def heal(self) -> None:
         """No link is cut or limited any more. A silence lasts until ``go_on``."""
@@ -105,6 +111,8 @@ class Network:
             return
         options, rng = self.options, self._rng(link)
         if options.loss and rng.random() < options.loss:
+            return
+        if self._lossy[0] in link and rng.random() < self._lossy[1]:
             return
         self._schedule(link, frame, rng)
         if options.duplicate and rng.random() < options.duplicate:

@@ -72,6 +72,7 @@ class Options:
     nodes_interval: int = 0  #: mean time between two changes of the node list; 0: it stays as it is
     upgrade: int = 0  #: mean time between two upgrades from a former release; 0: all nodes run the present one
     settings_interval: int = 0  #: mean time between two changes of the settings; 0: they stay as they are
+    lossy_interval: int = 0  #: mean time for which one host loses packets, then another; 0: none does
     silence: int = 0  #: the network stands still for up to so many µs, again and again; 0: never
 
     @property
@@ -188,6 +189,7 @@ def _draw(seed: int, nodes: int) -> Options:
         nodes_interval=int(changes * SECOND * factor),
         upgrade=_upgrades(seed, nodes, drawn),
         settings_interval=int(_setting_changes(seed, nodes) * SECOND * factor),
+        lossy_interval=int(_lossy_hosts(seed, nodes) * SECOND * factor),
         **weights,
     )
 
@@ -220,6 +222,12 @@ def _setting_changes(seed: int, nodes: int) -> float:
     """Return how often the settings change, in token timeouts."""
     rng = Random(f"options/settings/{seed}/{nodes}")
     return rng.choice([0.3, 1.0, 3.0]) if rng.random() < 0.25 else 0.0
+
+
+def _lossy_hosts(seed: int, nodes: int) -> float:
+    """Return for how long a host loses packets, in token timeouts."""
+    rng = Random(f"options/lossy/{seed}/{nodes}")
+    return rng.choice([1.0, 4.0]) if rng.random() < 0.15 else 0.0
 
 
 def _foreign(seed: int, nodes: int) -> int:

@@ -8,7 +8,7 @@ import pytest
 
 from dlm.modes import EX
 from dlm.node.failures.node_fencing import STARTUP_US
-from dlm.node.present_rules import RULES_ASIDE
+from dlm.replication.present_rules import RULES_ASIDE
 from dlm.table.messages import Kind
 from tests.dlm.fenced_bus import GRACE_PERIOD, anew
 from tests.dlm.fencing import SECOND, FencedBus, refused

@@ -11,7 +11,7 @@ from dlm.node.locks.private_names import YIELD_AFTER_US
 from dlm.node.locks.unused_names import GIVE_BACK_AFTER_US
 from dlm.table import multilock as multi
 from dlm.table.messages import key_of
-from dlm.table.protocol import FENCE_BLOCK
+from dlm.table.protocol import OPERATION_BLOCK
 from dlm.table.table import Effects
 from tests.dlm.bus import LEASE, MS, Bus
 from tests.dlm.forms import FORMS, A, B, C, form, own, prepare, share, waiting
@@ -114,7 +114,7 @@ def test_ordered_on_own_names_reserves_numbers() -> None:
     bus.advance(LEASE)
     assert bus.granted(rid)
     for name, before in zip((A, B), left, strict=True):
-        assert bus[1].table.names[key_of("default", name)].fences.left == before + FENCE_BLOCK - 1
+        assert bus[1].table.names[key_of("default", name)].fences.left == before + OPERATION_BLOCK - 1
 
 
 @pytest.mark.parametrize("cancel", [False, True])

@@ -282,15 +282,15 @@ def test_the_block_of_a_dead_owner_is_below_what_follows() -> None:
 
 def test_an_owner_keeps_numbers_for_grants_that_take_one() -> None:
     fences = FenceReserve()
-    fences.add(1, FENCE_BLOCK)
+    fences.refill(1, FENCE_BLOCK)
     taken = 0
     while (first := fences.take()) and (more := fences.take_more(1023)):
         assert first == taken + 1
         taken = first + more
-    assert taken == FENCE_BLOCK // 2
+    assert taken == FENCE_BLOCK - FENCE_BLOCK // 3
     assert fences.is_low
     assert fences.left == FENCE_BLOCK - taken - 1
-    fences.add(10_001, FENCE_BLOCK)
+    fences.refill(10_001, FENCE_BLOCK)
     assert fences.take() == taken + 2
     assert fences.take_more(1023) == 1023
 

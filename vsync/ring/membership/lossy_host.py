@@ -1,0 +1,52 @@
+"""If a ring must go on without a living node, that is the one whose host loses packets.
+
+In the short time of a view change such a host may miss only one other node. That looks like a broken path, and of
+its two ends the one with the higher id would go. The transport knows more, as it measures all paths all the time,
+and names the host on whose paths the loss is. Then
+
+* what that host says about other members is not believed, and nobody steps back for it;
+* it is failed at a consensus timeout that would fail other living nodes;
+* if its loss is *heavy*, it is failed at any view change, and a primary ring does not take it in;
+* the token timeout counts from the beginning of the lease, as one slow rotation may follow another.
+
+The others must have a majority without it. A wrong report can cost the named node its place, and nothing else.
+"""
+
+from __future__ import annotations
+
+from vsync.ring.engine_state import EngineState
+from vsync.types import Member
+
+__all__ = ["dispensable", "keeps_out", "token_deadline"]
+
+
+def dispensable(e: EngineState) -> Member | None:
+    """Return the lossy host if it is a candidate, and the other candidates are there and can do without it."""
+    g = e.gathering
+    candidates = g.candidates()
+    lossy = next((member for member in candidates if member.node == e.lossy_node and member != e.me), None)
+    if lossy is None:
+        return None
+    others = candidates - {lossy}
+    return lossy if others <= g.heard | g.agreed and _have_majority(e, others) else None
+
+
+def keeps_out(e: EngineState, member: Member) -> bool:
+    """True if the working ring is not to be broken up for this node."""
+    outside = member.node == e.lossy_node and member.node not in e.ring.by_node
+    return outside and e.heavy_loss and e.record.last_primary == e.ring.id and _have_majority(e, e.ring.member_set)
+
+
+def token_deadline(e: EngineState, now: int) -> int:
+    """Return when the ring is lost if the token that has just come does not return."""
+    if e.lease_basis is None or e.lossy_node not in e.ring.by_node:
+        return now + e.timing.token
+    return max(e.lease_basis + e.timing.token + e.timing.hold, now + e.timing.token // 2)
+
+
+def _have_majority(e: EngineState, members: set[Member] | frozenset[Member]) -> bool:
+    if e.node_list.word is not None:
+        return False  # an operator says who is a member
+    nodes = {member.node for member in members}
+    votes = [(peer.votes, peer.node in nodes) for peer in e.config.peers]
+    return 2 * sum(count for count, here in votes if here) > sum(count for count, _ in votes)

@@ -1,0 +1,53 @@
+"""The quality of one node's paths: it samples and probes them each second, and finds the lossy host. Pure."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterator, Mapping
+
+from vsync.transport.facts import FactExchange, Facts
+from vsync.transport.quality.loss import ALL, NOBODY, LossMeter, PathLoss, lossy_host
+from vsync.transport.quality.size_probe import SizeProbe
+
+__all__ = ["PathWatch", "Sample"]
+
+EVERY_US = 900_000  #: at least, between two samples; they are taken with the notices
+
+Sample = tuple[int, int, int, int]  #: from which node, to which, packets, lost ones
+
+
+class PathWatch:
+    """Of node ``me``. ``exchange`` has what the other nodes have measured."""
+
+    def __init__(self, me: int, exchange: FactExchange) -> None:
+        self.facts: Facts = {}  #: for the other nodes; empty if all is well
+        self.lossy_host = NOBODY
+        self.probes: defaultdict[tuple[int, int], SizeProbe] = defaultdict(SizeProbe)  #: by node and link
+        self._me, self._exchange = me, exchange
+        self._meters: dict[tuple[int, int], LossMeter] = {}
+        self._next_at = 0
+
+    def look(self, sample: Callable[[int], Sample], used: Mapping[int, Collection[int]], now: int) -> bool:
+        """Take a sample for each peer if it is time to, and return whether it was. ``used``: their links in use."""
+        if now < self._next_at:
+            return False
+        self._next_at = now + EVERY_US
+        former, self._meters = self._meters, {}
+        for source, target, packets, lost in map(sample, used):
+            meter = self._meters[source, target] = former.get((source, target)) or LossMeter()
+            meter.add(packets, lost)
+        for key in [key for key in self.probes if key[0] not in used]:
+            del self.probes[key]
+        loss = [(*path, meter.per_mille) for path, meter in self._meters.items() if meter.per_mille]
+        hears = self._exchange.hears
+        narrow = [key for key, each in self.probes.items() if each.small_only and hears(key[0], now)]
+        rows = {"loss": loss, "small_only": [(node, link, link in used[node]) for node, link in sorted(narrow)]}
+        self.facts = {key: value for key, value in rows.items() if value}
+        self.lossy_host = lossy_host(self._bad_paths(used, now))
+        return True
+
+    def _bad_paths(self, peers: Collection[int], now: int) -> Iterator[PathLoss]:
+        said = {node: self._exchange.said[node].facts for node in peers if self._exchange.fresh(node, now)}
+        for node, facts in (said | {self._me: self.facts}).items():
+            yield from facts.get("loss", ())
+            yield from ((node, other, ALL) for other, _, used in facts.get("small_only", ()) if used)
