@@ -32,6 +32,7 @@ from dlm.bench.lockers import Holder, Locker, Waiter, connect_all, shared_name, 
 from dlm.bench.measuring import Bench
 from dlm.modes import NL
 from vsync.bench.ordering.bare_hop import BareHop
+from vsync.bench.report.progress import Progress
 from vsync.bench.report.rows import Row, machine, sample_ms
 from vsync.errors import VsyncError
 from vsync.helpers.clock import boot_us
@@ -228,11 +229,12 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--no-stable", action="store_true", help='leave answer = "stable" out')
     parser.add_argument("--json", action="store_true", help="with all single times")
     args = parser.parse_args(argv)
-    bench = Failover(lambda text: print(text, file=sys.stderr, flush=True), args.transport)
     try:
-        bench.default(args.rounds)
-        if not args.no_stable:
-            bench.stable(args.rounds)
+        with Progress() as progress:
+            bench = Failover(progress, args.transport)
+            bench.default(args.rounds)
+            if not args.no_stable:
+                bench.stable(args.rounds)
     except (VsyncError, dlm.DLMError) as error:
         print(f"failover: {error}", file=sys.stderr)
         return 1

@@ -32,6 +32,7 @@ import dlm
 from dlm.bench.lockers import KINDS, POLL_S, Holder, Locker, Waiter, connect_all, shared_name, until, victims
 from dlm.bench.measuring import Bench
 from dlm.modes import NL
+from vsync.bench.report.progress import Progress
 from vsync.bench.report.rows import Row, machine, sample_ms
 from vsync.errors import VsyncError
 from vsync.helpers.clock import boot_us
@@ -223,12 +224,13 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--only", choices=("purge", "join"), help="one of the two parts")
     parser.add_argument("--json", action="store_true", help="with all single values")
     args = parser.parse_args(argv)
-    bench = Scale(args.locks, args.names, lambda text: print(text, file=sys.stderr, flush=True))
     try:
-        if args.only != "join":
-            bench.purge(args.rounds)
-        if args.only != "purge":
-            bench.join()
+        with Progress() as progress:
+            bench = Scale(args.locks, args.names, progress)
+            if args.only != "join":
+                bench.purge(args.rounds)
+            if args.only != "purge":
+                bench.join()
     except (VsyncError, dlm.DLMError, TimeoutError) as error:
         print(f"scale: {error}", file=sys.stderr)
         return 1

@@ -17,7 +17,9 @@ from vsync.bench.failover.link_cut import summary, watch_a_cut
 from vsync.bench.failover.subject import CabledSubject, LocalSubject
 from vsync.bench.failover.view_change import CABLE_FAULTS, FAULTS, Measured, measure, measure_cables
 from vsync.bench.report.chart import write_svg
+from vsync.bench.report.floors import without_floor, without_floors
 from vsync.bench.report.options import Options, Tell
+from vsync.bench.report.progress import Progress
 from vsync.bench.report.rows import Row, machine, print_rows, row_text, to_json
 from vsync.errors import VsyncError
 from vsync.helpers.text_table import show_all
@@ -55,16 +57,19 @@ def report(
     wrong = [what for what in options.only if what not in whats]
     if wrong:
         raise VsyncError(f"--only {wrong[0]}: this bench measures {', '.join(whats)}")
-    coming, absent = measure(replace(options, transports=_known(options.transports)), tell)
+    progress = Progress(tell)
+    coming, absent = measure(replace(options, transports=_known(options.transports)), progress)
+    floors = as_json or options.full or bool(options.only)
     rows: list[Row] = []
     complete = False
     try:
-        with _exit_on_sigterm():
+        with progress, _exit_on_sigterm():
             for row in coming:
                 rows.append(row)
-                tell(f"result: {row_text(row)}")  # this much is left after SIGKILL
+                progress.result(f"result: {row_text(row if floors else without_floor(row))}")
         complete = True
     finally:
+        rows = rows if floors else without_floors(rows)
         if as_json and (rows or complete):
             print(to_json(bench, rows, options.rounds, absent, complete))
         elif rows or complete:
@@ -101,11 +106,12 @@ def view_change(rounds: int, wanted: Sequence[str], peers: bool, as_json: bool, 
     transports = _known(wanted)
     no_namespaces = netns.missing()
     absent = corosync.missing() if peers else "not asked for"
-    measured = [_own(transport, rounds, not no_namespaces, tell) for transport in transports]
-    if not absent:
-        with corosync.CorosyncSubject() as peer:
-            measured.append(measure("corosync", peer, rounds, tell))
-            measure_cables(measured[-1], peer, rounds, tell)
+    with Progress(tell) as progress:
+        measured = [_own(transport, rounds, not no_namespaces, progress) for transport in transports]
+        if not absent:
+            with corosync.CorosyncSubject() as peer:
+                measured.append(measure("corosync", peer, rounds, progress))
+                measure_cables(measured[-1], peer, rounds, progress)
     _print(measured, rounds, {"cables": no_namespaces, "corosync": absent}, as_json)
     return 0
 

@@ -15,6 +15,7 @@ from dlm.bench.load.waiters import many_waiters
 from dlm.bench.load.watching import LoadRow
 from dlm.bench.measuring import Bench
 from vsync.bench.report.options import Options, Tell
+from vsync.bench.report.progress import Progress
 from vsync.bench.report.rows import machine
 from vsync.errors import VsyncError
 from vsync.transport.config import TRANSPORTS, TransportConfig
@@ -46,8 +47,7 @@ def load(options: Options, as_json: bool, tell: Tell) -> int:
     transport, *more = options.transports or (TransportConfig().kind,)
     if more or transport not in TRANSPORTS:
         raise VsyncError(f"the load table is measured with one transport: {' or '.join(TRANSPORTS)}")
-    bench, where = Bench(transport, options, tell), machine()
-    rows = ((what, row) for what, part in PARTS.items() if options.wants(LOAD, what) for row in part(bench))
+    rows, where = _rows(transport, options, tell), machine()
     if as_json:
         found = [{"what": what, **asdict(row)} for what, row in rows]
         print(json.dumps({"v": 1, "bench": LOAD, "transport": transport, **where, "rows": found}, indent=2))
@@ -62,6 +62,15 @@ def load(options: Options, as_json: bool, tell: Tell) -> int:
             print(f"  {row.note}", flush=True)
     print(f"{transport}, default timers, {where['cpus']} CPUs, Python {where['python']}")
     return 0
+
+
+def _rows(transport: str, options: Options, tell: Tell) -> Iterator[tuple[str, LoadRow]]:
+    """Yield each row with the name of its part. The line of progress is empty then."""
+    with Progress(tell) as progress:
+        for what, part in PARTS.items():
+            for row in part(Bench(transport, options, progress)) if options.wants(LOAD, what) else ():
+                progress.clear()
+                yield what, row
 
 
 def _lines(row: LoadRow) -> tuple[str, str]:

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import json
+import os
+import pty
+import termios
 from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
 
 from vsync.bench.report.chart import svg, write_svg
+from vsync.bench.report.floors import without_floors
+from vsync.bench.report.progress import ERASE, Progress
 from vsync.bench.report.rounds import contest
 from vsync.bench.report.rows import Row, Sample, middle, print_rows, rows_of, sample, to_json
 from vsync.errors import VsyncError
@@ -73,6 +78,37 @@ def test_the_table_leaves_out_what_nobody_has(capsys: pytest.CaptureFixture[str]
         "lock-shared", "handle", "3", "udp", "vsyncd", "1", "12350", "1/s", "redis-py", "1000", "12.35",
     ]  # fmt: skip
     assert rest[-1] == "etcd3gw: not measured: not installed"
+
+
+def test_a_floor_goes_and_its_measurement_stays() -> None:
+    compared = rows_of(WHAT, Sample(1), {"bare hop": Sample(9), "corosync": Sample(2)})
+    alone = rows_of(WHAT, Sample(3), {"bare hop": Sample(9), "bare hops, one by one": Sample(8)})
+    assert [(row.value, row.peer, row.ratio) for row in without_floors(compared + alone)] == [
+        (1, "corosync", 0.5), (3, None, None),
+    ]  # fmt: skip
+
+
+def test_progress_on_a_terminal_is_one_line_that_fits(monkeypatch: pytest.MonkeyPatch) -> None:
+    screen, line = pty.openpty()
+    termios.tcsetwinsize(line, (24, 10))
+    monkeypatch.setenv("TERM", "xterm")
+    with open(screen, "rb", buffering=0) as shown, open(line, "w") as terminal, monkeypatch.context() as patch:
+        patch.setattr("sys.stderr", terminal)
+        with Progress(pytest.fail) as progress:
+            progress("a step")
+            progress.result("a long result")
+        os.write(line, b"$")
+        assert b"".join(iter(lambda: shown.read(1), b"$")).decode().split(ERASE) == ["", "a step", "a long re", ""]
+
+
+def test_a_pipe_gets_results_and_a_step_after_a_long_silence(monkeypatch: pytest.MonkeyPatch, capsys) -> None:
+    with Progress() as progress:
+        monkeypatch.setattr("vsync.bench.report.progress.QUIET_S", float("inf"))
+        progress("an early step")
+        progress.result("a result")
+        monkeypatch.setattr("vsync.bench.report.progress.QUIET_S", 0)
+        progress("a late step")
+    assert capsys.readouterr().err == "a result\na late step\n"
 
 
 def test_a_picture(tmp_path: Path) -> None:

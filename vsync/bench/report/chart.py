@@ -19,7 +19,7 @@ __all__ = ["svg", "write_svg"]
 LEFT, WIDTH, RIGHT = 430, 460, 110  #: pixels: labels, bars, figures
 LINE, TOP = 22, 54
 BETTER, WORSE = "#2a7f62", "#b4543c"
-LESS_IS_BETTER = ("us", "ms", "s", "B", "%")  #: units
+LESS_IS_BETTER = ("us", "ms", "s", "B", "%", "round trips")  #: units
 
 
 def write_svg(rows: Sequence[Row], title: str, file: Path) -> None:

@@ -1,6 +1,6 @@
 """The results of a bench: samples of one measurement, and rows of a report for people and programs.
 
-A row never stands alone. Beside its value is that of a peer or of a floor (the bare hop), measured in the same run.
+Beside the value of a row is that of a peer or of a floor (the bare hop), measured in the same run.
 """
 
 from __future__ import annotations
@@ -157,7 +157,8 @@ def print_rows(rows: Sequence[Row], rounds: int, absent: Mapping[str, str], comp
     """Print a table of the columns that have a value in any row; times in µs."""
     cells = [[_cell(value) for value in asdict(row).values()] for row in rows]
     used = [at for at in range(len(COLUMNS)) if any(row[at] != "-" for row in cells)]
-    show_all([COLUMNS[at] for at in used], [[row[at] for at in used] for row in cells])
+    if rows:
+        show_all([COLUMNS[at] for at in used], [[row[at] for at in used] for row in cells])
     where = machine()
     print(
         f"median of {rounds}; times in µs; {where['cpus']} CPUs, Python {where['python']} ({where['python_build']})"
