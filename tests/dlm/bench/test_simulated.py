@@ -1,0 +1,65 @@
+"""The benches in virtual time, at small sizes: delay, loss and disks have the effect that they must have."""
+
+import pytest
+
+from dlm.bench.simulated import fences, loss, round_trips, views
+from dlm.bench.simulated.command import simulated
+from dlm.bench.simulated.lab import MS, Lab, S
+from dlm.replication.replica import NUMBERS_LIMIT
+from vsync.bench.report.options import Options
+
+
+def rows(what, rounds=1):
+    return list(simulated(Options([what], rounds=rounds), lambda text: None))
+
+
+def test_a_host_loses_packets_in_both_directions(monkeypatch):
+    lab, arrived = Lab(3, MS), []
+    for host in lab.hosts:
+        host.kill()
+        monkeypatch.setattr(host, "receive", arrived.append)
+    lab.loss[3] = 1
+    for sender, receiver in ((1, 3), (3, 1), (1, 2)):
+        lab.carry(sender, receiver, [sender, receiver], lab.clock.now)
+    lab.run(2 * MS)
+    assert arrived == [[1, 2]]
+
+
+def test_loss_costs_a_bystander_something_and_the_same_in_every_run(monkeypatch):
+    monkeypatch.setattr(loss, "SPAN", S // 2)
+    monkeypatch.setattr(loss, "PERCENTS", (10,))
+    calm, lossy = found = rows("sim-loss")
+    assert 0 < lossy.value < calm.value == lossy.peer_value <= S / loss.PAUSE
+    assert rows("sim-loss") == found
+
+
+def test_stable_takes_more_round_trips(monkeypatch):
+    monkeypatch.setattr(round_trips, "NODES", (3,))
+    monkeypatch.setattr(round_trips, "LOCKS", 6)
+    found = rows("sim-round-trips")
+    assert [row.case for row in found[::2]] == ["quiet, stable", "busy, stable", "hand-over, stable"]
+    for stable, added in zip(found[::2], found[1::2], strict=True):
+        assert stable.value > 0.9  # another node must have the message
+        assert added.value == pytest.approx(stable.value - stable.peer_value, abs=0.01)
+
+
+@pytest.mark.parametrize("counts_cpu", [False, True])
+def test_a_view_waits_for_the_disks(monkeypatch, counts_cpu):
+    monkeypatch.setitem(views.CASES, "sim-slow-disks", views.Case("", 3, 50 * MS, counts_cpu, 60 * S))
+    took, in_time = rows("sim-slow-disks", rounds=2)
+    assert took.value > 2 * 50
+    assert (in_time.value, in_time.peer_value) == (2, 2)
+
+
+def test_a_view_that_does_not_come_has_no_time(monkeypatch):
+    monkeypatch.setitem(views.CASES, "sim-slow-disks", views.Case("", 3, 50 * MS, False, MS))
+    (in_time,) = rows("sim-slow-disks", rounds=2)
+    assert (in_time.value, in_time.peer_value) == (0, 2)
+
+
+def test_hours_follow_from_the_tokens_of_a_pair(monkeypatch):
+    monkeypatch.setattr(fences, "WARM", 20 * MS)
+    monkeypatch.setattr(fences, "SPAN", 50 * MS)
+    tokens, hours = rows("sim-fences")
+    assert tokens.value >= 1
+    assert hours.value * 3600 * fences.RATE * tokens.value == pytest.approx(NUMBERS_LIMIT, rel=0.01)
