@@ -76,7 +76,7 @@ def of_daemons(daemons: Daemons, prefix: str, count: int) -> Callers:
 
 def of_peer(server: Server, count: int) -> Callers:
     """Return so many clients of another lock service."""
-    return Callers((at_peer, server.peer, server.port, f"b{count}-{n}") for n in range(count))
+    return Callers((at_peer, server.peer, server.ports, f"b{count}-{n}") for n in range(count))
 
 
 def at_daemons(stack: contextlib.ExitStack, daemons: Daemons, prefix: str) -> dict[int, Callers]:

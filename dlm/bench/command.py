@@ -2,24 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 from dlm.bench import overview
 from dlm.bench.busy import busy_threads
+from dlm.bench.contention import CONTENDED, RIVALS, contention
 from dlm.bench.failover import outages
+from dlm.bench.faults import lossy_host
+from dlm.bench.faults.heavy_loss import HEAVY_LOSS, heavy_loss
+from dlm.bench.faults.loss import LOSS, loss
+from dlm.bench.faults.waits import BYSTANDER, waits
 from dlm.bench.growth import growth
 from dlm.bench.load.command import LOAD, load
 from dlm.bench.locking import Locking
 from dlm.bench.matrix import matrix
 from dlm.bench.measuring import Bench
 from dlm.bench.memory import memory
-from dlm.bench.peers import absent_peers
+from dlm.bench.peers import ETCD, PEERS, absent_peers
 from dlm.bench.pingpong import pingpong
 from dlm.bench.remote import remote
 from dlm.bench.scale import recovery
+from dlm.bench.simulated.command import SIMULATED_WHATS, simulated
 from vsync.bench.command import report
 from vsync.bench.report.options import Options, Tell
 from vsync.bench.report.rows import Row
@@ -29,8 +35,10 @@ from vsync.transport.config import TransportConfig
 __all__ = ["WHATS", "locking"]
 
 PAIRS = ("lock-private", "lock-cached", "lock-shared", "lock-multi")  #: rows with other lock services as peers
-#: The rows with a floor as peer. Those of "busy-thread", "matrix" and "growth" are of lock-private and lock-shared.
+#: Rows with one transport. Those of "busy-thread", "matrix" and "growth" are of lock-private and lock-shared.
 OTHERS = (
+    (contention, (CONTENDED,)),
+    (waits, (BYSTANDER,)),
     (pingpong, ("bast-pingpong",)),
     (busy_threads, ("busy-thread",)),
     (matrix, ("matrix",)),
@@ -40,8 +48,11 @@ OTHERS = (
     (recovery, ("recovery",)),
     (outages, ("kill-to-grant", "join-pause")),
 )
+LOSSES = (LOSS, HEAVY_LOSS)  #: rows that need network namespaces
 ALL = "all"
-WHATS = (*PAIRS, *overview.WHATS, *(what for _, whats in OTHERS for what in whats), ALL)
+#: Rows, and the other lock services that they are compared with.
+COMPARED = (((*PAIRS, *overview.WITH_PEERS), PEERS), ((CONTENDED,), RIVALS), ((BYSTANDER, LOSS), (ETCD,)))
+WHATS = (*PAIRS, *overview.WHATS, *(what for _, whats in OTHERS for what in whats), *LOSSES, *SIMULATED_WHATS, ALL)
 
 
 def locking(options: Options, plot: Path | None, as_json: bool, tell: Tell) -> int:
@@ -55,17 +66,20 @@ def locking(options: Options, plot: Path | None, as_json: bool, tell: Tell) -> i
 
 
 def _measured(everywhere: bool, options: Options, tell: Tell) -> tuple[Iterator[Row], dict[str, str]]:
-    """Return the rows, which are measured as they are read, and which peers are not measured, and why."""
+    """Return the rows, which are measured as they are read, and what is not measured, and why."""
     if ALL in options.only:
         options = replace(options, only=())
     elif not options.only and not options.full:
         options = replace(options, only=(overview.OVERVIEW,))
-    absent = absent_peers(options.peers) if options.wants(*PAIRS, *overview.WHATS) else {}
-    return _rows(everywhere, options, tell), absent
+    peers = [peer for whats, some in COMPARED if options.wants(*whats) for peer in some]
+    absent = absent_peers(options.peers, peers)
+    if options.wants(*LOSSES) and (why := lossy_host.missing()):
+        absent |= {what: why for what in LOSSES if options.wants(what)}
+    return _rows(everywhere, options, absent, tell), absent
 
 
-def _rows(everywhere: bool, options: Options, tell: Tell) -> Iterator[Row]:
-    """Yield the rows. Only ``PAIRS`` are measured with all transports, unless ``everywhere`` is true."""
+def _rows(everywhere: bool, options: Options, absent: Container[str], tell: Tell) -> Iterator[Row]:
+    """Yield the rows. Only ``PAIRS`` and ``LOSS`` have all transports, unless ``everywhere`` is true."""
     if options.wants(*PAIRS):
         for transport in options.transports:
             with Locking(Bench(transport, options, tell)) as bench:
@@ -74,3 +88,8 @@ def _rows(everywhere: bool, options: Options, tell: Tell) -> Iterator[Row]:
         for measure, whats in ((overview.overview, overview.WHATS), *OTHERS):
             if options.wants(*whats):
                 yield from measure(Bench(transport, options, tell))
+        if options.wants(HEAVY_LOSS) and HEAVY_LOSS not in absent:
+            yield from heavy_loss(Bench(transport, options, tell))
+    if options.wants(LOSS) and LOSS not in absent:
+        yield from loss(options, tell)
+    yield from simulated(options, tell)

@@ -17,7 +17,7 @@ from functools import partial
 from dlm.bench.callers import MANY, Callers, at_daemons, by_time, callers_text, of_peer, share
 from dlm.bench.measuring import Bench
 from dlm.bench.pairs import MULTI, embedded
-from dlm.bench.peers import PEERS, Server, absent_peers
+from dlm.bench.peers import PEERS, Server, present_peers
 from vsync.bench.opened import Opened
 from vsync.bench.report.rounds import Measure
 from vsync.bench.report.rows import Row
@@ -45,12 +45,10 @@ class Locking(Opened):
         self._embedded = stack.enter_context(
             Callers((embedded, self._bench.transport, n, ports, "bench/embedded") for n in range(3))
         )
-        absent = absent_peers(self._bench.options.peers)
-        for peer in PEERS:
-            if peer not in absent:
-                self._bench.tell(f"{peer} is started")
-                server = stack.enter_context(Server(peer))
-                self._peers[peer] = {count: stack.enter_context(of_peer(server, count)) for count in (1, MANY)}
+        for peer in present_peers(self._bench.options.peers, PEERS):
+            self._bench.tell(f"{peer} is started")
+            server = stack.enter_context(Server(peer))
+            self._peers[peer] = {count: stack.enter_context(of_peer(server, count)) for count in (1, MANY)}
 
     def rows(self) -> Iterator[Row]:
         """Yield the rows. Private names come first, as they are made shared for the others."""

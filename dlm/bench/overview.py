@@ -1,6 +1,7 @@
 """``overview``: the usual loads of clients of ``vsyncd``, each in turns with all other lock services.
 
 - ``entities``: each caller locks a random one of 10,000 names that all callers use, and holds it for 0 to 1 ms.
+- ``entities-batch``: the same with several names in one ``acquire_all``, beside one name at a time.
 - ``lock-first``: each name is new.
 
 The other rows are a choice from ``dlm.bench.locking`` and ``dlm.bench.matrix``.
@@ -10,21 +11,26 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
 from dlm.bench.callers import MANY, Callers, callers_text, of_daemons, of_peer, share
 from dlm.bench.matrix import in_cluster
 from dlm.bench.measuring import Bench
-from dlm.bench.pairs import ENTITY, NEW_NAME
-from dlm.bench.peers import PEERS, Server, absent_peers
+from dlm.bench.pairs import BATCHES, ENTITY, NEW_NAME
+from dlm.bench.peers import PEERS, Server, present_peers
 from vsync.bench.report.rows import Row, Sample
 
-__all__ = ["OVERVIEW", "WHATS", "overview"]
+__all__ = ["OVERVIEW", "WHATS", "WITH_PEERS", "overview"]
 
 OVERVIEW = "overview"
-WHATS = (OVERVIEW, "entities", "lock-first")
+BATCH = "entities-batch"
+WITH_PEERS = (OVERVIEW, "entities", "lock-first")
+WHATS = (*WITH_PEERS, BATCH)
+SINGLY = "one name at a time"
 OURS = "vsyncd"
+BATCH_CALLERS = 4
 TURN_S = 0.5
 WARM_S = 4.0  #: Java compiles ZooKeeper meanwhile, and entities spread over the nodes
 CELLS = (("awaited", 1), ("awaited", MANY))  #: of the matrix
@@ -57,7 +63,8 @@ def overview(bench: Bench) -> Iterator[Row]:
         bench.tell("the cluster is started")
         daemons = bench.cluster(stack)
         ours = partial(stack.enter_context(of_daemons(daemons, "bench", MANY)).measure, daemons=daemons)
-        peers = {peer: _warm_peer(bench, stack, peer).measure for peer in _present(bench)}
+        present = present_peers(bench.options.peers and bench.options.wants(*WITH_PEERS), PEERS)
+        peers = {peer: _warm_peer(bench, stack, peer).measure for peer in present}
         if whole:
             for load in PRIVATE:
                 yield from _rows(bench, load, ours, peers)
@@ -65,13 +72,21 @@ def overview(bench: Bench) -> Iterator[Row]:
         for load in OTHERS:
             if whole or (load.what in WHATS and bench.options.wants(load.what)):
                 yield from _rows(bench, load, ours, peers)
+        if bench.options.wants(OVERVIEW, BATCH):
+            yield from _batches(bench, ours)
     for nodes in (2, 3) if whole else ():
         yield from in_cluster(bench, nodes, CELLS)
 
 
-def _present(bench: Bench) -> list[str]:
-    absent = absent_peers(bench.options.peers)
-    return [peer for peer in PEERS if peer not in absent]
+def _batches(bench: Bench, ours: Callable[..., Sample]) -> Iterator[Row]:
+    """Yield names a second. The other figures are those of a whole batch."""
+    which = range(BATCH_CALLERS)
+    ours(ENTITY, WARM_S, which)
+    entrants = {way: partial(ours, way, TURN_S, which) for way in (ENTITY, *BATCHES)}
+    found = bench.contest(callers_text(BATCH, BATCH_CALLERS), entrants)
+    for way, size in BATCHES.items():
+        names = replace(found[way], value=found[way].value * size)
+        yield from bench.rows(BATCH, way, names, {SINGLY: found[ENTITY]}, unit="names/s", callers=BATCH_CALLERS)
 
 
 def _warm_peer(bench: Bench, stack: ExitStack, peer: str) -> Callers:

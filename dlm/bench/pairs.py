@@ -17,12 +17,13 @@ from typing import Any, NamedTuple
 
 import dlm
 from dlm import Mode
-from dlm.bench.peers import PEERS, Acquire
+from dlm.bench.peers import ALL_PEERS, Acquire
 from vsync.bench.ordering.embedded_ring import configs, joined
 from vsync.errors import VsyncError
 from vsync.transport.config import TransportConfig
 
 __all__ = [
+    "BATCHES",
     "ENTITY",
     "MULTI",
     "NEW_NAME",
@@ -41,6 +42,7 @@ PATIENCE_S = 10.0
 ENTITIES = 10_000
 HOLD_S = 0.001  #: an entity is held for a random time up to this
 ENTITY, NEW_NAME = f"{ENTITIES} names", "new name"  #: ways that other lock services have, too
+BATCHES = {f"{size} of {ENTITY}": size for size in (4, 16)}  #: ways, and the names of their pairs
 
 Pair = Callable[[], object]
 
@@ -62,6 +64,18 @@ def entity(acquire: Acquire, name: str) -> Pair:
 
     def pair() -> None:
         held = acquire(f"entity-{chance.randrange(ENTITIES)}")
+        time.sleep(chance.random() * HOLD_S)
+        held.release()
+
+    return pair
+
+
+def entities(client: dlm.Client, name: str, size: int) -> Pair:
+    """So many of them with one ``acquire_all``, held for a moment."""
+    chance = random.Random(f"{name}/{size}")
+
+    def pair() -> None:
+        held = client.acquire_all(*(f"entity-{number}" for number in chance.sample(range(ENTITIES), size)))
         time.sleep(chance.random() * HOLD_S)
         held.release()
 
@@ -164,6 +178,7 @@ WAYS: Mapping[str, Callable[[dlm.Client, str], Pair]] = {
     "cached with": partial(with_block, cache=True),
     "default with": partial(with_block, cache=None),
     ENTITY: lambda client, name: entity(client.acquire, name),
+    **{way: partial(entities, size=size) for way, size in BATCHES.items()},
     NEW_NAME: lambda client, name: new_name(client.acquire, name),
     "awaited": awaited,
     "with": with_block,
@@ -211,7 +226,7 @@ def embedded(
 
 
 @contextlib.contextmanager
-def at_peer(peer: str, port: int, name: str) -> Iterator[Caller]:
+def at_peer(peer: str, ports: Sequence[int], name: str) -> Iterator[Caller]:
     """A client of another lock service. It has only one way to lock the same name again."""
-    acquire = PEERS[peer].client(port)
+    acquire = ALL_PEERS[peer].client(ports)
     yield Caller(lambda way: {ENTITY: entity, NEW_NAME: new_name}.get(way, same_name)(acquire, name))

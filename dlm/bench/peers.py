@@ -1,7 +1,8 @@
 """Other lock services for comparison, each with its usual Python client. We start their servers on the loopback.
 
-Redis, one server without persistence (redis-py's lock); etcd, three nodes (etcd3gw's lock); ZooKeeper, three nodes
-(kazoo's lock). The clients are the extra ``peers``. What is not installed is left out, and the report says why.
+Redis, one server without persistence (redis-py's lock); Redlock, three such servers; etcd, three nodes (etcd3gw's
+lock, or etcd's own); ZooKeeper, three nodes (kazoo's lock). The clients are the extra ``peers``. What is not
+installed is left out, and the report says why.
 """
 
 from __future__ import annotations
@@ -14,18 +15,23 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from dlm.bench import etcd
+from dlm.bench.redlock import Redlock
 from vsync.bench.opened import Opened
 from vsync.errors import VsyncError
 from vsync.testing.local_cluster import die_with_parent, free_ports
 
-__all__ = ["PEERS", "Acquire", "Server", "absent_peers", "missing"]
+__all__ = ["ALL_PEERS", "ETCD", "PEERS", "Acquire", "Server", "absent_peers", "missing", "present_peers"]
 
 Acquire = Callable[[str], Any]  #: waits for the lock of a name, and returns something with ``release()``
+Started = tuple[list[int], Sequence[Sequence[str]]]  #: the port of each server for clients, and their commands
 
+ETCD = "etcd"  #: with its own lock
 TTL_S = 10
 RETRY_S = 0.001  #: clients of Redis and etcd ask again and again for a lock that another one has
 START_S = 40.0
@@ -33,21 +39,21 @@ JARS = "/usr/share/java"
 
 
 class Peer(NamedTuple):
-    """A lock service. ``client`` connects to a port.
+    """A lock service. ``client`` connects to the first of the ports; that of Redlock to all.
 
-    ``servers`` returns that port, and the commands that start the servers with their data in a folder.
+    ``servers`` returns these ports, and the commands that start the servers with their data in a folder.
     """
 
     program: str  #: or its path
     package: str  #: Debian's
     module: str  #: of Python
-    client: Callable[[int], Acquire]
-    servers: Callable[[Path], tuple[int, list[Sequence[str]]]]
+    client: Callable[[Sequence[int]], Acquire]
+    servers: Callable[[Path], Started]
 
 
 def missing(peer: str) -> str:
     """Return why this peer cannot be measured here; empty if it can."""
-    program, package, module, *_ = PEERS[peer]
+    program, package, module, *_ = ALL_PEERS[peer]
     if program.startswith("/"):
         if not glob.glob(program):
             return f"{program} is not installed (package {package})"
@@ -60,22 +66,27 @@ def missing(peer: str) -> str:
     return ""
 
 
-def absent_peers(wanted: bool) -> dict[str, str]:
-    """Return the peers that are not measured, and why."""
-    return {peer: why for peer in PEERS if (why := missing(peer) if wanted else "not asked for (--peers)")}
+def absent_peers(wanted: bool, peers: Iterable[str]) -> dict[str, str]:
+    """Return those of the peers that are not measured, and why."""
+    return {peer: why for peer in peers if (why := missing(peer) if wanted else "not asked for (--peers)")}
+
+
+def present_peers(wanted: bool, peers: Iterable[str]) -> list[str]:
+    """Return those of the peers that are measured."""
+    return [peer for peer in peers if wanted and not missing(peer)]
 
 
 class Server(Opened):
-    """The servers of one peer. ``with`` starts and ends them; ``port`` is one that clients use."""
+    """The servers of one peer. ``with`` starts and ends them; ``ports`` are those that clients use."""
 
     def __init__(self, peer: str) -> None:
         self.peer = peer
-        self.port = 0
+        self.ports: list[int] = []
 
     def _open(self, stack: contextlib.ExitStack) -> None:
         folder = Path(tempfile.mkdtemp(prefix="vsync-peer-"))
         stack.callback(shutil.rmtree, folder, True)
-        self.port, commands = PEERS[self.peer].servers(folder)
+        self.ports, commands = ALL_PEERS[self.peer].servers(folder)
         log = folder / "log"
         with open(log, "ab") as out:
             for command in commands:
@@ -91,7 +102,7 @@ class Server(Opened):
         limit = time.monotonic() + START_S
         while True:
             done = subprocess.run(
-                [sys.executable, "-m", "dlm.bench.peers", self.peer, str(self.port)],
+                [sys.executable, "-m", "dlm.bench.peers", self.peer, *map(str, self.ports)],
                 stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, check=False, timeout=START_S,
             )  # fmt: skip
             if done.returncode == 0:
@@ -107,49 +118,49 @@ def _acquired(lock: Any) -> Any:
     return lock
 
 
-def _redis_client(port: int) -> Acquire:
+def _redis_client(ports: Sequence[int]) -> Acquire:
     import redis
 
-    client = redis.Redis(host="127.0.0.1", port=port)
+    client = redis.Redis(host="127.0.0.1", port=ports[0])
     return lambda name: _acquired(client.lock(name, timeout=TTL_S, sleep=RETRY_S))
 
 
-def _redis(folder: Path) -> tuple[int, list[Sequence[str]]]:
-    (port,) = free_ports(1)
-    address = "--bind", "127.0.0.1", "--port", str(port)
-    return port, [["redis-server", *address, "--save", "", "--appendonly", "no", "--dir", str(folder)]]
+def _redlock_client(ports: Sequence[int]) -> Acquire:
+    return Redlock(ports, TTL_S, RETRY_S).acquire
 
 
-def _etcd_client(port: int) -> Acquire:
+def _redis(count: int, folder: Path) -> Started:
+    ports = free_ports(count)
+    options = "--bind", "127.0.0.1", "--save", "", "--appendonly", "no", "--dir", str(folder)
+    return ports, [["redis-server", *options, "--port", str(port)] for port in ports]
+
+
+def _etcd_client(ports: Sequence[int]) -> Acquire:
     import etcd3gw
 
-    client = etcd3gw.client(host="127.0.0.1", port=port, api_path="/v3/")
+    client = etcd3gw.client(host="127.0.0.1", port=ports[0], api_path="/v3/")
     return lambda name: _acquired(client.lock(id=name, ttl=TTL_S))
 
 
-def _etcd(folder: Path) -> tuple[int, list[Sequence[str]]]:
+def _etcd_queue_client(ports: Sequence[int]) -> Acquire:
+    return etcd.Etcd(("127.0.0.1", ports[0])).acquire
+
+
+def _etcd(folder: Path) -> Started:
     ports = free_ports(6)
-    clients, peers = ports[:3], ports[3:]
-    cluster = ",".join(f"n{n}=http://127.0.0.1:{port}" for n, port in enumerate(peers))
-    return clients[0], [
-        [
-            "etcd", "--name", f"n{n}", "--data-dir", str(folder / f"n{n}"), "--initial-cluster", cluster,
-            *(f"--{key}=http://127.0.0.1:{client}" for key in ("listen-client-urls", "advertise-client-urls")),
-            *(f"--{key}=http://127.0.0.1:{peer}" for key in ("listen-peer-urls", "initial-advertise-peer-urls")),
-        ]
-        for n, (client, peer) in enumerate(zip(clients, peers, strict=True))
-    ]  # fmt: skip
+    addresses = [("127.0.0.1", port) for port in ports]
+    return ports[:3], etcd.commands(folder, addresses[:3], addresses[3:])
 
 
-def _zookeeper_client(port: int) -> Acquire:
+def _zookeeper_client(ports: Sequence[int]) -> Acquire:
     from kazoo.client import KazooClient
 
-    client = KazooClient(hosts=f"127.0.0.1:{port}")
+    client = KazooClient(hosts=f"127.0.0.1:{ports[0]}")
     client.start()
     return lambda name: _acquired(client.Lock(f"/lock/{name}", "bench"))
 
 
-def _zookeeper(folder: Path) -> tuple[int, list[Sequence[str]]]:
+def _zookeeper(folder: Path) -> Started:
     ports = free_ports(9)
     servers = "".join(f"server.{n + 1}=127.0.0.1:{ports[n]}:{ports[n + 3]}\n" for n in range(3))
     jars = ":".join(sorted(glob.glob(f"{JARS}/*.jar")))
@@ -165,15 +176,18 @@ def _zookeeper(folder: Path) -> tuple[int, list[Sequence[str]]]:
             f"clientPortAddress=127.0.0.1\nadmin.enableServer=false\n{servers}"
         )
         commands.append(["java", "-Xmx512m", "-cp", jars, main, str(config)])
-    return ports[6], commands
+    return ports[6:], commands
 
 
 PEERS = {
-    "redis-py": Peer("redis-server", "redis-server", "redis", _redis_client, _redis),
+    "redis-py": Peer("redis-server", "redis-server", "redis", _redis_client, partial(_redis, 1)),
+    "redlock": Peer("redis-server", "redis-server", "redis", _redlock_client, partial(_redis, 3)),
     "etcd3gw": Peer("etcd", "etcd-server", "etcd3gw", _etcd_client, _etcd),
     "kazoo": Peer(f"{JARS}/zookeeper-3*.jar", "zookeeper", "kazoo", _zookeeper_client, _zookeeper),
 }
+#: etcd's own lock is the peer where callers wait or nodes fail.
+ALL_PEERS = PEERS | {ETCD: Peer("etcd", "etcd-server", "http.client", _etcd_queue_client, _etcd)}
 
 
 if __name__ == "__main__":  # one pair, to see whether the servers are there
-    PEERS[sys.argv[1]].client(int(sys.argv[2]))("try").release()
+    ALL_PEERS[sys.argv[1]].client([*map(int, sys.argv[2:])])("try").release()

@@ -10,6 +10,8 @@ import pytest
 
 from dlm.bench import growth, matrix, memory, overview
 from dlm.bench.failover import FIGURES
+from dlm.bench.faults import lossy_host, waits
+from dlm.bench.peers import ETCD, present_peers
 from dlm.cli import main as dlm_main
 from vsync.bench.ordering.bare_hop import ONE_BY_ONE
 from vsync.bench.report.rows import Row
@@ -28,7 +30,7 @@ def rows(capsys: pytest.CaptureFixture[str], main: Any, *options: str) -> list[d
     assert code == 0, shown.err
     found: list[dict[str, Any]] = json.loads(shown.out)["results"]
     assert found
-    assert "1 of 1" in shown.err or "memory" in shown.err
+    assert shown.err.count("result: ") == len(found)
     for row in found:
         assert list(row) == KEYS
         assert row["transport"] == "udp"
@@ -77,7 +79,7 @@ def test_the_default_is_the_overview(capsys: pytest.CaptureFixture[str], monkeyp
     found = rows(capsys, dlm_main)
     assert [(row["what"], row["callers"]) for row in found] == [
         ("lock-cached", 1), ("lock-private", 1), ("lock-shared", 1), ("lock-shared", 16),
-        ("entities", 4), ("entities", 16), ("lock-first", 1),
+        ("entities", 4), ("entities", 16), ("lock-first", 1), ("entities-batch", 4), ("entities-batch", 4),
     ]  # fmt: skip
     assert clusters == [2, 3]
     assert all(row["messages_per_op"] > 0.5 for row in found[2:])
@@ -210,3 +212,41 @@ def test_remote(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr("dlm.bench.remote.PAIRS", 50)
     monkeypatch.setattr("dlm.bench.remote.SESSIONS", 5)
     assert [row["peer"] for row in rows(capsys, dlm_main, "--only", "remote")] == ["local"] * 3
+
+
+def test_a_contended_lock(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in {"WAITERS": (6,), "TURN_S": 0.2}.items():
+        monkeypatch.setattr(f"dlm.bench.contention.{name}", value)
+    monkeypatch.setattr("dlm.bench.contention.RIVALS", rivals := ("redlock", ETCD))
+    found = rows(capsys, dlm_main, "--only", "contended", "--peers")
+    assert [row["peer"] for row in found] == (present_peers(True, rivals) or [None])
+    assert all(row["callers"] == 6 and row["value"] > 0 and row["peer_value"] != 0 for row in found)
+
+
+def test_a_bystander_of_a_kill(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in {"FAULTS": {waits.KILL: waits.FAULTS[waits.KILL]}, "ANSWERS": ["stable"]}.items():
+        monkeypatch.setattr(waits, name, value)
+    monkeypatch.setattr(waits, "WATCHED_S", 0.1)
+    found = rows(capsys, dlm_main, "--only", "bystander", "--peers")
+    peers = [waits.FOLLOWER, waits.LEADER] if present_peers(True, [ETCD]) else [None]
+    assert beside(found) == {("kill -9, stable", peer) for peer in peers}
+
+
+def test_real_loss(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    if why := lossy_host.missing():
+        pytest.skip(why)
+    for name in ("LOSSY_S", "CALM_S"):
+        monkeypatch.setattr(f"dlm.bench.faults.loss.{name}", 0.2)
+    *rates, views = rows(capsys, dlm_main, "--only", "loss", "--peers")
+    assert [row["peer"] for row in rates] == ["no loss", *present_peers(True, [ETCD])]
+    assert all(row["ratio"] > 0 for row in rates)
+    assert views["unit"] == "views"
+
+
+def test_heavy_loss_counts_runs(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    if why := lossy_host.missing():
+        pytest.skip(why)
+    for name in ("PERCENT", "RUN_S"):
+        monkeypatch.setattr(f"dlm.bench.faults.heavy_loss.{name}", 0)
+    lost, named = rows(capsys, dlm_main, "--only", "loss-heavy")
+    assert (lost["value"], lost["peer_value"], named["peer_value"]) == (0, 1, 1)

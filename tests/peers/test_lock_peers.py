@@ -2,29 +2,54 @@
 
 from __future__ import annotations
 
+import time
+from contextlib import ExitStack
+from types import SimpleNamespace
+
 import pytest
 
 from dlm.bench.callers import Callers
 from dlm.bench.pairs import at_peer
-from dlm.bench.peers import PEERS, Server, missing
+from dlm.bench.peers import ALL_PEERS, Server, missing
+from dlm.bench.redlock import Redlock
 
 
-@pytest.mark.rotating(3)
+@pytest.mark.rotating(5)
 @pytest.mark.long
-@pytest.mark.parametrize("peer", sorted(PEERS))
+@pytest.mark.parametrize("peer", sorted(ALL_PEERS))
 def test_its_servers_start_and_a_pair_works(peer: str) -> None:
     if why := missing(peer):
         pytest.skip(f"{peer}: {why}")
-    with Server(peer) as server, Callers([(at_peer, peer, server.port, "try")]) as callers:
+    with Server(peer) as server, Callers([(at_peer, peer, server.ports, "try")]) as callers:
         found = callers.measure("", 0.1)
     assert found.value > 0
     assert found.p50_us
     assert found.messages == 0  # of ours
 
 
-@pytest.mark.parametrize("peer", sorted(PEERS))
+@pytest.mark.parametrize("peer", sorted(ALL_PEERS))
 def test_what_is_not_installed_is_named(peer: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    program, package, *_ = PEERS[peer]
+    program, package, *_ = ALL_PEERS[peer]
     monkeypatch.setattr("dlm.bench.peers.shutil.which", lambda name: None)
     monkeypatch.setattr("dlm.bench.peers.glob.glob", lambda pattern: [])
     assert missing(peer) == f"{program} is not installed (package {package})"
+
+
+@pytest.mark.long
+def test_redlock_needs_a_majority_and_leaves_other_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    if why := missing("redlock"):
+        pytest.skip(why)
+    import redis
+
+    with Server("redlock") as server, ExitStack() as stack:
+        servers = [stack.enter_context(redis.Redis("127.0.0.1", port)) for port in server.ports]
+        for each in servers[:2]:
+            each.set("name", "other")
+        retries = []
+        clock = SimpleNamespace(monotonic=time.monotonic, sleep=lambda _: retries.append(servers[1].delete("name")))
+        monkeypatch.setattr("dlm.bench.redlock.time", clock)
+        held = Redlock(server.ports, 600, 0).acquire("name")
+        assert retries == [1]
+        assert [each.get("name") for each in servers] == [b"other", held.value, held.value]
+        held.release()
+        assert [each.get("name") for each in servers] == [b"other", None, None]

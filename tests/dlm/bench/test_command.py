@@ -141,6 +141,28 @@ def test_a_run_that_is_cut_short_prints_its_rows(capsys, monkeypatch, end: type[
     assert signal.getsignal(signal.SIGTERM) == before
 
 
+def test_loss_says_that_it_needs_root(capsys, monkeypatch) -> None:
+    monkeypatch.setattr("os.geteuid", lambda: 1000)
+    assert command.locking(Options(["loss", "loss-heavy"]), None, False, print) == 0
+    assert capsys.readouterr().out.splitlines()[-2:] == [
+        "loss: not measured: needs root", "loss-heavy: not measured: needs root",
+    ]  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("options", "as_json", "shown"),
+    [(Options(), False, False), (Options(), True, True), (Options(["overview"]), False, True)],
+    ids=["default", "json", "only"],
+)
+def test_only_the_default_table_leaves_out_bare_hops(capsys, monkeypatch, options, as_json, shown) -> None:
+    rows = BENCH.rows("lock-shared", "awaited", Sample(1234.0), {"bare hop": Sample(9.0)})
+    monkeypatch.setattr("dlm.bench.overview.overview", lambda bench: rows)
+    command.locking(options, None, as_json, print)
+    printed = capsys.readouterr().out
+    assert "1234" in printed
+    assert ("bare hop" in printed) == shown
+
+
 def test_what_is_unknown_is_refused() -> None:
     def run(*only: str) -> None:
         command.locking(Options(only, rounds=1), None, False, lambda text: None)
