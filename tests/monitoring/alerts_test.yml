@@ -99,6 +99,14 @@ tests:
       - {eval_time: 4m, expr: *firing, exp_samples: []}
       - {eval_time: 20m, expr: *firing, exp_samples: [{labels: '{alertname="VsyncNodeAbsent"}', value: 1}]}
 
+  - name: a daemon that crashes and is back before the next scrape
+    interval: 1m
+    input_series:
+      - {series: 'vsync_dropped_out{job="vsync", instance="a", peer="b"}', values: 0 1x4 0}
+    promql_expr_test:
+      - {eval_time: 0m, expr: *firing, exp_samples: []}
+      - {eval_time: 1m, expr: *firing, exp_samples: [{labels: '{alertname="VsyncNodeDroppedOut"}', value: 1}]}
+
   - name: a link to a member
     interval: 1m
     input_series:

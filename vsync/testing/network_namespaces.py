@@ -116,6 +116,20 @@ class Network:
         table = "add table ip loss; add chain ip loss input { type filter hook input priority 0; }"
         ip("netns", "exec", self._space(node), "nft", f"{table}; add rule ip loss input {rule}")
 
+    def narrow(self, node: str, mtu: int) -> None:
+        """The switch port of this node drops larger packets, and no host is told."""
+        for name in self._nodes:  # as on a wire, a packet is one segment
+            ip("-n", self._space(name), "link", "set", "dev", "e0", "gso_max_segs", "1")
+        ip("link", "set", "dev", self._port(node, 0), "mtu", str(mtu))
+
+    def take_address(self, node: str) -> None:
+        """The node's host loses its address."""
+        ip("-n", self._space(node), "addr", "del", f"{self.address(node)}/24", "dev", "e0")
+
+    def give_address(self, node: str) -> None:
+        """The reverse of ``take_address``."""
+        ip("-n", self._space(node), "addr", "add", f"{self.address(node)}/24", "dev", "e0")
+
     def make(self) -> None:
         """Build it; what a run that was killed left behind is removed."""
         self.remove()

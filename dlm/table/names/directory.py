@@ -57,6 +57,8 @@ class FenceReserve:
 
     def refill(self, first: int, count: int) -> None:
         """The same for the first block, and for one that was asked for."""
+        if count > max(self.block, self.left):  # the small rest would only cut a cached lock's tokens short
+            self._blocks, self.left = [], 0
         self.add(first, count)
         self.block, self.refill_requested = count, False
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import struct
 from collections.abc import Iterator
-from socket import IPPROTO_TCP, SOCK_NONBLOCK, SOCK_STREAM, TCP_INFO, socket
+from socket import AF_INET6, IPPROTO_TCP, SOCK_NONBLOCK, SOCK_STREAM, TCP_INFO, socket
 
 from vsync.transport.address import Target
 
@@ -45,8 +45,9 @@ class TcpConnection:
     @contextlib.contextmanager
     def _borrowed(self) -> Iterator[socket]:
         """Raises ``OSError`` if the descriptor is that of something else by now."""
-        family, (host, port, *_) = self._target
-        sock = socket(family, SOCK_STREAM | SOCK_NONBLOCK, 0, self._descriptor)  # this changes none of its flags
+        host, port, *_ = self._target[1]
+        # libzmq reaches IPv4 addresses from IPv6 sockets. The arguments change none of the descriptor's flags.
+        sock = socket(AF_INET6, SOCK_STREAM | SOCK_NONBLOCK, 0, self._descriptor)
         try:
             peer = sock.getpeername()
             if not isinstance(peer, tuple) or peer[1] != port or not str(peer[0]).endswith(host):

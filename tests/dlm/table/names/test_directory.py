@@ -1,0 +1,82 @@
+"""Blocks of fencing tokens: small for a name that is hardly used, and equal at all members."""
+
+from dlm.modes import EX, PR
+from dlm.replication.present_rules import RULES_ASIDE
+from dlm.table import protocol
+from dlm.table.names.directory import GROWTH
+from dlm.table.table import Table
+from tests.dlm.bus import LEASE, Bus
+
+
+def use(bus, name, times):
+    fences = []
+    for _ in range(times):
+        rid, h = bus.lock(1, name)
+        bus.run()
+        fences.append(bus.result(rid)["fence"])
+        bus.call(1, "unlock", h=h)
+    return fences
+
+
+def used(bus):
+    (count,) = {node.table.last_fence for node in bus.alive()}
+    return count
+
+
+def let_older_in(bus):
+    asides = bus[3].service.asides
+    bus[3].service.asides = lambda attempts=(): {k: v for k, v in asides(attempts).items() if k != RULES_ASIDE}
+    bus.view([1, 2, 3])
+
+
+def test_a_name_takes_tokens_in_proportion_to_its_use():
+    bus = Bus(3)
+    fences = []
+    for _ in range(30):
+        fences += use(bus, b"R", 10)
+        bus.run()
+        assert used(bus) <= 18 * len(fences) + protocol.FIRST_BLOCK
+    assert fences == sorted(set(fences))
+    assert used(bus) == protocol.FIRST_BLOCK * (1 + GROWTH + GROWTH**2)
+
+
+def test_ten_hours_of_random_names_fit_into_a_view():
+    bus = Bus(3)
+    for number in range(20):
+        use(bus, b"%d" % number, 1)
+    bus.run()
+    assert used(bus) / 20 * 2000 * 36_000 < 1 << 31
+
+
+def test_more_waiters_than_tokens_are_granted_at_once():
+    bus = Bus(3)
+    _, h = bus.lock(1, b"R", EX)
+    bus.run()
+    waiting = [bus.lock(1, b"R", PR, cache=True, blocking=True, fences=64)[0] for _ in range(100)]
+    bus.call(1, "unlock", h=h)
+    bus.run()
+    assert len({bus.result(rid)["fence"] for rid in waiting}) == 100
+
+
+def test_blocks_are_large_with_a_node_of_the_former_release():
+    bus = Bus(3)
+    let_older_in(bus)
+    use(bus, b"R", 1)
+    bus.run()
+    assert used(bus) == protocol.FENCE_BLOCK
+    assert not Table.decode(0, bus[1].table.encode(), 0).small_blocks
+
+
+def test_a_request_for_a_small_block_counts_nowhere_after_such_a_node_has_joined():
+    bus = Bus(3)
+    assert Table.decode(0, bus[1].table.encode(), 0).small_blocks
+    fences = use(bus, b"R", protocol.FIRST_BLOCK // 2 - 1)
+    bus.lock(1, b"R", 0, session=2)  # its request for a block waits for the token
+    assert bus[1].queue
+    let_older_in(bus)
+    bus.run()
+    bus.advance(LEASE // 10)
+    assert used(bus) == 0
+    fences += use(bus, b"R", 30)
+    assert used(bus) == protocol.FENCE_BLOCK
+    assert fences == sorted(set(fences))

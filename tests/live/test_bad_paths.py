@@ -1,0 +1,51 @@
+"""``vsync check`` names a host that loses packets, drops large ones, or has lost its address."""
+
+import shutil
+
+import pytest
+
+from tests.live.helpers import status
+from tests.waiting import until
+from vsync.health import findings
+from vsync.testing.network_namespaces import NetnsCluster, missing
+from vsync.transport.config import TRANSPORTS
+
+MISSING = missing() or ("" if shutil.which("nft") else "nft is not installed")
+pytestmark = [
+    pytest.mark.live,
+    pytest.mark.long,
+    pytest.mark.skipif(bool(MISSING), reason=f"network namespaces: {MISSING}"),
+    pytest.mark.parametrize("transport", TRANSPORTS),
+    pytest.mark.rotating(2),
+]
+
+
+def cluster(transport):
+    return NetnsCluster(transport=transport, prefix="vsbad", net="10.87")
+
+
+def says(net, name, text):
+    return any(text in finding.cause for finding in findings(status(net, name)))
+
+
+def test_loss(transport):
+    with cluster(transport) as net:
+        net.network.lose("c", 0.2)
+        until(lambda: says(net, "a", "the host of c loses packets"), "it is named", 60)
+
+
+def test_a_switch_port_with_a_small_mtu(transport):
+    with cluster(transport) as net:
+        net.network.narrow("c", 1400)
+        until(lambda: says(net, "a", "c gets small packets from a, b but no large ones"), "it is named", 60)
+        net.network.narrow("c", 1500)
+        until(lambda: not says(net, "a", "small packets"), "it is mended", 60)
+
+
+def test_a_lost_address_comes_first_and_is_remembered(transport):
+    with cluster(transport) as net:
+        net.network.take_address("c")
+        until(lambda: says(net, "c", "no longer has the address") and says(net, "c", "no quorum"), "both", 60)
+        assert "no longer has the address" in findings(status(net, "c"))[0].cause
+        net.network.give_address("c")
+        until(lambda: all(says(net, name, "c dropped out of the cluster") for name in "abc"), "it is back", 60)
