@@ -146,7 +146,9 @@ unheard = _clients(names=2, interval=10_000, unheard=60_000)
 #: The same with names that are mostly free.
 unheard_at_rest = _clients(clients=1, names=2, interval=8_000, idle=500, unheard=40_000)
 #: The same with ``answer = "stable"``.
-unheard_stable = _clients(names=2, interval=10_000, unheard=40_000, space=lockspace_options.Options(stable=True))
+unheard_stable = _clients(
+    clients=1, names=6, interval=8_000, idle=500, unheard=200_000, space=lockspace_options.Options(stable=True)
+)
 #: They hold their locks for half a lease, and their clocks are not their daemons'.
 elsewhere = _programs(interval=100_000, other_clocks=1.0)
 #: Whoever vanishes is fenced, and often nobody knows whether that has worked.
@@ -176,7 +178,7 @@ MUTANTS = (
         (LockNode.enter_frozen, "in prefix", "in prefix + _"), seed=2, stress=CALM_5, plugins=unheard),
     _mutant("what was held back counts in the epoch of the old view", "K3, B3",
         (surviving_state.primary_view, FIRST, "prefix, rest = [*prefix, *rest], []"),
-        seed=319, stress=CALM, plugins=unheard_at_rest),
+        seed=124, stress=CALM, plugins=unheard_at_rest),
     _mutant("the shortest prefix goes on", "K4, C1",
         (surviving_state.decide_view, "max(summary.applied", "min(summary.applied"), stress=PARTS, seed=4),
     _mutant("who is behind begins anew", "K4",
@@ -235,7 +237,7 @@ MUTANTS = (
     _mutant("a member forges receipts for packets that it lacks", "K10, D1",
         (receipts.on_receipt, "answer(e, ring)",
             "e.send(sender.node, encode_receipt(e.headers[RECEIPT], Receipt(ring.id, receipt.wanted, 0)))"),
-        stress=CALM, plugins=unheard_stable),
+        seed=6, stress=CALM, plugins=unheard_stable),
     _mutant("the grace period does not mind drifting clocks", "K10, D3",
         (lease.stretched, FIRST, "return lease"), seed=141, stress=DRIFT, plugins=holding),
     _mutant("a lease in a minority's ring", "K10",

@@ -20,8 +20,8 @@ pytestmark = [
 ]
 
 
-def cluster(transport):
-    return NetnsCluster(transport=transport, prefix="vsbad", net="10.87")
+def cluster(transport, links=1):
+    return NetnsCluster(transport=transport, links=links, prefix="vsbad", net="10.87")
 
 
 def says(net, name, text):
@@ -32,6 +32,15 @@ def test_loss(transport):
     with cluster(transport) as net:
         net.network.lose("c", 0.2)
         until(lambda: says(net, "a", "the host of c loses packets"), "it is named", 60)
+
+
+def test_a_dead_spare_link_is_no_loss(transport):
+    with cluster(transport, links=2) as net:
+        net.network.unplug("c", 1)
+        until(lambda: says(net, "a", "link 1 is down"), "it is named", 60)
+        own = status(net, "a")["facts"][0]["uptime_us"]
+        until(lambda: status(net, "a")["facts"][0]["uptime_us"] > own + 8_000_000, "eight samples more", 60)
+        assert not any(row.get("loss") for row in status(net, "a")["facts"])
 
 
 def test_a_switch_port_with_a_small_mtu(transport):

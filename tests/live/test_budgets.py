@@ -113,7 +113,7 @@ def test_a_pair_does_not_depend_on_how_many_names_there_are(keeper: int) -> None
         assert "fence" in many.call(2, "dlm", "lock", h=h, name=b"other/%d" % h, mode=EX)
     calls, sent = [], []
     for cores in (few, many):
-        pairs(cores, 1)
+        pairs(cores, 20)  # the first block of fencing tokens is small
         before = cores.messages(1)
         calls.append(steps(partial(pairs, cores, 20)))
         sent.append(cores.messages(1) - before)

@@ -38,10 +38,13 @@ def test_a_private_name_costs_one_message_once(count: int) -> None:
     claimed = [cores.messages(node) for node in cores.cores]
     assert [now - then for now, then in zip(claimed, before, strict=True)] == [1] + [0] * (count - 1)
     sent = cores.sent["DATA"]
-    for h in range(2, 102):
+    for h in range(2, 12):
         lock_and_unlock(cores, 1, h)
     assert [cores.messages(node) for node in cores.cores] == claimed
     assert cores.sent["DATA"] == sent
+    for h in range(12, 102):
+        lock_and_unlock(cores, 1, h)
+    assert cores.messages(1) == claimed[0] + 1  # for a larger block of fencing tokens
 
 
 def test_a_private_round_sends_no_frame_of_any_kind() -> None:
@@ -138,6 +141,8 @@ def test_counters_of_real_daemons_agree(unharmed: LocalCluster) -> None:
     with dlm.connect(unharmed["a"].url) as one, dlm.connect(unharmed["b"].url) as two:
         with one.lock("mine"):
             pass
+        for _ in range(200):  # its blocks of fencing tokens grow
+            one.acquire("mine", cache=False).release(wait=True)
         claimed, fast = sent(), status(unharmed, "a")["services"]["dlm"]["fast"]
         for _ in range(200):
             one.acquire("mine", cache=False).release(wait=True)

@@ -22,6 +22,9 @@ def replayed(release: Path) -> Replay:
     return replay
 
 
+UNRELEASED = {"FIRST_BLOCK", "OPERATION_BLOCK"}  #: no recording of a release depends on them
+
+
 def test_the_table_decides_at_its_limits_as_the_release_did(release: Path) -> None:
     replay = replayed(release)
     assert replay.problems == []
@@ -31,7 +34,7 @@ def test_the_table_decides_at_its_limits_as_the_release_did(release: Path) -> No
 
 @pytest.mark.long
 @pytest.mark.parametrize("factor", [0.5, 2])
-@pytest.mark.parametrize("name", protocol.__all__)
+@pytest.mark.parametrize("name", sorted({*protocol.__all__} - UNRELEASED))
 def test_another_value_of_a_shared_constant_fails_the_replay(
     release: Path, monkeypatch: pytest.MonkeyPatch, name: str, factor: float
 ) -> None:

@@ -15,6 +15,7 @@ LATELY_US = 60_000_000
 BREAKS = 4  #: of the ring in that time, if they cost the same node or none
 
 _LOOK = "run vsync check on {}; if the host is down, see to its power; if vsyncd runs there, repair the network"
+_REPAIR_PATH = "repair what the finding about paths names"
 _REMEDIES = {
     "left": "start vsyncd on {}; or vsync nodes remove, if it is gone for good",
     "died": f"read why it ended ({LOG}), and start vsyncd on {{}}",
@@ -59,7 +60,7 @@ def _quorum(status: Status) -> Iterator[Finding]:
     elif not view["primary"]:
         # An override is never advised: this node cannot know whether the others go on without it.
         otherwise = f"restore contact with {missing}" if missing else "docs/quorum.md explains this result"
-        cause, remedy = advice(why, otherwise)
+        cause, remedy = advice(why, _REPAIR_PATH if status["node"]["id"] in troubled_nodes(status) else otherwise)
         yield Finding(Level.CRITICAL, "quorum", f"{me} has no quorum and grants no locks: {cause}", remedy)
     elif missing and "overridden" in why:
         yield warning("quorum", why, f"keep {missing} off until the network to this node works")
@@ -83,7 +84,7 @@ def _absent(status: Status) -> Iterator[Finding]:
         elif cut and cause in ("cut", "apart"):
             remedy = "repair the broken path; the nodes then join by themselves"
         elif cause == "apart" and node in troubled_nodes(status):
-            remedy, text = "repair the path that loses packets; the nodes then join by themselves", "runs"
+            remedy, text = f"{_REPAIR_PATH}; the nodes then join by themselves", "kept out for its bad paths"
         elif cause == "never_heard" and "corosync" in status.get("transport", {}):
             remedy = "run vsync check on {}; if vsyncd runs there, compare the names of the cluster"
         by_remedy.setdefault(remedy, {})[node] = f"{names(status, [node])}, {text}"
@@ -106,4 +107,4 @@ def _breaks(status: Status) -> Iterator[Finding]:
     if len(most) >= BREAKS:
         cause = f"the ring was formed anew {len(most)} times in the last minute; last: {most[-1]['text']}"
         remedy = "look for pauses and loss in vsync status; or raise token_ms and lease_ms"
-        yield warning("ring", cause, "repair the path that loses packets" if troubled_nodes(status) else remedy)
+        yield warning("ring", cause, _REPAIR_PATH if troubled_nodes(status) else remedy)

@@ -77,7 +77,7 @@ def _small_only(status: Status) -> Iterator[Finding]:
             senders = [other for other in others if (other, node, link) in narrow]
             cause = f"{one} gets small packets from {names(status, senders)}" if senders else ""
             cause = cause or f"{rest} {'get' if len(others) > 1 else 'gets'} small packets from {one}"
-            remedy = f"set the same MTU at {one}, at {rest}, and in all switch ports and tunnels between them"
+            remedy = f"give the switch ports and tunnels between {one} and {rest} the MTU of the hosts"
             remedy += "; or set [cluster] mtu to the smallest one" if udp else ""
             yield warning("paths", f"{cause} but no large ones{f' over link {link}' if link else ''}", remedy)
 

@@ -32,7 +32,7 @@ from vsync.transport.bundles import BUNDLE_MAGIC
 from vsync.transport.config import TransportConfig
 from vsync.transport.facts import FACTS_MAGIC
 from vsync.transport.key_change import Keys, decode_notice
-from vsync.transport.link_monitor import LinkTiming
+from vsync.transport.link_monitor import LinkState, LinkTiming
 from vsync.transport.quality.watch import Sample
 from vsync.transport.redundant import BATCH, LINK_MAGIC, SocketLinks
 from vsync.transport.refusals import USES_UDP, USES_ZMQ, other_transport, transport_notice
@@ -206,7 +206,10 @@ class UdpTransport(SocketLinks):
         self._put(node, link, self._wrap(node, frame.ljust(large * (self.packet_bytes + ENCAPSULATION), b"\0")))
 
     def _sample(self, node: int) -> Sample:
-        return node, self.me.node, *self._decryptor.take_sample(node)
+        """The datagrams of all links have one numbering, so a bad spare link makes gaps, too."""
+        sample, links = self._decryptor.take_sample(node), self._peers[node].links.links
+        all_alike = all(link.loss and link.misses < 2 and link.state is not LinkState.DOWN for link in links)
+        return node, self.me.node, *(sample if len(links) == 1 or all_alike else (0, 0))
 
     def _was_refused(self, endpoint: _Endpoint) -> None:
         """The peer's kernel reports that no process listens there. The report may be forged.

@@ -51,6 +51,18 @@ def test_it_stays_if_the_quorum_needs_it():
     assert primary(cluster) == [1, 2]
 
 
+def test_a_newcomer_without_a_vote_does_not_take_its_place():
+    cluster = broken(3)
+    report(cluster, 3, True)
+    cluster[2].crash()
+    cluster[2].lose_disk()
+    cluster.advance(2)
+    cluster[2].start()
+    report(cluster, 3, True)
+    cluster.advance(2)
+    assert primary(cluster) == [1, 2, 3]
+
+
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_an_idle_ring_outlasts_a_fifth_of_lost_datagrams(seed):
     cluster = broken(4, seed=seed)

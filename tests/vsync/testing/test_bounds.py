@@ -12,6 +12,7 @@ import pytest
 from vsync.ring.engine_state import EngineState
 from vsync.ring.membership import gather, recovery, survey
 from vsync.ring.membership import merge_detect as merging
+from vsync.ring.ordering import lost_token
 from vsync.ring.ordering import token_visit as operational
 from vsync.ring.states import Reason, Timer
 from vsync.testing import Options, SimCluster, Violation, run
@@ -43,6 +44,7 @@ class TestDelivery:
 
     def test_a_safe_message_keeps_the_token_going(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(operational, "QUIET_VISITS", 0)  # held before all know that all have it
+        monkeypatch.setattr(lost_token, "expect", lambda e, now: None)  # that would take the token for lost
         assert broken(CALM).startswith("EVS-E25: a message in an idle ring if SAFE did not come")
 
     def lost_token(self) -> float:
@@ -72,6 +74,8 @@ class TestDelivery:
             return (cluster.scheduler.now - began) / within
 
     def test_a_lost_token_costs_one_retransmission(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        assert self.lost_token() < 0.15
+        monkeypatch.setattr(lost_token, "expect", lambda e, now: None)  # as if no member waited for it
         assert 0.3 < self.lost_token() <= 1
         pass_on = operational._pass_on
 
@@ -108,7 +112,7 @@ def apart_for(tokens: int) -> float:
 
 class TestConvergence:
     def test_the_longest_back_off_fits(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        assert 0.5 < max(apart_for(tokens) for tokens in range(20, 26)) <= 1
+        assert 0.5 < max(apart_for(tokens) for tokens in range(20, 30)) <= 1
         monkeypatch.setattr("vsync.ring.membership.backoff.MAX_BACKOFF", 40)
         with pytest.raises(Violation, match="EVS-E26"):
             for tokens in range(20, 40, 3):

@@ -85,8 +85,7 @@ def on_join_interval(e: EngineState, now: int) -> None:
 
 def on_stalled(e: EngineState, member: Member, now: int) -> None:
     """A member misses a packet for good. That need not be its fault: the packet may never leave its sender."""
-    lossy = e.ring.by_node.get(e.lossy_node)
-    if lossy is not None and e.heavy_loss:
+    if (lossy := lossy_host.heavy_member(e)) is not None:
         _give_up(e, lossy, Reason.LOSSY, now)
     else:
         _give_up(e, member, Reason.STALLED, now)

@@ -9,7 +9,8 @@ and names the host on whose paths the loss is. Then
 * if its loss is *heavy*, it is failed at any view change, and a primary ring does not take it in;
 * the token timeout counts from the beginning of the lease, as one slow rotation may follow another.
 
-The others must have a majority without it. A wrong report can cost the named node its place, and nothing else.
+The other members of a primary ring must have a majority without it: a newcomer may have no vote yet.
+A wrong report can cost the named node its place, and nothing else.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from __future__ import annotations
 from vsync.ring.engine_state import EngineState
 from vsync.types import Member
 
-__all__ = ["dispensable", "keeps_out", "token_deadline"]
+__all__ = ["dispensable", "heavy_member", "keeps_out", "token_deadline"]
 
 
 def dispensable(e: EngineState) -> Member | None:
@@ -28,13 +29,19 @@ def dispensable(e: EngineState) -> Member | None:
     if lossy is None:
         return None
     others = candidates - {lossy}
-    return lossy if others <= g.heard | g.agreed and _have_majority(e, others) else None
+    return lossy if others <= g.heard | g.agreed and _have_quorum(e, others) else None
+
+
+def heavy_member(e: EngineState) -> Member | None:
+    """Return the member with heavy loss, if the ring can do without it."""
+    lossy = e.ring.by_node.get(e.lossy_node)
+    return lossy if lossy is not None and e.heavy_loss and _have_quorum(e, e.ring.member_set - {lossy}) else None
 
 
 def keeps_out(e: EngineState, member: Member) -> bool:
     """True if the working ring is not to be broken up for this node."""
     outside = member.node == e.lossy_node and member.node not in e.ring.by_node
-    return outside and e.heavy_loss and e.record.last_primary == e.ring.id and _have_majority(e, e.ring.member_set)
+    return outside and e.heavy_loss and _have_quorum(e, e.ring.member_set)
 
 
 def token_deadline(e: EngineState, now: int) -> int:
@@ -44,9 +51,9 @@ def token_deadline(e: EngineState, now: int) -> int:
     return max(e.lease_basis + e.timing.token + e.timing.hold, now + e.timing.token // 2)
 
 
-def _have_majority(e: EngineState, members: set[Member] | frozenset[Member]) -> bool:
-    if e.node_list.word is not None:
-        return False  # an operator says who is a member
-    nodes = {member.node for member in members}
+def _have_quorum(e: EngineState, members: set[Member] | frozenset[Member]) -> bool:
+    if e.node_list.word is not None or e.record.last_primary != e.ring.id:
+        return False  # with a word, an operator says who is a member
+    nodes = {member.node for member in members & e.ring.member_set}
     votes = [(peer.votes, peer.node in nodes) for peer in e.config.peers]
     return 2 * sum(count for count, here in votes if here) > sum(count for count, _ in votes)

@@ -28,7 +28,7 @@ class LossyHosts:
         if self._active:
             self._active = False
             self._cluster.network.lose(0, 0.0)
-            for node in self._cluster:
+            for node in self._cluster.nodes.values():
                 node.host_loses_packets(0, False)
 
     def _lose(self) -> None:
@@ -37,7 +37,7 @@ class LossyHosts:
         cluster, rng = self._cluster, self._rng
         host, share = rng.choice(sorted(cluster.nodes)), rng.choice([0.0, 0.05, 0.2, 0.6])
         cluster.network.lose(host, share)
-        for node in cluster:
+        for node in cluster.nodes.values():
             named = host if rng.random() < 0.8 else rng.choice([0, *sorted(cluster.nodes)])
             delay = rng.randint(1, cluster.options.timing.token)
             cluster.scheduler.after(delay, self._report, node, named, rng.random() < share + 0.3)
