@@ -62,6 +62,7 @@ DECODERS = {
     FrameType.MERGE_DETECT: membership_frames.decode_merge_detect,
     FrameType.NODE_LIST: membership_frames.decode_node_list,
     FrameType.PATHS: membership_frames.decode_paths,
+    FrameType.RECEIPT: frames.decode_receipt,
 }
 
 
@@ -91,6 +92,8 @@ class Frames(Target):
         engine = story().cluster.cores[1].engine
         paths = membership_frames.PathsFrame(engine.info, {engine.me: (1, engine.ring.member_set)})
         self.seeds.append(membership_frames.encode_paths(engine.headers[FrameType.PATHS], paths))
+        receipt = frames.Receipt(engine.ring.id, 1, 2)
+        self.seeds.append(frames.encode_receipt(engine.headers[FrameType.RECEIPT], receipt))
 
     def take(self, data):
         frames.claimed_sender(data)
