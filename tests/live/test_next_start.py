@@ -2,6 +2,7 @@
 """
 
 import contextlib
+import re
 import shutil
 
 import pytest
@@ -84,3 +85,22 @@ def test_a_deleted_socket_is_made_anew(cluster, everything):
             new.acquire("after", timeout=90).release()
         until(lambda: held.valid)
     assert path.with_name(f"{path.name}.lock").exists()
+
+
+def test_another_key_in_the_file_is_named(cluster, tmp_path):
+    create_key_file(tmp_path / "other.key")
+    with edited(cluster, lambda text: re.sub(r'key = ".*"', f'key = "{tmp_path}/other.key"', text, count=1)):
+        until(lambda: causes(cluster) == ["the file of b has changes that are not in force: the cluster keys"])
+
+
+def test_a_crash_that_nobody_has_seen_is_named_and_a_restart_is_not():
+    with LocalCluster(1) as alone:
+        alone.leave("a")
+        alone.restart("a")
+        alone.wait_view("a")
+        assert not causes(alone, "members")
+        alone.kill("a")
+        alone.restart("a")
+        alone.wait_view("a")
+        (cause,) = causes(alone, "members")
+        assert cause.endswith("is back: its process ended without a goodbye")

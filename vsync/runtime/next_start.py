@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+from collections.abc import Callable
 
 from vsync.config.file import Settings, load
 from vsync.config.plugins import load_services
@@ -14,6 +15,7 @@ from vsync.errors import VsyncError
 from vsync.helpers.text import one_line
 from vsync.runtime.reload import needs_restart
 from vsync.transport.facts import Facts
+from vsync.transport.key_change import Keys
 
 __all__ = ["NextStart"]
 
@@ -24,7 +26,8 @@ KEYS_SHOWN = 200  #: characters
 class NextStart:
     """``look`` can hang with a disk, so the node's thread only reads ``facts``."""
 
-    def __init__(self, file: str, node: int) -> None:
+    def __init__(self, file: str, node: int, keys: Callable[[], Keys] | None = None) -> None:
+        self._keys = keys  # returns those in force
         self.facts: Facts = {}
         self._file, self._node, self._looks = os.path.abspath(file), node, 0
         self._started: Settings | None = None
@@ -49,4 +52,6 @@ class NextStart:
             return {"start_fails": True}
         changed = needs_restart(started, now)
         changes = [(one_line(", ".join(keys))[:KEYS_SHOWN], how) for how, keys in changed.items()]
+        if self._keys is not None and self._keys() != now.transport.keys:
+            changes.append(("the cluster keys", "vsync keys reload"))
         return {"not_applied": changes} if changes else {}

@@ -6,6 +6,7 @@
     <state_dir>/incarnation   the number of the node's latest incarnation
     <state_dir>/record        what the ring asked to persist: ring id, pending views, last primary view
     <state_dir>/leases        the lease of this incarnation, and longer ones of former ones while they matter
+    <state_dir>/running       empty; it shows the next start that this one has crashed (``vsync.runtime.vitals``)
     <state_dir>/written       how many records were written at least: it shows that a record is old or was wiped
 
 The record is on disk before the commit token leaves, so that no ring id is used twice. It is written in place

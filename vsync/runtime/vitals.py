@@ -20,13 +20,14 @@ from vsync.runtime.next_start import NextStart
 from vsync.runtime.overview import Overview
 from vsync.settings import Settings
 from vsync.transport import Transport
-from vsync.transport.facts import KEY_LIST, FactExchange, Facts
+from vsync.transport.facts import KEY_LIST, LEFT, FactExchange, Facts
 from vsync.transport.redundant import RedundantLinks
 from vsync.types import ClusterConfig
 
 __all__ = ["Vitals"]
 
 LAST_WORDS = 300  #: characters
+RUNNING = "running"  #: an empty file in the state directory, from the start to the goodbye
 
 
 class Vitals:
@@ -39,7 +40,7 @@ class Vitals:
         self._links = transport if isinstance(transport, RedundantLinks) else None  # others carry no notices
         self._exchange = self._links.facts if self._links else FactExchange(0, core.me.node)
         self._gauges = Gauges(state_dir, file, core.me.node, self._file_changed)
-        self._next_start = NextStart(file, core.me.node)
+        self._next_start = NextStart(file, core.me.node, self._links.keys_in_force if self._links else None)
         self._file: Settings | None = None  # what the file says, if it was edited
         self._started = boot_us()
         self._pauses = {"count": 0, "last_us": 0, "longest_us": 0}
@@ -52,6 +53,7 @@ class Vitals:
 
         A node without a socket is part of a program, which may have other plans for the file.
         """
+        self._note_start()
         self._exchange.own = self._own
         self._core.nodes.edited_settings = self._edited_settings
         self.disk.start(socket)
@@ -66,6 +68,9 @@ class Vitals:
                 self._tell()
         self.disk.close()
         self._gauges.close()
+        if last_words == LEFT and self._state_dir is not None:
+            with contextlib.suppress(OSError):
+                Path(self._state_dir, RUNNING).unlink()
 
     def logged(self, event: LogEvent) -> None:
         """The core has logged something. It does with each pause and each view."""
@@ -87,6 +92,16 @@ class Vitals:
         refused = {row["node"] for row in (*core.engine.status()["refused"], *transport.get("refused", ()))}
         here = {"state_dir": self._state_dir and one_line(self._state_dir), "pid": os.getpid()}
         return {"facts": list(overview.rows.values()), "absent": overview.absent(refused), **here}
+
+    def _note_start(self) -> None:
+        """If all daemons have crashed at once, none remembers that. So each finds it out for itself."""
+        if self._state_dir is not None:
+            try:
+                Path(self._state_dir, RUNNING).touch(0o600, exist_ok=False)
+            except FileExistsError:
+                self._core.node.history.crashed(self._core.me.node, boot_us())
+            except OSError:
+                pass  # the disk has its own finding
 
     def _own(self, now: int) -> Facts:
         core, view, links = self._core, self._view, self._links

@@ -87,6 +87,10 @@ class ViewHistory:
         }  # fmt: skip
         self._views.append((now, row))
 
+    def crashed(self, node: int, now: int) -> None:
+        """The former process of this node has not said goodbye. It is unknown when it ended."""
+        self._dropped[node] = now, _DROPS["died"]
+
     def dropped(self, now: int) -> list[tuple[int, int, str]]:
         """Return the nodes that have left without a goodbye lately: how long ago, and why."""
         return [(node, now - at, why) for node, (at, why) in sorted(self._dropped.items()) if now - at < LATELY_US]

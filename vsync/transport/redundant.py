@@ -191,6 +191,10 @@ class RedundantLinks(ABC):
         lost = routes.lost_addresses() if self.links_down() else []
         return {"links": links, "refused": refused, "warnings": routes.warnings, "lost_addresses": lost}
 
+    def keys_in_force(self) -> Keys:
+        """Any thread may ask."""
+        return self._keys
+
     def key_status(self) -> KeyStatus:
         """Return the fingerprint of the key in use, and one row for each node with those of its keys."""
         now, own = boot_us(), self._fingerprints
