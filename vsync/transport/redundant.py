@@ -224,8 +224,8 @@ class RedundantLinks(ABC):
         """Return the packets between this node and a peer since the last call, in the direction that is known."""
         return self.me.node, node, 0, 0
 
-    def _put_probe(self, node: int, link: int, frame: bytes, large: bool) -> None:
-        """Send a probe so that its loss holds up no other frame. Pad a ``large`` one to fill a packet."""
+    def _probe_sizes(self, now: int) -> None:
+        """Send the probes that are due. Only a transport with sockets of its own has any."""
         return
 
     def _link_frame(self, frame: bytes) -> None:
@@ -395,13 +395,6 @@ class RedundantLinks(ABC):
             self._tell_keys(remote, now)
         self._moved(remote)
 
-    def _probe_sizes(self, now: int) -> None:
-        for (node, link), address in self._peer_addresses().items():
-            if self._link_up(node, link) and not is_loopback(parse_address(address)[0]):
-                for large in self.quality.probes[node, link].due(now):
-                    frame = _FRAME.pack(LINK_MAGIC, _VERSION, _PROBE, self._tag, self.me.node, link, large)
-                    self._put_probe(node, link, frame, large)
-
     def _tell_keys(self, remote: RemotePeer, now: int) -> None:
         wire = self._wrap(remote.node, encode_notice(self._tag, self.me.node, self._fingerprints))
         sent = [self._put(remote.node, link, wire) for link in remote.links.use]
@@ -478,6 +471,17 @@ class SocketLinks(RedundantLinks, Sockets):
     def _start(self) -> None:
         """Open what can be opened now. Raises ``TransportError``."""
         self._routes.start(self._own_addresses(), self._peer_addresses(), boot_us())
+
+    @abstractmethod
+    def _put_probe(self, node: int, link: int, frame: bytes, large: bool) -> None:
+        """Send a probe so that its loss holds up no other frame. Pad a ``large`` one to fill a packet."""
+
+    def _probe_sizes(self, now: int) -> None:
+        for (node, link), address in self._peer_addresses().items():
+            if self._link_up(node, link) and not is_loopback(parse_address(address)[0]):
+                for large in self.quality.probes[node, link].due(now):
+                    frame = _FRAME.pack(LINK_MAGIC, _VERSION, _PROBE, self._tag, self.me.node, link, large)
+                    self._put_probe(node, link, frame, large)
 
     def _numeric(self, address: str) -> list[str]:
         """Return where a stranger's address leads. A name is looked up for the next time."""
