@@ -99,7 +99,8 @@ class FenceReserve:
 
     def encode(self, base: int) -> tuple[Any, ...]:
         """Return a msgpack-able tuple. It has the distances of the tokens from ``base``, which are short."""
-        return self.refill_requested, tuple((first - base, end - first) for first, end in self._blocks), self.block
+        blocks = tuple((first - base, end - first) for first, end in self._blocks)
+        return self.refill_requested, blocks, self.block, self._lent
 
     @classmethod
     def decode(cls, row: tuple[Any, ...], base: int) -> FenceReserve:
@@ -107,7 +108,7 @@ class FenceReserve:
         fences = cls()
         for first, count in row[1]:
             fences.add(base + first, count)
-        fences.refill_requested, fences.block = row[0], row[2]
+        fences.refill_requested, _, fences.block, fences._lent = row
         return fences
 
 

@@ -69,7 +69,7 @@ class RecentlyUsed:
 
 
 def _pack(entry: DirectoryEntry) -> None:
-    """Pack a name, unless it has no locks, somebody waits in it, or it is no longer private."""
+    """Pack a name, unless it has no locks, somebody waits in it, it needs tokens, or it is no longer private."""
     resource, fences = entry.resource, entry.fences
     if (
         resource is None
@@ -77,6 +77,7 @@ def _pack(entry: DirectoryEntry) -> None:
         or fences is None
         or entry.placement is not Placement.PRIVATE
         or resource.queued
+        or (fences.is_low and not fences.refill_requested)
     ):
         return
     since = [lock.since for _, lock in sorted(resource.locks.items())]

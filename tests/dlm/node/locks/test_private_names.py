@@ -33,13 +33,13 @@ def test_claim_then_no_messages() -> None:
     sent = bus.submitted
     bus.call(1, "unlock", h=h)
     fences = []
-    for _ in range(50):
+    for _ in range(10):  # within the first block of fencing tokens
         again, h = bus.lock(1)
         fences.append(bus.result(again)["fence"])
         assert bus.result(bus.call(1, "unlock", h=h)) == {}
     assert bus.submitted == sent
     assert fences == sorted(set(fences))
-    assert bus[1].service.status()["fast"] == 101
+    assert bus[1].service.status()["fast"] == 21
 
 
 def test_numbers_are_refilled_without_stopping_the_fast_path() -> None:
@@ -54,7 +54,7 @@ def test_numbers_are_refilled_without_stopping_the_fast_path() -> None:
         bus.call(1, "unlock", h=h)
         if bus[1].queue:
             bus.run()
-    assert bus.submitted - sent == 1  # one refill, no operation
+    assert bus.submitted - sent == 4  # refills of 192, 1536 and twice 4096 tokens; no operation
     bus.check_at_rest()
 
 
