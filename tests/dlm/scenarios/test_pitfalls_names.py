@@ -185,7 +185,7 @@ def test_f1_a_circle_that_is_closed_by_a_publication() -> None:
         (first, r), (second, s) = stage.holding(2, b"r"), stage.holding(3, b"s")
         there = stage.client(2)
         waits_there = stage.locks.lock(there, b"r")  # at the owner, by itself
-        assert form(stage) is Placement.PRIVATE
+        stage.until(lambda: form(stage) is Placement.PRIVATE, 0.01)  # noqa: B023 - the claim may be on its way
         asks_s = stage.locks.lock(first, b"s")
         stage.cluster.advance(0.05)
         assert waits_there.ok is None

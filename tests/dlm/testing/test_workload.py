@@ -114,13 +114,14 @@ class TestFrames:
         stage = Stage()
         client, handle = stage.holding(1)
         stage.locks.unlock(handle)
-        before = self.sent(stage)
-        for _ in range(20):
-            operation = stage.locks.lock(client, b"r")
-            assert operation.ok, "answered at once, without the network"
-            assert stage.locks.unlock(operation.handle).ok
-        stage.cluster.advance(1)
-        assert self.sent(stage) == before
+        for refills in (1, 0):  # the first block of fencing tokens is small
+            before = self.sent(stage)
+            for _ in range(20):
+                operation = stage.locks.lock(client, b"r")
+                assert operation.ok, "answered at once, without the network"
+                assert stage.locks.unlock(operation.handle).ok
+            stage.cluster.advance(0.2)
+            assert self.sent(stage) == before + refills
         stage.end()
 
     def test_a_shared_name_costs_one_multicast_an_operation(self) -> None:

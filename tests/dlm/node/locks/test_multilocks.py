@@ -48,12 +48,14 @@ def test_shared_names_cost_one_message_and_one_more() -> None:
 def test_own_names_cost_nothing() -> None:
     bus = Bus()
     own(bus, 1, A, B)
-    sent = bus.submitted
-    for _ in range(20):
-        rid, first = bus.lock_all(1, A, B)
-        assert bus.granted(rid)
-        assert bus.result(bus.unlock_all(1, first, 2)) == {}
-    assert bus.submitted == sent
+    for refills in (2, 0):  # the first block of fencing tokens of each name is small
+        sent = bus.submitted
+        for _ in range(20):
+            rid, first = bus.lock_all(1, A, B)
+            assert bus.granted(rid)
+            assert bus.result(bus.unlock_all(1, first, 2)) == {}
+        assert bus.submitted == sent + refills
+        bus.run()
     bus.advance(GIVE_BACK_AFTER_US + 100 * MS)  # and nothing keeps them
     assert form(bus, A) == form(bus, B) == "unknown"
 
