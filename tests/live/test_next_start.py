@@ -104,3 +104,10 @@ def test_a_crash_that_nobody_has_seen_is_named_and_a_restart_is_not():
         alone.wait_view("a")
         (cause,) = causes(alone, "members")
         assert cause.endswith("is back: its process ended without a goodbye")
+
+
+@pytest.mark.parametrize("name", ["a", "nobody"])
+def test_a_file_that_names_another_node_is_a_warning(cluster, name):
+    with edited(cluster, lambda text: re.sub(r'(\[node\]\n)\w+ = .*', rf'\1name = "{name}"', text)):
+        (cause,) = until(lambda: causes(cluster))
+        assert cause.startswith("b would not start again")

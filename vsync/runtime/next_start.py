@@ -31,9 +31,11 @@ class NextStart:
         self.facts: Facts = {}
         self._file, self._node, self._looks = os.path.abspath(file), node, 0
         self._started: Settings | None = None
+        self._file_names_node = False  # else an argument of the daemon does
         if os.path.isfile(file):  # a pipe can be read only once
             with contextlib.suppress(VsyncError, OSError):
                 self._started = load(self._file, node)
+                self._file_names_node = load(self._file).cluster.node == node
         self._accepted = self._started and self._started.cluster.sections  # by the services
 
     def look(self) -> None:
@@ -44,7 +46,9 @@ class NextStart:
 
     def _judge(self, started: Settings) -> Facts:
         try:
-            now = load(self._file, self._node)
+            now = load(self._file, None if self._file_names_node else self._node)
+            if now.cluster.node != self._node:
+                return {"start_fails": True}  # its address and its state directory are another node's
             if now.cluster.sections != self._accepted:
                 load_services(now.cluster)
                 self._accepted = now.cluster.sections
