@@ -174,6 +174,16 @@ def parse_address(text: str) -> tuple[str, int]:
     found = _ADDRESS.fullmatch(text)
     if found is not None and 1 <= int(found[3]) <= 65535:
         return found[1] or found[2], int(found[3])
-    if text.count(":") > 1 and "[" not in text:
+    if scheme := re.match(r"\w+://", text):
+        remedy = f": leave out {scheme[0]}"
+    elif "," in text:
+        remedy = ": give each address by itself"
+    elif re.search(r"\s", text):
+        remedy = ": remove its blanks"
+    elif found is not None:
+        remedy = ": a port is a number from 1 to 65535"
+    elif text.count(":") > 1 and "[" not in text and "." not in text.partition(":")[0]:
         raise ConfigError(f"address {text!r}: put an IPv6 address in brackets, as in [::1]:7410")
-    raise ConfigError(f"address {text!r} is not host:port, as in 127.0.0.1:7410")
+    else:
+        remedy = ", as in 127.0.0.1:7410"
+    raise ConfigError(f"address {text!r} is not host:port{remedy}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import errno
 import os
 import select
@@ -9,7 +10,7 @@ import stat
 
 from vsync.helpers.polling import new_poll
 
-__all__ = ["MAX_RECORDING_MIB", "read_file"]
+__all__ = ["MAX_RECORDING_MIB", "as_text", "read_file"]
 
 MAX_RECORDING_MIB = 8192  #: twice the largest flight recorder
 SILENT_S = 60  #: a pipe may be silent for this time
@@ -37,6 +38,21 @@ def read_file(path: str | os.PathLike[str], limit_mib: int) -> bytes:
         raise OSError(errno.ENOMEM, "it does not fit into memory") from None
     finally:
         os.close(fd)
+
+
+def as_text(raw: bytes) -> str:
+    """Return a file of keys as text, however an editor has saved it. Its lines have no blanks at their ends.
+
+    All that counts in such a file is ASCII. So the encoding of a comment need not be known.
+    """
+    if raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        encoding = "utf-16"
+    elif raw[1:4:2] == b"\0\0":
+        encoding = "utf-16-le"
+    else:
+        encoding = "utf-16-be" if raw[0:4:2] == b"\0\0" else "utf-8-sig"
+    lines = raw.decode(encoding, "replace").replace("\r\n", "\n").replace("\r", "\n").split("\n")
+    return "\n".join(line.strip() for line in lines)
 
 
 def _read(fd: int, size: int) -> bytes:

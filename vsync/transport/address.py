@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import ipaddress
+import re
 import socket
 from collections.abc import Iterable
 from typing import Any
@@ -13,7 +14,8 @@ from vsync.node_list import parse_address
 from vsync.types import Peer
 
 __all__ = [
-    "Target", "check_loopback", "ip_version", "is_loopback", "is_lost", "join_address", "not_bound", "target_of",
+    "Target", "check_loopback", "doubt_about", "ip_version", "is_loopback", "is_lost", "join_address", "not_bound",
+    "target_of",
 ]  # fmt: skip
 
 Target = tuple[socket.AddressFamily, tuple[Any, ...]]  #: what ``socket.connect`` wants
@@ -35,6 +37,26 @@ def ip_version(host: str) -> int:
         return ipaddress.ip_address(host).version
     except ValueError:
         return 0
+
+
+def doubt_about(address: str) -> str:
+    """Return why a node's address is hardly what its writer has meant, if that is so.
+
+    That is no reason to refuse it: ``10.0.0.001`` works, and so does ``0.0.0.0`` among nodes on one machine.
+    """
+    host, _ = parse_address(address)
+    number = ipaddress.ip_address(host) if ip_version(host) else None
+    if host == "*" or (number is not None and number.is_unspecified):
+        return f"address {address} leads no other host to this node: it belongs into [node] listen"
+    if number is not None and (number.is_multicast or host == "255.255.255.255"):
+        return f"address {address} is not that of one host: write the node's own IP address"
+    if not re.fullmatch(r"(?:0x[0-9a-f]++|[0-9./])++", host.lower()) or number is not None:
+        return ""
+    remedy = "write four numbers from 0 to 255, without leading zeros"
+    try:
+        return f"address {address} is read as {socket.inet_ntoa(socket.inet_aton(host))}: {remedy}"
+    except OSError:
+        return f"address {address} is no IP address: {remedy}"
 
 
 def join_address(host: str, port: int) -> str:

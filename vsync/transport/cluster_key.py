@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import base64
 import binascii
-import codecs
 import hashlib
 import os
 import secrets
@@ -22,6 +21,7 @@ from pathlib import Path
 from typing import NoReturn
 
 from vsync.errors import ConfigError
+from vsync.helpers.files import as_text
 
 __all__ = ["ClusterKey", "create_key_file", "load_key"]
 
@@ -118,21 +118,30 @@ def load_key(path: str | os.PathLike[str], *, any_owner: bool = False) -> Cluste
         raw = os.read(fd, _MAX_FILE + 1)
     finally:
         os.close(fd)
-    return _parse(path, raw.removeprefix(codecs.BOM_UTF8))
+    return _parse(path, raw)
 
 
 def _parse(path: Path, raw: bytes) -> ClusterKey:
-    lines = [line for line in raw.splitlines() if line.strip() and not line.startswith(b"#")]
-    words = lines[0].split() if len(lines) == 1 else []
-    if len(raw) > _MAX_FILE or len(words) != 2 or words[0] != _TAG.encode():
-        _fail(path, f"is no key file (one line '{_TAG} …'); make one with: vsync keygen -o FILE")
+    words = [word for line in as_text(raw).split("\n") for word in line.partition("#")[0].split()]
+    if cause := f"it has more than {_MAX_FILE} bytes" if len(raw) > _MAX_FILE else _why_no_key(words):
+        _fail(path, f"is no key file: {cause}; copy the cluster's key file there again")
     try:
-        secret = base64.b64decode(words[1], validate=True)
+        secret = base64.b64decode("".join(words[1:]), validate=True)
     except (binascii.Error, ValueError):
         secret = b""
     if len(secret) != KEY_BYTES:
         _fail(path, f"is damaged: its key has not the {KEY_BYTES} bytes it should have; copy it again")
     return ClusterKey(secret)
+
+
+def _why_no_key(words: list[str]) -> str:
+    if "-----BEGIN" in words:
+        return "it is a client key or a key list"
+    if words.count(_TAG) > 1:
+        return "it has several keys"
+    if _TAG not in words:
+        return f"it has no line '{_TAG} …'"
+    return "" if words[0] == _TAG else f"the text before '{_TAG}' is not marked as a comment by #"
 
 
 def _fail(path: Path, text: str) -> NoReturn:

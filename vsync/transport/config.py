@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from vsync.errors import ConfigError
 from vsync.node_list import MAX_LINKS, parse_address
 from vsync.transport import Transport
-from vsync.transport.address import check_loopback, ip_version
+from vsync.transport.address import check_loopback, doubt_about, ip_version
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.host_names import HostNames
 from vsync.transport.key_change import Keys
@@ -97,10 +97,12 @@ def _check_ip_versions(config: ClusterConfig) -> None:
 
 
 def name_warnings(config: ClusterConfig, options: TransportConfig) -> list[str]:
-    """Look up the host names of the nodes, and return what is wrong with them. Blocks for a moment."""
+    """Look up the host names of the nodes, and return what is wrong with the addresses. Blocks for a moment."""
     if options.kind == "corosync":
         return []  # it uses no address
     rows = [peer.addresses for peer in config.peers if not (options.listen and peer.node == config.node)]
     names = HostNames()
     names.wait(address for row in rows for address in row)
-    return list(dict.fromkeys(why for link in zip(*rows, strict=True) for _, _, why in names.warnings(link)))
+    doubts = {address: doubt_about(address) for peer in config.peers for address in peer.addresses}
+    found = [each for link in zip(*rows, strict=True) for each in names.warnings(link)]
+    return list(dict.fromkeys([*filter(None, doubts.values()), *(why for _, at, why in found if not doubts[at])]))

@@ -15,7 +15,7 @@ from typing import Protocol
 from vsync.errors import TransportError
 from vsync.helpers.logs import get_logger
 from vsync.node_list import parse_address
-from vsync.transport.address import is_lost
+from vsync.transport.address import doubt_about, is_lost
 from vsync.transport.host_names import HostNames
 from vsync.transport.link_monitor import NEVER
 
@@ -101,6 +101,8 @@ class Routes:
                 self._disconnect(key)
                 del self._routes[key]
         for key, address in peers.items():
+            if key not in self._routes and (doubt := doubt_about(address)):
+                _log.warning("address_doubtful", node=key[0], link=key[1], address=address, why=doubt)
             self._routes.setdefault(key, _Route(address))
         self.check(now)
 

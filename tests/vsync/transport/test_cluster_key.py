@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.vsync.hand_saved import FORMS, save_again
 from vsync.cli import run
 from vsync.config.file import load
 from vsync.errors import ConfigError
@@ -86,14 +87,29 @@ def test_it_must_be_the_users_own(key_file: Path, monkeypatch: pytest.MonkeyPatc
         (b"vsync-key-1 " + b"A" * 42 + b"==\n", "is damaged"),
         (ClusterKey(bytes(32)).text().encode() * 2, "is no key file"),
         (b"#" * 5000, "is no key file"),
+        (b"vsync client key web\n-----BEGIN PRIVATE KEY-----\n", "it is a client key or a key list"),
     ],
 )
 def test_contents_that_are_no_key(tmp_path: Path, contents: bytes, says: str) -> None:
     path = tmp_path / "k"
     path.write_bytes(contents)
     path.chmod(0o600)
-    with pytest.raises(ConfigError, match=says):
+    with pytest.raises(ConfigError, match=says) as refusal:
         load_key(path)
+    assert "keygen" not in str(refusal.value)  # a node with a new key would lose the others
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_a_key_that_was_saved_by_hand(key_file: Path, form: str) -> None:
+    key = load_key(key_file)
+    save_again(key_file, form)
+    assert load_key(key_file) == key
+
+
+def test_a_key_with_a_broken_line_and_a_remark(key_file: Path) -> None:
+    key = load_key(key_file)
+    key_file.write_text(f"{key.text()[:-20]}\n{key.text()[-20:-1]}  # since May\n")
+    assert load_key(key_file) == key
 
 
 def test_a_missing_file_and_what_is_no_file(tmp_path: Path) -> None:

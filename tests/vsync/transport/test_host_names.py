@@ -172,6 +172,11 @@ def test_zmq_listens_at_an_interface(net, dns):
     assert not dns.asked
 
 
+def test_a_doubtful_address_of_another_node_is_logged_once(net, caplog):
+    net.start(1, "127.0.0.1", "0.0.0.0")
+    assert caplog.text.count("address_doubtful") == 1
+
+
 def test_an_own_address_that_is_missing_is_named(net):
     assert "cannot be bound" in warnings(net.start(1, "[::1%nosuchlink]"))
 

@@ -9,12 +9,13 @@ import hashlib
 import os
 import ssl
 import stat
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from vsync.config.table import Section
-from vsync.config.toml import read_toml
+from vsync.config.toml import MAX_MIB, parse_toml
 from vsync.errors import ConfigError
-from vsync.ipc.remote.tls import node_context, reason
+from vsync.helpers.files import as_text, read_file
+from vsync.ipc.remote.tls import node_context, pem_parts, reason
 
 __all__ = ["MAX_ID", "ClientKey", "KeyList", "read_key_list"]
 
@@ -56,20 +57,33 @@ class KeyList(NamedTuple):
 def read_key_list(path: str) -> tuple[KeyList, ssl.SSLContext]:
     """Return the list, and the context that admits its keys. Raises ``ConfigError``."""
     try:
-        mode = os.stat(path).st_mode
-        if not stat.S_ISREG(mode):
+        state = os.stat(path)
+        if not stat.S_ISREG(state.st_mode):
             raise ConfigError(f"the key list {path} is not a file; correct [remote] keys")
-        if mode & 0o027:
-            raise ConfigError(f"the key list {path} is open to other users; run chmod 600 on it")
-        root = Section(path, "", read_toml(path))
+        if state.st_mode & 0o027:
+            right = 640 if state.st_gid and not state.st_uid else 600  # the node may read it by its group
+            raise ConfigError(f"the key list {path} is open to other users; run chmod {right} on it")
+        root = Section(path, "", _tables(path))
         root.integer("version", 1, 1)
-        keys = KeyList(root.table("node", required=True).text("pem"), tuple(map(_client, root.tables("clients"))))
-        return keys, node_context(path, (key.certificate for key in keys.clients))
+        pem = "".join(pem_parts(root.table("node", required=True).text("pem")))
+        keys = KeyList(pem, tuple(map(_client, root.tables("clients"))))
+        return keys, node_context(path, pem, (key.certificate for key in keys.clients))
     except ConfigError:
         raise
+    except PermissionError as e:
+        remedy = "give it to the node's user, or to root:GROUP with mode 0640"
+        raise ConfigError(f"the key list {path} cannot be read: {e.strerror}; {remedy}") from None
     except (OSError, ValueError) as e:
         remedy = "make it with vsync clients add, or copy it from another node"
         raise ConfigError(f"the key list {path} cannot be used: {reason(e)}; {remedy}") from None
+
+
+def _tables(path: str) -> dict[str, Any]:
+    text = as_text(read_file(path, MAX_MIB))
+    try:
+        return parse_toml(text)
+    except ValueError as e:
+        raise ConfigError(f"the key list {path} {e}; copy it again from another node") from None
 
 
 def _client(row: Section) -> ClientKey:

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import os
 import re
 import ssl
 from collections.abc import Iterable
 from typing import Any
 
 from vsync.errors import NotConnected
-from vsync.helpers.files import read_file
+from vsync.helpers.files import as_text, read_file
 
-__all__ = ["TlsSocket", "client_context", "node_context", "reason"]
+__all__ = ["TlsSocket", "client_context", "node_context", "pem_parts", "reason"]
 
-_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
+_PART = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----([^-]*+)-----END \1-----")
+_PEM_LINE = 64
 _NOT_NOW = ssl.SSLWantReadError, ssl.SSLWantWriteError
 
 
@@ -34,21 +36,47 @@ class TlsSocket(ssl.SSLSocket):
             raise BrokenPipeError(reason(e)) from None
 
 
-def _context(protocol: int, own: str, trusted: str | bytes) -> ssl.SSLContext:
+def pem_parts(text: str) -> list[str]:
+    """Return the secrets and certificates in a text, each laid out as OpenSSL writes it."""
+    parts = []
+    for label, body in _PART.findall(re.sub(r"(?m)^#.*", "", text)):
+        letters = "".join(body.split())
+        lines = "".join(f"{letters[at : at + _PEM_LINE]}\n" for at in range(0, len(letters), _PEM_LINE))
+        parts.append(f"-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
+    return parts
+
+
+def _load_own(context: ssl.SSLContext, path: str, pem: str) -> None:
+    """OpenSSL takes a secret only from a file, and only in its own layout. So it gets a copy in memory.
+
+    Without a password it may ask the terminal.
+    """
+    try:
+        with open(os.memfd_create("vsync-key"), "wb") as copy:
+            copy.write(pem.encode())
+            copy.flush()
+            context.load_cert_chain(f"/proc/self/fd/{copy.fileno()}", password="")
+    except ssl.SSLError:
+        raise
+    except (AttributeError, OSError):  # this system has no such files, or no /proc
+        context.load_cert_chain(path, password="")
+
+
+def _context(protocol: int, path: str, own: str, trusted: str | bytes) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.sslsocket_class = TlsSocket
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
-    context.load_cert_chain(own, password="")  # without a password OpenSSL may ask the terminal
+    _load_own(context, path, own)
     if trusted:
         context.load_verify_locations(cadata=trusted)
     return context
 
 
-def node_context(key_list: str, clients: Iterable[bytes]) -> ssl.SSLContext:
+def node_context(key_list: str, pem: str, clients: Iterable[bytes]) -> ssl.SSLContext:
     """Return the context of a node that admits these certificates. Raises ``OSError``."""
-    context = _context(ssl.PROTOCOL_TLS_SERVER, key_list, b"".join(clients))
+    context = _context(ssl.PROTOCOL_TLS_SERVER, key_list, pem, b"".join(clients))
     context.num_tickets = 0  # every connection proves its key
     return context
 
@@ -56,12 +84,28 @@ def node_context(key_list: str, clients: Iterable[bytes]) -> ssl.SSLContext:
 def client_context(path: str) -> ssl.SSLContext:
     """Read a client key: its secret, its certificate, and that of the nodes. Raises ``NotConnected``."""
     try:
-        _, nodes = _CERTIFICATE.findall(read_file(path, 1).decode("ascii"))
-        return _context(ssl.PROTOCOL_TLS_CLIENT, path, nodes)
-    except (ValueError, ssl.SSLError):
-        raise NotConnected(f"{path} is not a client key; an operator makes one with vsync clients add") from None
+        text = as_text(read_file(path, 1))
+        parts = pem_parts(text)
+        certificates = [part for part in parts if part.startswith("-----BEGIN CERTIFICATE-")]
+        if len(certificates) == 2 and len(parts) > 2:
+            return _context(ssl.PROTOCOL_TLS_CLIENT, path, "".join(parts), certificates[1])
+        cause = _why_no_key(text, len(parts))
+    except (ValueError, TypeError, ssl.SSLError):  # TypeError: a certificate is not ASCII
+        cause = "it is damaged; copy it again"
     except OSError as e:
         raise NotConnected(f"the client key {path} cannot be read: {e.strerror}") from None
+    raise NotConnected(f"{path} is not a client key: {cause}")
+
+
+def _why_no_key(text: str, parts: int) -> str:
+    remedy = "an operator makes one with vsync clients add"
+    if "vsync-key-1 " in text:
+        return f"it is the cluster key, which only nodes may have; {remedy}"
+    if "[node]" in text:
+        return f"it is the key list, which only nodes may have; {remedy}"
+    if "-----BEGIN" not in text:
+        return f"it has no line -----BEGIN; {remedy}"
+    return f"it has {parts} whole parts from BEGIN to END, not a secret and two certificates; copy it again"
 
 
 def reason(error: Exception) -> str:

@@ -1,0 +1,57 @@
+"""Client keys and key lists as people save them."""
+
+import contextlib
+import os
+import ssl
+
+import pytest
+
+from tests.vsync.hand_saved import FORMS, save_again
+from vsync import ClusterKey, NotConnected
+from vsync.ipc.remote.key_list import read_key_list
+from vsync.ipc.remote.tls import client_context
+
+
+def shake_hands(key_list, key):
+    keys, context = read_key_list(str(key_list))
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    ends = client_context(str(key)).wrap_bio(down, up), context.wrap_bio(up, down, server_side=True)
+    for end in ends * 2:
+        with contextlib.suppress(ssl.SSLWantReadError):
+            end.do_handshake()
+    assert ends[1].getpeercert(True) == keys.clients[0].certificate
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_files_that_were_saved_by_hand_work(files, form):
+    for path in files:
+        save_again(path, form)
+    shake_hands(*files)
+
+
+def test_a_key_whose_lines_were_joined_works(files):
+    files[1].write_text(files[1].read_text().replace("\n", " "))
+    shake_hands(*files)
+
+
+def test_without_files_in_memory_openssl_reads_the_files_themselves(files, monkeypatch):
+    monkeypatch.delattr(os, "memfd_create")
+    shake_hands(*files)
+
+
+@pytest.mark.parametrize(
+    ("change", "cause"),
+    [
+        (lambda key, _: "", "it has no line -----BEGIN"),
+        (lambda key, _: key[:-40], "it has 2 whole parts"),
+        (lambda key, _: key * 2, "it has 6 whole parts"),
+        (lambda key, _: key.replace("\nMI", "\nM"), "it is damaged"),
+        (lambda key, _: key.replace("\nMI", "\nMü"), "it is damaged"),
+        (lambda _, key_list: key_list, "it is the key list"),
+        (lambda *_: ClusterKey.generate().text(), "it is the cluster key"),
+    ],
+)
+def test_the_refusal_of_a_client_key_names_the_cause(files, change, cause):
+    files[1].write_text(change(files[1].read_text(), files[0].read_text()))
+    with pytest.raises(NotConnected, match=f"is not a client key: {cause}"):
+        client_context(str(files[1]))
