@@ -134,7 +134,7 @@ def _lockers(stage: Stage) -> Iterator[_Story]:
     try:
         for node in stage.cluster.nodes:
             process = subprocess.Popen(
-                [sys.executable, "-m", "dlm.demo", node.name, node.url],
+                [sys.executable, "-P", "-m", "dlm.demo", node.name, node.url],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 text=True,

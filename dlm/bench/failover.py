@@ -121,7 +121,7 @@ class Failover:
         """A program of the same size starts, as a floor; then the node."""
         calm = boot_us()
         with subprocess.Popen(
-            [sys.executable, "-m", "vsync.daemon", "--config", str(cluster[victim].config), "--check-config"],
+            [sys.executable, "-P", "-m", "vsync.daemon", "-c", str(cluster[victim].config), "--check-config"],
             stdout=subprocess.DEVNULL,
         ):
             time.sleep(WATCHED_S)

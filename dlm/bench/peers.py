@@ -102,7 +102,7 @@ class Server(Opened):
         limit = time.monotonic() + START_S
         while True:
             done = subprocess.run(
-                [sys.executable, "-m", "dlm.bench.peers", self.peer, *map(str, self.ports)],
+                [sys.executable, "-P", "-m", "dlm.bench.peers", self.peer, *map(str, self.ports)],
                 stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, check=False, timeout=START_S,
             )  # fmt: skip
             if done.returncode == 0:

@@ -168,6 +168,18 @@ def test_start_and_end_do_not_wait_for_a_stopped_daemon(hosts, monkeypatch):
     a.close()
 
 
+def test_a_user_who_is_not_admitted_does_not_flood_the_log_of_corosync(monkeypatch):
+    codes, pauses = [library.ACCESS] * 9 + [library.LIBRARY] * 2 + [library.ACCESS], []
+    monkeypatch.setattr(attendant, "RETRY_S", 0.2)
+    monkeypatch.setattr(attendant.threading, "Thread", lambda **_: SimpleNamespace(start=lambda: None))
+    monkeypatch.setattr(attendant, "WAIT_S", 0)
+    one = attendant.Attendant(lambda: library._check(codes.pop(0)))
+    one._closed = SimpleNamespace(is_set=lambda: not codes, wait=pauses.append)
+    one._run()
+    assert pauses == [0.4, 0.8, 1.6, 3.2, 6.4, 12.8, 15, 15, 15, 0.2, 0.2, 0.4]
+    assert "does not admit" in one.problem
+
+
 def test_a_killed_daemon_is_a_veto_until_it_is_back(hosts, three):
     daemon = hosts.corosync[A]
     daemon.kill()

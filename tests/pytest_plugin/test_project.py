@@ -1,6 +1,8 @@
 """The plugin in the project of a user: pytest runs in a process of its own, and finds it by its entry point."""
 
 import re
+import subprocess
+import sys
 from importlib.metadata import entry_points
 from pathlib import Path
 
@@ -30,6 +32,14 @@ def test_the_examples_of_the_page_pass(run):
     result = run(text)
     result.assert_outcomes(passed=text.count("\ndef test_"))
     assert result.ret == 0
+
+
+@pytest.mark.live
+def test_a_module_of_the_project_does_not_replace_one_of_the_daemons(pytester):
+    pytester.makepyfile(secrets="PASSWORD = 1", test_mine="def test_it(dlm_daemons): pass")
+    command = sys.executable, "-P", "-m", "pytest", "--import-mode=importlib", "-pno:hypothesispytest"
+    done = subprocess.run(command, capture_output=True, text=True, timeout=200)
+    assert done.returncode == 0, done.stdout
 
 
 def test_who_uses_no_fixture_imports_nothing(run):

@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import multiprocessing
 import os
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from multiprocessing.connection import Connection
 from multiprocessing.context import SpawnProcess
@@ -64,7 +64,7 @@ class Workers(Opened):
         for body, arguments in self._jobs:
             ours, theirs = context.Pipe()
             stack.enter_context(ours)
-            with theirs:  # it notices our end only if its own end is closed here
+            with theirs, _safe_path():  # it notices our end only if its own end is closed here
                 process = context.Process(target=_work, args=(theirs, body, arguments), daemon=True)
                 process.start()
             stack.callback(_end, process)
@@ -73,6 +73,20 @@ class Workers(Opened):
             self._pipes.append(ours)
         for pipe in self._pipes:
             _answer(pipe)
+
+
+@contextlib.contextmanager
+def _safe_path() -> Iterator[None]:
+    """Give ``-P`` to a Python that ``multiprocessing`` starts: it must import no module of the current folder."""
+    before = os.environ.get("PYTHONSAFEPATH")
+    os.environ["PYTHONSAFEPATH"] = "1"
+    try:
+        yield
+    finally:
+        if before is None:
+            del os.environ["PYTHONSAFEPATH"]
+        else:
+            os.environ["PYTHONSAFEPATH"] = before
 
 
 def cpu_s(pid: int) -> float:

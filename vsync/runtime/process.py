@@ -153,7 +153,7 @@ class NodeProcess:
 
 def _start(control_fd: int) -> subprocess.Popen[bytes]:
     """Start a Python that finds the same modules. Its log goes to our standard error."""
-    command = [sys.executable, "-c", PROGRAM, str(control_fd), *sys.path]
+    command = [sys.executable, "-P", "-c", PROGRAM, str(control_fd), *sys.path]
     quiet = subprocess.DEVNULL
     try:
         return subprocess.Popen(

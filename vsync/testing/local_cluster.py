@@ -276,7 +276,7 @@ class LocalCluster:
         own.config.write_text("\n".join(lines))
 
     def _command(self, node: LocalNode) -> list[str]:
-        return [sys.executable, "-m", "vsync.daemon", "--config", str(node.config)]
+        return [sys.executable, "-P", "-m", "vsync.daemon", "--config", str(node.config)]
 
     def _start(self, node: LocalNode) -> None:
         node.process = start_child(self._command(node), node.log)

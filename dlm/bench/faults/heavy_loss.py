@@ -66,7 +66,7 @@ def _run(cluster: NetnsCluster, bystander: Bystander) -> tuple[bool, bool]:
 
 
 def _check(url: str) -> Any:
-    command = [sys.executable, "-m", "vsync", "check", "--json", "--url", url]
+    command = [sys.executable, "-P", "-m", "vsync", "check", "--json", "--url", url]
     return json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=False, timeout=WAIT_S).stdout)
 
 

@@ -102,7 +102,8 @@ def _served(scene: Watched, size: Size, line: str) -> Iterator[LoadRow]:
     """Start a server, and measure one request for each of its paths."""
     cluster, (port,) = scene.cluster, free_ports(1)
     log = cluster.folder / f"{port}.log"
-    command = [sys.executable, "-m", *line.split(), "--url", cluster["a"].url, "--listen", f"127.0.0.1:{port}"]
+    options = "--url", cluster["a"].url, "--listen", f"127.0.0.1:{port}"
+    command = [sys.executable, "-P", "-m", *line.split(), *options]
     with start_child(command, log) as server:
         try:
             cluster.wait(
@@ -156,7 +157,7 @@ def _fill(cluster: LocalCluster, size: Size, stack: ExitStack) -> None:
 def _run(cluster: LocalCluster, line: str, expected: str) -> None:
     try:
         done = subprocess.run(
-            [sys.executable, "-m", *line.split()], stdin=subprocess.DEVNULL, capture_output=True, text=True,
+            [sys.executable, "-P", "-m", *line.split()], stdin=subprocess.DEVNULL, capture_output=True, text=True,
             env={**os.environ, "VSYNC_URL": cluster["a"].url}, cwd=cluster.folder, timeout=WAIT_S, check=False,
         )  # fmt: skip
     except subprocess.TimeoutExpired:

@@ -92,7 +92,8 @@ class DaemonCluster(Cluster):
 
 class _Cuttable(LocalCluster):
     def _command(self, node: LocalNode) -> list[str]:
-        return [sys.executable, "-m", "dlm.testing.cuttable_daemon", str(_cuts(node)), "--config", str(node.config)]
+        arguments = str(_cuts(node)), "--config", str(node.config)
+        return [sys.executable, "-P", "-m", "dlm.testing.cuttable_daemon", *arguments]
 
 
 def _cuts(node: LocalNode) -> Path:

@@ -119,7 +119,7 @@ class Soak(Storm):
             raise StormError(f"{len(stuck)} clients are stuck {when}, for {self.stuck_s:g} s: {who}")
 
     def _spawn(self, index: int, life: int) -> subprocess.Popen[bytes]:
-        command = [sys.executable, "-m", "dlm.testing.soak.clients", str(self.folder), str(index), str(life)]
+        command = [sys.executable, "-P", "-m", "dlm.testing.soak.clients", str(self.folder), str(index), str(life)]
         urls = [f"{node.name}={node.url}" for node in self.cluster.nodes]
         return start_child([*command, *urls], self.folder / f"c{index + 1}.{life}.log")
 

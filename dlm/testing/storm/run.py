@@ -350,7 +350,7 @@ class Storm:
         name = f"c{index + 1}.{life}"
         plan = self.plan
         command = [
-            sys.executable, "-m", "dlm.testing.storm.client", "--name", name, "--index", str(index),
+            sys.executable, "-P", "-m", "dlm.testing.storm.client", "--name", name, "--index", str(index),
             "--number", str(index * 1000 + life), "--folder", str(self.folder), "--hot", str(plan.hot),
             "--kept", str(plan.kept), "--seed", f"{plan.seed}/{name}", "--pace", str(plan.pace),
             *(["--spaces"] if plan.spaces else []), *(["--moves"] if plan.keep_leases else []),

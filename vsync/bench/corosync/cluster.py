@@ -140,7 +140,7 @@ class CorosyncSubject(Opened):
         with open(self.folder / f"{name}.out", "ab") as out:
             daemon = ("corosync", "-f", "-c", str(config))
             self._daemons[name] = self.run(name, *daemon, stdin=quiet, stdout=out, stderr=out)
-        watcher = (sys.executable, "-m", "vsync.bench.corosync.cpg_watch")
+        watcher = (sys.executable, "-P", "-m", "vsync.bench.corosync.cpg_watch")
         self._watchers[name] = self.run(name, *watcher, stdin=quiet, stdout=subprocess.PIPE, text=True)
         follower = threading.Thread(target=self._follow, args=(name, self._watchers[name]), daemon=True)
         follower.start()

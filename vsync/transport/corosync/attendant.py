@@ -7,11 +7,12 @@ import threading
 from collections.abc import Callable
 
 from vsync.errors import TransportError
-from vsync.transport.corosync.library import Connection
+from vsync.transport.corosync.library import Connection, NotAdmitted
 
 __all__ = ["NO_ANSWER", "Attendant"]
 
 RETRY_S = 0.2
+NOT_ADMITTED_S = 15.0  #: the pause doubles up to this while corosync refuses the user, as it logs each attempt
 TIMERS_S = 2.0  #: between two looks at corosync's timers, which change when it reloads its file
 WAIT_S = 1.0  #: for the first attempt, and for the end
 NO_ANSWER = "corosync does not answer"
@@ -41,13 +42,16 @@ class Attendant:
         self._thread.join(WAIT_S)
 
     def _run(self) -> None:
+        pause = RETRY_S
         while not self._closed.is_set():
             try:
                 self._offer(self._connect())
+                pause = RETRY_S
             except TransportError as e:
+                pause = min(2 * pause, NOT_ADMITTED_S) if isinstance(e, NotAdmitted) else RETRY_S
                 self.problem = str(e)
                 self._tried.set()
-            self._closed.wait(RETRY_S)
+            self._closed.wait(pause)
 
     def _offer(self, connection: Connection) -> None:
         self.offered = connection

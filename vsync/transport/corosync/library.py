@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from vsync.errors import TransportError
 
-__all__ = ["Connection", "Libraries", "load"]
+__all__ = ["Connection", "Libraries", "NotAdmitted", "load"]
 
 OK, LIBRARY, TRY_AGAIN, ACCESS, EXIST = 1, 2, 6, 11, 14  # cs_error_t
 _DISPATCH_ALL, _DISPATCH_ONE_NONBLOCKING = 2, 4
@@ -24,6 +24,10 @@ _MEANINGS = {
     ACCESS: "corosync does not admit the user of this daemon: list it in a file in /etc/corosync/uidgid.d",
     EXIST: "corosync has not yet closed the former connection",
 }
+
+
+class NotAdmitted(TransportError):
+    """Corosync refuses the user of this process, and writes each such attempt to its log."""
 
 
 class _Name(ctypes.Structure):
@@ -177,4 +181,5 @@ def _done(code: int) -> bool:
 
 def _check(code: int) -> None:
     if code != OK:
-        raise TransportError(_MEANINGS.get(code, f"the connection to corosync has failed with its error {code}"))
+        kind = NotAdmitted if code == ACCESS else TransportError
+        raise kind(_MEANINGS.get(code, f"the connection to corosync has failed with its error {code}"))

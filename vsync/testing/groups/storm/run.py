@@ -116,7 +116,7 @@ class Storm(NetnsCluster):
         notes = self._latest[node.name] = Notes(self.folder / f"program-{len(self.notes) + 1}.notes")
         self.notes.append(notes)
         arguments = notes.path, len(self.notes), NODES, node.socket
-        return [sys.executable, "-m", "vsync.testing.groups.storm.program", *map(str, arguments)]
+        return [sys.executable, "-P", "-m", "vsync.testing.groups.storm.program", *map(str, arguments)]
 
     def _command(self, node: LocalNode) -> list[str]:
         if node.name not in EMBEDDED:
