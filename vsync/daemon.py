@@ -51,8 +51,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         parser.error("--user belongs to --check-config: start the daemon itself as that user")
     systemd = Systemd()
     try:
-        settings = load(args.config, args.node, any_owner=args.check_config and os.geteuid() == 0)
-        settings = with_paths(settings, args.socket, args.state_dir)
+        settings = _settings(args)
         if args.check_config:
             return print_check(args.config, settings, args.user)
         _open_log(settings.daemon.log_file)
@@ -101,6 +100,11 @@ def _parser() -> argparse.ArgumentParser:
     )  # fmt: skip
     parser.add_argument("--version", action="version", version=f"vsyncd {vsync.__version__}")
     return parser
+
+
+def _settings(args: argparse.Namespace) -> Settings:
+    any_owner = args.check_config and os.geteuid() == 0
+    return with_paths(load(args.config, args.node, any_owner=any_owner, state_dir=args.state_dir), args.socket)
 
 
 def _serve(settings: Settings, args: argparse.Namespace, systemd: Systemd) -> int:
@@ -175,10 +179,7 @@ def _has_terminal() -> bool:
 
 
 def _reload(node: Node, started: Settings, args: argparse.Namespace) -> None:
-    def read() -> Settings:
-        return with_paths(load(args.config, args.node), args.socket, args.state_dir)
-
-    reload(started, read, node.reload_keys, args.log_level)
+    reload(started, partial(_settings, args), node.reload_keys, args.log_level)
 
 
 class _Events:

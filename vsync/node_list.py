@@ -2,7 +2,8 @@
 
 A configuration file gives version 0. Version 1 is what the files of all nodes said when the cluster began; from
 then on the list is stored and sent with each primary view, and ``vsync.quorum.node_changes`` makes the later
-versions. The settings that the cluster has agreed on belong to it (``vsync.settings``).
+versions. The settings that the cluster has agreed on belong to it (``vsync.settings``), and so does the digest of
+its key store (``vsync.keystore``).
 """
 
 from __future__ import annotations
@@ -20,8 +21,8 @@ from vsync.manual_membership import Word
 from vsync.settings import Settings
 
 __all__ = [
-    "MAX_BYTES", "MAX_LINKS", "MAX_NODE", "MAX_VOTES", "NAME", "NodeList", "Peer", "differences", "own_addresses",
-    "parse_address",
+    "ADOPTING", "DIGEST_BYTES", "MAX_BYTES", "MAX_LINKS", "MAX_NODE", "MAX_VOTES", "NAME", "NodeList", "Peer",
+    "differences", "own_addresses", "parse_address",
 ]  # fmt: skip
 
 MAX_NODE = 2**32 - 1
@@ -30,6 +31,8 @@ MAX_LINKS = 8  #: addresses of a node
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")  #: safe in paths, logs and tables
 _ADDRESS = re.compile(r"(?:\[([^\]\s]+)\]|([^\s:\[\]]+)):([0-9]{1,5})")
 MAX_BYTES = 8 * 1024  #: of a packed list: several of them must fit into a state record
+DIGEST_BYTES = 16  #: of a key store
+ADOPTING = b"?"  #: in the place of that digest: the nodes open their join ports, and their files still count
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +57,7 @@ class NodeList:
     files: Settings | None = None  #: what all configuration files said when they were last alike
     #: Under policy ``manual``: which of the nodes are to be members. Flight recordings have digests of ``repr``.
     word: Word | None = field(default=None, repr=False)
+    key_store: bytes = field(default=b"", repr=False)  #: its digest, or ``ADOPTING``; empty: files have the keys
 
     @classmethod
     def of_file(cls, peers: Iterable[Peer]) -> NodeList:
@@ -67,9 +71,14 @@ class NodeList:
         return _pack(self)
 
     @property
-    def has_keep(self) -> bool:
-        """True if it names a keep time. Then release 0.2.0 cannot read it."""
-        return any(each is not None and each.timing.keep for each in (self.settings, self.files))
+    def is_managed(self) -> bool:
+        """True if it names a key store."""
+        return len(self.key_store) == DIGEST_BYTES
+
+    @property
+    def has_new_format(self) -> bool:
+        """True if release 0.2.0 cannot read it, because of a keep time or a key store."""
+        return bool(self.key_store) or any(each and each.timing.keep for each in (self.settings, self.files))
 
     @property
     def digest(self) -> bytes:
@@ -115,15 +124,17 @@ class NodeList:
         try:
             version, rows, removed_ids, *agreed = msgpack.unpackb(packed)
             peers = tuple(Peer(node, name, tuple(addresses), votes) for node, name, addresses, votes, _ in rows)
+            key_store = agreed.pop()["key_store"] if agreed and type(agreed[-1]) is dict else b""
             word = Word.decode(agreed.pop()) if agreed and type(agreed[-1]) is bytes else None
             settings, files = [Settings.of_row(row) for row in agreed] + [None] * (2 - len(agreed))
             node_list = cls(
-                version, peers, tuple(row[4] for row in rows), tuple(removed_ids), settings, files, word
+                version, peers, tuple(row[4] for row in rows), tuple(removed_ids), settings, files, word, key_store
             )
             numbers = (version, *removed_ids, *node_list.added, *(n for p in peers for n in (p.node, p.votes)))
             texts = [text for p in peers for text in (p.name, *p.addresses)]
             good = all(type(n) is int and n >= 0 for n in numbers) and all(type(t) is str for t in texts)
             good = good and all(0 < peer.node <= MAX_NODE and peer.addresses for peer in peers)
+            good = good and type(key_store) is bytes and (node_list.is_managed or key_store in (b"", ADOPTING))
         except Exception as error:
             raise ValueError(f"a node list is unreadable: {error!r}") from error
         ids = [peer.node for peer in peers]
@@ -138,7 +149,8 @@ def _pack(node_list: NodeList) -> bytes:
     rows = [(peer.node, peer.name, peer.addresses, peer.votes, added) for peer, added in peers]
     agreed = [settings.row for settings in (node_list.settings, node_list.files) if settings is not None]
     word = [node_list.word.encode()] if node_list.word is not None else []
-    packed: bytes = msgpack.packb((node_list.version, rows, node_list.removed_ids, *agreed, *word))
+    keys = [{"key_store": node_list.key_store}] if node_list.key_store else []
+    packed: bytes = msgpack.packb((node_list.version, rows, node_list.removed_ids, *agreed, *word, *keys))
     return packed
 
 

@@ -16,9 +16,9 @@ ROOT = Path(__file__).parents[2]
 BASE = "base"
 VSYNC = (
     "errors", "helpers", "status", BASE, "health",
-    "wire", "quorum", "ring", "services", "core", "transport", "config", "ipc", "client", "replication", "runtime",
-    "config_check", "daemon",
-    "metrics", "web", "testing", "bench", "demo", "install", "report", "cli",
+    "wire", "quorum", "ring", "services", "core", "transport", "keystore", "config", "ipc", "client", "replication",
+    "management", "runtime", "config_check", "daemon",
+    "metrics", "web", "testing", "bench", "demo", "install", "setup", "report", "cli",
 )  # fmt: skip
 MAY_IMPORT = {
     "vsync": {package: set(VSYNC[:place]) for place, package in enumerate(VSYNC)},

@@ -4,6 +4,8 @@ remedy.
 One file can serve every node of a cluster. ``[node]`` (or ``vsyncd --node``) says which of ``[[nodes]]`` this one
 is, or else the host's name does. ``{node}`` in a path of ``[daemon]`` stands for the node's name. A table with the
 name of an installed service belongs to that service (``ClusterConfig.sections``). See ``configs/three-nodes.toml``.
+
+The key store of a managed node goes before the file's keys. It also stands for ``[[nodes]]`` if the file has none.
 """
 
 from __future__ import annotations
@@ -19,7 +21,10 @@ from vsync.config.remote import read_remote
 from vsync.config.table import Section, meant
 from vsync.config.toml import read_toml
 from vsync.errors import ConfigError
+from vsync.keystore.folder import REJOIN, Folder, StoredNode
+from vsync.keystore.ports import client_address
 from vsync.node_list import MAX_BYTES, MAX_NODE, MAX_VOTES, NodeList, parse_address
+from vsync.settings import Settings as SharedSettings
 from vsync.timing import Timing, limits_ms
 from vsync.transport.cluster_key import load_key
 from vsync.transport.config import NEEDS_KEY, TRANSPORTS, TransportConfig, check_addresses
@@ -64,16 +69,23 @@ class Settings:
     cluster: ClusterConfig
     daemon: DaemonConfig = field(default_factory=DaemonConfig)
     transport: TransportConfig = field(default_factory=TransportConfig)
+    managed: bool = False  #: the keys are those of the key store in the state directory
 
 
-def load(path: str | os.PathLike[str], node: str | int | None = None, *, any_owner: bool = False) -> Settings:
-    """Read and check ``path``. ``node`` (name or id) overrides the file's ``[node]``.
+def load(
+    path: str | os.PathLike[str],
+    node: str | int | None = None,
+    *,
+    any_owner: bool = False,
+    state_dir: str | os.PathLike[str] | None = None,
+) -> Settings:
+    """Read and check ``path``. ``node`` (name or id) overrides the file's ``[node]``, and ``state_dir`` its own.
 
     ``any_owner``: the key files may belong to another user.
 
     Raises ``ConfigError`` if the file is missing, is no TOML, or is wrong in any key.
     """
-    return _settings(_root(os.fspath(path)), node, any_owner)
+    return _settings(_root(os.fspath(path)), node, any_owner, state_dir)
 
 
 def load_keys(file: str) -> Keys:
@@ -90,7 +102,7 @@ def load_keys(file: str) -> Keys:
 def load_daemon(file: str, node: str | None) -> DaemonConfig:
     """Return ``[daemon]`` of a file whose keys and settings may be wrong. Raises ``ConfigError``."""
     root = _root(file)
-    return _daemon(root.table("daemon"), _own_peer(root, _peers(root), node)[0].name)
+    return _daemon(root.table("daemon"), _own_name(root, node))
 
 
 def key_files(file: str) -> list[Path]:
@@ -102,17 +114,24 @@ def _root(file: str) -> Section:
     return Section(file, "", read_toml(file))
 
 
-def _settings(root: Section, node: str | int | None, any_owner: bool) -> Settings:
+def _settings(
+    root: Section, node: str | int | None, any_owner: bool, state_dir: str | os.PathLike[str] | None
+) -> Settings:
     cluster = root.table("cluster", required=True)
-    name = cluster.name("name")
-    transport = _transport(cluster, any_owner)
+    name, own_name = cluster.name("name"), _own_name(root, node)
+    daemon = _daemon(root.table("daemon"), own_name)
+    if state_dir:
+        daemon = replace(daemon, state_dir=_expand(os.fspath(state_dir), own_name))
+    stored = _stored(root, name, daemon.state_dir)
+    joined = None if root.tables("nodes") else stored
+    transport = _transport(cluster, any_owner, stored and stored.store.keys)
     cluster.end()
-    peers = _peers(root)
-    me, listen = _own_peer(root, peers, node)
-    timing, quorum = _timing(root.table("timing")), _quorum(root.table("quorum"))
-    daemon = _daemon(root.table("daemon"), me.name)
+    peers = joined.node_list.peers if joined else _peers(root)
+    me, listen = _own_peer(root, peers, joined.node if joined else node)
+    usual = (joined and joined.node_list.files) or SharedSettings(Timing(), QuorumConfig())
+    timing, quorum = _timing(root.table("timing"), usual.timing), _quorum(root.table("quorum"), usual.quorum)
     groups = read_groups(root.table("group"))
-    remote = read_remote(root.table("remote"))
+    remote = read_remote(root.table("remote"), client_address((listen or me.addresses)[0]) if joined else "")
     sections = _sections(root) | ({"group": groups} if groups else {}) | ({"remote": remote} if remote else {})
     root.end()
     config = ClusterConfig(name, me.node, peers, timing, history=daemon.history, quorum=quorum, sections=sections)
@@ -121,22 +140,52 @@ def _settings(root: Section, node: str | int | None, any_owner: bool) -> Setting
         check_addresses(config, transport)
     except ConfigError as e:
         root.fail("nodes", str(e))
-    return Settings(config, daemon, transport)
+    return Settings(config, daemon, transport, stored is not None)
 
 
-def _transport(table: Section, any_owner: bool) -> TransportConfig:
+def _stored(root: Section, cluster: str, state_dir: Path) -> StoredNode | None:
+    """Return what the key store says. A file without ``[[nodes]]`` needs one."""
+    folder = Folder(state_dir)
+    if root.tables("nodes"):
+        stored = folder.read() if folder.exists() else None
+        return stored if stored and stored.cluster == cluster else None
+    stored = folder.read()
+    if stored is None:
+        root.fail(
+            "nodes",
+            f"no node is listed, and {state_dir} has no key store; if this node has lost its disk, "
+            f"{REJOIN.format(node='NODE')}; otherwise add a [[nodes]] table with id, name and address for each",
+        )
+    if stored.cluster != cluster:
+        root.table("cluster").fail("name", f"{state_dir} is of cluster {stored.cluster!r}; write that name")
+    return stored
+
+
+def _own_name(root: Section, node: str | int | None) -> str:
+    """Return what ``{node}`` stands for."""
+    if root.tables("nodes"):
+        return _own_peer(root, _peers(root), node)[0].name
+    return str(node or root.table("node").text("name", default="") or os.uname().nodename.partition(".")[0])
+
+
+def _transport(table: Section, any_owner: bool, stored: Keys | None = None) -> TransportConfig:
     kind = _kind(table)
     mtu = table.integer("mtu", 576, 65535, default=0)
+    files = _key_files(table)
+    keys = stored or _read_keys(table, files, any_owner)
+    return TransportConfig(kind, mtu=mtu, file=str(Path(table.file).absolute())).with_keys(keys)
+
+
+def _read_keys(table: Section, files: dict[str, Path], any_owner: bool) -> Keys:
     keys = {}
-    for name, path in _key_files(table).items():
+    for name, path in files.items():
         try:
             keys[name] = load_key(path, any_owner=any_owner)
         except ConfigError as e:
             table.fail(name, str(e))
         if name != "key" and keys[name] == keys["key"]:
             table.fail(name, "is the same secret as key; name the other key file, or remove this line")
-    file = str(Path(table.file).absolute())
-    return TransportConfig(kind, keys.get("key"), (), mtu, keys.get("next_key"), keys.get("previous_key"), file)
+    return Keys(**keys)
 
 
 def _on_corosync(cluster: Section) -> bool:
@@ -174,8 +223,6 @@ def _path(table: Section, key: str, default: str = "") -> str:
 
 def _peers(root: Section) -> tuple[Peer, ...]:
     tables = root.tables("nodes")
-    if not tables:
-        root.fail("nodes", "no node is listed; add a [[nodes]] table with id, name and address for each")
     on_corosync = _on_corosync(root.table("cluster"))
     peers: list[Peer] = []
     taken: dict[tuple[str, object], str] = {}
@@ -249,8 +296,7 @@ def _named_like_host(root: Section, peers: tuple[Peer, ...]) -> Peer:
     return found[0]
 
 
-def _timing(table: Section) -> Timing:
-    default = Timing()
+def _timing(table: Section, default: Timing) -> Timing:
     chosen = {}
     for name in (timer.name for timer in fields(Timing)):
         usual = getattr(default, name) / 1000
@@ -264,7 +310,9 @@ def _timing(table: Section) -> Timing:
         table.fail("", f"{e} (here: {values})")
 
 
-def _quorum(table: Section) -> QuorumConfig:
+def _quorum(table: Section, default: QuorumConfig) -> QuorumConfig:
+    if not table.values:
+        return default
     policy = table.choice("policy", POLICIES, "majority")
     answers = [table.yes_or_no(key) for key in ("wait_for_all", "auto_tie_breaker", "unsafe")]
     table.end()

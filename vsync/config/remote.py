@@ -11,9 +11,9 @@ from vsync.helpers.url import host_and_port, host_text
 __all__ = ["key_list_path", "read_remote"]
 
 
-def read_remote(table: Section) -> dict[str, Any]:
-    """Return the checked table; nothing if it has no ``listen``. Raises ``ConfigError``."""
-    listen = table.text("listen", default="")
+def read_remote(table: Section, default: str = "") -> dict[str, Any]:
+    """Return the checked table; nothing if ``listen`` or its ``default`` is empty. Raises ``ConfigError``."""
+    listen = table.text("listen", default=default)
     options = {"keys": key_list_path(table), "timeout_ms": table.integer("timeout_ms", 1, 3_600_000, 4000)}
     table.end()
     try:

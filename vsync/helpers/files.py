@@ -7,10 +7,11 @@ import errno
 import os
 import select
 import stat
+from pathlib import Path
 
 from vsync.helpers.polling import new_poll
 
-__all__ = ["MAX_RECORDING_MIB", "as_text", "read_file"]
+__all__ = ["MAX_RECORDING_MIB", "as_text", "read_file", "replace_file"]
 
 MAX_RECORDING_MIB = 8192  #: twice the largest flight recorder
 SILENT_S = 60  #: a pipe may be silent for this time
@@ -53,6 +54,26 @@ def as_text(raw: bytes) -> str:
         encoding = "utf-16-be" if raw[0:4:2] == b"\0\0" else "utf-8-sig"
     lines = raw.decode(encoding, "replace").replace("\r\n", "\n").replace("\r", "\n").split("\n")
     return "\n".join(line.strip() for line in lines)
+
+
+def replace_file(path: Path, data: bytes, mode: int) -> None:
+    """Write a file so that a crash leaves the old one or the new one. One writer at a time. Raises ``OSError``."""
+    new = path.with_name(f".{path.name}.new")
+    new.unlink(missing_ok=True)
+    try:
+        with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+            os.fchmod(file.fileno(), mode)
+            file.write(data)
+            file.flush()
+            os.fsync(file.fileno())
+        new.replace(path)
+    finally:
+        new.unlink(missing_ok=True)
+    folder = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(folder)
+    finally:
+        os.close(folder)
 
 
 def _read(fd: int, size: int) -> bytes:

@@ -7,6 +7,9 @@ ordered in a primary view (``vsync.services.nodes``).
 Settings that all nodes need alike go with the list, and change in the same way (kind ``configure``). A change of
 the quorum policy needs all nodes as members: nobody can then go on elsewhere by the former policy.
 
+The digest of the key store goes with the list, too. It changes alone (kind ``key_store``), or together with a node.
+All members must have stored the new key store by then, so that a later primary view finds it.
+
 A link is added to all nodes at once, behind the others, and only the last one can be removed. So the first link
 stays, and a node that has missed the change still reaches the others.
 
@@ -29,7 +32,18 @@ from itertools import product
 from typing import Any
 
 from vsync.errors import ConfigError, RequestFailed
-from vsync.node_list import MAX_BYTES, MAX_LINKS, MAX_NODE, MAX_VOTES, NAME, NodeList, Peer, parse_address
+from vsync.node_list import (
+    ADOPTING,
+    DIGEST_BYTES,
+    MAX_BYTES,
+    MAX_LINKS,
+    MAX_NODE,
+    MAX_VOTES,
+    NAME,
+    NodeList,
+    Peer,
+    parse_address,
+)
 
 __all__ = ["KINDS", "RULES", "Change", "Situation", "changed", "overlap"]
 
@@ -37,7 +51,7 @@ NOT_AGREED = "the nodes have not agreed on their settings yet: all of them must 
 REMEMBERED = 64  #: removed ids, so that their nodes can be told why they are refused
 NODE_KINDS = ("add", "remove", "replace", "set")
 LINK_KINDS = ("add_link", "remove_link")
-KINDS = (*NODE_KINDS, "configure", *LINK_KINDS)
+KINDS = (*NODE_KINDS, "configure", *LINK_KINDS, "key_store")
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,10 +64,15 @@ class Change:
     addresses: tuple[str, ...] = ()  #: one for each link; for ``add_link`` one for each node, ascending by id
     votes: int | None = None
     settings: Mapping[str, Any] = field(default_factory=dict)  #: new values by key, for ``configure``
+    key_store: bytes = b""  #: the digest of a new key store, or ``ADOPTING``
+    stored_at: tuple[int, ...] = ()  #: the nodes that have that key store on their disks
 
     @property
     def row(self) -> tuple[Any, ...]:
         """The change as it is sent."""
+        if self.key_store:
+            beside = None if self.kind == "key_store" else replace(self, key_store=b"").row
+            return "key_store", self.key_store, self.stored_at, beside
         if self.kind == "configure":
             return self.kind, self.settings
         return self.kind, self.node, self.name, self.addresses, self.votes
@@ -62,10 +81,15 @@ class Change:
     def of(cls, row: Any) -> Change | None:
         """Return the change that a row describes; ``None`` for anything else."""
         match row:
+            case ["key_store", bytes(digest), [*nodes], None | ["add" | "replace" | "set", *_] as beside] if (
+                len(digest) == DIGEST_BYTES or digest == ADOPTING
+            ) and all(type(node) is int for node in nodes):
+                change = cls("key_store", 0) if beside is None else cls.of(beside)
+                return change and replace(change, key_store=digest, stored_at=tuple(nodes))
             case ["configure", dict(settings)] if settings and all(type(key) is str for key in settings):
                 if not any(isinstance(value, list | dict) for value in settings.values()):  # of any depth
                     return cls("configure", 0, settings=settings)
-            case [str(kind), int(node), str(name), list(addresses), None | int() as votes] if (
+            case [str(kind), int(node), str(name), [*addresses], None | int() as votes] if (
                 kind in NODE_KINDS + LINK_KINDS
                 and all(type(text) is str for text in addresses)
                 and type(votes) is not bool
@@ -77,6 +101,8 @@ class Change:
         """For people: ``add node 4 (n4) at 10.0.0.4:7410 with 1 votes``."""
         if self.kind == "configure":
             return f"set {', '.join(f'{key} = {value}' for key, value in self.settings.items())}"
+        if self.kind == "key_store":
+            return "begin to manage the keys" if self.key_store == ADOPTING else "change the key store"
         if self.kind in LINK_KINDS:
             return f"add a link at {', '.join(self.addresses)}" if self.addresses else "remove the last link"
         words = [self.kind, f"node {self.node}"]
@@ -157,10 +183,10 @@ def _overlaps(c: _Case) -> bool:
     return not c.situation.excludes or overlap(c.node_list, c.after, c.situation.lone)
 
 
-def _may_keep(c: _Case) -> bool:
-    """A node of release 0.2.0 cannot read a list with a keep time, and an absent node may be of that release."""
+def _all_can_read(c: _Case) -> bool:
+    """A node of release 0.2.0 cannot read a list of the new format, and an absent node may be of that release."""
     complete = set(c.node_list.nodes) <= set(c.situation.present)
-    return c.node_list.has_keep or not c.after.has_keep or (complete and c.situation.know_keep)
+    return c.node_list.has_new_format or not c.after.has_new_format or (complete and c.situation.know_keep)
 
 
 #: For which kinds of change, what must hold, and the refusal if it does not. The first refusal is given.
@@ -195,7 +221,10 @@ RULES: tuple[tuple[tuple[str, ...], Callable[[_Case], object], str], ...] = (
      "policy manual cannot begin by a command: set it in all files, and restart the daemons one after another"),
     (("remove", "replace"), lambda c: not c.node_list.word or c.change.node not in c.node_list.word.nodes,
      "the word names node {node}: first run vsync view set without it"),
-    (("configure",), _may_keep,
+    (("key_store",), lambda c: c.node_list.settings is not None, NOT_AGREED),
+    (("key_store", *NODE_KINDS), _all_can_read,
+     "a cluster is adopted only while all nodes are members, and upgraded: vsync status shows both"),
+    (("configure",), _all_can_read,
      "timing.keep_ms begins only while all nodes are members, and upgraded: vsync status shows both"),
     (("configure",), _keeps_policy,
      "the [quorum] settings change only while all nodes are members: vsync status shows who is absent"),
@@ -222,10 +251,13 @@ RULES: tuple[tuple[tuple[str, ...], Callable[[_Case], object], str], ...] = (
 
 def changed(node_list: NodeList, change: Change, situation: Situation) -> NodeList:
     """Return the next version of the list. Raises ``RequestFailed`` with what to do instead."""
+    if change.key_store and not set(situation.present) <= set(change.stored_at):
+        raise RequestFailed("overtaken", "a member has not stored the new key store: repeat the command")
     try:
-        case = _Case(node_list, change, _next(node_list, change), situation)
+        after = replace(_next(node_list, change), key_store=change.key_store or node_list.key_store)
     except ValueError as error:
         raise RequestFailed("invalid", str(error)) from None
+    case = _Case(node_list, change, after, situation)
     for kinds, holds, text in RULES:
         if change.kind in kinds and not holds(case):
             raise RequestFailed("invalid", _explain(case, text))
@@ -241,6 +273,8 @@ def _explain(c: _Case, text: str) -> str:
 
 def _next(node_list: NodeList, change: Change) -> NodeList:
     version = max(node_list.version, 1) + 1
+    if change.kind == "key_store":
+        return replace(node_list, version=version)
     if change.kind == "configure":
         if node_list.settings is None:
             raise RequestFailed("invalid", NOT_AGREED)

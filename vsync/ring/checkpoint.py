@@ -47,7 +47,7 @@ _ADDED: dict[type, dict[str, Any]] = {
         "late_since": 0, "lossy_node": 0, "heavy_loss": False,
     },
     window.RingWindow: {"asked_up_to": 0, "receipts": {}, "receipts_owed": {}, "received_by_all": 0},
-    node_list.NodeList: {"word": None},
+    node_list.NodeList: {"word": None, "key_store": b""},
     timing.Timing: {"keep": 0},
     types.ClusterConfig: {"former_keep": 0},
 }  # fmt: skip

@@ -114,7 +114,7 @@ class EngineState:
         if self.record.pending_lease > config.timing.lease:
             self.config = replace(config, former_lease=max(config.former_lease, self.record.pending_lease))
         self.peers = Peers(own, config.peers, self.record)
-        versions = SPOKEN_VERSION if self.record.has_keep else LEAST_VERSION, SPOKEN_VERSION
+        versions = SPOKEN_VERSION if self.record.has_new_format else LEAST_VERSION, SPOKEN_VERSION
         self.info = NodeInfo(config.cluster, own.addresses[0], *versions, rules, self.record.cluster)
         self.recovered: list[Forming] = []  #: pending views whose recovery this member completed (``interrupted``)
         self.not_recovered: tuple[RingId, ...] = ()  #: pending views whose recovery it did not complete
@@ -189,10 +189,11 @@ class EngineState:
     def introduce(self) -> None:
         """Tell other nodes in JOIN and MERGE_DETECT which node list this node has."""
         known = self.node_list
+        least = SPOKEN_VERSION if known.has_new_format else 2 if known.settings else 1
         self.info = replace(
             self.info,
             # Only a replayed node of 0.2.0 demands less than 2, and only until it has agreed settings.
-            wire_min=max(self.info.wire_min, SPOKEN_VERSION if known.has_keep else 2 if known.settings else 1),
+            wire_min=max(self.info.wire_min, least),
             last_primary=self.record.last_primary,
             node_list=known.version,
             digest=known.digest,

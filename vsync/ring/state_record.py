@@ -15,7 +15,7 @@ from vsync.wire.frames import MAX_RING_SEQ, pack
 
 __all__ = ["PendingView", "StateRecord", "stored_lease"]
 
-VERSION = 7  #: node lists may have a keep time. A record without one is written as 6, which release 0.2.0 reads
+VERSION = 7  #: node lists may have a keep time or a key store. Other records are written as 6, which 0.2.0 reads
 READABLE = (5, 6, VERSION)  #: in 5, node lists have no settings
 _PLACE = either(int, None)  #: of a node list
 _VIEW = (PAIR, COUNT, [PAIR], bool, _PLACE)
@@ -64,9 +64,10 @@ class StateRecord:
         return max((known.settings.timing.lease for known in node_lists if known.settings is not None), default=0)
 
     @property
-    def has_keep(self) -> bool:
-        """True if one of its node lists has a keep time."""
-        return any(each and each.has_keep for each in (self.node_list, *(v.node_list for v in self.pending_views)))
+    def has_new_format(self) -> bool:
+        """True if release 0.2.0 cannot read one of its node lists."""
+        node_lists = self.node_list, *(view.node_list for view in self.pending_views)
+        return any(each and each.has_new_format for each in node_lists)
 
     def encode(self) -> bytes:
         """Return the bytes to store. Each node list is in them once."""
@@ -75,7 +76,7 @@ class StateRecord:
         places = [None if node_list is None else node_lists.index(node_list.packed) for node_list in named]
         views = [(*view[:4], place) for view, place in zip(self.pending_views, places[1:], strict=True)]
         known = self.last_primary, self.cluster_id, self.voter_sets, places[0], node_lists, self.new_list
-        return pack((VERSION if self.has_keep else VERSION - 1, self.ring_seq, views, *known))
+        return pack((VERSION if self.has_new_format else VERSION - 1, self.ring_seq, views, *known))
 
     @classmethod
     def decode(cls, stored: bytes) -> StateRecord:

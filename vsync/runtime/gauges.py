@@ -58,7 +58,7 @@ class Gauges:
             if (edition := self._edition()) not in (None, self._read):
                 self._read = edition
                 with contextlib.suppress(VsyncError, OSError):  # what it has said before counts
-                    self._changed(load(self._file, self._node).cluster)
+                    self._changed(load(self._file, self._node, state_dir=self._state_dir).cluster)
 
     def _measure(self) -> None:
         limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]

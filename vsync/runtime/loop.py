@@ -32,6 +32,7 @@ from vsync.errors import NotConnected, VsyncError
 from vsync.helpers.clock import boot_us
 from vsync.helpers.logs import get_logger
 from vsync.ipc import restart_note
+from vsync.ipc.remote.stored_lists import StoredLists
 from vsync.ipc.server import Server
 from vsync.ipc.sessions import Encoded, Session
 from vsync.ring.outputs import LogEvent, Persist, Send, SendOnce, Stopped, StoreKeep, StoreLease, UpdatePeers
@@ -128,12 +129,12 @@ class Loop:
         for door in (self._wake, *transport.pollables):
             self._poller.register(door, select.EPOLLIN if self._plain else zmq.POLLIN)
 
-    def listen(self, path: Path, runtime_dir: Path) -> None:
+    def listen(self, path: Path, runtime_dir: Path, key_lists: StoredLists | None = None) -> None:
         """Serve clients at ``path``; before ``run``. Raises ``TransportError``."""
         if "remote" in self.config.sections:
             from vsync.ipc.remote.server import RemoteServer
 
-            self._server = RemoteServer(path, runtime_dir, self)
+            self._server = RemoteServer(path, runtime_dir, self, key_lists)
             if self._vitals is not None:
                 self._vitals.key_list = self._server.fingerprint
         else:

@@ -26,7 +26,10 @@ KEYS_SHOWN = 200  #: characters
 class NextStart:
     """``look`` can hang with a disk, so the node's thread only reads ``facts``."""
 
-    def __init__(self, file: str, node: int, keys: Callable[[], Keys] | None = None) -> None:
+    def __init__(
+        self, file: str, node: int, keys: Callable[[], Keys] | None = None, state_dir: str | None = None
+    ) -> None:
+        self._state_dir = state_dir
         self._keys = keys  # returns those in force
         self.facts: Facts = {}
         self._file, self._node, self._looks = os.path.abspath(file), node, 0
@@ -34,8 +37,8 @@ class NextStart:
         self._file_names_node = False  # else an argument of the daemon does
         if os.path.isfile(file):  # a pipe can be read only once
             with contextlib.suppress(VsyncError, OSError):
-                self._started = load(self._file, node)
-                self._file_names_node = load(self._file).cluster.node == node
+                self._started = self._load(node)
+                self._file_names_node = self._load(None).cluster.node == node
         self._accepted = self._started and self._started.cluster.sections  # by the services
 
     def look(self) -> None:
@@ -44,9 +47,12 @@ class NextStart:
         if self._started is not None and (self.facts or not self._looks % LOOKS_PER_READ):
             self.facts = self._judge(self._started)
 
+    def _load(self, node: int | None) -> Settings:
+        return load(self._file, node, state_dir=self._state_dir)
+
     def _judge(self, started: Settings) -> Facts:
         try:
-            now = load(self._file, None if self._file_names_node else self._node)
+            now = self._load(None if self._file_names_node else self._node)
             if now.cluster.node != self._node:
                 return {"start_fails": True}  # its address and its state directory are another node's
             if now.cluster.sections != self._accepted:
@@ -56,6 +62,6 @@ class NextStart:
             return {"start_fails": True}
         changed = needs_restart(started, now)
         changes = [(one_line(", ".join(keys))[:KEYS_SHOWN], how) for how, keys in changed.items()]
-        if self._keys is not None and self._keys() != now.transport.keys:
+        if self._keys is not None and not now.managed and self._keys() != now.transport.keys:
             changes.append(("the cluster keys", "vsync keys reload"))
         return {"not_applied": changes} if changes else {}

@@ -72,7 +72,9 @@ class Node:
         if isinstance(config, ClusterConfig):
             self.config, chosen = _named(config, name), TransportConfig()
         else:
-            settings = load(config, name)
+            settings = load(config, name, state_dir=state_dir)
+            if state_dir is None and settings.managed:  # without its record it could begin a second cluster
+                state_dir = settings.daemon.state_dir
             self.config, chosen = settings.cluster, settings.transport
         self._settings = LaunchSettings(
             self.config,

@@ -8,7 +8,7 @@ from dataclasses import asdict
 from typing import Any
 
 from vsync.config.file import Settings
-from vsync.errors import VsyncError
+from vsync.errors import RequestFailed, VsyncError
 from vsync.helpers.logs import get_logger, set_format
 
 __all__ = ["needs_restart", "not_applied", "reload"]
@@ -46,7 +46,8 @@ def reload(
     try:
         reload_keys()
     except VsyncError as e:
-        _log.error("keys_not_changed", error=str(e))
+        if not (isinstance(e, RequestFailed) and e.code == "managed"):
+            _log.error("keys_not_changed", error=str(e))
     remedies = not_applied(started, settings)
     if level != settings.daemon.log_level != started.daemon.log_level:
         remedies["restart this node without --log-level"] = ["daemon.log_level"]

@@ -5,6 +5,7 @@
     <state_dir>/lock          held (flock) by the running daemon, contains its pid
     <state_dir>/incarnation   the number of the node's latest incarnation
     <state_dir>/record        what the ring asked to persist: ring id, pending views, last primary view
+    <state_dir>/key_store/    the keys of a managed node (``vsync.keystore.folder``)
     <state_dir>/leases        the lease of this incarnation, and longer ones of former ones while they matter
     <state_dir>/running       empty; it shows the next start that this one has crashed (``vsync.runtime.vitals``)
     <state_dir>/written       how many records were written at least: it shows that a record is old or was wiped
@@ -184,7 +185,7 @@ class StateDirectory:
 
     def _open_record(self) -> RecordFile:
         if not (self.path / "record").exists():
-            if any((self.path / name).exists() for name in ("incarnation", "leases", "written")):
+            if any((self.path / name).exists() for name in ("incarnation", "leases", "written", "key_store")):
                 raise self._error(f"record is missing; {_START_ANEW}")  # it is made before these
             self._replace("record", blank())
         try:

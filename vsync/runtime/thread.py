@@ -21,6 +21,8 @@ from vsync.helpers.logs import get_logger
 from vsync.ipc.channel import Channel
 from vsync.ipc.local import LocalChannel
 from vsync.ipc.reply import Reply, wait_until
+from vsync.keystore.folder import Folder
+from vsync.management.on_demand import OnDemand, attach
 from vsync.ring.state_record import stored_lease
 from vsync.runtime.loop import Loop
 from vsync.runtime.recordings import Recordings
@@ -83,7 +85,8 @@ class NodeThread:
         with ExitStack() as opened:
             storage, start_seq = self._open_storage()
             opened.callback(storage.close)
-            transport = self._open_transport(storage.incarnation)
+            folder = None if settings.state_dir is None else Folder(settings.state_dir)
+            transport = self._open_transport(storage.incarnation, folder)
             opened.callback(transport.close)
             room = min(self.config.packet_bytes, transport.packet_bytes)
             self.config = replace(self.config, packet_bytes=room, uid=os.geteuid())
@@ -103,8 +106,12 @@ class NodeThread:
             self._core = core
             self._loop = Loop(core, transport, storage, recordings, self._vitals(core, transport))
             opened.callback(self._loop.discard)
+            self._management: OnDemand | None = None
+            if isinstance(settings.transport, TransportConfig) and isinstance(transport, RedundantLinks):
+                self._management = attach(core, self._loop, transport, settings.transport, folder)
             if settings.socket is not None:
-                self._loop.listen(settings.socket, settings.runtime_dir or settings.socket.parent)
+                key_lists = self._management.lists if self._management else None
+                self._loop.listen(settings.socket, settings.runtime_dir or settings.socket.parent, key_lists)
             opened.pop_all()  # from now on the loop closes them
         name = self.config.name(self.config.node)
         _log.info("node_started", node=name, id=self.config.node, cluster=self.config.cluster)
@@ -167,6 +174,8 @@ class NodeThread:
         try:
             self._loop.run()
         finally:
+            if self._management is not None:
+                self._management.close()
             self._ended.settle(None, None)
 
     def _recordings(self) -> Recordings | None:
@@ -180,10 +189,12 @@ class NodeThread:
         file = options.file if isinstance(options, TransportConfig) else ""
         return Vitals(core, transport, None if folder is None else os.path.abspath(folder), file)
 
-    def _open_transport(self, incarnation: int) -> Transport:
-        if isinstance(self._settings.transport, TransportConfig):
-            return open_transport(self.config, self._settings.transport, incarnation)
-        return self._settings.transport
+    def _open_transport(self, incarnation: int, folder: Folder | None) -> Transport:
+        options = self._settings.transport
+        if not isinstance(options, TransportConfig):
+            return options
+        stored = folder.read() if folder else None
+        return open_transport(self.config, options.with_keys(stored.store.keys) if stored else options, incarnation)
 
     def _check(self, config: ClusterConfig) -> None:
         if isinstance(self._settings.transport, TransportConfig):

@@ -40,7 +40,8 @@ class Vitals:
         self._links = transport if isinstance(transport, RedundantLinks) else None  # others carry no notices
         self._exchange = self._links.facts if self._links else FactExchange(0, core.me.node)
         self._gauges = Gauges(state_dir, file, core.me.node, self._file_changed)
-        self._next_start = NextStart(file, core.me.node, self._links.keys_in_force if self._links else None)
+        keys = self._links.keys_in_force if self._links else None
+        self._next_start = NextStart(file, core.me.node, keys, state_dir)
         self._file: Settings | None = None  # what the file says, if it was edited
         self._started = boot_us()
         self._pauses = {"count": 0, "last_us": 0, "longest_us": 0}

@@ -71,6 +71,8 @@ class NodesService(Service):
         #: member's settings. That is for people only, so that a corrected file is not complained about.
         self.edited_nodes: NodeList | None = None
         self.edited_settings: Callable[[int], Settings | None] | None = None
+        #: Gets each regular view, and the node list that is in force with it if it is primary.
+        self.on_view: Callable[[View, NodeList], None] = lambda view, node_list: None
         self.words = WordCommands()
         self._check = check
         self._commands: dict[int, _Command] = {}
@@ -119,6 +121,13 @@ class NodesService(Service):
             change = Change.of([verb, args.get("settings")])
             if change is None:
                 raise RequestFailed("invalid", "settings are values by key, as in {'timing.lease_ms': 2000}")
+            return change
+        if verb == "key_store":
+            change = Change.of([verb, args.get("digest"), args.get("stored_at"), args.get("beside")])
+            if change is None:
+                raise RequestFailed("invalid", "a key store changes by vsync adopt, invite, keys and clients")
+            if args.get("after") != self.host.node_list.digest:
+                raise RequestFailed("overtaken", OVERTAKEN)
             return change
         if verb == "add_link":
             return Change(verb, 0, addresses=_link_addresses(self.host.node_list, args.get("addresses")))
@@ -216,6 +225,7 @@ class NodesService(Service):
         if view.transitional:
             return
         self._compare_files(view)
+        self.on_view(view, self.host.node_list)
         if not view.primary:
             return
         node_list = self.host.node_list
@@ -317,7 +327,7 @@ class NodesService(Service):
                 return peer
             return replace(peer, addresses=(own.addresses[0], *peer.addresses[1:]))
 
-        if node_list.peer(me) is None:
+        if node_list.peer(me) is None or node_list.is_managed:
             return []
         here, there = len(file.peers[0].addresses), len(node_list.peers[0].addresses)
         if here != there:

@@ -25,7 +25,12 @@ def file_differences(
     files = {node: file for node, file in sorted(file_settings(view.entries).items()) if file is not None}
     if edited is not None:
         files = {node: edited(node) or file for node, file in files.items()}
-    return {node: file.differences(agreed) for node, file in files.items() if file != agreed}
+    differ = {node: file.differences(agreed) for node, file in files.items()}
+    if node_list.is_managed and node_list.files is not None:  # a command needs no edit there
+        for node, file in files.items():
+            edits = file.differences(node_list.files)
+            differ[node] = {key: values for key, values in differ[node].items() if key in edits}
+    return {node: keys for node, keys in differ.items() if keys}
 
 
 def settings_listing(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, cast
 
@@ -20,7 +20,11 @@ from vsync.types import ClusterConfig, Member, QuorumResult, View
 __all__ = ["StatusService"]
 
 BRIEF_GROUPS = 50  #: in a brief status
-VERBS = ("status", "members", "groups", "watch", "bootstrap", "record", "reload_keys")
+#: Commands on the key store. They need files and TLS, so ``vsync.management`` carries them out.
+MANAGEMENT_VERBS = (
+    "adopt", "invite", "invitations", "revoke_invitation", "rotate_key", "clients", "add_client", "revoke_client",
+)  # fmt: skip
+VERBS = ("status", "members", "groups", "watch", "bootstrap", "record", "reload_keys", *MANAGEMENT_VERBS)
 TOO_EARLY = "this node has just started and does not know yet who is absent: look at vsync status, and try again"
 
 
@@ -39,6 +43,8 @@ class StatusService(Service):
         self._watchers: set[int] = set()  #: sessions that are sent every view
         self.since = 0  #: when the current view was installed
         self.history = ViewHistory()
+        #: Takes session, request id, verb and arguments of a command on the key store, and replies later.
+        self.manage: Callable[[int, int, str, Mapping[str, Any]], None] = _no_management
 
     def view(self, view: View, now: int) -> None:
         """Send the view to those who watch."""
@@ -53,7 +59,7 @@ class StatusService(Service):
         self._watchers.discard(session)
 
     def request(self, session: int, rid: int, verb: str, args: Mapping[str, Any], now: int) -> None:
-        """``status``, ``members``, ``groups``, ``watch``, ``bootstrap``, ``record``, ``reload_keys``."""
+        """Handle one of ``VERBS``."""
         host = self.host
         if verb not in VERBS:
             raise RequestFailed("unknown_verb", f"the node knows {', '.join(VERBS)}, not {verb!r}")
@@ -79,6 +85,9 @@ class StatusService(Service):
         elif verb == "record":
             check_administrator(host, session)
             host.record(session, rid)
+        else:
+            check_administrator(host, session)
+            self.manage(session, rid, verb, args)
 
     def _push(self, session: int, view: View) -> None:
         self.host.push(session, self.name, "view", _view_dict(view, self.host.config))
@@ -176,6 +185,10 @@ class StatusService(Service):
             "local": node == host.me.node,
             "representative": member and operational and engine.ring.representative.node == node,
         }
+
+
+def _no_management(session: int, rid: int, verb: str, args: Mapping[str, Any]) -> None:
+    raise RequestFailed("invalid", "this node has no network of its own, so it cannot manage keys")
 
 
 def _view_dict(view: View, config: ClusterConfig) -> ViewRow:

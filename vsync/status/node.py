@@ -186,6 +186,17 @@ class ClientPort(TypedDict):
     last_refusal: dict[str, Any] | None
 
 
+class KeyStoreStatus(TypedDict):
+    """Of a managed node."""
+
+    serial: int  #: of the key store that this node has; 0: none yet
+    present: bool  #: the view is primary, and names that one
+    changing_key: bool
+    votes_due: list[int]  #: nodes that have joined and wait for their votes
+    votes_settled: bool  #: none of them can get its vote with the present members
+    trouble: str
+
+
 # -- what nodes say of their hosts
 
 
@@ -326,6 +337,7 @@ class HostStatus(TypedDict, total=False):
     transport: TransportStatus
     io: Counters
     remote: ClientPort
+    key_store: KeyStoreStatus
     facts: list[NodeFacts | NoFacts]
     absent: list[Absent]
     state_dir: str | None

@@ -52,6 +52,11 @@ class ClusterKey:
         """Eight hexadecimal digits by which people compare two keys. They reveal nothing about the secret."""
         return self.derive("fingerprint")[:4].hex()
 
+    @property
+    def secret(self) -> bytes:
+        """For the key store alone."""
+        return self._secret
+
     def derive(self, purpose: str, context: bytes = b"") -> bytes:
         """Return 32 bytes for one purpose (keyed BLAKE2b). ``purpose``: at most 16 ASCII characters."""
         return hashlib.blake2b(context, key=self._secret, person=purpose.encode("ascii"), digest_size=32).digest()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from vsync.errors import ConfigError
 from vsync.node_list import MAX_LINKS, parse_address
@@ -35,6 +35,10 @@ class TransportConfig:
     def keys(self) -> Keys:
         """Those with which the node starts."""
         return Keys(self.key, self.next_key, self.previous_key) if self.key else Keys()
+
+    def with_keys(self, keys: Keys) -> TransportConfig:
+        """Return the same with other keys."""
+        return replace(self, key=keys.key, next_key=keys.next_key, previous_key=keys.previous_key)
 
 
 def open_transport(config: ClusterConfig, options: TransportConfig, incarnation: int) -> Transport:

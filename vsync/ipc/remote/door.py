@@ -21,7 +21,7 @@ from vsync.helpers.clock import boot_us
 from vsync.helpers.logs import get_logger
 from vsync.helpers.url import host_and_port
 from vsync.ipc.remote.key_list import ClientKey
-from vsync.ipc.remote.key_watch import KeyWatch
+from vsync.ipc.remote.key_watch import ClientKeys
 from vsync.ipc.remote.tls import reason
 from vsync.ipc.room import KEPT_DESCRIPTORS, NO_DESCRIPTORS, OWN_DESCRIPTORS
 
@@ -47,7 +47,7 @@ class Door:
     """Listens at ``address``, and calls ``admit`` with connection, key and source. Raises ``TransportError``."""
 
     def __init__(
-        self, address: str, keys: KeyWatch, admit: Callable[[ssl.SSLSocket, ClientKey, str], None]
+        self, address: str, keys: ClientKeys, admit: Callable[[ssl.SSLSocket, ClientKey, str], None]
     ) -> None:
         host, port = host_and_port(address)
         family = socket.AF_INET6 if ":" in host else socket.AF_INET

@@ -19,7 +19,7 @@ from vsync.errors import ConfigError
 from vsync.ipc.remote.key_list import MAX_ID, ClientKey, KeyList, read_key_list
 from vsync.node_list import NAME
 
-__all__ = ["add_key", "revoke_key"]
+__all__ = ["add_key", "certificate_of", "check_new_key", "new_pem", "revoke_key", "self_signed", "write_key"]
 
 MAX_KEYS = 1000
 
@@ -29,27 +29,42 @@ def add_key(path: Path, name: str, uid: int, gid: int, output: Path, like: Path 
 
     Raises ``ConfigError``.
     """
-    if not NAME.fullmatch(name):
-        raise ConfigError(f"{name!r} is not a name: up to 63 letters, digits and . _ - are allowed")
     if max(uid, gid) > MAX_ID:
         raise ConfigError(f"the numbers of user and group must be at most {MAX_ID}")
     with _changing(path), contextlib.ExitStack() as undo:
         if output.resolve() == path.resolve():
             raise ConfigError(f"{output} is the key list; choose another file for the key")
-        keys = read_key_list(str(path))[0] if path.exists() else KeyList(_new_pem(), ())
-        if any(key.name == name for key in keys.clients):
-            raise ConfigError(f"there is a client key {name} already; revoke it, or choose another name")
-        if len(keys.clients) >= MAX_KEYS:
-            raise ConfigError(f"there are {MAX_KEYS} client keys already; revoke some")
-        pem = _new_pem()
-        with open(os.open(output, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
-            undo.callback(output.unlink)
-            file.write(f"vsync client key {name}\n{pem}{_certificate(keys.node)}")
-        key = ClientKey(name, uid, gid, date.today().isoformat(), ssl.PEM_cert_to_DER_cert(_certificate(pem)))
+        keys = read_key_list(str(path))[0] if path.exists() else KeyList(new_pem(), ())
+        check_new_key(keys, name)
+        certificate = write_key(output, name, certificate_of(keys.node))
+        undo.callback(output.unlink)
+        key = ClientKey(name, uid, gid, date.today().isoformat(), certificate)
         keys = keys._replace(clients=(*keys.clients, key))
         _write(path, keys, like)
         undo.pop_all()
     return keys
+
+
+def check_new_key(keys: KeyList, name: str) -> None:
+    """Raise ``ConfigError`` if the list cannot take a key of this name."""
+    if not NAME.fullmatch(name):
+        raise ConfigError(f"{name!r} is not a name: up to 63 letters, digits and . _ - are allowed")
+    if any(key.name == name for key in keys.clients):
+        raise ConfigError(f"there is a client key {name} already; revoke it, or choose another name")
+    if len(keys.clients) >= MAX_KEYS:
+        raise ConfigError(f"there are {MAX_KEYS} client keys already; revoke some")
+
+
+def write_key(output: Path, name: str, node_certificate: str) -> bytes:
+    """Write a new key into a new file, and return its certificate. Raises ``OSError``."""
+    pem, descriptor = new_pem(), os.open(output, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    try:
+        with open(descriptor, "w") as file:
+            file.write(f"vsync client key {name}\n{pem}{node_certificate}")
+    except BaseException:
+        output.unlink()
+        raise
+    return ssl.PEM_cert_to_DER_cert(certificate_of(pem))
 
 
 def revoke_key(path: Path, name: str) -> KeyList:
@@ -96,16 +111,20 @@ def _write(path: Path, keys: KeyList, like: Path | None) -> None:
         Path(draft).unlink(missing_ok=True)
 
 
-def _new_pem() -> str:
+def new_pem() -> str:
     """Return a secret and its certificate. OpenSSL finds a certificate by its subject, so each has its own."""
-    secret, serial = Ed25519PrivateKey.generate(), x509.random_serial_number()
-    subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, f"vsync {serial:x}")])
+    return self_signed(Ed25519PrivateKey.generate(), f"vsync {x509.random_serial_number():x}")
+
+
+def self_signed(secret: Ed25519PrivateKey, name: str) -> str:
+    """Return a secret and a certificate for it, as PEM."""
+    subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
     certificate = (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(subject)
         .public_key(secret.public_key())
-        .serial_number(serial)
+        .serial_number(x509.random_serial_number())
         .not_valid_before(datetime(1970, 1, 1, tzinfo=UTC))
         .not_valid_after(datetime(9999, 12, 31, tzinfo=UTC))
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
@@ -115,5 +134,6 @@ def _new_pem() -> str:
     return (private + certificate.public_bytes(Encoding.PEM)).decode()
 
 
-def _certificate(pem: str) -> str:
+def certificate_of(pem: str) -> str:
+    """Return the public half of what ``new_pem`` has made."""
     return x509.load_pem_x509_certificate(pem.encode()).public_bytes(Encoding.PEM).decode()

@@ -1,4 +1,4 @@
-"""Reads the key list again when its file changes. It has a thread, as the ring must not wait for a disk."""
+"""The client keys that a node admits: those of its key store, or of a file that is read again when it changes."""
 
 from __future__ import annotations
 
@@ -10,8 +10,9 @@ from typing import NamedTuple
 from vsync.errors import ConfigError
 from vsync.helpers.logs import get_logger
 from vsync.ipc.remote.key_list import ClientKey, read_key_list
+from vsync.ipc.remote.stored_lists import StoredLists
 
-__all__ = ["KeyWatch"]
+__all__ = ["Admitted", "ClientKeys", "KeyWatch"]
 
 LOOK_S = 0.25
 
@@ -27,7 +28,10 @@ class Admitted(NamedTuple):
 
 
 class KeyWatch:
-    """Raises ``ConfigError`` if the list cannot be used at first. Later the last good one stays in force."""
+    """Has a thread, as the ring must not wait for a disk.
+
+    Raises ``ConfigError`` if the list cannot be used at first. Later the last good one stays in force.
+    """
 
     def __init__(self, path: str) -> None:
         self._path = path
@@ -66,3 +70,31 @@ class KeyWatch:
                 if str(e) != self.error:
                     _log.error("client_keys_not_read", error=str(e))
                 self.error = str(e)
+
+
+class ClientKeys:
+    """The file at ``path`` counts until the cluster is managed. Raises ``ConfigError`` as ``KeyWatch`` does."""
+
+    def __init__(self, path: str, stored: StoredLists) -> None:
+        self.stored = stored
+        self.file = None if stored.managed else KeyWatch(path)
+
+    @property
+    def admitted(self) -> Admitted:
+        """While the node is ``behind``, this serves only to tell a client so."""
+        stored = self.stored
+        found = (stored.in_force or stored.newest) if stored.managed else None
+        if found is None:
+            assert self.file is not None
+            return self.file.admitted
+        return found
+
+    @property
+    def behind(self) -> bool:
+        """True if the node has not seen a primary view yet, or lacks the list that the last one has named."""
+        return self.stored.managed and self.stored.in_force is None
+
+    @property
+    def error(self) -> str:
+        """Why the file is not in force, although it should be."""
+        return "" if self.file is None or self.stored.managed else self.file.error

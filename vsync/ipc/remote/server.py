@@ -19,8 +19,9 @@ from vsync.errors import ProtocolError
 from vsync.helpers.clock import boot_us
 from vsync.ipc.remote.door import TICK_US, Door
 from vsync.ipc.remote.key_list import ClientKey
-from vsync.ipc.remote.key_watch import KeyWatch
+from vsync.ipc.remote.key_watch import ClientKeys
 from vsync.ipc.remote.lease import Answer, Promise
+from vsync.ipc.remote.stored_lists import StoredLists
 from vsync.ipc.server import SWEEP_US, Server, for_a_turn
 from vsync.ipc.sessions import SessionHost
 from vsync.ipc.socket_session import SocketSession
@@ -33,6 +34,7 @@ __all__ = ["RemoteServer"]
 LEAVING = "the node is leaving"
 #: Both parts renew leases until one is switched off, and that does not switch off its remote clients.
 SPLIT = "the quorum policy lets two parts of the cluster act, so remote clients are not served"
+BEHIND = "the node has no quorum or is just back, so it does not know which client keys are valid"
 
 
 class RemoteHost(SessionHost, Protocol):
@@ -79,6 +81,7 @@ class RemoteSession(SocketSession):
 
     def flush(self) -> None:
         """The lease goes behind the pushes: a client reads of a loss before it reads a later deadline."""
+        self._remote.follow_keys()
         config = self._remote.host.config
         if not self.ending and config.quorum.excludes:
             answer = self.promise.answer(*self._lease, config.timing.lease, self._remote.timeout)
@@ -98,10 +101,10 @@ class RemoteSession(SocketSession):
 class RemoteServer(Server):
     """Also serves the port that ``[remote]`` names. Raises ``ConfigError`` and ``TransportError``."""
 
-    def __init__(self, path: Path, runtime_dir: Path, host: RemoteHost) -> None:
+    def __init__(self, path: Path, runtime_dir: Path, host: RemoteHost, stored: StoredLists | None = None) -> None:
         self.host = host
         self._options = host.config.sections["remote"]
-        self._keys = KeyWatch(self._options["keys"])
+        self._keys = ClientKeys(self._options["keys"], stored or StoredLists(False))
         self._door = Door(self._options["listen"], self._keys, self._admit)
         try:
             super().__init__(path, runtime_dir, host)
@@ -113,7 +116,9 @@ class RemoteServer(Server):
         self._leave: Callable[[], None] | None = None
         self._terms: object = None  # what objections and leases depend on, at the last review
         self.sweep_at = self._tick_at = self._local_sweep_at = boot_us()
-        self._keys.start()
+        self._in_force: object = None  # the stored list, at the last look
+        if self._keys.file is not None:
+            self._keys.file.start()
 
     @property
     def timeout(self) -> int:
@@ -124,7 +129,16 @@ class RemoteServer(Server):
         """Return that of the key list in force."""
         return self._keys.admitted.fingerprint
 
+    def follow_keys(self) -> None:
+        """If a view has brought another key list, end the sessions that it forbids before they get anything."""
+        stored = self._keys.stored
+        if stored.managed and (in_force := stored.in_force or False) is not self._in_force:
+            self._in_force = in_force
+            self._stop_watching()
+            self._review(boot_us())
+
     def turn(self) -> None:
+        self.follow_keys()
         if self._door.budget > 0:
             self._door.turn()
             if self._door.budget <= 0:
@@ -170,7 +184,11 @@ class RemoteServer(Server):
     def close(self, code: str, text: str) -> None:
         super().close(code, text)
         self._door.close()
-        self._keys.close()
+        self._stop_watching()
+
+    def _stop_watching(self) -> None:
+        if self._keys.file is not None:
+            self._keys.file.close()
 
     def _drop_in_child(self) -> None:
         super()._drop_in_child()
@@ -182,18 +200,22 @@ class RemoteServer(Server):
         self._enter(session)
         if objection := self._objection(session):
             self.refuse(session, *objection)
+        elif self._keys.stored.managed and not self._keys.stored.primary:
+            self.refuse(session, "behind", BEHIND)
 
     def _objection(self, session: RemoteSession) -> tuple[str, str] | None:
         """Return the code and the reason if the session may not go on."""
         if self._leave is not None:
             return "stopped", LEAVING
+        if self._keys.behind:
+            return "behind", BEHIND
         if self._keys.admitted.keys.get(session.key.certificate) != session.key:
             return "revoked", f"the client key {session.key.name} is revoked"
         return None if self.host.config.quorum.excludes else ("policy", SPLIT)
 
     def _review(self, now: int) -> None:
         timeout, admitted = self.timeout, self._keys.admitted
-        terms = admitted, self._leave, self.host.config.settings
+        terms = admitted, self._keys.behind, self._leave, self.host.config.settings
         changed, self._terms = terms != self._terms, terms
         recently = 0 if changed else now - timeout
         for session in self._remote:

@@ -11,7 +11,7 @@ from typing import Any
 from vsync.errors import NotConnected
 from vsync.helpers.files import as_text, read_file
 
-__all__ = ["TlsSocket", "client_context", "node_context", "pem_parts", "reason"]
+__all__ = ["TlsSocket", "client_context", "load_own", "node_context", "pem_parts", "reason"]
 
 _PART = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----([^-]*+)-----END \1-----")
 _PEM_LINE = 64
@@ -46,7 +46,7 @@ def pem_parts(text: str) -> list[str]:
     return parts
 
 
-def _load_own(context: ssl.SSLContext, path: str, pem: str) -> None:
+def load_own(context: ssl.SSLContext, path: str, pem: str) -> None:
     """OpenSSL takes a secret only from a file, and only in its own layout. So it gets a copy in memory.
 
     Without a password it may ask the terminal.
@@ -68,7 +68,7 @@ def _context(protocol: int, path: str, own: str, trusted: str | bytes) -> ssl.SS
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False
     context.verify_mode = ssl.CERT_REQUIRED
-    _load_own(context, path, own)
+    load_own(context, path, own)
     if trusted:
         context.load_verify_locations(cadata=trusted)
     return context

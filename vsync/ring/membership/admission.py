@@ -60,7 +60,7 @@ def acceptable(e: EngineState, sender: Member, info: NodeInfo, ring_seq: int) ->
     if info.wire_max < e.info.wire_min:
         raise FrameError(
             f"node {sender.node} at {info.address} runs release 0.2.0, which cannot be a member once the cluster "
-            "has a [timing] keep_ms: upgrade it"
+            "has a [timing] keep_ms or is managed: upgrade it"
         )
     if e.info.wire_max < info.wire_min:
         raise FrameError(

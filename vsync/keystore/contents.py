@@ -1,0 +1,103 @@
+"""What a key store contains, and its bytes. The node list names a key store by the digest of these bytes."""
+
+from __future__ import annotations
+
+import hashlib
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import NamedTuple
+
+import msgpack
+
+from vsync.helpers.shapes import COUNT, either, unpacked
+from vsync.node_list import DIGEST_BYTES
+from vsync.quorum.due_votes import Due
+from vsync.transport.cluster_key import KEY_BYTES, ClusterKey
+from vsync.transport.key_change import Keys
+
+__all__ = ["MAX_BYTES", "Client", "Invited", "KeyStore"]
+
+VERSION = 1
+MAX_BYTES = 2 << 20
+
+
+class Client(NamedTuple):
+    """The public half of a client key, and the user whose rights it has."""
+
+    name: str
+    uid: int
+    gid: int
+    made: str  #: the date
+    certificate: bytes  #: DER
+
+
+class Invited(NamedTuple):
+    """What the cluster knows of an invitation. Its secret is derived from the cluster key and ``number``."""
+
+    number: bytes
+    expires: int  #: seconds since 1970
+    replaces: int = 0  #: a node
+    votes: int = 1
+    revoked: bool = False
+    host: bytes = b""  #: the hash of the secret of the host that has used it
+    node: int = 0  #: what that host has become
+    added: int = 0  #: ``NodeList.added_in`` of that node
+
+
+def _is_key(value: object) -> bool:
+    return type(value) is bytes and len(value) == KEY_BYTES
+
+
+_KEYS = (_is_key, either(_is_key, None), either(_is_key, None))
+_CLIENT = (str, COUNT, COUNT, str, bytes)
+_INVITED = (bytes, range(1 << 36), COUNT, COUNT, bool, bytes, COUNT, COUNT)
+_SHAPE = (range(VERSION, VERSION + 1), COUNT, bytes, _KEYS, str, [_CLIENT], [_INVITED], [(COUNT,) * 4])
+
+
+@dataclass(frozen=True)
+class KeyStore:
+    """One state of the key store. Its ``repr`` shows no secret."""
+
+    serial: int  #: grows with each change
+    cluster: bytes  #: random; it tells this cluster from others of its name
+    keys: Keys
+    node_pem: str = field(repr=False)  #: the secret and the certificate by which remote clients know a node
+    clients: tuple[Client, ...] = ()
+    invitations: tuple[Invited, ...] = ()
+    due: tuple[Due, ...] = ()  #: votes that nodes are still to get
+
+    @cached_property
+    def packed(self) -> bytes:
+        """The bytes that are stored and sent. They show the secrets."""
+        three = self.keys.key, self.keys.next_key, self.keys.previous_key
+        keys = [key and key.secret for key in three]
+        rows = self.clients, self.invitations, self.due
+        packed: bytes = msgpack.packb((VERSION, self.serial, self.cluster, keys, self.node_pem, *rows))
+        return packed
+
+    @cached_property
+    def digest(self) -> bytes:
+        """What the node list has. It reveals nothing, as the bytes contain random secrets."""
+        return hashlib.sha256(self.packed).digest()[:DIGEST_BYTES]
+
+    @property
+    def changes_key(self) -> bool:
+        """True while two cluster keys are accepted."""
+        return len(self.keys.accepted) > 1
+
+    @classmethod
+    def unpack(cls, packed: bytes) -> KeyStore:
+        """Reverse ``packed``. Raises ``ValueError``, whose text quotes none of the bytes."""
+        try:
+            _, serial, cluster, three, pem, clients, invitations, due = unpacked(packed, _SHAPE)
+        except ValueError:
+            raise ValueError("it is no key store of this release") from None
+        return cls(
+            serial,
+            cluster,
+            Keys(*(each and ClusterKey(each) for each in three)),
+            pem,
+            tuple(Client(*row) for row in clients),
+            tuple(Invited(*row) for row in invitations),
+            tuple(Due(*row) for row in due),
+        )

@@ -1,0 +1,85 @@
+"""An invitation as people copy it: ``vsync1`` and Base32, so that it is one word in every shell and editor.
+
+It has the members' addresses, the *pin* by which the new host recognises them, and a secret by which they recognise
+the invitation. The checksum only tells a slip in copying from a wrong cluster.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+import msgpack
+
+from vsync.errors import ConfigError
+from vsync.helpers.shapes import unpacked
+from vsync.node_list import parse_address
+
+__all__ = ["NUMBER_BYTES", "SECRET_BYTES", "Invitation"]
+
+NUMBER_BYTES = 4
+SECRET_BYTES = 16
+MAX_ADDRESSES = 5  #: more would only make the line longer
+_BEGINNING = "vsync1"
+_SUM_BYTES = 4
+_NONE = "this is no invitation, which begins with vsync1; vsync invite at a member prints one"
+_DAMAGED = "the invitation is altered or incomplete; copy all of it again"
+
+
+@dataclass(frozen=True, slots=True)
+class Invitation:
+    """Its ``repr`` does not show the secret."""
+
+    number: bytes
+    secret: bytes = field(repr=False)
+    pin: bytes  #: SHA-256 of the public key that members show at their join ports
+    addresses: tuple[str, ...]  #: of members, as in the node list
+
+    @classmethod
+    def to(cls, addresses: Iterable[str], number: bytes, secret: bytes, pin: bytes) -> Invitation:
+        """Return one with the first few of these addresses."""
+        return cls(number, secret, pin, tuple(addresses)[:MAX_ADDRESSES])
+
+    def text(self) -> str:
+        """Return the word. It shows the secret."""
+        body = msgpack.packb((self.number, self.secret, self.pin, self.addresses))
+        return _BEGINNING + base64.b32encode(body + _checksum(body)).decode().rstrip("=").lower()
+
+    @classmethod
+    def parse(cls, text: str) -> Invitation:
+        """Read the word, also in quotes, in its whole line, or wrapped by a mail program.
+
+        Raises ``ConfigError``, whose text quotes none of it.
+        """
+        begins = list(re.finditer(rf"(?i)(?<![a-z0-9/]){_BEGINNING}(?=[a-z2-7]{{4}})", text))
+        if not begins:
+            raise ConfigError(_NONE)
+        if len(begins) > 1:
+            raise ConfigError("these are several invitations; give each host one of them")
+        letters = ""
+        for word in re.findall(r"[A-Za-z0-9]+", text[begins[0].end() :][:8192]):
+            letters += word.upper()
+            if (found := cls._of(letters)) is not None:
+                return found
+        raise ConfigError(_DAMAGED)
+
+    @classmethod
+    def _of(cls, letters: str) -> Invitation | None:
+        try:
+            data = base64.b32decode(letters + "=" * (-len(letters) % 8))
+            body = data[:-_SUM_BYTES]
+            if _checksum(body) != data[-_SUM_BYTES:]:
+                return None
+            found = cls(*unpacked(body, (bytes, bytes, bytes, [str])))
+            for address in found.addresses:
+                parse_address(address)
+        except ValueError:
+            return None
+        return found if found.addresses and found.text() == _BEGINNING + letters.lower() else None
+
+
+def _checksum(body: bytes) -> bytes:
+    return hashlib.sha256(body).digest()[:_SUM_BYTES]

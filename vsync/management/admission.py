@@ -1,0 +1,114 @@
+"""Decides what becomes of a host that shows an invitation.
+
+Its node enters the node list in the same change that binds the invitation to it. So an invitation gives one node,
+and a host that asks again gets the same one.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping
+from dataclasses import replace
+from datetime import UTC, datetime
+from typing import Any, NoReturn
+
+from vsync.errors import RequestFailed
+from vsync.keystore.contents import Invited, KeyStore
+from vsync.management.changes import Draft
+from vsync.management.own_node import Standing
+from vsync.node_list import NodeList, Peer
+from vsync.quorum.due_votes import Due, still_due
+from vsync.quorum.node_changes import Change
+
+__all__ = ["NOT_VALID", "admit", "invited", "time_text"]
+
+_NEW = "run vsync invite at a member for a new one"
+NOT_VALID = f"the invitation is not valid: it has expired, or the cluster key has been changed; {_NEW}"
+
+
+def time_text(seconds: int) -> str:
+    """Return a time of the wall clock for people."""
+    return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
+
+
+def invited(store: KeyStore, number: bytes) -> Invited | None:
+    """Return the row of the invitation with this number."""
+    return next((row for row in store.invitations if row.number == number), None)
+
+
+def admit(standing: Standing, store: KeyStore, cluster: str, host: Mapping[str, Any], now: float) -> Draft | None:
+    """Return the change that the ``host`` needs, or ``None`` if it has been made. Raises ``RequestFailed``.
+
+    ``host`` has the arguments of the request ``join``, whose secret is checked already.
+    """
+    node_list, proof = standing.node_list, hashlib.sha256(host["host"]).digest()
+    row = _valid(invited(store, host["number"]), proof, now)
+    if row.host:
+        old = node_list.peer(row.node)
+        if old is None or node_list.added_in(row.node) != row.added:
+            _refuse(f"the node of this invitation has been removed or replaced; {_NEW}")
+        if old.addresses[: len(host["addresses"])] == tuple(host["addresses"]):
+            return None
+    else:
+        _check_past(host, row, node_list, store, cluster)
+        old = node_list.peer(row.replaces)
+        if row.replaces and old is None:
+            _refuse(f"the node that this invitation replaces has been removed; {_NEW}")
+    _check_place(host, old, standing)
+    node = old.node if old else max((*node_list.nodes, *node_list.removed_ids)) + 1
+    # Only a single vote can be taken and given back by one change each, and not with the tie-breaker.
+    breaks_ties = node_list.settings is not None and node_list.settings.quorum.auto_tie_breaker
+    votes = old.votes if old and (old.votes > 1 or breaks_ties) else 0
+    due = still_due(node_list, store.due)
+    gets = row.votes if old is None else next((each.gets for each in due if each.node == node), old.votes)
+    added = node_list.version + 1
+    bound = row._replace(host=proof, node=node, added=added)
+    after = replace(
+        store,
+        invitations=tuple(bound if each == row else each for each in store.invitations),
+        due=(*(each for each in due if each.node != node), *([Due(node, added, votes, gets)] * (votes != gets))),
+    )
+    return Draft(after, Change("replace" if old else "add", node, host["name"], tuple(host["addresses"]), votes))
+
+
+def _valid(row: Invited | None, proof: bytes, now: float) -> Invited:
+    if row is None:
+        _refuse(NOT_VALID)
+    if row.revoked:
+        _refuse(f"the invitation has been revoked; {_NEW}")
+    if row.host not in (b"", proof):
+        _refuse(f"the invitation belongs to another host, which has used it first; {_NEW}")
+    if now >= row.expires:
+        again = ", with --replace and the name of this node" if row.host else ""
+        _refuse(f"the invitation has expired at {time_text(row.expires)}; {_NEW}{again}")
+    return row
+
+
+def _check_past(host: Mapping[str, Any], row: Invited, node_list: NodeList, store: KeyStore, cluster: str) -> None:
+    """The host may have been a node. Its key store gives the cluster as bytes, a file by hand as a name."""
+    if host["cluster"] not in (b"", store.cluster, cluster):
+        _refuse("this host is a node of another cluster; remove it there, and delete its configuration and state")
+    was = node_list.peer(host["was"])
+    if was is not None and row.replaces != was.node:
+        _refuse(f"this host is node {was.name} already; to let it join anew, use vsync invite --replace {was.name}")
+    if was is None and host["was"] and isinstance(host["cluster"], str):
+        _refuse("the configuration of this host is for a node that the cluster lacks; remove that file")
+
+
+def _check_place(host: Mapping[str, Any], old: Peer | None, standing: Standing) -> None:
+    peers = standing.node_list.peers
+    if old is not None and old.node in standing.present:
+        _refuse(f"node {old.name} is a member, so no host can take its place; stop its vsyncd first")
+    if len(host["addresses"]) != len(peers[0].addresses):
+        like = ", ".join(peers[0].addresses)
+        _refuse(f"give one --address for each network of the cluster, in the order of {like}")
+    for peer in (peer for peer in peers if peer != old):
+        instead = f"or use vsync invite --replace {peer.name} if this host takes its place"
+        if peer.name == host["name"]:
+            _refuse(f"the cluster has a node {peer.name} already; give another --name, {instead}")
+        if taken := set(peer.addresses) & set(host["addresses"]):
+            _refuse(f"{min(taken)} is the address of node {peer.name}; give another --address, {instead}")
+
+
+def _refuse(text: str) -> NoReturn:
+    raise RequestFailed("refused", text)

@@ -1,0 +1,102 @@
+"""``vsync adopt``: the keys of the files become the first key store.
+
+It takes two changes. With the first one the nodes open their join ports. Only then can they store the draft that
+the second one names, so no remote client meets a node without its key.
+"""
+
+from __future__ import annotations
+
+import secrets
+from dataclasses import replace
+
+from vsync.errors import RequestFailed
+from vsync.ipc.remote.key_changes import new_pem
+from vsync.ipc.remote.key_list import KeyList, read_key_list
+from vsync.keystore.contents import Client, KeyStore
+from vsync.management.changes import Changes, Draft, persist
+from vsync.management.local_store import LocalStore
+from vsync.management.members import Members
+from vsync.management.own_node import OwnNode, Standing
+from vsync.node_list import ADOPTING
+from vsync.transport.key_change import Keys
+
+__all__ = ["adopt", "file_key_list", "first_store"]
+
+
+def first_store(keys: Keys, key_list: KeyList | None = None) -> KeyStore:
+    """Return the key store with which a cluster begins."""
+    node_pem, clients = key_list or KeyList(new_pem(), ())
+    return KeyStore(1, secrets.token_bytes(8), keys, node_pem, tuple(Client(*key) for key in clients))
+
+
+def file_key_list(node: OwnNode) -> KeyList | None:
+    """Return the key list that the node's configuration names. Raises ``ConfigError``."""
+    return read_key_list(node.key_list_file)[0] if node.key_list_file else None
+
+
+def adopt(node: OwnNode, members: Members, local: LocalStore, changes: Changes, anew: bool) -> bool:
+    """Return false if the cluster was managed already. Raises ``VsyncError``.
+
+    ``anew``: the key store that the node list names is lost, so that of this node takes its place.
+    """
+    tried = False
+
+    def step() -> bool:
+        nonlocal tried
+        standing = node.primary()
+        named = standing.node_list.key_store
+        if standing.node_list.is_managed and not (anew and _is_lost(members, local, standing)):
+            changes.present()
+            return True
+        tried = True
+        if not named:
+            _check_cluster(node, standing)
+            changes.name_in_list(standing, ADOPTING)
+        elif named == ADOPTING and local.present is None:
+            changes.propose(standing, Draft(_of_files(node, members, standing)))
+        elif local.present is not None:
+            changes.propose(standing, Draft(replace(local.present, serial=local.present.serial + 1)))
+        else:
+            raise RequestFailed("invalid", "this node has no key store either; run the command at another one")
+        return False
+
+    while not persist(step):
+        pass
+    return tried
+
+
+def _is_lost(members: Members, local: LocalStore, standing: Standing) -> bool:
+    digest = standing.node_list.key_store
+    try:
+        local.find(digest) or members.get(standing.members, digest)
+    except RequestFailed:
+        return True
+    return False
+
+
+def _check_cluster(node: OwnNode, standing: Standing) -> None:
+    settings = standing.node_list.settings
+    if settings is not None and (policy := settings.quorum.policy) in ("two_node", "none"):
+        raise RequestFailed("invalid", f"under policy {policy} two parts could change the keys; keep them in files")
+    if len(node.keys.accepted) > 1:
+        raise RequestFailed("invalid", "a change of the cluster key is under way; finish it first")
+    _check_complete(standing)
+
+
+def _check_complete(standing: Standing) -> None:
+    if names := ", ".join(peer.name for peer in standing.absent):
+        raise RequestFailed("absent", f"a cluster is adopted only while all nodes are members; start {names}")
+
+
+def _of_files(node: OwnNode, members: Members, standing: Standing) -> KeyStore:
+    """All files must agree: else a revoked client key could come back, or a valid one get lost."""
+    _check_cluster(node, standing)
+    key_list, own_keys = file_key_list(node), tuple(key.fingerprint for key in node.keys.accepted)
+    for peer, state in members.ask_all(standing.members, "state").items():
+        if state["keys"] != own_keys:
+            raise RequestFailed("invalid", f"node {peer.name} has other cluster keys; finish their change first")
+        if state["key_list"] and key_list is None:
+            raise RequestFailed("invalid", f"this node lacks the client keys; run the command at node {peer.name}")
+        if key_list is not None and state["key_list"] not in ("", key_list.fingerprint):
+            raise RequestFailed("invalid", f"node {peer.name} has another key list; copy the newest to all nodes")
+    return first_store(node.keys, key_list)

@@ -1,0 +1,84 @@
+"""What a node answers at its join port."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Mapping
+from typing import Any
+
+from vsync.errors import RequestFailed
+from vsync.helpers.logs import get_logger
+from vsync.keystore.contents import KeyStore
+from vsync.keystore.folder import StoredNode
+from vsync.management.admission import NOT_VALID, admit, invited
+from vsync.management.adoption import file_key_list
+from vsync.management.certificates import invitation_secret, member_secret
+from vsync.management.changes import Changes, Draft
+from vsync.management.local_store import LocalStore
+from vsync.management.members import Members
+from vsync.management.messages import Request
+from vsync.management.own_node import OwnNode, Standing
+
+__all__ = ["Answers"]
+
+JOIN_S = 4.0  #: then the host tries another member
+
+_log = get_logger("vsync.keys")
+
+
+class Answers:
+    """Thread-safe."""
+
+    def __init__(self, node: OwnNode, members: Members, local: LocalStore, changes: Changes) -> None:
+        self._node, self._members, self._local, self._changes = node, members, local, changes
+
+    def answer(self, request: Request, source: str) -> Mapping[str, Any]:
+        """Return the result. Raises ``VsyncError``."""
+        verb, secret, args = request
+        keys = self._node.keys.accepted
+        good = (invitation_secret(key, args["number"]) if verb == "join" else member_secret(key) for key in keys)
+        if not any(secrets.compare_digest(secret, each) for each in good):
+            raise RequestFailed("refused", NOT_VALID if verb == "join" else "that is not the secret of a member")
+        if verb == "join":
+            return self._join(args, source)
+        if verb == "state":
+            return self._state()
+        standing = self._node.standing()
+        caller = [peer for peer in standing.members if peer.node == args["node"]]
+        if not caller:  # a node that was removed must not learn the next key
+            raise RequestFailed("busy", f"node {args['node']} is no member of its view")
+        if verb == "fetch":
+            self._local.add_draft(self._local.find(args["digest"]) or self._members.get(caller, args["digest"]))
+            return {}
+        if (store := self._local.find(args["digest"])) is None:
+            raise RequestFailed("busy", "it has no such key store; start the absent nodes")
+        return {"store": store.packed}
+
+    def _state(self) -> dict[str, Any]:
+        standing, store = self._local.follow()
+        key_list = None if store else file_key_list(self._node)
+        return {
+            "view": standing.view,
+            "digest": store.digest if store else b"",
+            "has_state": standing.has_state,
+            "keys": [key.fingerprint for key in self._node.keys.accepted],
+            "key_list": key_list.fingerprint if key_list else "",
+        }
+
+    def _join(self, host: Mapping[str, Any], source: str) -> dict[str, Any]:
+        cluster, number = self._node.cluster, host["number"]
+
+        def next_draft(standing: Standing, store: KeyStore) -> Draft | None:
+            return admit(standing, store, cluster, host, time.time())
+
+        try:
+            standing, store = self._changes.make(next_draft, JOIN_S)
+        except RequestFailed as e:
+            _log.warning("host_refused", invitation=number.hex(), source=source, why=str(e))
+            raise
+        row = invited(store, number)
+        assert row is not None
+        _log.info("host_admitted", invitation=number.hex(), source=source, id=row.node)
+        stored = StoredNode(cluster, row.node, standing.node_list, number, store)
+        return {"stored": stored.encode(), "transport": self._node.transport}

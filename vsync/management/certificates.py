@@ -1,0 +1,87 @@
+"""The certificate of the join port, and the secrets that are shown there. All are derived from the cluster key.
+
+A caller knows the hash of the public key beforehand, its *pin*, and shows its own secret only to a node that has
+proved that key in the handshake.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import ssl
+from functools import lru_cache
+
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+from vsync.ipc.remote.key_changes import self_signed
+from vsync.ipc.remote.tls import load_own
+from vsync.keystore.invitation import SECRET_BYTES
+from vsync.transport.cluster_key import ClusterKey
+from vsync.transport.key_change import Keys
+
+__all__ = [
+    "caller_context", "invitation_secret", "is_ahead", "member_secret", "pin_of", "pin_shown", "port_context",
+]  # fmt: skip
+
+
+def member_secret(key: ClusterKey) -> bytes:
+    """Return what a node shows at another node's join port."""
+    return key.derive("join member")
+
+
+def invitation_secret(key: ClusterKey, number: bytes) -> bytes:
+    """Return what a new host shows there."""
+    return key.derive("join invitation", number)[:SECRET_BYTES]
+
+
+def pin_of(key: ClusterKey) -> bytes:
+    """Return the pin of the nodes that use this key."""
+    return _pin(_private(key).public_key())
+
+
+def pin_shown(certificate: bytes) -> bytes:
+    """Return the pin of a certificate that a port has shown; nothing if it cannot be read."""
+    try:
+        return _pin(x509.load_der_x509_certificate(certificate).public_key())
+    except Exception:  # noqa: BLE001 - whatever a stranger's bytes do to the decoder
+        return b""
+
+
+def is_ahead(certificate: bytes, serial: int, key: ClusterKey) -> bool:
+    """True if its node has a later key store, which does not accept this key. Nothing proves that: it is advice."""
+    try:
+        name = x509.load_der_x509_certificate(certificate).subject.rfc4514_string()
+        _, theirs, *accepted = name.split()
+        return int(theirs) > serial and key.fingerprint not in accepted
+    except Exception:  # noqa: BLE001 - whatever a stranger's bytes do to the decoder
+        return False
+
+
+@lru_cache(maxsize=4)
+def port_context(keys: Keys, serial: int) -> ssl.SSLContext:
+    """Return the context of a node that has these keys from the key store with this serial."""
+    name = f"vsync {serial} {' '.join(key.fingerprint for key in keys.accepted)}"
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version, context.num_tickets = ssl.TLSVersion.TLSv1_3, 0
+    load_own(context, "", self_signed(_private(keys.accepted[0]), name))
+    return context
+
+
+def caller_context() -> ssl.SSLContext:
+    """Return the context of a caller. OpenSSL checks that the node has the key that it shows, and the caller that
+    it is the pinned one.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version, context.check_hostname = ssl.TLSVersion.TLSv1_3, False
+    context.verify_mode = ssl.CERT_NONE
+    return context
+
+
+def _private(key: ClusterKey) -> Ed25519PrivateKey:
+    return Ed25519PrivateKey.from_private_bytes(key.derive("join port"))
+
+
+def _pin(public: CertificatePublicKeyTypes) -> bytes:
+    return hashlib.sha256(public.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).digest()

@@ -1,0 +1,114 @@
+"""How the key store changes: all members store a draft, and then the node list names it.
+
+The change of the node list counts only if that list is still the one from which the draft was made. So two changes
+cannot undo each other, and the one that lost is made again from the newer key store.
+"""
+
+from __future__ import annotations
+
+import random
+import threading
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from typing import NamedTuple, TypeVar
+
+from vsync.errors import RequestFailed
+from vsync.keystore.contents import MAX_BYTES, KeyStore
+from vsync.management.local_store import LocalStore
+from vsync.management.members import Members
+from vsync.management.own_node import OwnNode, Standing
+from vsync.quorum.due_votes import still_due
+from vsync.quorum.node_changes import Change
+
+__all__ = ["NOT_MANAGED", "PATIENCE_S", "Changes", "Draft", "persist"]
+
+PATIENCE_S = 10.0  #: for one change; a failure of a member takes a few seconds to pass
+#: Codes of refusals that another attempt may not meet.
+PASSING = frozenset({"busy", "overtaken", "lost", "no_quorum", "unreachable", "absent", "backpressure"})
+NOT_MANAGED = "this cluster has its nodes and keys from files; run vsync adopt to let it manage them"
+
+_T = TypeVar("_T")
+
+
+class Draft(NamedTuple):
+    """A new key store, and a change of a node that is made with it."""
+
+    store: KeyStore
+    beside: Change | None = None
+
+
+def persist(attempt: Callable[[], _T], seconds: float = PATIENCE_S) -> _T:
+    """Return the result of the first attempt that succeeds. Raises the last ``RequestFailed`` after that time."""
+    end, pause = time.monotonic() + seconds, 0.02
+    while True:
+        try:
+            return attempt()
+        except RequestFailed as e:
+            if e.code not in PASSING or time.monotonic() >= end:
+                raise
+        time.sleep(pause * random.uniform(0.5, 1.5))  # two nodes must not keep overtaking each other
+        pause = min(2 * pause, 0.3)
+
+
+class Changes:
+    """Thread-safe. The methods raise ``RequestFailed``."""
+
+    def __init__(self, node: OwnNode, members: Members, local: LocalStore) -> None:
+        self._node, self._members, self._local = node, members, local
+        self._lock = threading.Lock()
+
+    def present(self) -> tuple[Standing, KeyStore]:
+        """Return the primary view and its key store."""
+        standing, store = self._local.follow()
+        if store is None:
+            raise RequestFailed("not_managed", NOT_MANAGED)
+        return standing, store
+
+    def make(
+        self, next_draft: Callable[[Standing, KeyStore], Draft | None], seconds: float = PATIENCE_S
+    ) -> tuple[Standing, KeyStore]:
+        """Put in force what ``next_draft`` returns, until it returns ``None``. All members have the result then.
+
+        It must see from the key store whether its work is done, as an attempt may fail and still take effect.
+        """
+        tried = False
+
+        def step() -> tuple[Standing, KeyStore] | None:
+            nonlocal tried
+            with self._lock:
+                standing, store = self.present()
+                draft = next_draft(standing, store)
+                if draft is not None or tried:
+                    self._confirm(standing, store)
+                if draft is None:
+                    return standing, store
+                tried = True
+                self.propose(standing, draft._replace(store=replace(draft.store, serial=store.serial + 1)))
+                return None
+
+        while (done := persist(step, seconds)) is None:
+            pass
+        return done
+
+    def propose(self, standing: Standing, draft: Draft) -> None:
+        """One attempt."""
+        store, beside = draft
+        if beside is None:
+            store = replace(store, due=still_due(standing.node_list, store.due))
+        if len(store.packed) > MAX_BYTES:
+            raise RequestFailed("invalid", "the key store is full; revoke client keys")
+        self._local.add_draft(store)
+        self._members.ask_all(standing.members, "fetch", digest=store.digest, node=self._node.id)
+        self.name_in_list(standing, store.digest, beside)
+
+    def name_in_list(self, standing: Standing, digest: bytes, beside: Change | None = None) -> None:
+        """Let the node list name this digest."""
+        args = {"after": standing.node_list.digest, "digest": digest, "stored_at": list(standing.present)}
+        self._node.change_nodes("key_store", {**args, "beside": beside and list(beside.row)})
+
+    def _confirm(self, standing: Standing, store: KeyStore) -> None:
+        """No member may be two steps behind: it would lose the others in a change of the cluster key."""
+        for peer, state in self._members.ask_all(standing.members, "state").items():
+            if state["digest"] != store.digest:
+                raise RequestFailed("busy", f"node {peer.name} has another key store; run vsync check there")

@@ -1,0 +1,93 @@
+"""What travels at the join port, inside TLS: one request and one reply, each a length and msgpack."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+import msgpack
+
+from vsync.errors import RequestFailed
+from vsync.helpers.shapes import COUNT, either, fits, unpacked
+from vsync.keystore import contents
+
+__all__ = ["MAX_REPLY", "MAX_REQUEST", "Request", "decode_reply", "encode_reply", "receive", "send"]
+
+VERSION = 1
+MAX_REQUEST = 8192  #: anybody may send one
+MAX_REPLY = contents.MAX_BYTES + 65536
+
+_ID_OR_NAME = either(bytes, str)
+#: By verb: the shapes of its arguments and of its result.
+SHAPES: dict[str, tuple[Any, Any]] = {
+    "join": (
+        {"number": bytes, "host": bytes, "name": str, "addresses": [str], "was": COUNT, "cluster": _ID_OR_NAME},
+        {"stored": bytes, "transport": {"transport": str, "mtu": COUNT}},
+    ),
+    "state": ({}, {"view": str, "digest": bytes, "has_state": bool, "keys": [str], "key_list": str}),
+    "get": ({"digest": bytes, "node": COUNT}, {"store": bytes}),
+    "fetch": ({"digest": bytes, "node": COUNT}, {}),
+}
+
+
+class Request(NamedTuple):
+    """``secret`` is that of an invitation for ``join``, and else that of a member."""
+
+    verb: str
+    secret: bytes
+    args: Mapping[str, Any]
+
+    def encode(self) -> bytes:
+        packed: bytes = msgpack.packb((VERSION, *self))
+        return packed
+
+    @classmethod
+    def decode(cls, data: bytes) -> Request:
+        """Raises ``RequestFailed``."""
+        try:
+            _, verb, secret, args = unpacked(data, (range(VERSION, VERSION + 1), str, bytes, dict))
+            if verb in SHAPES and fits(args, SHAPES[verb][0]):
+                return cls(verb, secret, args)
+        except ValueError:
+            pass
+        raise RequestFailed("invalid", "the node does not understand the request; install the same release")
+
+
+def encode_reply(result: Mapping[str, Any] | RequestFailed) -> bytes:
+    """Return the bytes of a result or a refusal."""
+    packed: bytes = msgpack.packb((result.code, result.message) if isinstance(result, RequestFailed) else result)
+    return packed
+
+
+def decode_reply(verb: str, data: bytes) -> dict[str, Any]:
+    """Return the result. Raises ``RequestFailed`` for a refusal, and for bytes that make no sense."""
+    try:
+        reply = unpacked(data, either((str, str), SHAPES[verb][1]))
+    except ValueError:
+        raise RequestFailed("invalid", "the reply makes no sense; install the same release") from None
+    if isinstance(reply, tuple):
+        raise RequestFailed(*reply)
+    return dict(reply)
+
+
+def send(connection: socket.socket, data: bytes) -> None:
+    """Raises ``OSError``."""
+    connection.sendall(len(data).to_bytes(4, "big") + data)
+
+
+def receive(connection: socket.socket, limit: int) -> bytes:
+    """Raises ``OSError``."""
+    length = int.from_bytes(_exactly(connection, 4), "big")
+    if length > limit:
+        raise ConnectionAbortedError("the message is too long")
+    return _exactly(connection, length)
+
+
+def _exactly(connection: socket.socket, length: int) -> bytes:
+    data = bytearray()
+    while len(data) < length:
+        if not (more := connection.recv(length - len(data))):
+            raise ConnectionAbortedError("the connection was closed")
+        data += more
+    return bytes(data)

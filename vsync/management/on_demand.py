@@ -1,0 +1,148 @@
+"""Connects a node with its management, and loads that only when it is needed: TLS takes time and memory."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from vsync.core.core import Core
+from vsync.errors import NotConnected, RequestFailed, VsyncError
+from vsync.ipc.local import LocalChannel, LocalHost
+from vsync.ipc.remote.stored_lists import StoredLists
+from vsync.keystore.folder import Folder
+from vsync.management.own_node import OwnNode
+from vsync.node_list import NodeList
+from vsync.quorum.due_votes import next_vote, still_due
+from vsync.status.node import KeyStoreStatus
+from vsync.transport.config import TransportConfig
+from vsync.transport.redundant import RedundantLinks
+from vsync.types import View
+
+if TYPE_CHECKING:
+    from vsync.management.manager import Management
+
+__all__ = ["OnDemand", "attach"]
+
+MOST_COMMANDS = 16  #: at a time; each has a thread
+MANAGED = "this cluster has its keys in its key store, not in files: vsync keys rotate changes them"
+
+Reply = Callable[[bool, Mapping[str, Any]], None]
+
+
+def attach(
+    core: Core, loop: LocalHost, links: RedundantLinks, options: TransportConfig, folder: Folder | None
+) -> OnDemand:
+    """Give a node its management, before its thread starts. Raises ``VsyncError``."""
+    transport = {"transport": options.kind, "mtu": options.mtu}
+    node = OwnNode(core, links, loop.post, partial(LocalChannel, loop, "key store"), options.listen, transport)
+    management, io_status, reload_keys = OnDemand(node, folder), core.io_status, core.reload_keys
+
+    def manage(session: int, rid: int, verb: str, args: Mapping[str, Any]) -> None:
+        def reply(ok: bool, data: Mapping[str, Any]) -> None:
+            loop.post(partial(loop.session_reply, session, rid, ok, data))
+
+        management.command(verb, args, core.sessions[session].uid, reply)
+
+    def reload_unless_managed(force: bool) -> None:
+        if management.lists.managed:
+            raise RequestFailed("managed", MANAGED)
+        reload_keys(force)
+
+    core.nodes.on_view, core.node.manage, core.reload_keys = management.view, manage, reload_unless_managed
+    core.io_status = lambda: {**io_status(), **management.status()}
+    return management
+
+
+class OnDemand:
+    """The ring's thread calls the methods. Raises ``VsyncError`` if the key store cannot be read."""
+
+    def __init__(self, node: OwnNode, folder: Folder | None) -> None:
+        self.lists = StoredLists(folder is not None and folder.exists())  #: for the port of remote clients
+        self._node, self._folder = node, folder
+        self._management: Management | None = None
+        self._lock = threading.Lock()
+        self._commands = threading.Semaphore(MOST_COMMANDS)
+        self._following = self._closed = False
+        self._trouble = ""
+        self._seen: tuple[View, NodeList] | None = None
+        if self.lists.managed:
+            self._load()
+
+    def view(self, view: View, node_list: NodeList) -> None:
+        """A regular view has been installed."""
+        self._seen = view, node_list
+        self.lists.view(view.primary, node_list.key_store if node_list.is_managed else b"")
+        if not self._following and (self.lists.managed or node_list.key_store) and self._node.keys.key:
+            self._following = True
+            threading.Thread(target=self._follow, name="vsync-key-store", daemon=True).start()
+        elif self._management is not None:
+            self._management.follower.wake()
+
+    def command(self, verb: str, args: Mapping[str, Any], uid: int, reply: Reply) -> None:
+        """Begin an operator's command. Another thread calls ``reply``. Raises ``RequestFailed``."""
+        if self._node.transport["transport"] == "corosync":
+            raise RequestFailed("not_managed", "with engine corosync the nodes and keys stay in files")
+        if self._node.keys.key is None:
+            raise RequestFailed("not_managed", "this cluster has no key; give it one with vsync keygen first")
+        if not self._commands.acquire(blocking=False):
+            raise RequestFailed("busy", "too many commands are under way: repeat this one later")
+        threading.Thread(target=self._run, args=(verb, args, uid, reply), name="vsync-command", daemon=True).start()
+
+    def status(self) -> dict[str, KeyStoreStatus]:
+        """Return its part of the node's status; nothing for a node that has its keys from files."""
+        if not self.lists.managed:
+            return {}
+        management = self._management
+        store = management.local.present if management else None
+        status: KeyStoreStatus = {
+            "serial": store.serial if store else 0,
+            "present": False,
+            "changing_key": bool(store and store.changes_key),
+            "votes_due": [],
+            "votes_settled": False,
+            "trouble": management.follower.trouble if management else self._trouble,
+        }
+        if store is not None and self._seen is not None:
+            view, node_list = self._seen
+            status["present"] = view.primary and node_list.key_store == store.digest
+            status["votes_due"] = [due.node for due in still_due(node_list, store.due) if due.gets > due.has]
+            status["votes_settled"] = not next_vote(node_list, store.due, view.nodes, view.nodes)
+        return {"key_store": status}
+
+    def close(self) -> None:
+        """The node has ended."""
+        with self._lock:
+            self._closed = True
+            if self._management is not None:
+                self._management.close()
+
+    def _load(self) -> Management:
+        from vsync.management.manager import Management
+
+        with self._lock:
+            if self._closed:
+                raise NotConnected("the node has ended")
+            if self._management is None:
+                self._management = Management(self._node, self._folder, self.lists)
+            return self._management
+
+    def _follow(self) -> None:
+        try:
+            self._load().follower.start()
+        except VsyncError as e:
+            self._trouble = str(e)
+
+    def _run(self, verb: str, args: Mapping[str, Any], uid: int, reply: Reply) -> None:
+        result: Mapping[str, Any] = {"code": "failed", "message": "the command has failed; read the daemon's log"}
+        ok = False
+        try:
+            result, ok = self._load().commands.run(verb, args, uid), True
+        except VsyncError as e:
+            result = {"code": e.code if isinstance(e, RequestFailed) else "invalid", "message": str(e)}
+        finally:
+            self._commands.release()
+            with contextlib.suppress(NotConnected):
+                reply(ok, result)

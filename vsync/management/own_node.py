@@ -1,0 +1,125 @@
+"""How the threads of the management reach their own node."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping
+from concurrent.futures import Future
+from typing import Any, NamedTuple, TypeVar
+
+from vsync.core.core import Core
+from vsync.errors import RequestFailed, VsyncError
+from vsync.ipc.channel import Channel
+from vsync.node_list import NodeList, Peer
+from vsync.transport.key_change import Keys
+from vsync.transport.redundant import RedundantLinks
+
+__all__ = ["OwnNode", "Standing"]
+
+ANSWER_S = 5.0
+
+_T = TypeVar("_T")
+
+
+class Standing(NamedTuple):
+    """The node at one instant."""
+
+    view: str  #: its id; empty before the first one
+    primary: bool
+    why: str  #: the quorum result in words
+    present: tuple[int, ...]
+    node_list: NodeList
+    has_state: bool  #: of all services
+    changing: bool  #: the ring is being formed again
+
+    @property
+    def members(self) -> list[Peer]:
+        return [peer for peer in self.node_list.peers if peer.node in self.present]
+
+    @property
+    def absent(self) -> list[Peer]:
+        return [peer for peer in self.node_list.peers if peer.node not in self.present]
+
+
+class OwnNode:
+    """``post`` lets the ring's thread call a function, and ``open_channel`` opens a session with the node.
+
+    The methods raise ``NotConnected`` when the node has ended, and ``RequestFailed``.
+    """
+
+    def __init__(
+        self,
+        core: Core,
+        links: RedundantLinks,
+        post: Callable[[Callable[[], None]], None],
+        open_channel: Callable[[], Channel],
+        listen: tuple[str, ...],
+        transport: Mapping[str, Any],
+    ) -> None:
+        self.id, self.cluster, self.uid = core.me.node, core.config.cluster, os.getuid()
+        self.transport = transport  #: the keys of ``[cluster]`` that a new node needs, too
+        self.key_list_file: str | None = core.config.sections.get("remote", {}).get("keys")
+        self._core, self._links, self._post, self._open_channel = core, links, post, open_channel
+        self._listen = listen
+
+    @property
+    def keys(self) -> Keys:
+        """The cluster keys that the transport has."""
+        return self._links.keys_in_force()
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        """Where the ring listens."""
+        own = self._links.me.addresses
+        return (*self._listen[: len(own)], *own[len(self._listen) :])
+
+    def use_keys(self, keys: Keys) -> None:
+        """Give the transport these keys. The cluster has made sure that no member is lost by that."""
+        if keys != self.keys:
+            self._on_ring(lambda: self._links.change_keys(keys, force=True))
+
+    def standing(self) -> Standing:
+        return self._on_ring(self._standing)
+
+    def primary(self) -> Standing:
+        """As ``standing``, but refuse unless the view is primary and its node list is in force."""
+        standing = self.standing()
+        if not standing.primary:
+            raise RequestFailed("no_quorum", f"the view is not primary, so nothing can be changed: {standing.why}")
+        if standing.changing:
+            raise RequestFailed("busy", "the ring is being formed again: repeat the command")
+        return standing
+
+    def change_nodes(self, verb: str, args: Mapping[str, Any]) -> None:
+        """Make a change of the node list, and return when it is in force."""
+        channel = self._open_channel()
+        try:
+            channel.call("nodes", verb, args, ANSWER_S)
+        except TimeoutError:
+            raise RequestFailed("busy", "the change is not in force yet: repeat the command") from None
+        finally:
+            channel.close()
+
+    def _standing(self) -> Standing:
+        core, view = self._core, self._core.view
+        if view is None:
+            return Standing("", False, "there is none yet", (), core.node_list, False, True)
+        has_state = all(service.has_state() for service in core.services)
+        changing = not core.in_view() or core.engine.record.new_list
+        why = view.quorum.why
+        return Standing(str(view.id), view.primary, why, view.nodes, core.node_list, has_state, changing)
+
+    def _on_ring(self, call: Callable[[], _T]) -> _T:
+        result: Future[_T] = Future()
+
+        def run() -> None:
+            try:
+                result.set_result(call())
+            except VsyncError as e:
+                result.set_exception(e)
+
+        self._post(run)
+        try:
+            return result.result(ANSWER_S)
+        except TimeoutError:
+            raise RequestFailed("busy", "the node does not answer: repeat the command") from None

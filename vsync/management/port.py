@@ -1,0 +1,100 @@
+"""The join port of a node: TLS, with a thread for each connection, so that no caller holds the ring up."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import ssl
+import threading
+from collections.abc import Callable, Iterable, Mapping
+from socketserver import BaseRequestHandler
+from typing import Any
+
+from vsync.errors import RequestFailed, VsyncError
+from vsync.helpers.bounded_server import BoundedServer
+from vsync.helpers.forked import close_in_child
+from vsync.helpers.url import host_and_port
+from vsync.ipc.remote.tls import reason
+from vsync.keystore.ports import join_address
+from vsync.management import messages
+
+__all__ = ["JoinPort"]
+
+SILENT_S = 5.0
+
+Answer = Callable[[messages.Request, str], Mapping[str, Any]]  #: gets the caller's IP address, too
+
+
+class _Listener(BoundedServer):
+    most_connections = request_queue_size = 32
+
+    def __init__(self, address: str, context: Callable[[], ssl.SSLContext], answer: Answer) -> None:
+        self._context, self._answer, self._closed = context, answer, False
+        super().__init__(host_and_port(address), BaseRequestHandler)
+        threading.Thread(target=self._run, name="vsync-join-port", daemon=True).start()
+
+    def close(self) -> None:
+        self._closed = True
+        with contextlib.suppress(OSError):
+            self.socket.shutdown(socket.SHUT_RDWR)
+
+    def _run(self) -> None:
+        with self:
+            while not self._closed:
+                self.handle_request()
+
+    def get_request(self) -> tuple[socket.socket, Any]:
+        try:
+            return super().get_request()
+        except OSError:
+            if not self._closed:  # without descriptors the listener stays ready
+                threading.Event().wait(0.1)
+            raise
+
+    def finish_request(self, request: Any, client_address: Any) -> None:
+        # TLS takes a socket over, and the server needs its own to end the oldest connection.
+        with contextlib.suppress(OSError), request.dup() as plain:
+            plain.settimeout(SILENT_S)
+            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            with self._context().wrap_socket(plain, server_side=True) as connection:
+                data = messages.receive(connection, messages.MAX_REQUEST)
+                messages.send(connection, messages.encode_reply(self._result(data, client_address[0])))
+
+    def _result(self, data: bytes, source: str) -> Mapping[str, Any] | RequestFailed:
+        try:
+            return self._answer(messages.Request.decode(data), source)
+        except RequestFailed as e:
+            return e
+        except VsyncError as e:
+            return RequestFailed("failed", str(e))
+
+
+class JoinPort:
+    """Listens at each address of the node."""
+
+    def __init__(self, context: Callable[[], ssl.SSLContext], answer: Answer) -> None:
+        self._context, self._answer = context, answer
+        self._listeners: dict[str, _Listener] = {}
+        self._lock, self._closed = threading.Lock(), False
+        close_in_child(self._drop)
+
+    def listen(self, addresses: Iterable[str]) -> str:
+        """Listen beside these addresses of the ring, and at no others. Return what has failed, or nothing."""
+        wanted, trouble = [join_address(address) for address in addresses], ""
+        with self._lock:
+            for address in self._listeners.keys() - set(wanted):
+                self._listeners.pop(address).close()
+            for address in [] if self._closed else [each for each in wanted if each not in self._listeners]:
+                try:
+                    self._listeners[address] = _Listener(address, self._context, self._answer)
+                except (OSError, ValueError) as e:
+                    trouble = f"the join port {address} cannot be opened: {reason(e)}; make it free"
+        return trouble
+
+    def close(self) -> None:
+        self._closed = True
+        self.listen(())
+
+    def _drop(self) -> None:
+        for listener in self._listeners.values():
+            listener.socket.close()
