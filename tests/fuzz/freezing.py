@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import itertools
 import pickle
 from types import CellType, FunctionType, GeneratorType
 from typing import Any
@@ -20,6 +21,8 @@ class _Pickler(pickle.Pickler):
     def reducer_override(self, value: Any) -> Any:
         if type(value) is GeneratorType and value.gi_frame is None:  # a job that has ended
             return iter, ((),)
+        if type(value) is itertools.count:  # Python 3.14 pickles none
+            return itertools.count, (int(repr(value).removeprefix("count(").removesuffix(")")),)
         if type(value) is FunctionType and "<" in value.__qualname__:
             _CLOSURES.append(value)
             return _closure, (len(_CLOSURES) - 1, *(cell.cell_contents for cell in value.__closure__ or ()))

@@ -47,6 +47,13 @@ def silent() -> Iterator[Handler]:
     yield print
 
 
+def test_a_process_imports_no_module_of_the_current_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "socket.py").write_text("raise SystemExit(1)")
+    monkeypatch.chdir(tmp_path)
+    with Workers([(counting, (0,))]) as one:
+        assert one.ask(0, "count") == 1
+
+
 def open_files() -> int:
     """Of this process, without those that only wait for the collector."""
     gc.collect()

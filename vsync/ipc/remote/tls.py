@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import os
+import ctypes
 import re
 import ssl
 from collections.abc import Iterable
@@ -15,6 +15,7 @@ __all__ = ["TlsSocket", "client_context", "load_own", "node_context", "pem_parts
 
 _PART = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----([^-]*+)-----END \1-----")
 _PEM_LINE = 64
+_CLOEXEC = 1
 _NOT_NOW = ssl.SSLWantReadError, ssl.SSLWantWriteError
 
 
@@ -46,13 +47,20 @@ def pem_parts(text: str) -> list[str]:
     return parts
 
 
+def _file_in_memory() -> int:
+    """A Python that was built for an old C library, as that of conda is, lacks ``os.memfd_create``."""
+    if (descriptor := int(ctypes.CDLL(None).memfd_create(b"vsync-key", _CLOEXEC))) < 0:
+        raise OSError("no file in memory")
+    return descriptor
+
+
 def load_own(context: ssl.SSLContext, path: str, pem: str) -> None:
     """OpenSSL takes a secret only from a file, and only in its own layout. So it gets a copy in memory.
 
     Without a password it may ask the terminal.
     """
     try:
-        with open(os.memfd_create("vsync-key"), "wb") as copy:
+        with open(_file_in_memory(), "wb") as copy:
             copy.write(pem.encode())
             copy.flush()
             context.load_cert_chain(f"/proc/self/fd/{copy.fileno()}", password="")

@@ -1,7 +1,6 @@
 """Client keys and key lists as people save them."""
 
 import contextlib
-import os
 import ssl
 
 import pytest
@@ -35,7 +34,7 @@ def test_a_key_whose_lines_were_joined_works(files):
 
 
 def test_without_files_in_memory_openssl_reads_the_files_themselves(files, monkeypatch):
-    monkeypatch.delattr(os, "memfd_create")
+    monkeypatch.setattr("ctypes.CDLL", lambda _: object())
     shake_hands(*files)
 
 
