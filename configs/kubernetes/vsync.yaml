@@ -68,6 +68,9 @@ spec:
   serviceName: vsync
   replicas: 3  # as many as [[nodes]]
   podManagementPolicy: Parallel  # the first pod alone would never be ready
+  updateStrategy:  # a rolling update would delete a pod while another is not ready: use rollout.sh
+    type: OnDelete
+    rollingUpdate: null  # removes that default from a StatefulSet that exists
   minReadySeconds: 10
   selector:
     matchLabels: {app.kubernetes.io/name: vsync}

@@ -33,10 +33,10 @@ def run(*command, **options):
 
 
 @contextlib.contextmanager
-def running(log, *command, env=PLAIN):
+def running(log, *command, env=PLAIN, cwd="/"):
     """A program in the background. The report of a failed test has the end of its log."""
     with log.open("w") as file:
-        process = subprocess.Popen(command, env=env, cwd="/", stdin=subprocess.DEVNULL, stdout=file, stderr=file)
+        process = subprocess.Popen(command, env=env, cwd=cwd, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
     try:
         yield process
     finally:

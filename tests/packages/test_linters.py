@@ -3,7 +3,10 @@
 import contextlib
 import json
 import os
+import re
 import shutil
+from datetime import UTC, datetime
+from functools import partial
 
 import pytest
 
@@ -84,3 +87,44 @@ def test_kubernetes_makes_restricted_pods_and_evicts_one_at_a_time(shell, tmp_pa
 
     assert evict("vsync-0").returncode == 0
     assert "disruption budget" in evict("vsync-1").stderr
+
+
+def test_a_rollout_stops_no_pod_while_another_is_not_ready(shell, tmp_path):
+    """It begins with the manifest of 0.2.0, which had a rolling update."""
+    shutil.copytree(ROOT / "configs", tmp_path / "configs")
+    manifest, text = tmp_path / "configs/kubernetes/vsync.yaml", MANIFEST.read_text()
+    text = text.replace("minReadySeconds: 10", "minReadySeconds: 1")
+    manifest.write_text(re.sub(r"  updateStrategy:.*\n(    .*\n)+", "", text))
+    shell(commands_of("kubernetes.md", "Start"))
+
+    def images():
+        pods = json.loads(shell("kubectl get pods -l app.kubernetes.io/name=vsync -o json"))["items"]
+        return [pod["spec"]["containers"][0]["image"].endswith(":next") for pod in pods]
+
+    def report(pod, ready):
+        status = {"phase": "Running", "conditions": [{"type": "Ready", "status": str(ready)}]}
+        status["conditions"][0]["lastTransitionTime"] = datetime.now(UTC).isoformat()
+        shell(f"kubectl patch pod vsync-{pod} --subresource=status -p '{json.dumps({'status': status})}'")
+
+    until(lambda: images() == [False] * 3, "the pods")
+    for pod in range(3):
+        report(pod, pod != 1)
+    shell("kubectl wait pdb/vsync --for=jsonpath={.status.currentHealthy}=2 --timeout=60s")
+    manifest.write_text(re.sub(r"image: vsync:\S+", "image: vsync:next", text))
+    log = tmp_path / "rollout.log"
+    script = commands_of("kubernetes.md", "Rollout").replace("\nconfigs", "\nexec configs")  # it can be ended
+    with shell(script, partial(running, log)) as rollout:
+        until(lambda: "pods are ready" in log.read_text() or rollout.poll() is not None, "the script")
+        assert rollout.poll() is None
+        until(lambda: images() == [False, True, False], "the pod that was not ready, and no other")
+        until(lambda: "vsync-2 waits" in log.read_text(), "the wait of the others")
+        assert images() == [False, True, False]
+        report(1, True)
+        until(lambda: images() == [True, True, False], "the second pod")
+        until(lambda: "outdated: vsync-2; vsync-2 waits" in log.read_text(), "the wait of the third")
+        assert images() == [True, True, False]
+        report(0, True)
+        until(lambda: images() == [True] * 3, "the third pod")
+        assert rollout.poll() is None
+        report(2, True)
+        assert rollout.wait(60) == 0
