@@ -4,26 +4,48 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
 
 from vsync.config.file import Settings, load
 from vsync.config.plugins import load_services
-from vsync.config.service_user import check_as_service
-from vsync.errors import VsyncError
+from vsync.config.service_user import as_service
+from vsync.errors import ConfigError, StateDirectoryError, TransportError, VsyncError
 from vsync.helpers.text import one_line
+from vsync.ipc.remote.key_list import read_key_list
+from vsync.runtime.state_directory import StateReader
 from vsync.service import complete
 from vsync.transport.config import name_warnings
+from vsync.transport.corosync.library import load as load_corosync
 
 __all__ = ["print_check"]
 
+#: At each start systemd makes folders there and gives them to the user. The installed unit names them ``vsync``.
+_OF_SYSTEMD = (Path("/run"), Path("/var/lib"), Path("/var/log"))
+_STATE_FILES = ("lock", "record", "written")  #: are written in place
+_READS = 3
+
+
+class _Obstacle(NamedTuple):
+    """One reason why the start would fail."""
+
+    text: str
+    certain: bool = True  #: false if the service manager may remove it before the start
+
 
 def print_check(file: str, settings: Settings, user: str | None) -> int:
-    """Check everything that can be known without opening anything. Host names are looked up."""
-    cluster, daemon = settings.cluster, settings.daemon
-    user = check_as_service(file, daemon.state_dir, user)
-    if "remote" in cluster.sections:
-        from vsync.ipc.remote.key_list import read_key_list
+    """Read what the start reads, and change nothing. Host names are looked up.
 
-        read_key_list(cluster.sections["remote"]["keys"])
+    Without ``user`` the file may be meant for another host, so the state of this one is no error.
+    """
+    cluster, daemon = settings.cluster, settings.daemon
+    with as_service(file, daemon.state_dir, user) as reader:
+        if "remote" in cluster.sections:
+            read_key_list(cluster.sections["remote"]["keys"])
+        found = list(_obstacles(settings))
+        if user is not None and (certain := [each.text for each in found if each.certain]):
+            raise ConfigError(certain[0])
     services = [complete(service) for service in load_services(cluster)]
     names = ", ".join(service.name for service in services) or "none"
     key = settings.transport.key
@@ -32,12 +54,70 @@ def print_check(file: str, settings: Settings, user: str | None) -> int:
         f"transport {settings.transport.kind}, key {key.fingerprint if key else 'none'}, "
         f"socket {daemon.socket}, state {daemon.state_dir}, services: {names}"
     )
-    if user is not None:
-        print(one_line(f"{file}: it and its key files were read as user {user}"))
+    if reader is not None:
+        print(one_line(f"{file}: it and its key files were read as user {reader}"))
+    for obstacle in found:
+        print(one_line(f"{file}: a start on this host may fail: {obstacle.text}"))
     of_services = [text for service in services for text in service.advice()]
     for advice in name_warnings(cluster, settings.transport) + of_services:
         print(one_line(f"{file}: {advice}"))
     return 0
+
+
+def _obstacles(settings: Settings) -> Iterator[_Obstacle]:
+    """Yield what on this host would end the start, for the effective user. The node may run meanwhile."""
+    daemon = settings.daemon
+    state = [daemon.state_dir / name for name in _STATE_FILES]
+    yield from _folder("state_dir", daemon.state_dir, *state)
+    yield from _folder("socket", daemon.socket.parent, Path(f"{daemon.socket}.lock"))
+    if daemon.runtime_dir is not None:
+        yield from _folder("runtime_dir", daemon.runtime_dir)
+    if (log := daemon.log_file) is not None and not log.is_relative_to("/dev"):  # those differ between processes
+        place = log if os.path.exists(log) else log.parent
+        if os.path.isdir(log) or not _may(place, os.W_OK):
+            yield from _denied("log_file", place)
+    if all(_may(path, os.R_OK) for path in (daemon.state_dir, *filter(os.path.exists, state))):
+        yield from _damage(settings)
+    if settings.transport.kind == "corosync":
+        try:
+            load_corosync()
+        except TransportError as e:
+            yield _Obstacle(str(e))
+
+
+def _may(path: Path, rights: int) -> bool:
+    return os.access(path, rights, effective_ids=True)
+
+
+def _folder(key: str, path: Path, *files: Path) -> Iterator[_Obstacle]:
+    """The daemon makes a folder that is missing."""
+    nearest = next(each for each in (path, *path.absolute().parents) if os.path.exists(each))
+    if not (os.path.isdir(nearest) and _may(nearest, os.W_OK | os.X_OK)):
+        yield from _denied(key, path)
+        return
+    for file in files:
+        if os.path.exists(file) and not _may(file, os.R_OK | os.W_OK):
+            yield from _denied(key, file)
+
+
+def _denied(key: str, path: Path) -> Iterator[_Obstacle]:
+    text = f"{path} cannot be written; make it for the daemon's user, or correct [daemon] {key}"
+    if not any(map(path.is_relative_to, _OF_SYSTEMD)):
+        yield _Obstacle(text)
+    elif not any(path.is_relative_to(folder / "vsync") for folder in _OF_SYSTEMD):
+        yield _Obstacle(text, certain=False)
+
+
+def _damage(settings: Settings) -> Iterator[_Obstacle]:
+    """A running node may write between two reads, so only an error that stays counts."""
+    error = None
+    for _ in range(_READS):
+        try:
+            StateReader(settings.daemon.state_dir, settings.cluster.cluster, settings.cluster.node).check()
+            return
+        except StateDirectoryError as e:
+            error = e
+    yield _Obstacle(str(error))
 
 
 def _main(file: str, node: str | None = None) -> int:

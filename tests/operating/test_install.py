@@ -100,10 +100,16 @@ def test_sysusers_and_tmpfiles(root):
     key = root / "etc/vsync/cluster.key"
     key.parent.mkdir()
     create_key_file(key)
+    of_program, key_list = key.with_name("web.key"), key.with_name("clients.keys")
+    for path in of_program, key_list:
+        path.touch(0o600)
+        os.chown(path, 33, 33)
     run("systemd-sysusers", f"--root={root}", SYSTEMD_LOG_LEVEL="warning")
     run("systemd-tmpfiles", f"--root={root}", "--create")
     gid = int(re.search(r"vsync:x:(\d+)", (root / "etc/group").read_text())[1])
-    assert (key.stat().st_uid, key.stat().st_gid, key.stat().st_mode & 0o777) == (0, gid, 0o640)
+    states = [path.stat() for path in (key, key_list, of_program)]
+    rights = [(state.st_uid, state.st_gid, state.st_mode & 0o777) for state in states]
+    assert rights == [(0, gid, 0o640), (0, gid, 0o640), (33, 33, 0o600)]  # a client key stays with its program
     assert (root / "run/vsync").is_dir()
 
 

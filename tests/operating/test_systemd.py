@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.frameworks.pages import needs
+from tests.frameworks.pages import ROOT, needs
 from tests.operating.container import AS_NOBODY, booted
 from tests.operating.units import DROP_INS, SOURCE, unit
 from tests.waiting import until
@@ -68,6 +68,29 @@ def test_the_signal_of_the_watchdog_leaves_a_traceback_and_a_new_daemon(host):
     assert "NRestarts=1" in report
     assert "loop.py" in report
     assert "correct horse" not in report
+
+
+def test_an_upgrade_restarts_the_exporter_and_no_node(host):
+    def pids():
+        return host("systemctl show --value -p MainPID vsync-metrics"), unit(host, "MainPID")
+
+    host.write("/etc/systemd/system/vsync-metrics.service", "[Service]\nExecStart=/bin/sleep infinity")
+    upgrade = f"{Path(sys.executable).parent}/vsync install"
+    host(upgrade)
+    assert pids()[0] == "0"
+    host("systemctl start vsync-metrics")
+    exporter, node = pids()
+    host(upgrade)
+    assert pids()[0] not in (exporter, "0")
+    assert pids()[1] == node
+
+
+def test_the_debian_package_asks_for_that_only_at_an_upgrade(host):
+    """A stand-in shows the request: the real program obeys this machine's policy-rc.d."""
+    host.write("/var/mock/deb-systemd-invoke", '#!/bin/sh\necho "$@"')
+    postinst = f"chmod 755 /var/mock/*; PATH=/var/mock:$PATH sh {ROOT}/configs/debian/postinst configure"
+    assert host(postinst) == ""
+    assert host(f"{postinst} 0.2.0") == "try-restart vsync-metrics.service"
 
 
 def test_logrotate(host):

@@ -68,7 +68,7 @@ def test_it_has_all_files_and_dependencies(deb, root):
 def test_its_scripts_make_the_user_and_restart_no_node(root):
     scripts = "".join(path.read_text() for path in root.glob("DEBIAN/*inst"))
     assert scripts.index("systemd-sysusers") < scripts.index("systemd-tmpfiles")
-    assert "deb-systemd-invoke" not in scripts
+    assert re.findall(r"deb-systemd-invoke (\S+ \S+)", scripts) == ["try-restart vsync-metrics.service"]
 
 
 @pytest.mark.live

@@ -81,6 +81,7 @@ def _set_up(prefix: Path, bin_dir: Path) -> None:
     _run(["systemd-tmpfiles", "--create", "vsync.conf"])
     if os.path.isdir("/run/systemd/system"):
         _run(["systemctl", "daemon-reload"])
+        _run(["systemctl", "try-restart", "vsync-metrics*.service"])  # a pattern, as there may be no such unit
     _run([f"{bin_dir}/vsyncd", "--version"], "vsync", "; put Python and the package where all users can read them")
     if _OWN_UNIT.exists():
         say(

@@ -1,4 +1,4 @@
-"""Checks as root that the user of the service can use the configuration and its key files."""
+"""Lets root look at the files of a node as the user of the service."""
 
 from __future__ import annotations
 
@@ -11,28 +11,32 @@ from pathlib import Path
 from vsync.config.file import key_files, load_keys
 from vsync.errors import ConfigError
 
-__all__ = ["check_as_service"]
+__all__ = ["as_service"]
 
 
-def check_as_service(file: str, state_dir: Path, user: str | None) -> str | None:
-    """Read the files as ``user``; by default as the owner of the state directory, or else of the key file.
+@contextlib.contextmanager
+def as_service(file: str, state_dir: Path, user: str | None) -> Iterator[str | None]:
+    """Read the configuration and its keys as ``user``, and run a block as that user. Raises ``ConfigError``.
 
-    Return the user's name unless it is that of this process. Raises ``ConfigError``.
+    The default is the owner of the state directory, or else of the key file. Yield the user's name unless it is
+    that of this process. The block should import nothing, as that user may be unable to read this Python.
     """
     if user is None and (os.geteuid() != 0 or not os.path.isfile(file)):  # a pipe cannot be read again
-        return None
+        yield None
+        return
     name, uid, groups = _owner(state_dir, *key_files(file)) if user is None else _named(user)
     if uid == os.geteuid():
         load_keys(file)
-        return None
+        yield None
+        return
     try:
         with _acting_as(uid, groups):
             load_keys(file)
+            yield name
     except OSError as e:
         raise ConfigError(f"cannot check as user {name}: {e.strerror}; run the check as that user") from e
     except ConfigError as e:
         raise ConfigError(f"as user {name} (another one: --user NAME): {e}") from e
-    return name
 
 
 def _named(user: str) -> tuple[str, int, list[int]]:

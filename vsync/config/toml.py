@@ -37,7 +37,9 @@ def read_toml(file: str) -> dict[str, Any]:
         text = read_file(file, MAX_MIB).decode().removeprefix("\ufeff")
         return parse_toml(re.sub(r"\r\n?", "\n", text))
     except OSError as e:
-        raise ConfigError(f"{file}: cannot be read: {e.strerror}; give the right file with --config") from e
+        denied = isinstance(e, PermissionError)
+        remedy = "correct its owner and mode, or be another user" if denied else "give the right file with --config"
+        raise ConfigError(f"{file}: cannot be read: {e.strerror}; {remedy}") from e
     except UnicodeDecodeError as e:
         raise ConfigError(f"{file}: is not UTF-8 text ({e.reason} at byte {e.start}); save it as UTF-8") from e
     except ValueError as e:

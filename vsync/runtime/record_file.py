@@ -58,7 +58,7 @@ class RecordFile:
     Raises ``Damaged`` and ``OSError``. Keeps ``fd`` open until ``close``.
     """
 
-    def __init__(self, fd: int) -> None:
+    def __init__(self, fd: int, *, only_read: bool = False) -> None:
         self._fd = fd
         data = os.pread(fd, 2 * SLOT + 1, 0)
         if len(data) != 2 * SLOT:
@@ -72,7 +72,7 @@ class RecordFile:
             newer = older
         self._number = newer.number
         self.body = newer.body if newer.number else None
-        if self.body is not None and not newer.confirmed:
+        if self.body is not None and not newer.confirmed and not only_read:
             # If a former process failed to write it, the kernel shows it all the same until the next power failure.
             self._number -= 1
             self.write(self.body)

@@ -39,7 +39,7 @@ from vsync.ring.state_record import StateRecord
 from vsync.runtime.record_file import Damaged, RecordFile, blank
 from vsync.runtime.ring_note import RingNote
 
-__all__ = ["SLOW_US", "MemoryStorage", "StateDirectory", "Storage", "remembered_leases"]
+__all__ = ["SLOW_US", "MemoryStorage", "StateDirectory", "StateReader", "Storage", "remembered_leases"]
 
 SLOW_US = 200_000  #: a record that takes longer to write is logged
 _MAGIC = b"vsync-1\n"
@@ -185,8 +185,7 @@ class StateDirectory:
 
     def _open_record(self) -> RecordFile:
         if not (self.path / "record").exists():
-            if any((self.path / name).exists() for name in ("incarnation", "leases", "written", "key_store")):
-                raise self._error(f"record is missing; {_START_ANEW}")  # it is made before these
+            self._check_new()
             self._replace("record", blank())
         try:
             fd = os.open("record", os.O_RDWR, dir_fd=self._dir_fd)
@@ -200,8 +199,12 @@ class StateDirectory:
         except Damaged as e:
             raise self._torn("record") from e
 
-    def _check_age(self, number: int) -> None:
-        """Refuse the record with this number if a later one was written."""
+    def _check_new(self) -> None:
+        if any((self.path / name).exists() for name in ("incarnation", "leases", "written", "key_store")):
+            raise self._error(f"record is missing; {_START_ANEW}")  # it is made before these
+
+    def _written(self, number: int) -> int | None:
+        """Return how many records were written. Refuse the record with this number if there was a later one."""
         try:
             written = self._load_number("written")
         except _Torn:
@@ -210,7 +213,10 @@ class StateDirectory:
             self._repaired("written", "the record is taken for the newest one")
         elif number < written:
             raise self._error(f"record is old or was wiped: it is number {number} of {written}; {_START_ANEW}")
-        if written != number:
+        return written
+
+    def _check_age(self, number: int) -> None:
+        if self._written(number) != number:
             self._store("written", number.to_bytes(8, "big"))
         try:
             self._written_fd = os.open("written", os.O_WRONLY, dir_fd=self._dir_fd)
@@ -301,6 +307,32 @@ class StateDirectory:
 
     def _error(self, text: str) -> StateDirectoryError:
         return StateDirectoryError(f"state directory {self.path} {text}")
+
+
+class StateReader(StateDirectory):
+    """Judges the files as a start does, but takes no lock and writes nothing."""
+
+    def __init__(self, path: Path, cluster: str, node: int) -> None:
+        self.path, self._owner, self.record = path, [cluster, node], None
+
+    def check(self) -> None:
+        """Raises ``StateDirectoryError``."""
+        try:
+            with open(self.path / "record", "rb") as file:
+                record = RecordFile(file.fileno(), only_read=True)
+        except FileNotFoundError:
+            self._check_new()
+            return
+        except OSError as e:
+            raise self._error(f"record cannot be used: {e.strerror}") from e
+        except Damaged as e:
+            raise self._torn("record") from e
+        if record.body is not None:
+            self._owned("record", record.body)
+        self._load_number("incarnation")
+        self._written(record.number)
+        self._load_leases()
+        self.former_keep()
 
 
 Storage = StateDirectory | MemoryStorage  #: used by one thread
