@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from concurrent.futures import Future
 from datetime import datetime
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from tooz import ToozError, coordination, utils
-from tooz.coordination import Capabilities, Characteristics, CoordAsyncResult
+from tooz.coordination import Characteristics, CoordAsyncResult
 from tooz.partitioner import Partitioner
 
 from dlm.session.deadline import Deadline
 from dlm.session.held import Held
 from dlm.tooz_driver.backend import Backend, translated
+from dlm.tooz_driver.hub import Hub, at_hub
 from dlm.tooz_driver.layout import Record
 from dlm.tooz_driver.lock import VsyncLock
 from dlm.tooz_driver.options import Options
@@ -21,9 +23,21 @@ from dlm.tooz_driver.worker import Worker
 from dlm.types.names import name_bytes
 from vsync.helpers.forked import close_in_child
 
+if TYPE_CHECKING:
+    from tooz.coordination import Capabilities  # since tooz 9
+
 __all__ = ["VsyncDriver"]
 
 R = TypeVar("R")
+
+
+class _Result(coordination.CoordinatorResult):  # type: ignore[type-arg]  # not generic before tooz 9
+    def __init__(self, future: Future[Any], hub: Hub) -> None:
+        super().__init__(future)
+        self._hub = hub
+
+    get = at_hub(coordination.CoordinatorResult.get)
+    done = at_hub(coordination.CoordinatorResult.done)
 
 
 class VsyncDriver(coordination.CoordinationDriverCachedRunWatchers):
@@ -39,6 +53,7 @@ class VsyncDriver(coordination.CoordinationDriverCachedRunWatchers):
 
     def __init__(self, member_id: bytes, parsed_url: Any, options: dict[str, Any]) -> None:
         super().__init__(name_bytes(member_id), parsed_url, options)
+        self._hub = Hub()
         self._given = parsed_url, options
         self._backend: Backend | None = None
         self._reset()
@@ -51,10 +66,12 @@ class VsyncDriver(coordination.CoordinationDriverCachedRunWatchers):
         self._worker: Worker | None = None  #: a program that only locks needs none
         self._announced: dict[bytes, Held] = {}  #: by group: the last term whose callbacks have run
 
+    @at_hub
     def _start(self) -> None:
         with translated():
             self._backend = Backend(Options.read(*self._given))
 
+    @at_hub
     def stop(self) -> None:
         # tooz would leave by id, and so end the membership of a parent process or of a successor.
         if self._worker is not None and self._backend is not None:
@@ -74,13 +91,15 @@ class VsyncDriver(coordination.CoordinationDriverCachedRunWatchers):
             raise ToozError("this coordinator is not started")
         return backend
 
+    @at_hub
     def _submit(self, call: Callable[[Worker], R]) -> CoordAsyncResult[R]:
         with self._mutex:
             self._worker = self._worker or Worker(self._running(), self._member_id)
-            return coordination.CoordinatorResult(self._worker.submit(call))
+            return _Result(self._worker.submit(call), self._hub)
 
+    @at_hub
     def get_lock(self, name: bytes) -> VsyncLock:
-        return VsyncLock(name, self._running)
+        return VsyncLock(name, self._running, self._hub)
 
     # -- groups
 
@@ -129,6 +148,7 @@ class VsyncDriver(coordination.CoordinationDriverCachedRunWatchers):
     def get_member_info(self, group_id: bytes, member_id: bytes) -> CoordAsyncResult[dict[str, Any]]:
         return self._submit(lambda worker: _info(worker.members.one(name_bytes(group_id), name_bytes(member_id))))
 
+    @at_hub
     def join_partitioned_group(
         self, group_id: bytes, weight: int = 1, partitions: int = Partitioner.DEFAULT_PARTITION_NUMBER
     ) -> Partitioner:
@@ -147,6 +167,7 @@ class VsyncDriver(coordination.CoordinationDriverCachedRunWatchers):
 
     # -- watchers and leaders
 
+    @at_hub
     def run_watchers(self, timeout: float | None = None) -> list[Any]:
         deadline = Deadline(timeout)
         if not self._watching.acquire(timeout=-1 if deadline.timeout is None else deadline.timeout):
@@ -158,6 +179,7 @@ class VsyncDriver(coordination.CoordinationDriverCachedRunWatchers):
         self._elect(deadline)
         return results
 
+    @at_hub
     def run_elect_coordinator(self) -> None:
         self._elect(Deadline(None))
 
@@ -179,6 +201,7 @@ class VsyncDriver(coordination.CoordinationDriverCachedRunWatchers):
     def _term(self, group: bytes) -> Held | None:
         return None if (worker := self._worker) is None else worker.leaders.term(group)
 
+    @at_hub
     def is_still_leader(self, group_id: bytes) -> bool:
         """True if this coordinator certainly leads at this moment. That takes no message. Other drivers lack it."""
         return self._term(name_bytes(group_id)) is not None
@@ -198,7 +221,7 @@ def _serialized(capabilities: Capabilities | None) -> bytes:
 
 
 def _capabilities(record: Record) -> Capabilities | None:
-    return cast(Capabilities | None, utils.loads(record.capabilities))
+    return cast("Capabilities | None", utils.loads(record.capabilities))
 
 
 def _info(record: Record) -> dict[str, Any]:

@@ -14,6 +14,7 @@ from dlm.session.connection import RETRY_S
 from dlm.session.deadline import Deadline
 from dlm.session.held import Held
 from dlm.tooz_driver.backend import Backend, log, translated
+from dlm.tooz_driver.hub import Hub, at_hub, caller
 from dlm.tooz_driver.layout import lock_name
 from dlm.types.locks import Mode
 from dlm.types.names import name_bytes, name_text
@@ -33,10 +34,10 @@ class _Hold(NamedTuple):
 class VsyncLock(locking.Lock):
     """EX, or PR if it is shared. A thread means its own latest hold, and without one the oldest of the others."""
 
-    def __init__(self, name: bytes, backend: Callable[[], Backend]) -> None:
+    def __init__(self, name: bytes, backend: Callable[[], Backend], hub: Hub) -> None:
         super().__init__(name)
         self._key = lock_name(name_bytes(name))
-        self._backend = backend
+        self._backend, self._hub = backend, hub
         self._blocks: list[threading.Thread] = []  #: those that are in a ``with`` block
         self._reset()
         close_in_child(self._reset)
@@ -45,6 +46,7 @@ class VsyncLock(locking.Lock):
         self._mutex = threading.RLock()
         self._holds: list[_Hold] = []
 
+    @at_hub
     def acquire(self, blocking: bool | float = True, shared: bool = False, timeout: float | None = None) -> bool:
         """Return whether the lock was granted in time. A number for ``blocking`` is the time-out."""
         waits, timeout = utils.convert_blocking(blocking, timeout)
@@ -58,7 +60,7 @@ class VsyncLock(locking.Lock):
         with translated():
             held = self._request(backend, Mode.PR if shared else Mode.EX, deadline)
         if held is not None:
-            self._holds.append(_Hold(threading.current_thread(), held, backend))
+            self._holds.append(_Hold(caller(), held, backend))
         return held is not None
 
     def _request(self, backend: Backend, mode: Mode, deadline: Deadline) -> Held | None:
@@ -74,21 +76,25 @@ class VsyncLock(locking.Lock):
                     raise
             time.sleep(deadline.within(RETRY_S))
 
+    @at_hub
     def release(self) -> bool:
         """Return False if it was not acquired, or if others may have had it meanwhile."""
         return self._end(self._meant)[1]
 
+    @at_hub
     def is_still_owner(self) -> bool:
         """True if the lock is certainly held at this moment. That takes no message."""
         hold = self._meant()
         return hold is not None and hold.held.valid
 
     @property
+    @at_hub
     def fence(self) -> int | None:
         """The fencing token; ``None`` if the lock is not acquired."""
         hold = self._meant()
         return None if hold is None else hold.held.fence
 
+    @at_hub
     def break_(self) -> bool:
         """Take the lock away from all its holders. Return False if it had none."""
         with translated():
@@ -96,12 +102,13 @@ class VsyncLock(locking.Lock):
 
     def __enter__(self, blocking: bool = True, shared: bool = False, timeout: int | None = None) -> Self:
         super().__enter__(blocking, shared, timeout)
-        self._blocks.append(threading.current_thread())
+        self._blocks.append(caller())
         return self
 
+    @at_hub
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         """If the body has released the lock, another thread may have it by now: that one keeps it."""
-        thread = threading.current_thread()
+        thread = caller()
         if entered := thread in self._blocks:
             self._blocks.remove(thread)
         hold, valid = self._end(self._own if entered else self._meant)
@@ -111,7 +118,7 @@ class VsyncLock(locking.Lock):
             raise ToozError(f"lock {name_text(self._key)!r} was lost before the end of its block")
 
     def _own(self) -> _Hold | None:
-        thread = threading.current_thread()
+        thread = caller()
         return next((hold for hold in self._holds[::-1] if hold.thread is thread), None)
 
     def _meant(self) -> _Hold | None:

@@ -31,6 +31,10 @@ class Options:
         place, query = url.netloc + url.path, parse_qs(url.query)
         options: dict[str, Any] = urls.parse(f"vsync://{place or '/'}?{url.query}").options
         options |= {name: each[-1] for name, each in given.items() if each not in (query.get(name), [None])}
+        if nodes := options.get("nodes"):  # Python, and so tooz, refuses an IPv6 address in a list before the ``?``
+            if url.path.strip("/"):
+                raise ToozError("the URL names a socket and nodes; give only one of the two")
+            place = ",".join(filter(None, (url.netloc, str(nodes))))
         if (on_lost := options.get("on_lost", "log")) not in ("log", "raise"):
             raise ToozError(f"on_lost is 'log' or 'raise', not {on_lost!r}")
         passed = "&".join(f"{name}={quote(str(options[name]))}" for name in ("key", "order") if name in options)

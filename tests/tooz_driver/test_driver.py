@@ -1,5 +1,6 @@
 """What the suite of tooz leaves out: failures, threads, forks, limits, options."""
 
+import inspect
 import os
 import re
 import signal
@@ -17,7 +18,14 @@ from tests.waiting import until
 from vsync.testing.relay import TcpRelay
 
 tooz = pytest.importorskip("tooz.coordination", reason="tooz is not installed: pip install -e '.[tooz-tests]'")
-pytestmark = [pytest.mark.long, pytest.mark.live]
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.live,
+    pytest.mark.filterwarnings("ignore:Using function/method 'md5"),  # tooz 6.3 calls these two
+    pytest.mark.filterwarnings("ignore:Using function/method 'exception_to_unicode"),
+]
+#: The capabilities of a member that names none: ``b""`` in tooz 6.3, ``None`` in tooz 9.
+NONE = inspect.signature(tooz.CoordinationDriver.join_group_create).parameters["capabilities"].default
 
 PROGRAM = """
 import os, sys
@@ -69,6 +77,15 @@ def test_the_program_of_the_page_runs(cluster):
 def test_a_wrong_option_is_an_error_of_tooz(cluster, query):
     with pytest.raises(tooz.ToozError, match=query.partition("=")[0]):
         tooz.get_coordinator(f"vsync://{cluster['a'].socket}?{query}", b"me").start()
+
+
+@pytest.mark.parametrize("form", ["vsync://?nodes={a},[::1]:1&", "vsync://{a}?nodes=[::1]:1&"])
+def test_a_list_of_nodes_with_an_ipv6_address(cluster, at, space, form):
+    node, _, query = cluster.remote.url("a").removeprefix("vsync://").partition("?")
+    url = f"{form.format(a=node)}{query}&order=listed&space={space}"
+    assert at("a", url=url).get_lock(b"x").acquire(30)
+    with pytest.raises(tooz.ToozError, match="a socket and nodes"):
+        at("a", nodes="[::1]")
 
 
 def test_without_a_daemon_nothing_starts(tmp_path):
@@ -206,7 +223,7 @@ def test_a_watcher_sees_a_group_disappear(at):
 
 def test_a_partitioner_has_the_changes_between_its_list_and_its_watch(at, monkeypatch):
     a, b, c = map(at, "abc")
-    b.join_group_create(b"g")
+    b.join_group_create(b"g", {})  # the partitioner of tooz 6.3 needs a dictionary
     watch = a.watch_join_group
 
     def late(*args):
@@ -261,7 +278,7 @@ def test_a_killed_program_leaves_all_and_a_stopped_one_nothing(cluster, space, a
             a.watch_leave_group(b"g", lambda event: event.member_id)
             assert not a.get_lock(b"x").acquire(2.5)  # longer than a lease
             terms = candidate(a)
-            assert (terms, members(a), a.get_leader(b"g").get()) == ([], {b"program": None}, b"program")
+            assert (terms, members(a), a.get_leader(b"g").get()) == ([], {b"program": NONE}, b"program")
         finally:
             program.kill()
     assert until(a.run_watchers) == [b"program"]
@@ -303,9 +320,9 @@ def test_a_daemon_that_stands_still_makes_no_second_holder_or_leader(cluster, at
     assert a.get_lock(b"x").acquire()
     assert not any([lock.is_still_owner(), c.is_still_leader(b"g"), lock.release()])
     assert candidate(a)
-    assert members(a) == {b"a": None}
+    assert members(a) == {b"a": NONE}
     cluster.cont("c")
-    until(lambda: members(a) == {b"a": None, b"c": None})
+    until(lambda: members(a) == {b"a": NONE, b"c": NONE})
     c.run_watchers()
     assert (len(terms), c.get_leader(b"g").get()) == (1, b"a")
 
@@ -345,4 +362,4 @@ def test_a_minority_gives_no_answer_and_members_outlive_all_nodes(cluster, at):
     cluster.kill("a")
     for name in "abc":
         cluster.restart(name)
-    assert until(lambda: members(a), seconds=60) == {b"a": None}
+    assert until(lambda: members(a), seconds=60) == {b"a": NONE}
