@@ -24,9 +24,10 @@ __all__ = ["top"]
     help="Between two frames.",
 )
 def top(url: str | None, once: bool, interval: int) -> int:
-    """Show findings, nodes, waiting requests and views, live.
+    """Show findings, waiting requests, nodes and views, live.
 
-    The keys f, n, w and v show one of these alone, a shows all, q ends.
+    The keys f, w, n and v show one of these alone, a shows all, q ends. Arrows, j, k, PgUp, PgDn, Home and End
+    scroll.
     """
     from vsync.web import screen
     from vsync.web.monitor import Monitor

@@ -7,6 +7,7 @@ from typing import Any
 from vsync.health.finding import fresh_facts
 from vsync.helpers.text import duration
 from vsync.status.node import Link, NodeFacts, NodeRow, Status
+from vsync.web.margin import margin
 
 __all__ = ["Row", "describe"]
 
@@ -15,7 +16,7 @@ Row = dict[str, Any]  #: for the page's script
 
 def describe(status: Status) -> Row:
     """Return the cluster as the node of ``status`` sees it."""
-    view = status["view"]
+    view, spare = status["view"], margin(status)
     return {
         "name": status["cluster"],
         "node": status["node"]["name"],
@@ -23,6 +24,7 @@ def describe(status: Status) -> Row:
         "primary": bool(view and view["primary"]),
         "since": view and duration(status["since_us"] or 0),
         "votes": f"{status['votes']} of {status['expected_votes']} votes",
+        "margin": spare and {"nodes": spare.at_once, "text": spare.text, "needed": spare.needed},
         "ring": status["ring"]["state"],
         "names": status["services"].get("dlm", {}).get("names"),
         "nodes": [_node(status, row) for row in sorted(status["nodes"], key=lambda row: row["id"])],
@@ -37,6 +39,7 @@ def _node(status: Status, row: NodeRow) -> Row:
         "id": row["id"],
         "name": row["name"],
         "address": row["address"],
+        "votes": row["votes"],
         "member": row["member"],
         "state": row["state"],
         "local": row["local"],
@@ -44,9 +47,23 @@ def _node(status: Status, row: NodeRow) -> Row:
         "version": facts["version"] if facts else None,
         "uptime": duration(facts["uptime_us"]) if facts else None,
         "pauses": facts["pauses"]["count"] if facts else None,
+        "host": _host(facts) if facts else [],
         "paths": {str(other["id"]): _path(facts, other["id"]) for other in status["nodes"] if other is not row},
         "links": [_link(each) for each in links],
     }
+
+
+def _host(facts: NodeFacts) -> list[list[str]]:
+    """Return what a node says of its host, as titles and texts."""
+    pauses, disk, files = facts["pauses"], facts["disk"], facts["descriptors"]
+    paused = f"{pauses['count']}, the longest {duration(pauses['longest_us'])}" if pauses["count"] else "none"
+    free = "" if disk["free_bytes"] is None else f", {disk['free_bytes'] / 2**30:.1f} GiB free"
+    return [
+        ["Pauses", paused],
+        ["Disk", disk["state"].replace("_", " ") + free],
+        ["Open files", f"{files['open']:,} of {files['limit']:,}"],
+        *([["Drains", "it gives no new locks"]] if facts.get("drains") else []),
+    ]
 
 
 def _path(facts: NodeFacts | None, sender: int) -> str:
@@ -74,6 +91,7 @@ def _history(status: Status) -> list[Row]:
             "ago": duration(row["ago_us"]),
             "members": len(row["members"]),
             "left": len(row["left"]),
+            "changed": [*row["joined"], *row["left"]],
         }
         for row in reversed(status.get("history", ()))
     ]

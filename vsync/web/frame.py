@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 import textwrap
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 from rich.text import Text
 
@@ -13,47 +14,80 @@ from vsync.helpers.table_layout import Column, fit, lines
 from vsync.helpers.text import duration
 from vsync.web.cluster import Row
 
-__all__ = ["PARTS", "frame"]
+__all__ = ["PARTS", "Scroll", "frame"]
 
-PARTS = {"f": "findings", "n": "nodes", "w": "waits", "v": "views"}  #: by the key that shows one alone
+PARTS = {"f": "findings", "w": "waits", "n": "nodes", "v": "views"}  #: by the key that shows one alone
 COLOURS = {"ok": "green", "warning": "yellow", "critical": "red", "unknown": "magenta"}
 PROSE_WIDTH = 80  #: in a pipe
+WEIGHTS = {"f": 2, "w": 1, "n": 2, "v": 6}  #: a part with twice the weight gets half the lines
 
 
-def frame(state: Row, width: int | None = None, height: int = sys.maxsize, only: str = "") -> list[Text]:
-    """Return the lines. Without a ``width`` no cell is cut. ``only`` is a key of ``PARTS``."""
+@dataclass(slots=True)
+class Scroll:
+    """The position in the part that scrolls. ``frame`` sets ``page`` and ``end``."""
+
+    first: int = 0  #: rows above the screen
+    page: int = 1  #: rows on the screen
+    end: int = 0  #: the largest ``first``
+
+    def move(self, rows: int) -> None:
+        """Go down, or up if ``rows`` is negative."""
+        self.first = max(0, min(self.first + rows, self.end))
+
+
+def frame(
+    state: Row, width: int | None = None, height: int = sys.maxsize, only: str = "", scroll: Scroll | None = None
+) -> list[Text]:
+    """Return the lines. Without a ``width`` no cell is cut. ``only`` is a key of ``PARTS``.
+
+    The waits scroll; if they fit, the first part that does not.
+    """
     parts = {"f": _findings(state["findings"], width)}
     if cluster := state["cluster"]:
-        parts["n"] = _nodes(cluster["nodes"], width)
         parts["w"] = _waits(state["locks"], width)
+        parts["n"] = _nodes(cluster["nodes"], width)
         parts["v"] = _views(cluster["history"], width)
     parts = (
         {only: parts.get(only) or [Text(f"No {PARTS[only]}.")]} if only else {k: v for k, v in parts.items() if v}
     )
     result = _head(state, width)
     shares = _shares({key: len(part) for key, part in parts.items()}, height - len(result) - len(parts))
+    cut = [key for key, part in parts.items() if len(part) > shares[key]]
+    scrolling = next((key for key in ("w", *cut) if key in cut and shares[key] > 1), "")
     for key, part in parts.items():
-        if len(part) > shares[key]:
-            remedy = "vsync top --once prints them" if only else f"press {key}"
-            part = _shortened(part, shares[key], f"{PARTS[key]}: {remedy}")
+        if key in cut:
+            part = _shortened(part, shares[key], key, scroll if key == scrolling else None, width)
         result += [Text(), *(Text(line.plain, "dim") if state["gone"] and key != "f" else line for line in part)]
     return result[:height]
 
 
-def _shortened(part: list[Text], room: int, what: str) -> list[Text]:
-    """The notes below a table stay, if its titles and one row have room too."""
-    notes = [line for line in part if line.style == "dim"]
-    if room < len(notes) + 3:
-        notes = []
-    missing = Text(f"({len(part) - room + 1} more lines of {what})", "dim")
-    return [*part[: room - len(notes) - 1], missing, *notes]
+def _shortened(part: list[Text], room: int, key: str, scroll: Scroll | None, width: int | None) -> list[Text]:
+    """The titles of a table stay if a row has room, too, and then the notes below it."""
+    titles, notes = ([line for line in part if line.style == style] for style in ("bold", "dim"))
+    rows = part[len(titles) : len(part) - len(notes)] or notes
+    titles = titles if room >= 3 else []
+    notes = notes if room >= len(notes) + 3 else []
+    page = room - len(titles) - len(notes) - 1
+    if scroll is None:
+        first, hint = 0, f"({len(rows) - page} more lines of {PARTS[key]}: press {key})"
+        if page >= len(rows):
+            hint = f"(more about {PARTS[key]}: press {key})"
+    else:
+        scroll.page, scroll.end = page, max(0, len(rows) - page)
+        scroll.move(0)
+        first = scroll.first
+        where = f"{'lines' if key == 'f' else PARTS[key]} {first + 1}-{min(first + page, len(rows))} of {len(rows)}"
+        hint = f"({where}: scroll with arrows, j/k, PgUp/PgDn, Home/End)"
+        if width is not None and len(hint) > width:
+            hint = f"({where}: j/k)"
+    return [*titles, *rows[first : first + page], Text(hint, "dim"), *notes]
 
 
 def _shares(needs: dict[str, int], room: int) -> dict[str, int]:
-    """Deal the lines out in rounds. Views get fewer than the rest, as they are the past."""
+    """Deal the lines out in rounds. Waits get most; views get fewest, as they are the past."""
     shares = dict.fromkeys(needs, 1)
     while sum(shares.values()) < room and (short := [key for key in needs if shares[key] < needs[key]]):
-        shares[min(short, key=lambda key: shares[key] * (2 if key == "v" else 1))] += 1
+        shares[min(short, key=lambda key: shares[key] * WEIGHTS[key])] += 1
     return shares
 
 
@@ -73,8 +107,16 @@ def _head(state: Row, width: int | None) -> list[Text]:
     return [
         Text.assemble(verdict, "  ", (cluster["name"], "bold"), f", seen from {cluster['node']}"),
         *_prose(f"{view}, {members}, {cluster['votes']}" if cluster["view"] else "No view yet", width),
+        *_margin(cluster["margin"], width),
         *_prose("   ".join(f"{title} {value:,}" for title, value in figures.items() if value is not None), width),
     ]
+
+
+def _margin(margin: Row | None, width: int | None) -> list[Text]:
+    if margin is None:
+        return []
+    nodes = f"{margin['nodes']} node{'' if margin['nodes'] == 1 else 's'}"
+    return _prose(f"May still fail: {nodes} ({margin['text']})", width, "" if margin["nodes"] else "yellow")
 
 
 def _findings(findings: Sequence[Row], width: int | None) -> list[Text]:

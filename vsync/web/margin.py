@@ -1,0 +1,71 @@
+"""How many members may still fail before the quorum is lost. The quorum policy itself judges each case."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from vsync.quorum.policy import evaluate, policy_flags
+from vsync.status.node import NodeRow, Status
+from vsync.types import NO_RING, Entry, Member, QuorumConfig, RingId
+
+__all__ = ["Margin", "margin"]
+
+_STORED = RingId(seq=1, rep=1)  #: stands for the last primary view
+
+
+class Margin(NamedTuple):
+    """The numbers hold whichever members fail."""
+
+    at_once: int
+    in_turn: int  #: if a new view is formed after each failure
+    needed: list[str]  #: members of which each one ends the quorum by failing
+    text: str  #: follows the number ``at_once``
+
+
+def margin(status: Status) -> Margin | None:
+    """Return ``None`` if the view is not primary."""
+    if status["view"] is None or not status["view"]["primary"]:
+        return None
+    # The worst failures come first: most votes, and among equals the lowest id, which may break a tie.
+    members = sorted((row for row in status["nodes"] if row["member"]), key=lambda row: (-row["votes"], row["id"]))
+    policy = status["quorum"]["policy"]
+    if policy == "manual":
+        guests = status["services"].get("nodes", {}).get("manual", {}).get("not_named", ())
+        named = [row["name"] for row in members if row["name"] not in guests]
+        return Margin(0, 0, named, "locks wait for every named node, until vsync view set leaves it out")
+    needed = [row["name"] for row in members if not _goes_on(status, members, [r for r in members if r is not row])]
+    at_once = in_turn = 0
+    while _goes_on(status, members, members[at_once + 1 :]):
+        at_once += 1
+    # One after another it is worst if the heaviest member fails last, when it has the largest part of the votes.
+    while (rest := members[in_turn + 1 :]) and _goes_on(status, [members[0], *rest], rest):
+        in_turn += 1
+    if needed:
+        text = f"the quorum needs {'every member' if len(needed) == len(members) else ', '.join(needed)}"
+    elif in_turn > at_once:
+        text = f"at once, or {in_turn} one after another"
+    else:
+        text = "whichever it is" if at_once == 1 else "whichever they are"
+    if at_once and policy in ("two_node", "none"):
+        text += "; locks need node fencing, or unsafe = true"
+    if at_once and "corosync" in status.get("transport", {}):
+        text += ", if corosync keeps its quorum"
+    return Margin(at_once, in_turn, needed, text)
+
+
+def _goes_on(status: Status, before: Sequence[NodeRow], rest: Sequence[NodeRow]) -> bool:
+    """True if ``rest`` is primary after a primary view of ``before``."""
+    quorum, nodes = status["quorum"], status["nodes"]
+    flags = policy_flags(QuorumConfig(quorum["policy"], auto_tie_breaker=quorum["auto_tie_breaker"]))
+    stored = ((_STORED, tuple(sorted((row["id"], row["votes"]) for row in before))),)
+    expected = sum(row["votes"] for row in nodes)
+    first = min((row["id"] for row in nodes if row["votes"]), default=0)
+    entries = {
+        row["id"]: Entry(
+            Member(row["id"], 1), NO_RING, row["votes"], {}, expected_votes=expected, last_primary=_STORED,
+            cluster_id=1, voter_sets=stored, nodes=len(nodes), first=first, policy=int(flags),
+        )
+        for row in rest
+    }  # fmt: skip
+    return bool(entries) and evaluate(entries).primary
