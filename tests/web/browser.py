@@ -46,16 +46,16 @@ class Browser:
     def devtools(self, command, **params):
         return self.call("/goog/cdp/execute", cmd=command, params=params)
 
-    def open(self, url, width=1200, scheme="light"):
+    def open(self, url, width=1200, scheme="light", height=2400):
         self.call("/url", url="about:blank")
         self.errors()
-        self.resize(width)
+        self.resize(width, height)
         self.devtools("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
         self.call("/url", url=url)
 
-    def resize(self, width):
+    def resize(self, width, height=2400):
         self.devtools(
-            "Emulation.setDeviceMetricsOverride", width=width, height=2400, deviceScaleFactor=1, mobile=False
+            "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=False
         )
 
     def value(self, expression, *arguments):
@@ -80,6 +80,14 @@ class Browser:
     def press(self, keys):
         actions = [{"type": kind, "value": key} for key in keys for kind in ("keyDown", "keyUp")]
         self.call("/actions", actions=[{"type": "key", "id": "keyboard", "actions": actions}])
+
+    def click(self, selector, words=""):
+        """Click with the mouse on the first such element that shows the words."""
+        self.wait(selector, words)
+        every = "[...document.querySelectorAll(arguments[0])]"
+        match = "(each) => each.checkVisibility() && each.textContent.includes(arguments[1])"
+        (element,) = self.value(f"{every}.find({match})", selector, words).values()
+        self.call(f"/element/{element}/click")
 
     def errors(self):
         """What the console has got since the last call."""

@@ -48,11 +48,21 @@ class Programs(contextlib.ExitStack):
         super().__init__()
         self._held = []
 
-    def start(self, url, program, holds=(), wants=None, mode="EX", space="default"):
+    def start(self, url, program, holds=(), wants=None, mode="EX", space="default", one_thread=False):
         locks = self.enter_context(dlm.connect(url, name=program, space=space))
-        self._held += [locks.acquire(name, dlm.Mode[mode], timeout=60) for name in holds]
+
+        def hold():
+            self._held += [locks.acquire(name, dlm.Mode[mode], timeout=60) for name in holds]
+
+        def wait():
+            if one_thread:
+                hold()
+            self._wait(locks, wants, mode)
+
+        if not one_thread:
+            hold()
         if wants:
-            threading.Thread(target=self._wait, args=(locks, wants, mode), daemon=True).start()
+            threading.Thread(target=wait, daemon=True).start()
             until(lambda: program in [each.program for each in locks.contenders(wants) or ()], "the wait", 60)
         return locks
 

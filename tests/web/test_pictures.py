@@ -6,6 +6,7 @@ import random
 from collections import Counter
 
 from vsync.web.locks import Query
+from vsync.web.one_lock import LockAddress
 from vsync.web.shared_answers import SEARCH_US, SharedAnswers
 from vsync.web.wait_graph import MAX_BOXES, wait_graph
 
@@ -13,7 +14,8 @@ from vsync.web.wait_graph import MAX_BOXES, wait_graph
 def wait(program, name, *blockers, how="holds"):
     place = {"node": "a", "pid": 1}
     by = [{**place, "program": each, "how": how} for each in blockers]
-    return {**place, "program": program, "space": "default", "name": name, "by": by, "others": 0, "waited": "1 s"}
+    lock = {"space": "default", "name": name, "path": f"default/{name}"}
+    return {**place, **lock, "program": program, "by": by, "others": 0, "waited": "1 s"}
 
 
 def test_a_chain_begins_with_the_program_that_waits_for_nothing():
@@ -48,9 +50,13 @@ class CountingMonitor:
         self.calls["find"] += 1
         return {"text": query.text}
 
+    def lock(self, address):
+        self.calls["lock"] += 1
+        return {"text": address.space}
 
-def calls_in_the_second_minute(viewers):
-    """Each viewer has a search of its own."""
+
+def calls_in_the_second_minute(viewers, question=Query):
+    """Each viewer has a question of its own."""
     monitor = CountingMonitor()
     answers = SharedAnswers(monitor, lambda: monitor.now)
     for second in range(120):
@@ -59,13 +65,18 @@ def calls_in_the_second_minute(viewers):
         for viewer in range(viewers):
             monitor.now += 1_000_000 // viewers
             assert answers.state()["age_ms"] < 1000
-            page = answers.names(Query(str(viewer)))
+            page = answers.names(question(str(viewer)))
             assert second < 60 or (page["text"] == str(viewer) and page["age_ms"] <= 2000 * viewers)
     return monitor.calls
 
 
 def test_many_viewers_cost_the_daemon_no_more_than_one():
     assert calls_in_the_second_minute(20) == calls_in_the_second_minute(1) == {"snapshot": 60, "find": 30}
+
+
+def test_many_views_of_locks_cost_no_more_than_one():
+    calls = [calls_in_the_second_minute(viewers, lambda space: LockAddress(space, b"x")) for viewers in (1, 20)]
+    assert calls == [{"snapshot": 60, "lock": 30}] * 2
 
 
 def test_new_searches_keep_their_distance():

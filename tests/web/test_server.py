@@ -10,9 +10,10 @@ from urllib.parse import urlsplit
 
 import pytest
 
+import dlm
 from tests.live.strangers import as_nobody
 from tests.waiting import until
-from tests.web.scene import ODD_SHOWN, get, web
+from tests.web.scene import ODD_SHOWN, Programs, get, web
 from vsync import cli
 from vsync.web.locks import Query
 from vsync.web.monitor import Monitor
@@ -33,7 +34,7 @@ def answer(address, path, words):
 
 def test_data_need_the_secret(address):
     assert urlsplit(address).hostname == "127.0.0.1"
-    for path in ("/state", "/names?text=sal"):
+    for path in ("/state", "/names?text=sal", "/lock?path=closed/salaries"):
         assert answer(address, path, "salaries")
         for secret in ("", "wrong", "ä", urlsplit(address).fragment[:-1]):
             assert get(address, path, **{"Vsync-Secret": secret})[0] == 403
@@ -47,6 +48,21 @@ def test_a_public_page_has_nothing_of_closed_lockspaces(cluster):
         assert "salaries" not in state
         for fields in ("text=sal", f"space={b'closed'.hex()}"):
             assert json.loads(answer(address, f"/names?{fields}", '"names"'))["names"] == []
+
+
+def test_a_public_view_of_a_lock_ends_at_closed_lockspaces(cluster, address):
+    with web(cluster["a"].url, "--public") as public, Programs() as programs:
+        for space in ("closed", "none"):
+            text = answer(public, f"/lock?path={space}/salaries", "no such lockspace, or it is closed")
+            assert "pid" not in text
+        locks = programs.start(cluster["a"].url, "former")
+        locks.create_space("reused", permissions=0o600)
+        with dlm.connect(cluster["a"].url, name="private program", space="reused") as former:
+            former.acquire("x").release()
+        answer(address, "/lock?path=reused/x", "private program")
+        locks.release_space("reused", force=2)
+        locks.create_space("reused", permissions=0o666)
+        assert "private program" not in answer(public, "/lock?path=reused/x", '"events"')
 
 
 def test_another_user_sees_what_the_daemon_shows_that_user(cluster):
@@ -81,6 +97,7 @@ def test_it_only_gives_its_own_files(address):
     for _ in range(MAX_CONNECTIONS + 1):
         assert "default-src 'none'" in get(address, "/", "HEAD")[2]["Content-Security-Policy"]
     codes = {"/../server.py": 404, "/names?after=x": 400, "/names?space=ff": 400, "/names?text=" + "x" * 5000: 414}
+    codes |= {"/lock": 400, "/lock?path=%25ff/x": 400, "/names?node=-1": 400}
     assert {path: get(address, path)[0] for path in codes} == codes
     assert get(address, "/state", "POST")[0] == 501
 

@@ -12,7 +12,7 @@ import termios
 import pytest
 
 from tests.waiting import until
-from tests.web.scene import ODD_SHOWN, VSYNC
+from tests.web.scene import ODD_SHOWN, VSYNC, Programs
 from vsync import cli
 from vsync.web.frame import frame
 from vsync.web.monitor import Monitor
@@ -68,6 +68,32 @@ def test_keys_a_new_size_and_a_restart_of_the_daemon(cluster):
         until(lambda: SHELL_SCREEN in terminal.read())
         assert terminal.top.wait(60) == 0
         assert termios.tcgetattr(terminal.inner) == terminal.mode
+
+
+def test_every_wait_can_be_reached_on_a_small_screen(cluster):
+    def press(keys, first):
+        os.write(terminal.outer, keys)
+        screen = terminal.wait(lambda screen: f"(waits {first}-" in screen)
+        assert screen.count("\n") == 23
+        assert "WAITS FOR" in screen
+        return screen, int(re.search(r"waits \d+-(\d+) of 30: scroll with arrows", screen)[1]) - first + 1
+
+    with Programs() as programs:
+        for number in range(26):
+            programs.start(cluster["a"].url, f"w{number}", wants=f"row/{number:02}")
+        with Terminal(cluster["a"].url) as terminal:
+            screen, page = press(b"", 1)
+            assert "May still fail: 1 node" in screen
+            assert "j/k  scroll" in screen
+            assert screen.index("orders") < screen.index("UPTIME")
+            assert "row/25" not in screen
+            for keys, first in ((b"\x1b[B", 2), (b"jj\x1bOB", 5), (b"\x1b[Ak", 3), (b"\x1b[6~", 3 + page)):
+                press(keys, first)
+            press(b"\x1b[5~", 3)
+            assert "row/25" in press(b"\x1b[F", 31 - page)[0]
+            press(b"jjk", 30 - page)
+            assert "orders" in press(b"\x1b[H", 1)[0]
+            assert press(b"\x1bwk\x1b[1;5Cj", 2)[1] > page  # Esc and unknown keys do nothing
 
 
 def test_ctrl_z_and_sigterm_give_the_terminal_back(cluster):

@@ -69,9 +69,8 @@ def _shortened(part: list[Text], room: int, key: str, scroll: Scroll | None, wid
     notes = notes if room >= len(notes) + 3 else []
     page = room - len(titles) - len(notes) - 1
     if scroll is None:
-        first, hint = 0, f"({len(rows) - page} more lines of {PARTS[key]}: press {key})"
-        if page >= len(rows):
-            hint = f"(more about {PARTS[key]}: press {key})"
+        first, left = 0, len(part) - room + 1
+        hint = f"({left} more lines of {PARTS[key]}: press {key})"
     else:
         scroll.page, scroll.end = page, max(0, len(rows) - page)
         scroll.move(0)
@@ -88,6 +87,8 @@ def _shares(needs: dict[str, int], room: int) -> dict[str, int]:
     shares = dict.fromkeys(needs, 1)
     while sum(shares.values()) < room and (short := [key for key in needs if shares[key] < needs[key]]):
         shares[min(short, key=lambda key: shares[key] * WEIGHTS[key])] += 1
+    if shares.get("v") == 2 < needs["v"] and shares["w"] < needs["w"]:  # a view without titles says little
+        shares["v"], shares["w"] = 1, shares["w"] + 1
     return shares
 
 

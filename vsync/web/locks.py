@@ -9,8 +9,9 @@ from vsync.errors import RequestFailed
 from vsync.helpers.clock import boot_us
 from vsync.helpers.text import duration
 from vsync.ipc.channel import Channel
-from vsync.status.rows import LockRow, NameRow, Party, SpaceRow, Wait, Waits
+from vsync.status.rows import NameRow, SpaceRow, Wait, Waits
 from vsync.web.cluster import Row
+from vsync.web.one_lock import MAX_EVENTS, LockAddress, events, queue, reasons, who
 
 __all__ = ["LockReader", "Query"]
 
@@ -21,6 +22,7 @@ MAX_HOLDERS = 3  #: that are shown of one name
 ANSWER_S = 2.0
 SEARCH_S = 6.0  #: the daemon itself waits 5 s for other nodes
 OPEN_TO_ALL = 0o666
+NO_SPACE = "There is no such lockspace, or it is closed to this page."
 
 InSpace = TypeVar("InSpace", Wait, NameRow)
 
@@ -31,13 +33,16 @@ class Query(NamedTuple):
     text: str = ""  #: a part of the name
     space: str = ""  #: empty: all lockspaces
     after: tuple[str, bytes] = ("", b"")  #: lockspace and name at which the previous page ended
+    node: int = 0  #: only names on which this node has a lock
 
     @classmethod
     def parse(cls, fields: Mapping[str, str]) -> Query:
         """Read what a page sends. Names travel in hex, as they may be any bytes. Raises ``ValueError``."""
         space, _, name = fields.get("after", "").partition(".")
         after = bytes.fromhex(space).decode(), bytes.fromhex(name)
-        return cls(fields.get("text", ""), bytes.fromhex(fields.get("space", "")).decode(), after)
+        if not 0 <= (node := int(fields.get("node", "0"))) < 2**32:
+            raise ValueError(node)
+        return cls(fields.get("text", ""), bytes.fromhex(fields.get("space", "")).decode(), after, node)
 
 
 class LockReader:
@@ -71,9 +76,7 @@ class LockReader:
         closed = 0
         for space in wanted[:PAGE_SPACES]:
             try:
-                rows += self._find_in(
-                    space, query.text, after if space == first else b"", PAGE_NAMES + 1 - len(rows)
-                )
+                rows += self._find_in(space, query, after if space == first else b"", PAGE_NAMES + 1 - len(rows))
             except RequestFailed as error:
                 if error.code not in ("permission", "no_space"):
                     raise
@@ -84,13 +87,47 @@ class LockReader:
         if len(rows) > PAGE_NAMES:
             del rows[PAGE_NAMES:]
             following = _position(rows[-1]["space"], rows[-1]["name"])
-        return {"names": [self._name(row) for row in rows], "next": following, "closed": closed}
+        return {"names": [self._name(row, query.node) for row in rows], "next": following, "closed": closed}
 
-    def _find_in(self, space: str, text: str, after: bytes, limit: int) -> list[NameRow]:
+    def lock(self, address: LockAddress) -> Row:
+        """Return queue, reasons and history of one name; or why it is ``missing``."""
+        before, args = self._spaces(), address._asdict()
+        if address.space not in before:
+            return {"missing": NO_SPACE}
+        try:
+            row = self._show(address)
+            why = self._channel.call("dlm", "why", args, SEARCH_S)
+            history = self._channel.call("dlm", "history", {**args, "limit": MAX_EVENTS}, ANSWER_S)
+        except RequestFailed as error:
+            if error.code in ("permission", "no_space"):
+                return {"missing": NO_SPACE}
+            if error.code == "invalid":
+                return {"missing": f"No lock can have this name: {error}."}
+            raise
+        spaces = self._unchanged(before) if self._public else before.keys()
+        if address.space not in spaces:
+            return {"missing": NO_SPACE}
+        first = before[address.space]["created"] if self._public else 0  # a closed lockspace may have had its name
+        return {
+            **queue(self._nodes, row),
+            **reasons(self._nodes, why, spaces),
+            "events": events(self._nodes, history, first),
+        }
+
+    def _show(self, address: LockAddress) -> NameRow | None:
+        try:
+            row: NameRow = self._channel.call("dlm", "show", address._asdict(), SEARCH_S)
+        except RequestFailed as error:
+            if error.code != "unknown":
+                raise
+            return None
+        return row
+
+    def _find_in(self, space: str, query: Query, after: bytes, limit: int) -> list[NameRow]:
         rows: list[NameRow] = []
         while len(rows) < limit:
-            args = {"space": space, "contains": text.encode(), "after": after, "limit": limit - len(rows)}
-            if not (part := self._channel.call("dlm", "find", args, SEARCH_S)):
+            args = {"space": space, "contains": query.text.encode(), "after": after, "limit": limit - len(rows)}
+            if not (part := self._channel.call("dlm", "find", {**args, "node": query.node}, SEARCH_S)):
                 break
             rows += part
             after = part[-1]["name"]
@@ -102,43 +139,46 @@ class LockReader:
         return {row["name"]: row for row in rows if row["permissions"] & needed == needed}
 
     def _permitted(self, rows: list[InSpace], before: Mapping[str, SpaceRow]) -> list[InSpace]:
-        """Return the rows that viewers may see. A closed lockspace may just have taken the name of an open one."""
+        """Return the rows that viewers may see."""
         if not self._public or not rows:
             return rows
-        now = self._spaces()
-        same = {name for name in now.keys() & before.keys() if now[name]["created"] == before[name]["created"]}
+        same = self._unchanged(before)
         return [row for row in rows if row["space"] in same]
+
+    def _unchanged(self, before: Mapping[str, SpaceRow]) -> set[str]:
+        """A closed lockspace may just have taken the name of an open one."""
+        now = self._spaces()
+        return {name for name in now.keys() & before.keys() if now[name]["created"] == before[name]["created"]}
 
     def _wait(self, row: Wait) -> Row:
         return {
-            **self._program(row, row["program"]),
+            **who(self._nodes, row, row["program"]),
             "space": row["space"],
             "name": row["name"],
+            "path": LockAddress(row["space"], row["name"]).path,
             "asked": row["asked"],
             "others": row["others"],
             "waited": duration(row["waited_us"]),
-            "by": [{**self._program(each, each["program"]), "how": each["how"]} for each in row["by"]],
+            "by": [{**who(self._nodes, each, each["program"]), "how": each["how"]} for each in row["by"]],
         }
 
-    def _name(self, row: NameRow) -> Row:
+    def _name(self, row: NameRow, node: int) -> Row:
+        """The holders at ``node`` come first."""
         holders = [*(row["holders"] or ()), *(row["converting"] or ())]
+        holders.sort(key=lambda lock: lock["node"] != node)
         since = min((each["since_us"] for each in row["holders"] or ()), default=None)
         return {
             "space": row["space"],
             "name": row["name"],
+            "path": LockAddress(row["space"], row["name"]).path,
             "mode": row["mode"],
             "known": row["holders"] is not None,
-            "holders": [self._program(each, each["name"]) for each in holders[:MAX_HOLDERS]],
+            "holders": [who(self._nodes, each, each["name"]) for each in holders[:MAX_HOLDERS]],
             "others": len(holders[MAX_HOLDERS:]),
             "held": None if since is None else duration(max(0, boot_us() - since)),
             "waiters": len(row["waiters"] or ()) + len(row["converting"] or ()),
             "fence": str(row["fence"] or ""),  # JavaScript would round the number
         }
-
-    def _program(self, lock: Party | LockRow, program: str) -> Row:
-        node = self._nodes.get(lock["node"], f"node {lock['node']}" if lock["node"] else "no node (parked)")
-        label = (program or "?") + (" (ended)" if lock["orphan"] else "")
-        return {"program": label, "pid": lock["pid"], "node": node}
 
 
 def _position(space: str, name: bytes) -> str:

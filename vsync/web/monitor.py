@@ -16,6 +16,7 @@ from vsync.ipc.socket_channel import connect, url_of
 from vsync.status.node import Status
 from vsync.web.cluster import Row, describe
 from vsync.web.locks import LockReader, Query
+from vsync.web.one_lock import LockAddress
 from vsync.web.wait_graph import wait_graph
 
 __all__ = ["Monitor"]
@@ -70,6 +71,15 @@ class Monitor:
             return dict(_escaped(reader.find(query) if reader else {"problem": NO_ANSWER}))
         except (VsyncError, OSError) as error:
             return _problem(error)
+
+    def lock(self, address: LockAddress) -> Row:
+        """Return the view of one lock. With a ``problem`` it has only name and lockspace."""
+        reader = self._reader
+        try:
+            found = reader.lock(address) if reader else {"problem": NO_ANSWER}
+        except (VsyncError, OSError) as error:
+            found = _problem(error)
+        return dict(_escaped({**address._asdict(), **found}))
 
     def close(self) -> None:
         """End the session."""

@@ -1,4 +1,4 @@
-"""The HTTP server of ``vsync web``: a few files and two kinds of JSON. No request changes anything."""
+"""The HTTP server of ``vsync web``: a few files and three kinds of JSON. No request changes anything."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 from vsync.helpers.bounded_server import BoundedServer
 from vsync.web.locks import Query
+from vsync.web.one_lock import LockAddress
 from vsync.web.shared_answers import SharedAnswers
 
 __all__ = ["PageServer"]
@@ -59,12 +60,13 @@ class PageServer(BoundedServer):
             return _refusal(421, "vsync web does not know this host name. Start it with --allow-host NAME.")
         if len(target) > MAX_PATH:
             return _refusal(414, "The address is too long.")
-        if path not in ("/state", "/names"):
+        if path not in ("/state", "/names", "/lock"):
             return self._files.get(path) or _refusal(404, "There is no such page.")
         if self._secret and not hmac.compare_digest(secret.encode(), self._secret.encode()):
             return _refusal(403, "Open the whole address that vsync web has printed.")
         try:
-            query = Query.parse(dict(parse_qsl(fields)))
+            asked = dict(parse_qsl(fields))
+            query = LockAddress.parse(asked.get("path", "")) if path == "/lock" else Query.parse(asked)
         except ValueError:
             return _refusal(400, "This is no search of the page.")
         answer = self._answers.state() if path == "/state" else self._answers.names(query)

@@ -10,6 +10,7 @@ from vsync.helpers.clock import boot_us
 from vsync.web.cluster import Row
 from vsync.web.locks import Query
 from vsync.web.monitor import Monitor
+from vsync.web.one_lock import LockAddress
 
 __all__ = ["SharedAnswers"]
 
@@ -34,7 +35,7 @@ class SharedAnswers:
         self._asking, self._searching = threading.Lock(), threading.Lock()
         self._snapshot: Row = {}
         self._asked = self._searched = -REPEAT_US
-        self._searches: dict[Query, _Search] = {}
+        self._searches: dict[Query | LockAddress, _Search] = {}
 
     def state(self) -> Row:
         """Return the latest snapshot."""
@@ -45,8 +46,11 @@ class SharedAnswers:
             taken = self._snapshot["taken_us"]
             return {**self._snapshot, "age_ms": None if taken is None else (self._clock() - taken) // 1000}
 
-    def names(self, query: Query) -> Row:
-        """Return the latest result of a search, or ``pending``. Searches take turns: new ones, then the oldest."""
+    def names(self, query: Query | LockAddress) -> Row:
+        """Return the latest result of a search or the view of one lock, or ``pending``.
+
+        All of them take turns: new ones, then the oldest.
+        """
         if not self._searching.acquire(timeout=SEARCH_US / 1e6):
             return {"pending": True}
         try:
@@ -55,7 +59,7 @@ class SharedAnswers:
             own = self._searches.setdefault(query, _Search(now))
             due, search = min(self._searches.items(), key=lambda item: item[1].taken)
             if now - self._searched >= (SEARCH_US if search.page is None else REPEAT_US):
-                search.page = self._monitor.find(due)
+                search.page = self._monitor.find(due) if isinstance(due, Query) else self._monitor.lock(due)
                 search.taken = self._searched = self._clock()
             own.wanted = self._clock()
             return (

@@ -44,6 +44,7 @@ class _Graph:
     def add(self, lock: Hashable, queue: list[Row], appears: Counter[Hashable]) -> None:
         first = queue[0]
         self._box(lock, "lock", first["name"], first["space"])
+        self.boxes[lock]["path"] = first["path"]
         for each in first["by"]:
             self._targets[lock][self._program(each)] = "held by" if each["how"] == "holds" else "behind"
         if first["others"]:

@@ -1,9 +1,10 @@
 // Findings, figures, nodes, paths and views.
 
+import { nodeAddress } from "./address.js";
 import { chip, count, html, number, shorten, show, small, table } from "./dom.js";
 import { ring, toneOf } from "./ring.js";
 
-const PATHS = {
+export const PATHS = {
   fine: ["●", "hears"],
   degraded: ["◐", "has a link down to"],
   broken: ["✕", "does not hear"],
@@ -19,7 +20,7 @@ export function showCluster(cluster, locks) {
   show("title", cluster.name, " ", small(`seen from ${cluster.node}`));
   show("figures", figures(cluster, locks));
   show("ring", ring(cluster));
-  const columns = ["Id", "Name", "State", "Version", "Uptime", "Pauses", "Links from here"];
+  const columns = ["Name", "Id", "State", "Version", "Uptime", "Pauses", "Links from here"];
   show("nodes", table(columns, cluster.nodes.map(nodeCells)));
   show("matrix", matrix(cluster.nodes));
   show("history", cluster.history.map(view));
@@ -27,10 +28,13 @@ export function showCluster(cluster, locks) {
 
 function figures(cluster, locks) {
   const members = cluster.nodes.filter((node) => node.member).length, all = cluster.nodes.length;
+  const { margin } = cluster;
   const since = cluster.view ? `for ${cluster.since}, ${cluster.ring}` : "no view yet";
   return [
     ["Quorum", cluster.primary ? "Primary" : "None", cluster.votes, cluster.primary ? "ok" : "critical"],
     ["Members", `${members} of ${all}`, since, members < all ? "warning" : ""],
+    margin ? ["May still fail", count(margin.nodes, "node"), margin.text, margin.nodes ? "" : "warning"]
+      : ["May still fail", "–", "there is no quorum"],
     ["Names", number(cluster.names), "in the lock table"],
     ["Waiting requests", number(locks.total), locks.waits?.length ? `for up to ${locks.waits[0].waited}` : ""],
     ["Grants a second", number(cluster.grants_per_s), "at this node"],
@@ -41,8 +45,8 @@ function figures(cluster, locks) {
 function nodeCells(node) {
   const links = node.links.map((link) => chip(link.up ? "ok" : "critical", link.text, link.detail));
   return [
+    html("a", { href: nodeAddress(node.name), title: node.address }, node.name),
     small(node.id),
-    html("span", { title: node.address }, node.name),
     [chip(toneOf(node), node.state), node.why && html("small", { class: "text" }, node.why)],
     node.version, node.uptime, node.pauses,
     node.local ? small("this node") : links,
@@ -62,7 +66,7 @@ function matrix(nodes) {
       nodes.map((sender) => cell(node, sender))))));
 }
 
-function view({ id, ago, primary, members, left, text }) {
+export function view({ id, ago, primary, members, left, text }) {
   return html("li", { class: !primary ? "critical" : left ? "warning" : "ok", title: `view ${id}` },
     small(`${ago} ago`), html("i", {}), html("span", {}, text),
     small(count(members, "member") + (primary ? "" : ", no quorum")));

@@ -32,10 +32,13 @@ export const chip = (tone, text, title = "") => html("span", { class: `chip ${to
 export const number = (value) => value?.toLocaleString("en") ?? "–";
 export const count = (value, thing) => `${number(value)} ${thing}${value === 1 ? "" : "s"}`;
 
+// A narrow screen has no titles above the columns, so each cell knows its own.
 export function table(columns, rows) {
-  return rows.length > 0 && html("table", {},
+  const cell = (content, index) => content === null || content === undefined || content === ""
+    ? html("td", { class: "blank" }, "–") : html("td", { "data-title": columns[index] }, html("div", {}, content));
+  return rows.length > 0 && html("table", { class: "rows" },
     html("thead", {}, html("tr", {}, columns.map((column) => html("th", { scope: "col" }, column)))),
-    html("tbody", {}, rows.map((row) => html("tr", {}, row.map((cell) => html("td", {}, cell ?? "–"))))));
+    html("tbody", {}, rows.map((row) => html("tr", {}, row.map(cell)))));
 }
 
 // Cuts out the middle, as names often differ at the end. Letters of East Asia are twice as wide.

@@ -1,21 +1,32 @@
 // Waits as a graph and a table, and the names that a search has found.
 
+import { lockAddress, nodeAddress } from "./address.js";
 import { arrowHead, chip, count, html, number, shorten, show, small, svg, table } from "./dom.js";
 
 const WIDTH = 160, HEIGHT = 42, COLUMN = 232, ROW = 58;
+const GAP = 12, LEVEL = 80; // of the upright graph
 
-const name = (text) => html("code", { class: "text" }, text);
-const program = (who) => html("span", { class: "text" },
-  who.program, " ", small(`pid ${who.pid} on ${who.node}${who.how === "ahead" ? ", ahead in the queue" : ""}`));
+export const phone = matchMedia("(max-width: 700px)");
+let nodeNames = new Set();
+export const knowNodes = (nodes) => { nodeNames = new Set(nodes.map((node) => node.name)); };
+
+const code = (text) => html("code", { class: "text" }, text);
+const nodeLink = (name) => nodeNames.has(name) ? html("a", { href: nodeAddress(name) }, name) : name;
+export const lockLink = ({ name, path }) => html("a", { href: lockAddress(path) }, code(name));
+export const program = (who) => html("span", { class: "text" }, who.program, " ",
+  html("small", {}, `pid ${who.pid} on `, nodeLink(who.node), who.how === "ahead" && ", ahead in the queue"));
 const programs = (some, others) => [...some.map(program), others > 0 && small(`and ${number(others)} more`)];
+
+export const waitsTable = (waits) =>
+  table(["Name", "Lockspace", "Waited", "Wants", "Program", "Waits for"], waits.map((wait) => [
+    lockLink(wait), code(wait.space), wait.waited, chip("warning", wait.asked), program(wait),
+    programs(wait.by, wait.others),
+  ]));
 
 export function showWaits(locks) {
   const waits = locks.waits ?? [];
   show("graph", waits.length > 0 && graph(locks.graph));
-  show("waits", table(["Waited", "Program", "Wants", "Name", "Lockspace", "Waits for"], waits.map((wait) => [
-    wait.waited, program(wait), chip("warning", wait.asked), name(wait.name), name(wait.space),
-    programs(wait.by, wait.others),
-  ])));
+  show("waits", waitsTable(waits));
   show("waits-note", locks.problem ?? remarks(locks).filter(Boolean).join(" "));
 }
 
@@ -31,25 +42,44 @@ function remarks({ waits, total, hidden, graph: { drawn, arrows } }) {
 
 export function showNames(names) {
   show("names", table(["Name", "Lockspace", "Mode", "Held by", "For", "Waiting", "Fence"], names.map((row) => [
-    name(row.name), name(row.space), row.mode && chip("ok", row.mode),
+    lockLink(row), code(row.space), row.mode && chip("ok", row.mode),
     row.known ? programs(row.holders, row.others) : small("not known: its node cannot be asked"),
-    row.held, row.waiters ? chip("warning", number(row.waiters)) : null, small(row.fence),
+    row.held, row.waiters ? chip("warning", number(row.waiters)) : null, row.fence && small(row.fence),
   ])));
 }
 
+// On a phone the graph stands upright: the programs in the way are at the top.
 function graph({ boxes, arrows }) {
-  const placed = boxes.map((each) => ({ ...each, x: each.column * COLUMN + 1, y: each.row * ROW + HEIGHT / 2 + 1 }));
+  const upright = phone.matches;
+  const placed = boxes.map((each) => ({
+    ...each,
+    x: 1 + (upright ? each.row * (WIDTH + GAP) : each.column * COLUMN),
+    y: 1 + HEIGHT / 2 + (upright ? each.column * LEVEL : each.row * ROW),
+  }));
   const width = Math.max(...placed.map(({ x }) => x)) + WIDTH + 10, height = Math.max(...placed.map(({ y }) => y)) + 36;
-  return svg("svg", { width, height, role: "img", "aria-label": "The waits of the following table" },
-    arrows.map((each) => arrow(placed[each.from], placed[each.to], each)), placed.map(box));
+  return svg("svg", { width, height, role: "group", "aria-label": "The waits of the following table" },
+    arrows.map((each) => (upright ? arrowUp : arrow)(placed[each.from], placed[each.to], each)), placed.map(box));
 }
 
-function box({ kind, title, detail, x, y }) {
-  return svg("g", { class: kind },
+function box({ kind, title, detail, path, x, y }) {
+  return svg(path ? "a" : "g", path ? { class: kind, href: lockAddress(path) } : { class: kind },
     svg("title", {}, `${title}\n${detail}`),
     svg("rect", { x, y: y - HEIGHT / 2, width: WIDTH, height: HEIGHT, rx: kind === "lock" ? HEIGHT / 2 : 6 }),
     svg("text", { class: "title", x: x + WIDTH / 2, y: y - 8 }, shorten(title, 19)),
     svg("text", { class: "detail", x: x + WIDTH / 2, y: y + 9 }, shorten(detail, 23)));
+}
+
+function arrowUp(from, to, { label, cycle }) {
+  const direct = to.column === from.column - 1, top = from.y - HEIGHT / 2, end = to.y + HEIGHT / 2 + 2;
+  const start = from.x + WIDTH / 2, tip = to.x + (direct ? WIDTH / 2 : WIDTH - 30);
+  const d = direct
+    ? `M${start} ${top} V${end + 12} H${tip} v-6`
+    : `M${from.x + WIDTH} ${from.y} h${GAP / 2} V${end + 12} H${tip} v-6`;
+  return svg("g", { class: `arrow ${cycle ? "critical" : ""}` },
+    svg("title", {}, label),
+    svg("path", { class: "line", d }),
+    arrowHead(tip, end, -Math.PI / 2),
+    direct && svg("text", { class: "detail start", x: start + 6, y: top - 11 }, label));
 }
 
 // An arrow that does not lead to the next column on the left runs through the gaps between the boxes.

@@ -1,14 +1,22 @@
-// Asks vsync web for news, says when there are none, and follows the keyboard.
+// Asks vsync web for news, says when there are none, and follows the address and the keyboard.
 
+import { overviewAddress, place, secret } from "./address.js";
 import { showCluster, showFindings } from "./cluster.js";
 import { byId, chip, count, duration, html, show } from "./dom.js";
-import { showNames, showWaits } from "./locks.js";
+import { showLock } from "./lock.js";
+import { knowNodes, phone, showNames, showWaits } from "./locks.js";
+import { showNode } from "./node.js";
 
 const POLL_MS = 1000, SOON_MS = 250, OLD_MS = 5000, PATIENCE_MS = 10000;
 const VERDICTS = { ok: "OK", warning: "Warning", critical: "Critical", unknown: "Unknown" };
 const NO_SERVER = "vsync web does not answer. The page keeps trying.";
 const NO_SECRET = "The secret is missing or wrong. Open the whole address that vsync web has printed.";
+const NO_VIEW = "This address names no lock and no node.";
 
+let here = place(); // the view that is open
+const visited = new Map(); // search and scrolling of the views that were left
+let lock = null; // the last answer about the lock of this view
+let lockProblem = ""; // why there is no newer one
 let state = null; // the last answer
 let failure = ""; // why there is no newer one
 let found = null; // the last page of the present search
@@ -18,8 +26,9 @@ let locksInSight = false; // a search takes cached locks back, so it is repeated
 
 async function get(path) {
   try {
-    const headers = { "Vsync-Secret": location.hash.slice(1) };
+    const headers = { "Vsync-Secret": secret() };
     const response = await fetch(path, { headers, signal: AbortSignal.timeout(PATIENCE_MS) });
+    if ([400, 414].includes(response.status)) return { missing: NO_VIEW };
     if (!response.ok) return { problem: response.status === 403 ? NO_SECRET : NO_SERVER };
     const answer = await response.json();
     return { ...answer, taken: Date.now() - answer.age_ms };
@@ -35,11 +44,50 @@ async function refreshState() {
   if (failure) return;
   state = answer;
   showFindings(state.findings);
-  byId("data").hidden = !state.cluster;
-  if (!state.cluster) return;
+  showView();
+}
+
+const node = () => here.view === "node" ? state?.cluster?.nodes.find(({ name }) => name === here.rest) : undefined;
+
+function showView() {
+  byId("data").hidden = !state?.cluster;
+  if (!state?.cluster) return;
+  const lost = here.view === "lost" || (here.view === "node" && !node()) || (here.view === "lock" && !lock?.events);
+  for (const part of document.querySelectorAll("[data-views]")) {
+    part.hidden = !part.dataset.views.split(" ").includes(lost ? "lost" : here.view);
+  }
+  byId("back").href = overviewAddress();
+  knowNodes(state.cluster.nodes);
   showCluster(state.cluster, state.locks);
   showWaits(state.locks);
   showSpaces(state.locks.spaces ?? []);
+  if (here.view === "lock") showLock(lock, state);
+  else if (here.view === "node") showNode(here.rest, node(), state);
+  else if (lost) showLock({ missing: NO_VIEW }, state);
+}
+
+function follow() {
+  const before = here;
+  visited.set(before.key, { text: byId("search").value, space: byId("space").value, pages, top: scrollY });
+  here = place();
+  const { text = "", space = "", top = 0, pages: positions } = visited.get(here.key) ?? {};
+  [byId("search").value, byId("space").value, lock, lockProblem] = [text, space, null, ""];
+  if (before.view === "node" || here.view === "node") showNames([]);
+  search(positions);
+  showView();
+  showFreshness();
+  byId("heading").focus({ preventScroll: true });
+  scrollTo(0, top);
+}
+
+// If no answer comes, the last one stays.
+async function refreshLock() {
+  if (here.view !== "lock" || !state?.cluster || failure || document.hidden) return;
+  const asked = here, answer = await get(`lock?${new URLSearchParams({ path: here.rest })}`);
+  if (paused || asked !== here || answer.pending) return;
+  lockProblem = answer.problem ?? "";
+  if (!lockProblem || !lock?.events) lock = answer;
+  showView();
 }
 
 function showSpaces(spaces) {
@@ -49,11 +97,13 @@ function showSpaces(spaces) {
   if (select.value !== key) select.value = key;
 }
 
-const query = () =>
-  String(new URLSearchParams({ text: byId("search").value, space: byId("space").value, after: pages.at(-1) ?? "" }));
+const query = () => String(new URLSearchParams({
+  text: byId("search").value, space: byId("space").value, after: pages.at(-1) ?? "", node: node()?.id ?? 0,
+}));
 
 async function refreshNames() {
   if (!state?.cluster || state.gone || failure || document.hidden || (found && !locksInSight)) return;
+  if (byId("locks").hidden) return;
   const asked = query(), answer = state.locks.problem ? state.locks : await get(`names?${asked}`);
   if (paused || asked !== query() || answer.pending) return;
   found = answer;
@@ -65,7 +115,7 @@ async function refreshNames() {
 function namesNote() {
   if (!found) return state?.gone || failure ? "The search waits for the daemon." : "Searching…";
   const age = Date.now() - found.taken;
-  return found.problem ?? [
+  return found.problem ?? found.missing ?? [
     `${count(found.names.length, "name")}${pages.length || found.next ? ` on page ${pages.length + 1}` : ""}.`,
     found.next && "The search goes on with Next.",
     (state.public || found.closed > 0) && "Closed lockspaces are left out.",
@@ -80,18 +130,25 @@ function whyOld() {
   return Date.now() - state.taken > OLD_MS ? "No news from vsync web." : "";
 }
 
+function whyLockIsOld() {
+  if (!lock?.events || document.hidden) return "";
+  return lockProblem || (Date.now() - lock.taken > OLD_MS ? "This view waits for its turn at the daemon." : "");
+}
+
 function showFreshness() {
   const reason = whyOld(), known = state && (!reason || (state.gone && !failure && !paused));
   const level = known ? state.level : "unknown";
-  byId("notice").hidden = !reason;
-  show("reason", reason);
-  show("age", reason && state?.cluster ? `What you see is ${duration(Date.now() - state.taken)} old.` : "");
+  const notice = reason || whyLockIsOld(), taken = lock?.events ? lock.taken : state?.taken;
+  byId("notice").hidden = !notice;
+  show("reason", notice);
+  show("age", notice && state?.cluster ? `What you see is ${duration(Date.now() - taken)} old.` : "");
   show("verdict", chip(level, VERDICTS[level]));
   show("names-note", namesNote());
-  byId("data").classList.toggle("old", Boolean(reason) && !paused);
+  byId("data").classList.toggle("old", Boolean(notice || lockProblem) && !paused);
   byId("findings").classList.toggle("old", !known && !paused);
   byId("names").classList.toggle("old", !found);
-  document.title = [VERDICTS[level], state?.cluster?.name, "vsync"].filter(Boolean).join(" · ");
+  const subject = lock?.name ?? node()?.name;
+  document.title = [VERDICTS[level], subject, state?.cluster?.name, "vsync"].filter(Boolean).join(" · ");
 }
 
 async function repeat(refresh, urgent) {
@@ -124,7 +181,7 @@ function onKey(event) {
   } else if (!event.target.matches("input, select")) {
     const control = [...document.querySelectorAll("[aria-keyshortcuts]")]
       .find((each) => each.getAttribute("aria-keyshortcuts") === event.key);
-    if (!control) return;
+    if (!control?.checkVisibility()) return;
     event.preventDefault();
     if (control === byId("search")) byId("locks").scrollIntoView();
     control.focus();
@@ -141,7 +198,11 @@ byId("search").oninput = byId("space").onchange = () => search();
 byId("next").onclick = () => found?.next && search([...pages, found.next]);
 byId("previous").onclick = () => search(pages.slice(0, -1));
 document.addEventListener("keydown", onKey);
+history.scrollRestoration = "manual";
+addEventListener("hashchange", follow);
+phone.onchange = showView;
 new IntersectionObserver((entries) => { locksInSight = entries.at(-1).isIntersecting; }).observe(byId("locks"));
 setInterval(showFreshness, POLL_MS);
 repeat(refreshState, () => false);
-repeat(refreshNames, () => !found);
+repeat(refreshNames, () => !found && !byId("locks").hidden);
+repeat(refreshLock, () => here.view === "lock" && !lock);

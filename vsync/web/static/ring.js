@@ -1,5 +1,6 @@
 // The picture of the ring. Every node keeps its place; the token's way leads past absent ones.
 
+import { nodeAddress } from "./address.js";
 import { arrowHead, shorten, svg } from "./dom.js";
 
 const WIDTH = 430;
@@ -22,7 +23,7 @@ export function ring(cluster) {
     return svg("g", { class: `arc ${tone}` }, neighbours ? arc(from, to, radius, size) : chord(from, to, size, 0.6));
   });
   const label = `The ring: ${members.map((place) => place.node.name).join(", ")}`;
-  return svg("svg", { viewBox: `${-WIDTH / 2} ${-half} ${WIDTH} ${2 * half}`, role: "img", "aria-label": label },
+  return svg("svg", { viewBox: `${-WIDTH / 2} ${-half} ${WIDTH} ${2 * half}`, role: "group", "aria-label": label },
     running.flatMap((to) => running.map((from) => faultyPath(from, to, size))),
     steps,
     places.map((place) => disc(place, radius, size)));
@@ -53,7 +54,7 @@ function faultyPath(from, to, size) {
 function disc({ node, x, y }, radius, size) {
   const side = x > 1 ? "start" : x < -1 ? "end" : "", out = (radius + size + 6 + 10 * Math.abs(y) / radius) / radius;
   const room = side ? Math.floor((WIDTH / 2 - Math.abs(x * out)) / 7) : 15;
-  return svg("g", { class: `node ${toneOf(node)} ${node.local ? "local" : ""}` },
+  return svg("a", { href: nodeAddress(node.name), class: `node ${toneOf(node)} ${node.local ? "local" : ""}` },
     svg("title", {}, `${node.name}, ${node.why || node.state}`),
     svg("circle", { cx: x, cy: y, r: size }),
     svg("text", { class: "number", x, y }, node.id),

@@ -1,0 +1,83 @@
+// The view of one lock: why it waits, who holds it, its queue and its history.
+
+import { byId, chip, count, html, number, show, small, table } from "./dom.js";
+import { lockLink, program } from "./locks.js";
+
+const MAX_BESIDE = 5;
+const TONES = { granted: "ok", converted: "ok", waiting: "warning", refused: "critical", lost: "critical",
+  broken: "critical", orphaned: "critical" };
+
+const none = (text) => html("p", { class: "none" }, text);
+const more = (all, shown) => all > shown.length && none(`And ${number(all - shown.length)} more.`);
+const fence = (row) => row.fence && small(row.fence);
+
+// The last column is left out if no row has a remark.
+const remarked = (columns, rows) => rows.some((row) => row.at(-1))
+  ? table([...columns, "Remark"], rows) : table(columns, rows.map((row) => row.slice(0, -1)));
+
+// `lock` is null before the first answer.
+export function showLock(lock, { cluster: { node: seenFrom }, locks }) {
+  show("heading", lock?.name ? [html("code", {}, lock.name), " ", small(`in lockspace ${lock.space}`)] : "");
+  show("summary", !lock ? "Asking the daemon…" : lock.problem ?? lock.missing ?? summary(lock));
+  if (!lock?.events) return;
+  byId("why").hidden = !lock.waiting && lock.withheld.length === 0;
+  byId("queue").hidden = !lock.held && !lock.waiting;
+  show("reasons", reasons(lock, locks.waits ?? []));
+  show("holders", remarked(["Program", "Mode", "For", "Fence"], lock.holders.map((row) =>
+    [program(row), chip("ok", row.mode), row.since, fence(row), row.remark])) || none("Nobody."),
+  more(lock.held, lock.holders));
+  show("waiters", remarked(["Program", "Place", "Wants", "Waited"], lock.waiters.map((row, index) => [
+    program(row), index + 1, chip("warning", row.asked), row.since,
+    [row.mode && `holds ${row.mode}`, row.remark].filter(Boolean).join(", "),
+  ])) || none("Nobody waits."), more(lock.waiting, lock.waiters));
+  show("events", remarked(["When", "Event", "Mode", "Program", "Fence"], lock.events.map((row) => [
+    `${row.ago} ago`,
+    ...row.place ? [small(row.place), null, null, null, null]
+      : [chip(TONES[row.what] ?? "unknown", row.what), row.mode, program(row), fence(row), row.remark],
+  ])));
+  show("events-note", lock.events.length === 0 ? `${seenFrom} remembers no event of this name.`
+    : `The last events that ${seenFrom} remembers. It sees none while another node manages the name alone.`);
+}
+
+function summary({ known, owner, held, waiting, holders }) {
+  if (!known) return `Only ${owner} knows the locks on this name, and it cannot be asked.`;
+  if (!held && !waiting) return "Nobody holds this name or waits for it.";
+  const modes = [...new Set(holders.map((row) => row.mode))].join(", ");
+  return [
+    chip(held ? "ok" : "unknown", held ? `${count(held, "holder")}: ${modes}` : "no holder"),
+    chip(waiting ? "warning" : "unknown", waiting ? `${number(waiting)} waiting` : "nobody waits"),
+  ];
+}
+
+function reasons({ withheld, blockers, behind }, waits) {
+  const found = [
+    ...withheld.map(({ text, remedy }) => html("p", { class: "warning" }, text, small(`→ ${remedy}`))),
+    blockers.length > 0 && html("ul", {}, blockers.map((who) => blocker(who, waits))),
+    behind && html("p", {}, "Some requests wait only for earlier ones in the queue."),
+  ].filter(Boolean);
+  return found.length > 0 ? found : none("This node knows of no lock that is in the way.");
+}
+
+// The daemon follows the thread that owns a lock. The graph shows whole programs, so their other waits are named.
+function blocker(who, waits) {
+  const holds = who.mode ? [" holds ", chip("ok", who.mode), who.held ? ` for ${who.held}` : ""]
+    : " is ahead in the queue";
+  const beside = waits.filter((each) => ["node", "pid", "program"].every((key) => each[key] === who[key]));
+  const then = who.then.length > 0 ? who.then.map((row) => wait(row, waits))
+    : beside.slice(0, MAX_BESIDE).map((row) =>
+      html("li", {}, `and another thread or task of it has waited ${row.waited} for `, wanted(row)));
+  return html("li", {}, program(who), holds,
+    then.length > 0 ? html("ul", {}, then) : who.mode && [" and ", html("b", {}, "waits for no lock")]);
+}
+
+const wanted = (row) => [
+  chip("warning", row.asked), " on ", lockLink(row), row.space !== "default" && small(` in lockspace ${row.space}`),
+];
+
+function wait(row, waits) {
+  if (row.closed) return html("li", {}, "and waits in a closed lockspace");
+  return html("li", {}, `and has waited ${row.waited} for `, wanted(row),
+    row.cycle ? [" ", chip("critical", "a cycle")] : row.again && small(" (see above)"),
+    row.by.length > 0 && html("ul", {},
+      row.by.map((who) => blocker(who, waits)), row.others > 0 && html("li", {}, small(`and ${number(row.others)} more`))));
+}
