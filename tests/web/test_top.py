@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import re
 import select
@@ -14,7 +15,7 @@ import pytest
 from tests.waiting import until
 from tests.web.scene import ODD_SHOWN, VSYNC, Programs
 from vsync import cli
-from vsync.web.frame import frame
+from vsync.web.frame import PARTS, Scroll, frame
 from vsync.web.monitor import Monitor
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -136,4 +137,6 @@ def test_a_cut_name_is_announced_also_on_a_low_screen(cluster):
         state = until(lambda: ((state := monitor.snapshot())["locks"] or {}).get("waits") and state)
     state["locks"] |= {"waits": [{**state["locks"]["waits"][0], "name": "n" * 100}] * 50, "total": 50}
     assert any(re.search("Cut: .*NAME", line.plain) for line in frame(state, 80, 23, "w"))
+    for height, only in itertools.product(range(1, 12), ("", *PARTS)):
+        assert len(frame(state, 80, height, only, Scroll(first=99))) <= height
     assert not any("Cut:" in line for line in frame(state))

@@ -78,7 +78,8 @@ def _path(facts: NodeFacts | None, sender: int) -> str:
 def _link(row: Link) -> Row:
     up = row["state"] == "up"
     text = f"{row['rtt_us'] / 1000:.1f} ms" if up and row["rtt_us"] is not None else row["state"]
-    return {"up": up, "text": text, "detail": f"link {row['link']}, {row['address']}, {row['loss']:g} % lost"}
+    loss = f", {row['loss']:g} % lost" if up else ""
+    return {"up": up, "text": text, "detail": f"link {row['link']}, {row['address']}{loss}"}
 
 
 def _history(status: Status) -> list[Row]:

@@ -87,7 +87,7 @@ def _shares(needs: dict[str, int], room: int) -> dict[str, int]:
     shares = dict.fromkeys(needs, 1)
     while sum(shares.values()) < room and (short := [key for key in needs if shares[key] < needs[key]]):
         shares[min(short, key=lambda key: shares[key] * WEIGHTS[key])] += 1
-    if shares.get("v") == 2 < needs["v"] and shares["w"] < needs["w"]:  # a view without titles says little
+    if shares.get("v") == 2 < needs["v"] and shares.get("w", 0) < needs.get("w", 0):  # no room for their titles
         shares["v"], shares["w"] = 1, shares["w"] + 1
     return shares
 

@@ -35,7 +35,8 @@ export const count = (value, thing) => `${number(value)} ${thing}${value === 1 ?
 // A narrow screen has no titles above the columns, so each cell knows its own.
 export function table(columns, rows) {
   const cell = (content, index) => content === null || content === undefined || content === ""
-    ? html("td", { class: "blank" }, "–") : html("td", { "data-title": columns[index] }, html("div", {}, content));
+    ? html("td", { class: "blank" }, "–")
+    : html("td", { "data-title": columns[index] }, html("div", {}, content));
   return rows.length > 0 && html("table", { class: "rows" },
     html("thead", {}, html("tr", {}, columns.map((column) => html("th", { scope: "col" }, column)))),
     html("tbody", {}, rows.map((row) => html("tr", {}, row.map(cell)))));

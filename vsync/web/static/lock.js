@@ -78,6 +78,6 @@ function wait(row, waits) {
   if (row.closed) return html("li", {}, "and waits in a closed lockspace");
   return html("li", {}, `and has waited ${row.waited} for `, wanted(row),
     row.cycle ? [" ", chip("critical", "a cycle")] : row.again && small(" (see above)"),
-    row.by.length > 0 && html("ul", {},
-      row.by.map((who) => blocker(who, waits)), row.others > 0 && html("li", {}, small(`and ${number(row.others)} more`))));
+    row.by.length > 0 && html("ul", {}, row.by.map((who) => blocker(who, waits)),
+      row.others > 0 && html("li", {}, small(`and ${number(row.others)} more`))));
 }

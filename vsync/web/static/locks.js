@@ -56,7 +56,8 @@ function graph({ boxes, arrows }) {
     x: 1 + (upright ? each.row * (WIDTH + GAP) : each.column * COLUMN),
     y: 1 + HEIGHT / 2 + (upright ? each.column * LEVEL : each.row * ROW),
   }));
-  const width = Math.max(...placed.map(({ x }) => x)) + WIDTH + 10, height = Math.max(...placed.map(({ y }) => y)) + 36;
+  const width = Math.max(...placed.map(({ x }) => x)) + WIDTH + 10;
+  const height = Math.max(...placed.map(({ y }) => y)) + 36;
   return svg("svg", { width, height, role: "group", "aria-label": "The waits of the following table" },
     arrows.map((each) => (upright ? arrowUp : arrow)(placed[each.from], placed[each.to], each)), placed.map(box));
 }
