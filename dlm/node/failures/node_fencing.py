@@ -100,7 +100,8 @@ class Fencing:
         self.frozen()
         self._fenced = dict.fromkeys(self._fenced, False)
         for session, rid, target in self._asked:
-            text = f"this node's part in the cluster has ended meanwhile: ask again about node {target.node}"
+            name = self._host.config.name(target.node)
+            text = f"this node's part in the cluster has ended meanwhile: ask again about node {name}"
             self._host.refuse(session, rid, "lost", text)
         self._asked.clear()
 
@@ -296,11 +297,11 @@ class Fencing:
         }
 
     def words(self, target: Member) -> str:
-        """How far it is, for people: behind "waiting for fencing of node 3"."""
+        """How far it is, for people: behind "waiting for fencing of node c"."""
         row = self.row(target)
         if row["actor"] is None:
-            return f"no member has an agent for node {target.node}"
-        text = f"actor node {row['actor']}"
+            return f"no member has an agent for node {self._host.config.name(target.node)}"
+        text = f"actor node {self._host.config.name(row['actor'])}"
         if row["exit"] is not None:
             text += f"; agent exit {row['exit']}"
         elif row["given_up"] and not row["said"]:

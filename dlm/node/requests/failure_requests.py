@@ -37,12 +37,13 @@ def _recovered(service: LockNode, session: int, rid: int, args: Args) -> None:
     space, node = service.lockspaces.seen(session, args), arguments.number(args, "node", 1)
     upto = arguments.number(args, "position", 0, (1 << 63) - 1)
     found = [each for each in service.recovery.recoveries(space) if each.node == node and each.position <= upto]
+    name = service.host.config.name(node)
     _check_view(service)
     if not found:
-        text = f"nothing in lockspace {space!r} waits for recovery from a failure of node {node}"
+        text = f"nothing in lockspace {space!r} waits for recovery from a failure of node {name}"
         raise BadArgument(text, code="no_failure")
     if not all(map(service.recovery.ready, found)):
-        text = f"node {node} may still hold locks in lockspace {space!r}: it is not fenced yet, or its leases run"
+        text = f"node {name} may still hold locks in lockspace {space!r}: it is not fenced yet, or its leases run"
         raise BadArgument(text, code="early")
     service.recovery.recovered(session, rid, found, _who(service, session))
 

@@ -68,7 +68,8 @@ def _grace_period(service: LockNode, key: bytes | None) -> Iterator[WaitReason]:
     if left <= 0 or (key is not None and known_here(service.replica, key)):
         return
     nodes = sorted(lease.vanished)
-    who = f"node{'s' if len(nodes) > 1 else ''} {', '.join(map(str, nodes))} vanished" if nodes else lease.why
+    names = ", ".join(map(service.host.config.name, nodes))
+    who = f"node{'s' if len(nodes) > 1 else ''} {names} vanished" if nodes else lease.why
     text = f"answers wait for the grace period because {who}: {left / 1e6:.1f} s left"
     row = _row("horizon", text, "nothing to do: it ends by itself", service.replica.now - lease.grace_since, left)
     yield {**row, "nodes": nodes, "node": nodes[0] if len(nodes) == 1 else None}
@@ -89,7 +90,7 @@ def _fencing(service: LockNode, failures: list[Failure]) -> Iterator[WaitReason]
         mine = [each for each in failures if each.member == member and each.needs & FENCING]
         since = service.replica.now - min(each.since for each in mine)
         name, row = service.host.config.name(member.node), service.fencing.row(member)
-        text = f"waiting for fencing of node {member.node} since {_span(since)}; {service.fencing.words(member)}"
+        text = f"waiting for fencing of node {name} since {_span(since)}; {service.fencing.words(member)}"
         remedy = f"if the node is certainly down: dlm fence-ack {name}"
         if row["actor"] is None:
             remedy = f"configure an agent, [dlm.fencing.{name}], at some node; or {remedy}"
@@ -102,10 +103,11 @@ def _fencing(service: LockNode, failures: list[Failure]) -> Iterator[WaitReason]
 def _recovery(service: LockNode, failures: list[Failure]) -> Iterator[WaitReason]:
     for each in failures:
         if each.needs & RECOVERY:
-            since = service.replica.now - each.since
-            text = f"waiting for recovery of lockspace {as_word(each.space)} from the failure of node {each.node}"
+            since, name = service.replica.now - each.since, service.host.config.name(each.node)
+            text = f"waiting for recovery of lockspace {as_word(each.space)} from the failure of node {name}"
             later = "" if service.recovery.ready(each) else " (it is too early for that)"
-            remedy = f"an application recovers and says so, or: dlm recovered {shell_words(each.space)} {each.node}"
+            node = name if name[0].isalpha() else each.node  # the command takes digits for an id
+            remedy = f"an application recovers and says so, or: dlm recovered {shell_words(each.space)} {node}"
             row = _row("recovery", f"{text} since {_span(since)}{later}", remedy, since)
             yield _about(row, each.node, each.space)
 
@@ -115,8 +117,8 @@ def _delay(service: LockNode, failures: list[Failure]) -> Iterator[WaitReason]:
     for each in failures:
         if each.needs & DELAY:
             since, left = service.replica.now - each.since, max(0, service.recovery.due(each) - service.replica.now)
-            where = f"lockspace {as_word(each.space)}"
-            text = f"waiting for the lock_delay of {where} after the failure of node {each.node}"
+            where, name = f"lockspace {as_word(each.space)}", service.host.config.name(each.node)
+            text = f"waiting for the lock_delay of {where} after the failure of node {name}"
             command = f"dlm space set {shell_words(each.space, '--lock-delay 0')}"
             remedy = f"nothing to do: it ends by itself; or {command}"
             row = _row("delay", f"{text} since {_span(since)}: {left / 1e6:.1f} s left", remedy, since, left)

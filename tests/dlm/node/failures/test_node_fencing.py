@@ -180,7 +180,7 @@ def test_nobody_shoots_itself() -> None:
     world = World(1, 3, agents={1: {}, 3: {3: OFF}})
     world.advance(60 * SECOND)
     assert world.running() == []
-    assert world.machines[1].stonith.words(C) == "no member has an agent for node 3"
+    assert world.machines[1].stonith.words(C) == "no member has an agent for node c"
 
 
 # -- attempts
@@ -450,12 +450,12 @@ def test_an_operator_hears_when_the_order_was_lost() -> None:
 
 def test_what_people_see() -> None:
     world = World(1, 2)
-    assert world.machines[2].stonith.words(C) == "actor node 1"
+    assert world.machines[2].stonith.words(C) == "actor node a"
     world.advance(0)
     assert world.machines[1].stonith.row(C)["step"] == Step.RUN.value
     world.ends(1, 1, b"oh\n\nno \x1b route\n")
     for machine in world.machines.values():
-        assert machine.stonith.words(C) == "actor node 1; agent exit 1: no   route"
+        assert machine.stonith.words(C) == "actor node a; agent exit 1: no   route"
         [row] = machine.stonith.rows()
         wanted = {"node": 3, "name": "c", "incarnation": 7, "actor": 1, "attempts": 1, "exit": 1, "given_up": 0}
         wanted |= {"spaces": ["web"], "since_us": 9}

@@ -109,11 +109,11 @@ def test_fencing() -> None:
     fail_3(bus, b"A", b"B")
     bus.advance(41 * SECOND)
     row = waits(bus, 1)["fencing"]
-    assert row["text"].startswith("waiting for fencing of node 3 since 41 s; actor node 1; agent exit 1")
+    assert row["text"].startswith("waiting for fencing of node n3 since 41 s; actor node n1; agent exit 1")
     assert (row["node"], row["since_us"], row["until_us"]) == (3, 41 * SECOND, None)
     assert "repair the agent" in row["remedy"]
     assert "dlm fence-ack n3" in row["remedy"]
-    assert waits(bus, 2, key=b"\0A")["fencing"]["text"].startswith("waiting for fencing of node 3")
+    assert waits(bus, 2, key=b"\0A")["fencing"]["text"].startswith("waiting for fencing of node n3")
     assert "fencing" not in waits(bus, 2, key=b"\0free")
 
 
@@ -121,7 +121,7 @@ def test_fencing_without_an_agent() -> None:
     bus = stable(fencing=True)
     fail_3(bus, b"A")
     row = waits(bus, 1)["fencing"]
-    assert row["text"].endswith("no member has an agent for node 3")
+    assert row["text"].endswith("no member has an agent for node n3")
     assert row["remedy"].startswith("configure an agent, [dlm.fencing.n3]")
 
 
@@ -132,8 +132,8 @@ def test_recovery() -> None:
     assert "too early" in row["text"]
     bus.advance(GRACE_PERIOD)
     row = waits(bus, 1)["recovery"]
-    assert row["text"] == "waiting for recovery of lockspace default from the failure of node 3 since 2.2 s"
-    assert row["remedy"].endswith("dlm recovered default 3")
+    assert row["text"] == "waiting for recovery of lockspace default from the failure of node n3 since 2.2 s"
+    assert row["remedy"].endswith("dlm recovered default n3")
     assert (row["node"], row["space"]) == (3, "default")
 
 
@@ -196,7 +196,7 @@ def test_a_lockspace_is_one_word_of_the_command_that_helps() -> None:
     bus.view([1, 2])
     row = waits(bus, 1)["recovery"]
     assert r"of lockspace 'web 3; reboot\n' from" in row["text"]
-    assert row["remedy"].partition("or: ")[2] == r"dlm recovered $'web\0403\073\040reboot\012' 3"
+    assert row["remedy"].partition("or: ")[2] == r"dlm recovered $'web\0403\073\040reboot\012' n3"
     assert row["space"] == name
 
 
