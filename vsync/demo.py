@@ -77,7 +77,8 @@ def main(arguments: Sequence[str]) -> int:
 
 def command_line() -> argparse.ArgumentParser:
     """Return the parser of the arguments."""
-    parser = argparse.ArgumentParser(prog="vsync demo", description=(__doc__ or "").split("\n")[0])
+    text = "Run a three-node cluster on this machine and kill a node of it."
+    parser = argparse.ArgumentParser(prog="vsync demo", description=text)
     parser.add_argument("--keep", action="store_true", help="leave a cluster running until Ctrl-C")
     parser.add_argument(
         "--nodes", type=whole(1, MAX_NODES), default=3, metavar="N", help=f"2 to {MAX_NODES}; default 3"

@@ -8,13 +8,15 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 
+from vsync.helpers.option_types import leading_url
+
 __all__ = ["main"]
 
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the program with ``argv``, by default that of the process. Return the exit code, or exit with it."""
     arguments = list(sys.argv[1:] if argv is None else argv)
-    url, rest = _leading_url(arguments)
+    url, rest = leading_url(arguments)
     if rest and rest[0] == "run":
         from dlm.cli.run.command_line import main as run
 
@@ -37,13 +39,3 @@ def report_part(url: str) -> dict[str, object]:
     from dlm.cli.report import locks_without_values
 
     return locks_without_values(url)
-
-
-def _leading_url(arguments: list[str]) -> tuple[str | None, list[str]]:
-    """Return the value of a ``--url`` before the command, and the other arguments."""
-    match arguments:
-        case ["--url" | "-u", url, *rest]:
-            return url, rest
-        case [first, *rest] if first.startswith("--url="):
-            return first.removeprefix("--url="), rest
-    return None, arguments

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import re
+
 import click
 
 import dlm
+from dlm.cli.node_names import node_names
 from dlm.cli.output import in_space, json_option, print_json
+from vsync.helpers.habits import url_option
 from vsync.helpers.text import as_word
 from vsync.helpers.text_table import say
 
 __all__ = ["break_lock"]
+
+REFUSED = re.compile(r"( stays with process \d+ of node )(\d{1,10})(?=: )")  #: the library knows only ids
 
 
 @click.command("break")
@@ -19,7 +25,7 @@ __all__ = ["break_lock"]
     "--fence", type=click.IntRange(1, (1 << 63) - 1), metavar="N", help="Only the holder with this fencing token."
 )
 @json_option
-@click.pass_obj
+@url_option
 def break_lock(url: str | None, name: str, space_name: str, fence: int | None, as_json: bool) -> int:
     """Take NAME away from its holders, on whatever hosts.
 
@@ -29,13 +35,19 @@ def break_lock(url: str | None, name: str, space_name: str, fence: int | None, a
     Users break their own locks, root all. The log and dlm history say who did. Exit code 1 if nothing was broken.
     """
     with dlm.connect(url, space=space_name, create=False, name="dlm") as locks:
-        broken = locks.break_lock(name, fence=fence)
+        nodes = node_names(locks.session.channel)
+        try:
+            broken = locks.break_lock(name, fence=fence)
+        except (dlm.PermissionDenied, dlm.NotSupported) as error:
+            error.args = (REFUSED.sub(lambda found: found[1] + nodes.get(int(found[2]), found[2]), str(error)),)
+            raise
     if as_json:
         print_json(broken=[one.to_json() for one in broken])
     elif broken:
         for one in broken:
             whom = f"{'the orphan of ' * one.orphan}process {one.pid} ({as_word(one.program or '?')})"
-            say(f"took {name!r} from {whom}{'' if one.parked else f' of node {one.node}'}, fence {one.fence}")
+            where = "" if one.parked else f" of node {nodes.get(one.node, one.node)}"
+            say(f"took {name!r} from {whom}{where}, fence {one.fence}")
     else:
         say(f"dlm: nobody holds {name!r}{f' with fence {fence}' if fence else ''}", err=True)
     return 0 if broken else 1

@@ -18,10 +18,12 @@ from dlm.cli.break_lock import break_lock
 from dlm.cli.failures import failures, fence_ack, fence_check, fences, recovered
 from dlm.cli.history import history
 from dlm.cli.ls import ls
+from dlm.cli.node_names import node_names
 from dlm.cli.output import fresh_option, in_space, json_option, print_json, print_lock
 from dlm.cli.record import record, replay
 from dlm.cli.run.locked_command import UNREACHABLE
 from dlm.cli.space import space
+from vsync.helpers.habits import url_option, with_habits
 from vsync.helpers.text_table import any_text, say
 
 __all__ = ["main"]
@@ -60,12 +62,9 @@ def _fail(text: str, code: int) -> int:
 
 
 @click.group(epilog="dlm run NAME -- CMD runs a command under a lock; see dlm run --help.")
-@click.option("--url", "-u", help="The daemon; default $VSYNC_URL, else unix:///run/vsync/vsyncd.sock.")
 @click.version_option(package_name="vsync", prog_name="dlm")
-@click.pass_context
-def program(context: click.Context, url: str | None) -> None:
+def program() -> None:
     """Show and manage the locks of the cluster, through this host's node."""
-    context.obj = url
 
 
 for _command in (
@@ -80,32 +79,40 @@ for _command in (
 @click.option("--why", "explain", is_flag=True, help="Explain what each waiter waits for, step by step.")
 @fresh_option
 @json_option
-@click.pass_obj
+@url_option
 def show(url: str | None, name: str, space_name: str, explain: bool, fresh: bool, as_json: bool) -> int:
     """Show who holds NAME and who waits for it, in order. Exit code 1 if nobody does."""
     with dlm.connect(url, space=space_name, create=False) as locks:
         info = locks.show(name, fresh=fresh)
         why = locks.why(name) if explain else None
+        nodes = {} if as_json else node_names(locks.session.channel)
     if why is not None and as_json:
         print_json(why=why.to_json())
     elif why is not None and (why.known or why.withheld):
-        for line in why.lines():
+        for line in why.lines(nodes):
             say(line)
     elif as_json:
         print_json(lock=None if info is None else info.to_json())
     elif info is None:
         say(f"dlm: nobody holds or waits for {name!r}", err=True)
     else:
-        print_lock(info)
+        print_lock(info, nodes)
     return 1 if info is None else 0
 
 
 # `run` is dispatched before click is imported; this entry is for --help.
-@program.command("run", add_help_option=False, context_settings={"ignore_unknown_options": True})
+@program.command(
+    "run",
+    add_help_option=False,
+    context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False},
+)
 @click.argument("arguments", nargs=-1)
-@click.pass_obj
+@url_option
 def run(url: str | None, arguments: tuple[str, ...]) -> int:
     """Run a command while holding a lock: dlm run NAME -- CMD."""
     from dlm.cli.run.command_line import main as run_main
 
     return run_main(arguments, url)
+
+
+with_habits(program)

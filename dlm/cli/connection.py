@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+import click
+
 import dlm
 from dlm.session.replies import connecting
 from vsync.errors import RequestFailed
 from vsync.ipc import socket_channel as ipc
+from vsync.ipc.channel import Channel
 
-__all__ = ["connection"]
+__all__ = ["connection", "find_node"]
 
 
 @contextmanager
@@ -30,3 +33,12 @@ def connection(url: str | None, program: str) -> Iterator[ipc.SocketChannel]:
         raise dlm.InvalidRequest(str(error), code=error.code) from error
     finally:
         channel.close()
+
+
+def find_node(channel: Channel, node: str) -> tuple[int, str]:
+    """Return id and name of the node with this name or id. Raises ``click.UsageError`` if there is none."""
+    rows = channel.call("node", "members", {})
+    known = {str(row[key]): (row["id"], row["name"]) for key in ("id", "name") for row in rows}
+    if node not in known:
+        raise click.UsageError(f"there is no node {node!r}; there are {', '.join(row['name'] for row in rows)}")
+    return known[node]

@@ -7,13 +7,17 @@ those to be fenced, ``dlm fence-ack`` confirms that one is down, ``dlm fence-che
 from __future__ import annotations
 
 import sys
+from collections.abc import Mapping
 from typing import Any
 
 import click
 
 import dlm
-from dlm.cli.connection import connection
+from dlm.cli.connection import connection, find_node
+from dlm.cli.node_names import node_names
 from dlm.cli.output import json_option, print_json, print_table
+from vsync.helpers.habits import url_option
+from vsync.helpers.option_types import for_click, whole
 from vsync.helpers.text import one_line
 from vsync.helpers.text_table import say
 from vsync.node_list import MAX_NODE
@@ -29,7 +33,7 @@ First make sure that it is powered off, or was restarted since it failed, or can
 
 @click.command("failures")
 @json_option
-@click.pass_obj
+@url_option
 def failures(url: str | None, as_json: bool) -> None:
     """List failed nodes whose locks others cannot get yet.
 
@@ -37,45 +41,50 @@ def failures(url: str | None, as_json: bool) -> None:
     """
     with dlm.connect(url) as locks:
         found = locks.failures()
+        nodes = {} if as_json else node_names(locks.session.channel)
     if as_json:
         print_json(failures=[one.to_json() for one in found])
     else:
-        print_table(("SPACE", "NODE", "NEEDS", "NAMES", "SINCE"), [_failure_cells(one) for one in found])
+        print_table(("SPACE", "NODE", "NEEDS", "NAMES", "SINCE"), [_failure_cells(one, nodes) for one in found])
 
 
 @click.command("recovered")
 @click.argument("space")
-@click.argument("node", type=click.IntRange(1, MAX_NODE))
-@click.pass_obj
-def recovered(url: str | None, space: str, node: int) -> None:
+@click.argument("node")
+@url_option
+def recovered(url: str | None, space: str, node: str) -> None:
     """Report that SPACE is recovered from the failure of NODE.
 
-    NODE is the id of the failed node. Others can then get the locks that it had in lockspace SPACE.
+    NODE is a name or an id. Others can then get the locks that it had in lockspace SPACE.
     """
+    # An id is not looked up: the failed node may have been taken out of the cluster since.
+    node_id = for_click(whole(1, MAX_NODE, "the id of a node"), "id")(node) if node.isdecimal() else 0
     with dlm.connect(url, space=space, create=False) as locks:
-        locks.recovered(node)
+        locks.recovered(node_id or find_node(locks.session.channel, node)[0])
 
 
 @click.command("fences")
 @json_option
-@click.pass_obj
+@url_option
 def fences(url: str | None, as_json: bool) -> None:
     """List failed nodes that must be fenced.
 
     Before that others do not get their locks.
     """
-    rows = _call(url, "fences", {})
+    with connection(url, "dlm fence") as channel:
+        rows = channel.call("dlm", "fences", {})
+        nodes = {} if as_json else node_names(channel)
     if as_json:
         print_json(fences=rows)
     else:
         columns = ("NODE", "ID", "SINCE", "ACTOR", "STATE", "FAILED", "EXIT", "SAID")
-        print_table(columns, [_fence_cells(row) for row in rows], wrap=("SAID",))
+        print_table(columns, [_fence_cells(row, nodes) for row in rows], wrap=("SAID",))
 
 
 @click.command("fence-ack")
 @click.argument("node")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@click.pass_obj
+@url_option
 def fence_ack(url: str | None, node: str, yes: bool) -> int:
     """Confirm that NODE, which failed, is down.
 
@@ -101,7 +110,7 @@ def fence_ack(url: str | None, node: str, yes: bool) -> int:
 
 @click.command("fence-check")
 @click.argument("node")
-@click.pass_obj
+@url_option
 def fence_check(url: str | None, node: str) -> int:
     """Ask the fence agent whether NODE is on.
 
@@ -110,30 +119,28 @@ def fence_check(url: str | None, node: str) -> int:
     Only root and the daemon's user may do this. Exit code 1 if the agent does not know.
     """
     with connection(url, "dlm fence") as channel:
-        rows = channel.call("node", "members", {})
-        found = [row for row in rows if node in (row["name"], str(row["id"]))]
-        if not found:
-            raise click.UsageError(f"there is no node {node!r}; there are {', '.join(row['name'] for row in rows)}")
-        done = channel.call("dlm", "fence_check", {"node": found[0]["id"]})
-    name, state = found[0]["name"], {0: "on", 2: "off"}.get(done["exit"])
+        node_id, name = find_node(channel, node)
+        done = channel.call("dlm", "fence_check", {"node": node_id})
+    state = {0: "on", 2: "off"}.get(done["exit"])
     failed = "failed" if done["exit"] is None else f"exit {done['exit']}"
     say(f"{name}: {state or failed}{': ' if done['said'] else ''}{done['said']}")
     return 0 if state else 1
 
 
-def _failure_cells(one: dlm.FailureInfo) -> tuple[object, ...]:
+def _failure_cells(one: dlm.FailureInfo, nodes: Mapping[int, str]) -> tuple[object, ...]:
     names = "all" if one.names is None else str(one.names)
-    return one.space, one.node, ", ".join(one.needs), names, f"{one.since_s:.0f}s"
+    return one.space, nodes.get(one.node, one.node), ", ".join(one.needs), names, f"{one.since_s:.0f}s"
 
 
-def _fence_cells(row: dict[str, Any]) -> tuple[object, ...]:
+def _fence_cells(row: dict[str, Any], nodes: Mapping[int, str]) -> tuple[object, ...]:
     state = row["step"] or ("no agent" if row["actor"] is None else "its work")
     if row["due_us"]:
         state += f", {row['due_us'] / 1e6:.0f} s"
     failed = f"{row['attempts']}" + (f", {row['given_up']} gave up" if row["given_up"] else "")
     code = None if row["exit"] is None else str(row["exit"])
     since = f"{row['since_us'] / 1e6:.0f} s"
-    return row["name"], row["node"], since, row["actor"], state, failed, code, row["said"] or None
+    actor = nodes.get(row["actor"], row["actor"])
+    return row["name"], row["node"], since, actor, state, failed, code, row["said"] or None
 
 
 def _call(url: str | None, verb: str, args: dict[str, Any]) -> Any:

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 import click
 
 import dlm
-from dlm.cli.output import in_space, json_option, print_json, print_table
+from dlm.cli.node_names import node_names
+from dlm.cli.output import in_space, json_option, print_json, print_table, where_queues_are
+from vsync.helpers.habits import url_option
 from vsync.helpers.option_types import MAX_COUNT
 from vsync.helpers.text_table import say
 
 __all__ = ["COLUMNS", "cells", "history"]
 
 COLUMNS = ("POSITION", "AGO", "EVENT", "NODE", "PID", "PROGRAM", "MODE", "FENCE", "REMARK")
+WORDS = {"shared": "at all nodes"}  #: for people, who take "shared" for the lock mode
 
 
 @click.command("history")
@@ -22,7 +27,7 @@ COLUMNS = ("POSITION", "AGO", "EVENT", "NODE", "PID", "PROGRAM", "MODE", "FENCE"
 )
 @click.option("--limit", "-n", type=click.IntRange(1, 1000), default=100, show_default=True, help="Most events.")
 @json_option
-@click.pass_obj
+@url_option
 def history(url: str | None, name: str, space_name: str, position: int | None, limit: int, as_json: bool) -> int:
     """Show what happened to NAME, oldest event first.
 
@@ -31,36 +36,40 @@ def history(url: str | None, name: str, space_name: str, position: int | None, l
     A + after a position: the node decided alone, some time after that position. Exit code 1 if nothing is known.
     """
     with dlm.connect(url, space=space_name, create=False) as locks:
+        nodes = {} if as_json else node_names(locks.session.channel)
         if position is not None:
-            return _print_held(locks.held_at(name, position), as_json)
+            return _print_held(locks.held_at(name, position), as_json, nodes)
         found = locks.history(name, limit=limit)
     if as_json:
         print_json(history=found.to_json())
     elif found.events:
-        print_table(COLUMNS, [cells(event) for event in found], spare=("FENCE", "POSITION"), wrap=("REMARK",))
+        rows = [cells(event, WORDS.get(event.what, event.what), nodes) for event in found]
+        print_table(COLUMNS, rows, spare=("FENCE", "POSITION"), wrap=("REMARK",))
     else:
         say(f"dlm: nothing is known of {name!r} since position {found.since}", err=True)
     return 0 if found.events else 1
 
 
-def _print_held(past: dlm.HeldAt, as_json: bool) -> int:
+def _print_held(past: dlm.HeldAt, as_json: bool, nodes: Mapping[int, str]) -> int:
     if as_json:
         print_json(held=past.to_json())
         return 0
-    word = "to" if past.state == "private" else "from"
-    owner = "" if past.owner is None else f" {word} node {past.owner}"
-    say(f"position {past.position}: {past.state}{owner}")
+    where = f"the queues are {where_queues_are(past.state, past.owner, nodes)}"
+    say(f"position {past.position}: {'free' if past.state == 'free' else where}")
     if past.holders is None:
         click.echo("this node does not know its holders")
     elif past.holders:
-        rows = [(one.node or "parked", one.pid, one.program or None, one.mode, one.fence) for one in past.holders]
+        rows = [
+            (nodes.get(one.node, one.node) or "parked", one.pid, one.program or None, one.mode, one.fence)
+            for one in past.holders
+        ]
         print_table(("NODE", "PID", "PROGRAM", "MODE", "FENCE"), rows)
     return 0
 
 
-def cells(event: dlm.LockEvent) -> tuple[object, ...]:
-    """Return the columns of one event."""
+def cells(event: dlm.LockEvent, what: str, nodes: Mapping[int, str]) -> tuple[object, ...]:
+    """Return the columns of one event, which is called ``what``."""
     mode = event.asked if event.what in ("waiting", "refused", "cancelled") else event.mode or event.before
     when = f"{event.position}{'+' if event.own else ''}", f"{event.ago_s:.3f}s"
-    who = event.node if event.of_name else event.node or None, event.pid, event.program or None
-    return *when, event.what, *who, mode, event.fence, event.remark
+    who = nodes.get(event.node, event.node), event.pid, event.program or None
+    return *when, what, *who, mode, event.fence, event.remark_with(nodes)

@@ -10,10 +10,13 @@ import click
 from click.core import ParameterSource
 
 import dlm
+from dlm.cli.connection import find_node
+from dlm.cli.node_names import node_names
 from dlm.cli.output import fresh_option, in_space, json_option, print_json, print_locks, print_table
 from dlm.session import inspection
 from dlm.session.flows import blocking
 from dlm.types.names import name_bytes, name_text
+from vsync.helpers.habits import url_option
 from vsync.helpers.option_types import MAX_COUNT
 from vsync.helpers.text_table import say
 
@@ -33,10 +36,11 @@ Row = Mapping[str, Any]
 @in_space
 @fresh_option
 @json_option
+@url_option
 @click.pass_context
 def ls(
     context: click.Context, prefix: str, waiting: bool, node: str | None, pid: int | None, limit: int | None,
-    space_name: str, fresh: bool, as_json: bool,
+    space_name: str, fresh: bool, as_json: bool, url: str | None,
 ) -> None:  # fmt: skip
     """List the names that have locks and begin with PREFIX.
 
@@ -46,8 +50,9 @@ def ls(
         gc.disable()  # it would look at all rows again and again
         context.call_on_close(gc.enable)
     everywhere = waiting and context.get_parameter_source("space_name") is ParameterSource.DEFAULT
-    with dlm.connect(context.obj, space=space_name, create=False) as locks:
-        whose = {"node": _node_id(locks, node), "pid": pid or 0} if node is not None or pid else {}
+    with dlm.connect(url, space=space_name, create=False) as locks:
+        node_id = 0 if node is None else find_node(locks.session.channel, node)[0]
+        whose = {"node": node_id, "pid": pid or 0} if node_id or pid else {}
         if waiting:
             args = {"prefix": name_bytes(prefix), "limit": limit or MAX_COUNT, "fresh": fresh, **whose}
             answer = blocking(inspection.waits)(locks, {**args, "space": None if everywhere else space_name})
@@ -55,31 +60,22 @@ def ls(
         else:
             names = blocking(inspection.find)(locks, prefix, limit and limit + 1, fresh, whose)
             reasons = locks.waiting()
+        nodes = {} if as_json else node_names(locks.session.channel)
     if as_json:
         found = _waits_json(answer) if waiting else {"locks": [info.to_json() for info in names[:limit]]}
         print_json(**found, waiting=[each.to_json() for each in reasons])
     else:
         if waiting:
-            print_table(WAIT_COLUMNS, map(_wait_cells, answer["waits"]), spare=("ASKED", "PROGRAM"))
+            rows = [_wait_cells(row, nodes) for row in answer["waits"]]
+            print_table(WAIT_COLUMNS, rows, spare=("ASKED", "PROGRAM"))
         else:
-            print_locks(names[:limit])
+            print_locks(names[:limit], nodes)
         for line in (line for each in reasons for line in each.lines()):
             say(line)
     if waiting:
         _say_what_is_missing(answer)
     elif limit is not None and len(names) > limit:
         say(f"dlm: there are more names than these {limit}; without --limit all are listed", err=True)
-
-
-def _node_id(locks: dlm.Client, node: str | None) -> int:
-    """Return the id of the node with this name or id; 0 for ``None``."""
-    if node is None:
-        return 0
-    rows = locks.session.channel.call("node", "members", {})
-    ids: dict[str, int] = {str(row[key]): row["id"] for key in ("id", "name") for row in rows}
-    if node not in ids:
-        raise click.UsageError(f"there is no node {node!r}; there are {', '.join(row['name'] for row in rows)}")
-    return ids[node]
 
 
 def _say_what_is_missing(answer: Row) -> None:
@@ -89,15 +85,17 @@ def _say_what_is_missing(answer: Row) -> None:
         say(f"dlm: waits in lockspaces that you may not open: {answer['hidden']}; root sees all", err=True)
 
 
-def _wait_cells(row: Row) -> tuple[object, ...]:
-    blockers = [*map(_blocker, row["by"]), *([f"{row['others']} more"] if row["others"] else [])]
+def _wait_cells(row: Row, nodes: Mapping[int, str]) -> tuple[object, ...]:
+    blockers = [_blocker(one, nodes) for one in row["by"]] + ([f"{row['others']} more"] if row["others"] else [])
     what = name_text(row["name"]), row["space"], _span(row["waited_us"] / 1e6), row["asked"]
-    return *what, row["node"], row["pid"], row["program"] or None, ", ".join(blockers) or None
+    node = nodes.get(row["node"], row["node"])
+    return *what, node, row["pid"], row["program"] or None, ", ".join(blockers) or None
 
 
-def _blocker(one: Row) -> str:
+def _blocker(one: Row, nodes: Mapping[int, str]) -> str:
     how = "ahead" if one["how"] == "ahead" else one["mode"] + "(orphan)" * one["orphan"]
-    return f"{one['node'] or 'parked'}/{one['pid'] or one['session']}:{how} {one['program']}".rstrip()
+    node = nodes.get(one["node"], one["node"]) or "parked"
+    return f"{node}/{one['pid'] or one['session']}:{how} {one['program']}".rstrip()
 
 
 def _span(seconds: float) -> str:

@@ -6,19 +6,22 @@ Each cell is one line of text, whatever users have put into it (``vsync.helpers.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import click
 
 import dlm
-from dlm.types.names import name_text
+from dlm.types.names import NO_NAMES, name_text
 from vsync.helpers.text_table import say, show
 
-__all__ = ["fresh_option", "in_space", "json_option", "print_json", "print_lock", "print_locks", "print_table"]
+__all__ = [
+    "fresh_option", "in_space", "json_option", "print_json", "print_lock", "print_locks", "print_recorded_locks",
+    "print_table", "where_queues_are",
+]  # fmt: skip
 
 SCHEMA = 1  #: "v" in JSON
-LOCK_COLUMNS = ("RESOURCE", "MODE", "HOLDERS", "WAITERS", "FENCE", "VALUE", "STATE", "OWNER", "PROGRAMS")
+LOCK_COLUMNS = ("RESOURCE", "MODE", "HOLDERS", "WAITERS", "FENCE", "VALUE", "PROGRAMS")
 
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 fresh_option = click.option(
@@ -34,26 +37,45 @@ def print_json(**content: Any) -> None:
     click.echo(json.dumps({"v": SCHEMA, **content}, check_circular=False))
 
 
-def print_locks(rows: Iterable[dlm.LockInfo]) -> None:
-    """Print the table of ``dlm ls``, one line for each name."""
-    print_table(LOCK_COLUMNS, map(_lock_cells, rows), spare=("OWNER", "STATE", "VALUE", "FENCE"))
+def print_locks(rows: Iterable[dlm.LockInfo], nodes: Mapping[int, str]) -> None:
+    """Print the table of ``dlm ls``, one line for each name. ``nodes`` has the names of nodes by their ids."""
+    print_table(LOCK_COLUMNS, (_lock_cells(row, nodes) for row in rows), spare=("VALUE", "FENCE"))
 
 
-def print_lock(info: dlm.LockInfo) -> None:
+def print_recorded_locks(rows: Iterable[dlm.LockInfo]) -> None:
+    """Print the table of ``dlm replay --state``. Its cells are those of the release that made the recording."""
+    columns = (*LOCK_COLUMNS[:-1], "STATE", "OWNER", LOCK_COLUMNS[-1])
+    table = []
+    for row in rows:
+        *cells, programs = _lock_cells(row, NO_NAMES)
+        table.append((*cells, row.state, row.owner, programs))
+    print_table(columns, table, spare=("OWNER", "STATE", "VALUE", "FENCE"))
+
+
+def where_queues_are(state: str, owner: int | None, nodes: Mapping[int, str]) -> str:
+    """Return the state of a name in plain words: people take ``shared`` for the lock mode."""
+    node = nodes.get(owner or 0, owner)
+    if state == "private":
+        return f"at node {node} alone"
+    return f"on their way from node {node} to all nodes" if state == "handover" else "at all nodes"
+
+
+def print_lock(info: dlm.LockInfo, nodes: Mapping[int, str]) -> None:
     """Print one name and its queues, for ``dlm show``."""
-    cells = dict(zip(LOCK_COLUMNS, _lock_cells(info), strict=True))
-    for title in ("RESOURCE", "MODE", "FENCE", "VALUE", "STATE", "OWNER"):
+    cells = dict(zip(LOCK_COLUMNS, _lock_cells(info, nodes), strict=True))
+    for title in ("RESOURCE", "MODE", "FENCE", "VALUE"):
         say(f"{title.lower() + ':':<10} {_text(cells[title])}")
     if info.value:
         say(f"contents:  {_text(name_text(info.value))}")
     if info.holders is None:
-        click.echo(f"queues:    only node {info.owner} knows them")
+        say(f"queues:    only node {nodes.get(info.owner or 0, info.owner)} knows them")
         return
+    say(f"queues:    {where_queues_are(info.state, info.owner, nodes)}")
     queues = {"held": info.holders, "converting": info.converting or (), "waiting": info.waiters or ()}
     rows = [
         (
             "parked" if one.parked else f"{queue}, kept" if one.kept else queue,
-            one.node or None,
+            nodes.get(one.node, one.node),
             one.pid,
             one.program or None,
             one.mode,
@@ -67,20 +89,20 @@ def print_lock(info: dlm.LockInfo) -> None:
     print_table(("QUEUE", "NODE", "PID", "PROGRAM", "MODE", "ASKED", "FENCE"), rows)
 
 
-def _lock_cells(row: dlm.LockInfo) -> tuple[object, ...]:
+def _lock_cells(row: dlm.LockInfo, nodes: Mapping[int, str]) -> tuple[object, ...]:
     """Return the columns of one name."""
     waiting = None if row.waiters is None else (row.converting or ()) + row.waiters
     value = None if row.value_valid is None else "valid" if row.value_valid else "invalid"
-    queues = _queue(row.holders), _queue(waiting)
+    queues = _queue(row.holders, nodes), _queue(waiting, nodes)
     holding = (*(row.holders or ()), *(row.converting or ()))
     programs = ",".join(dict.fromkeys(one.program for one in holding if one.program))
-    return name_text(row.name), row.mode, *queues, row.fence, value, row.state, row.owner, programs or None
+    return name_text(row.name), row.mode, *queues, row.fence, value, programs or None
 
 
-def _queue(queue: tuple[dlm.Holder, ...] | None) -> str:
+def _queue(queue: tuple[dlm.Holder, ...] | None, nodes: Mapping[int, str]) -> str:
     if queue is None:
         return "?"  # the owner of the name could not be asked
-    return " ".join(map(str, queue)) or "-"
+    return " ".join([one.text(nodes) for one in queue]) or "-"
 
 
 def print_table(

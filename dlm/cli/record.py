@@ -6,7 +6,6 @@ import os
 import queue
 import signal
 import time
-from argparse import ArgumentTypeError
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -18,16 +17,17 @@ import dlm
 from dlm.cli.connection import connection
 from dlm.cli.history import COLUMNS as EVENT_COLUMNS
 from dlm.cli.history import cells
-from dlm.cli.output import print_locks, print_table
+from dlm.cli.output import print_recorded_locks, print_table
 from dlm.node.inspection.listing import local_row
 from dlm.replication.recording import Replay, frame, header, read
 from dlm.table.messages import key_of
 from dlm.table.names.history import Event, plain
 from dlm.types.history import LockEvent
-from dlm.types.names import name_text
+from dlm.types.names import NO_NAMES, name_text
 from vsync.errors import RecordingError
 from vsync.helpers.files import MAX_RECORDING_MIB, read_file
-from vsync.helpers.option_types import MAX_COUNT, duration
+from vsync.helpers.habits import url_option
+from vsync.helpers.option_types import MAX_COUNT, time_type
 from vsync.helpers.text_table import say
 from vsync.ipc import socket_channel as ipc
 
@@ -36,17 +36,10 @@ __all__ = ["record", "replay"]
 STOP = "stop"  #: in the queue of rows: this program has to stop
 
 
-def _seconds(text: str) -> float:
-    try:
-        return duration()(text)
-    except ArgumentTypeError as error:
-        raise click.BadParameter(f"{error}; leave it out to record until Ctrl-C") from None
-
-
 @click.command("record")
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
-@click.option("--seconds", type=_seconds, metavar="S", help="Stop after S seconds instead of at Ctrl-C.")
-@click.pass_obj
+@click.option("--seconds", type=time_type(), help="Stop after this time, such as 30s, instead of at Ctrl-C.")
+@url_option
 def record(url: str | None, file: Path, seconds: float | None) -> None:
     """Record the lock table of this host's node in FILE.
 
@@ -141,7 +134,7 @@ def replay(file: Path, until: int | None, name: str | None, space_name: str, sta
         began = run.head["now"]
         found = [LockEvent.from_row({**plain(event), "at_us": began}, event.at) for event in events]
         columns = ("RESOURCE", *("TIME" if title == "AGO" else title for title in EVENT_COLUMNS))
-        table = [(name_text(event.name), *cells(event)) for event in found]
+        table = [(name_text(event.name), *cells(event, event.what, NO_NAMES)) for event in found]
         print_table(columns, table, spare=("FENCE", "PROGRAM", "TIME"), wrap=("REMARK",))
     for problem in run.problems:
         say(f"dlm: {file}: {problem}", err=True)
@@ -157,4 +150,4 @@ def replay(file: Path, until: int | None, name: str | None, space_name: str, sta
 def _print_state(run: Replay, space: str) -> None:
     keys = run.table.keys.page(key_of(space, b""), b"", len(run.table.names))
     found = [dlm.LockInfo.from_row(row) for key in keys if (row := local_row(run.table, key))]
-    print_locks(found)
+    print_recorded_locks(found)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import grp
 import pwd
-import re
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -15,26 +14,12 @@ import dlm
 from dlm.arguments import MAX_VALUE_LIMIT, PERMISSIONS, VALUE_LIMIT
 from dlm.cli.output import json_option, print_json, print_table
 from dlm.table.lockspace_options import ANSWERS, MAX_DELAY_MS
-from vsync.helpers.option_types import MAX_COUNT
+from vsync.helpers.habits import url_option
+from vsync.helpers.option_types import MAX_COUNT, time_type
 
 __all__ = ["space"]
 
 COLUMNS = ("SPACE", "OWNER", "GROUP", "MODE", "VALUE", "NAMES", "STATE", "OPTIONS")
-
-_UNITS = {"": 1.0, "s": 1.0, "ms": 0.001, "m": 60.0}
-
-
-def _seconds(context: click.Context, option: click.Parameter, text: str | None) -> float | None:
-    """``5s``, ``500ms``, ``1m``, or a number of seconds."""
-    if text is None:
-        return None
-    found = re.fullmatch(r"(\d+(?:\.\d+)?) *([a-z]*)", text)
-    if found is None or found[2] not in _UNITS:
-        raise click.BadParameter(f"{text!r} is not a time like 5s, 500ms or 1m")
-    seconds = float(found[1]) * _UNITS[found[2]]
-    if seconds * 1000 > MAX_DELAY_MS:
-        raise click.BadParameter(f"{text!r} is more than {MAX_DELAY_MS // 60_000}m")
-    return seconds
 
 
 def _options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -45,7 +30,7 @@ def _options(command: Callable[..., Any]) -> Callable[..., Any]:
     for option in (
         click.option("--recovery/--no-recovery", default=None, help=recovery),
         click.option("--fencing/--no-fencing", default=None, help=fencing),
-        click.option("--lock-delay", callback=_seconds, metavar="TIME", help=delay),
+        click.option("--lock-delay", type=time_type(high=MAX_DELAY_MS // 1000), help=delay),
         click.option("--answer", type=click.Choice(ANSWERS), help="When grants are answered."),
     ):
         command = option(command)
@@ -62,7 +47,7 @@ def space() -> None:
 
 @space.command("ls")
 @json_option
-@click.pass_obj
+@url_option
 def ls(url: str | None, as_json: bool) -> None:
     """List the lockspaces. VALUE: length limit of value blocks. NAMES: how many names have locks."""
     with dlm.connect(url) as locks:
@@ -78,14 +63,14 @@ def ls(url: str | None, as_json: bool) -> None:
 @click.option("--mode", "permissions", default=f"{PERMISSIONS:o}", show_default=True, help="Octal, as for chmod.")
 @click.option(
     "--value-limit", type=click.IntRange(1, MAX_VALUE_LIMIT), default=VALUE_LIMIT, show_default=True,
-    metavar="BYTES", help=f"Length limit of value blocks, at most {MAX_VALUE_LIMIT}.",
+    metavar="BYTES", help="Length limit of value blocks.",
 )  # fmt: skip
 @click.option("--exist-ok", is_flag=True, help="Succeed if it exists, and leave it as it is.")
 @_options
 @json_option
-@click.pass_obj
+@url_option
 def create(
-    url: str | None, /, name: str, permissions: str, value_limit: int, exist_ok: bool, as_json: bool, **options: Any
+    url: str | None, name: str, permissions: str, value_limit: int, exist_ok: bool, as_json: bool, **options: Any
 ) -> None:
     """Create lockspace NAME, owned by the caller. Opening it needs permission to read and write.
 
@@ -103,8 +88,8 @@ def create(
 @click.argument("name")
 @_options
 @json_option
-@click.pass_obj
-def set_options(url: str | None, /, name: str, as_json: bool, **options: Any) -> None:
+@url_option
+def set_options(url: str | None, name: str, as_json: bool, **options: Any) -> None:
     """Change options of lockspace NAME, which may be default. Others stay as they are."""
     if all(value is None for value in options.values()):
         raise click.UsageError("nothing to change: give --answer, --lock-delay, --fencing or --recovery")
@@ -117,7 +102,7 @@ def set_options(url: str | None, /, name: str, as_json: bool, **options: Any) ->
 @space.command("release")
 @click.argument("name")
 @click.option("--force", "-f", count=True, help="Even if other nodes have locks in it; twice: whoever has.")
-@click.pass_obj
+@url_option
 def release(url: str | None, name: str, force: int) -> None:
     """Release lockspace NAME. Only its owner and root may, and without --force it must have no locks."""
     with dlm.connect(url) as locks:

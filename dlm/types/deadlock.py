@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from dlm.types.locks import Mode
-from dlm.types.names import HIDDEN, name_text
+from dlm.types.names import HIDDEN, NO_NAMES, name_text
 from dlm.types.rows import Row
 from vsync.helpers.text import as_word
 
@@ -38,9 +38,14 @@ class Waiting(Row):
     @property
     def who(self) -> str:
         """Its owner, for people."""
+        return self.who_with(NO_NAMES)
+
+    def who_with(self, nodes: Mapping[int, str]) -> str:
+        """The same with the names of nodes, which ``nodes`` has by their ids."""
         if self.hidden:
             return "a process"
-        return f"process {self.pid or '?'} ({as_word(self.program or '?')}) of node {self.node}"
+        node = nodes.get(self.node, self.node)
+        return f"process {self.pid or '?'} ({as_word(self.program or '?')}) of node {node}"
 
     @property
     def wants(self) -> str:
@@ -60,12 +65,12 @@ def cycle_from(rows: Iterable[Mapping[str, Any]]) -> tuple[Waiting, ...]:
     return tuple(map(Waiting.from_row, rows))
 
 
-def cycle_text(cycle: Iterable[Waiting]) -> str:
+def cycle_text(cycle: Iterable[Waiting], nodes: Mapping[int, str] = NO_NAMES) -> str:
     """Return the whole cycle as one sentence that ends where it began."""
     links = list(cycle)
     if not links:
         return ""
-    text = str(links[0])
+    text = f"{links[0].who_with(nodes)} {links[0].wants}"
     for link in links[1:]:
-        text += f" behind {link.who}, which {link.wants}"
-    return f"{text} behind {links[0].who}"
+        text += f" behind {link.who_with(nodes)}, which {link.wants}"
+    return f"{text} behind {links[0].who_with(nodes)}"

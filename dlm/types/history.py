@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any, ClassVar
 
 from dlm.types.locks import Holder, Mode
+from dlm.types.names import NO_NAMES
 from dlm.types.rows import Row
 
 __all__ = ["HeldAt", "LockEvent", "NameHistory"]
@@ -64,10 +65,14 @@ class LockEvent(Row):
     @property
     def remark(self) -> str:
         """What the other columns of ``dlm history`` do not say."""
+        return self.remark_with(NO_NAMES)
+
+    def remark_with(self, nodes: Mapping[int, str]) -> str:
+        """The same with the names of nodes, which ``nodes`` has by their ids."""
         if self.of_name:
             if self.holders is None:
                 return "contents not known here"
-            return " ".join(f"{one}:{one.mode.name}" for one in self.holders if one.mode is not None)
+            return " ".join(f"{one.text(nodes)}:{one.mode.name}" for one in self.holders if one.mode is not None)
         if self.what == "converted" and self.before is not None:
             return f"from {self.before.name}{f', {self.code}' if self.code else ''}"
         return self.code

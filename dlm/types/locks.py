@@ -8,6 +8,7 @@ from enum import IntEnum, IntFlag
 from typing import Any, ClassVar
 
 from dlm.modes import COMPATIBLE
+from dlm.types.names import NO_NAMES
 from dlm.types.rows import Row
 
 __all__ = ["LOW_LEVEL", "NO_FLAGS", "Flag", "Holder", "LockInfo", "Mode", "Outcome"]
@@ -116,10 +117,14 @@ class Holder(Row):
         return cls.read(row if waits else {**row, "asked": None})
 
     def __str__(self) -> str:
+        return self.text()
+
+    def text(self, nodes: Mapping[int, str] = NO_NAMES) -> str:
+        """For people. ``nodes`` has the names of nodes by their ids."""
         wanted = f":{self.asked.name}" if self.asked is not None else ""
         if self.parked:
             return f"parked/{self.pid or '?'}"
-        return f"{self.node}/{self.pid or self.session}{wanted}{self._remark()}"
+        return f"{nodes.get(self.node, self.node)}/{self.pid or self.session}{wanted}{self._remark()}"
 
     def _remark(self) -> str:
         others = len(self.together) - 1

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, ClassVar
 
 from dlm.types.locks import Mode
-from dlm.types.names import HIDDEN, name_text
+from dlm.types.names import HIDDEN, NO_NAMES, name_text
 from dlm.types.rows import WHOLE_ROW, Row
 from vsync.helpers.text import as_word
 
@@ -41,9 +41,14 @@ class Party(Row):
     @property
     def who(self) -> str:
         """Its owner, for people."""
+        return self.who_with(NO_NAMES)
+
+    def who_with(self, nodes: Mapping[int, str]) -> str:
+        """The same with the names of nodes, which ``nodes`` has by their ids."""
+        node = nodes.get(self.node, self.node)
         xid = f", transaction {self.xid}" if self.xid else ""
         orphan = ", an orphan" if self.orphan else ""
-        where = " with a parked lock" if self.fence and not self.node else f" of node {self.node}"
+        where = " with a parked lock" if self.fence and not self.node else f" of node {node}"
         return f"process {self.pid or '?'} ({as_word(self.program or '?')}){where}{xid}{orphan}"
 
 
@@ -62,17 +67,7 @@ class Blocker(Row):
 
     def lines(self, indent: int) -> Iterator[str]:
         """For people."""
-        party = self.party
-        if self.how == "holds" and party.mode is not None:
-            since = "" if party.held_s is None else f" for {party.held_s:.1f} s"
-            says = f"{party.who} holds {party.mode.name}{since} with fence {party.fence}"
-        else:
-            says = f"{party.who} is ahead in the queue"
-        if not self.then and party.asked is None:
-            says += ", and waits for nothing"
-        yield "  " * indent + says
-        for wait in self.then:
-            yield from wait.lines(indent + 1)
+        return _Tree(NO_NAMES).blocker(self, indent)
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,21 +94,7 @@ class Wait(Row):
 
     def lines(self, indent: int = 0) -> Iterator[str]:
         """For people."""
-        if self.hidden:
-            yield "  " * indent + f"it waits {HIDDEN}"
-            return
-        party = self.party
-        what = party.asked.name if party.asked is not None else "?"
-        held = f", holding {party.mode.name}" if party.mode is not None else ""
-        rest = f" together with {len(self.together) - 1} more" if len(self.together) > 1 else ""
-        again = " (see above)" if self.again else ""
-        name = as_word(name_text(party.name))
-        says = f"{party.who} waits for {what} on {name}{rest}{held}, {self.waited_s:.1f} s{again}"
-        yield "  " * indent + says
-        for blocker in self.by:
-            yield from blocker.lines(indent + 1)
-        if self.others:
-            yield "  " * (indent + 1) + f"and {self.others} more"
+        return _Tree(NO_NAMES).wait(self, indent)
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,22 +154,86 @@ class Why(Row):
         """Make one from the node's reply to ``why``."""
         return cls.read(row)
 
-    def lines(self) -> Iterator[str]:
-        """For people."""
+    def lines(self, nodes: Mapping[int, str] = NO_NAMES) -> Iterator[str]:
+        """For people. ``nodes`` has the names of nodes by their ids."""
+        tree = _Tree(nodes)
         yield from (line for each in self.withheld for line in each.lines())
         if self.untold:
             waits = "reply about this name waits" if self.untold == 1 else "replies about this name wait"
             yield f"{self.untold} {waits} for that"
         name = as_word(name_text(self.name))
         if not self.known:
-            yield f"{name} is {self.state}: only node {self.owner} knows its queues, ask there"
+            yield f"only node {nodes.get(self.owner or 0, self.owner)} knows the queues of {name}: ask there"
         elif not self.waits:
             yield f"nobody waits for {name}"
-            yield from (line for one in self.held for line in Blocker("holds", one, ()).lines(1))
+            yield from (line for one in self.held for line in tree.blocker(Blocker("holds", one, ()), 1))
         for wait in self.waits:
-            yield from wait.lines()
+            yield from tree.wait(wait, 0)
         if self.others:
             yield f"and {self.others} more wait"
 
     def __str__(self) -> str:
         return "\n".join(self.lines())
+
+
+class _Tree:
+    """The lines of one explanation. Each request of a queue waits for all before it, so these are only counted."""
+
+    def __init__(self, nodes: Mapping[int, str]) -> None:
+        self._nodes = nodes
+        self._waits: set[tuple[object, ...]] = set()  #: the locks that have a line as a request that waits
+        self._blockers: set[tuple[object, ...]] = set()  #: those that have one as what is in the way
+
+    def wait(self, wait: Wait, indent: int) -> Iterator[str]:
+        """Yield the line of a request, and below it what is new of the locks that it waits for."""
+        if wait.hidden:
+            yield "  " * indent + f"it waits {HIDDEN}"
+            return
+        party = wait.party
+        self._waits.add(_lock(party))
+        # Further down a holder is named again: it shows where a chain leads.
+        new = [each for each in wait.by if not self._listed(each) or (indent and each.how == "holds")]
+        what = party.asked.name if party.asked is not None else "?"
+        held = f", holding {party.mode.name}" if party.mode is not None else ""
+        rest = f" together with {len(wait.together) - 1} more" if len(wait.together) > 1 else ""
+        name = as_word(name_text(party.name))
+        says = f"{party.who_with(self._nodes)} waits for {what} on {name}{rest}{held}, {wait.waited_s:.1f} s"
+        if wait.again:
+            says += " (see above)"
+        if above := len(wait.by) - len(new):
+            says += f", behind {above} listed above"
+        if wait.others and not new:
+            says += f" and {wait.others} more"
+        yield "  " * indent + says
+        for blocker in new:
+            yield from self.blocker(blocker, indent + 1)
+        if wait.others and new:
+            yield "  " * (indent + 1) + f"and {wait.others} more"
+
+    def blocker(self, blocker: Blocker, indent: int) -> Iterator[str]:
+        """Yield the line of a lock that is in the way, and below it what its owner waits for."""
+        party, who = blocker.party, blocker.party.who_with(self._nodes)
+        self._blockers.add(_lock(party))
+        if blocker.how == "holds" and party.mode is not None:
+            since = "" if party.held_s is None else f" for {party.held_s:.1f} s"
+            says = f"{who} holds {party.mode.name}{since} with fence {party.fence}"
+        else:
+            says = f"{who} is ahead in the queue"
+        if not blocker.then and party.asked is None:
+            says += ", and waits for nothing"
+        yield "  " * indent + says
+        for wait in blocker.then:
+            yield from self.wait(wait, indent + 1)
+
+    def _listed(self, blocker: Blocker) -> bool:
+        """True if the lines so far say all about it."""
+        again = _lock(blocker.party) in self._blockers
+        if not again and not (blocker.how == "ahead" and _lock(blocker.party) in self._waits):
+            return False
+        return all(
+            again if each.hidden else not each.by and _lock(each.party) in self._waits for each in blocker.then
+        )
+
+
+def _lock(party: Party) -> tuple[object, ...]:
+    return party.space, party.name, party.node, party.session, party.handle

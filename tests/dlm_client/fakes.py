@@ -49,6 +49,8 @@ class FakeChannel:
     # what the client calls
 
     def call(self, service: str, verb: str, args: Mapping[str, Any], timeout: float | None = None) -> Any:
+        if (service, verb) == ("node", "members"):
+            return [{"id": node, "name": name} for node, name in enumerate("abc", 1)]
         return self.start(service, verb, args).result(timeout)
 
     def start(self, service: str, verb: str, args: Mapping[str, Any], answered: Any = id) -> Future[Any]:

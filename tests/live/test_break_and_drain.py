@@ -85,7 +85,7 @@ def test_the_command_breaks_one_reader_or_all(cluster, locks, holder, capsys):
     ]
     command = ["--url", cluster["b"].url, "break", "read"]
     assert dlm_main([*command, "--fence", str(readers[0].fence)]) == 0
-    assert f"took 'read' from process {os.getpid()} (rival) of node 2" in capsys.readouterr().out
+    assert f"took 'read' from process {os.getpid()} (rival) of node b" in capsys.readouterr().out
     assert [each.valid for each in readers] == [False, True, True]
     assert dlm_main([*command, "--json"]) == 0
     assert len(json.loads(capsys.readouterr().out)["broken"]) == 2

@@ -66,13 +66,13 @@ def test_an_application_recovers() -> None:
             recovery = app.next_recovery(timeout=60)
             assert recovery is not None
             assert (recovery.node, recovery.names) == (3, 1)
-            text = "waiting for recovery of lockspace disks from the failure of node 3"
+            text = "waiting for recovery of lockspace disks from the failure of node c"
             for command in (["ls"], ["show", "journal", "--why"]):
                 done = run("dlm", "--url", cluster["b"].url, *command, "--space", "disks")
                 assert text in done.stdout, done
-                assert "dlm recovered disks 3" in done.stdout
+                assert "dlm recovered disks c" in done.stdout
             assert text in run("vsync", "status", "--url", cluster["b"].url).stdout
-            assert "disks  3" in run("dlm", "--url", cluster["b"].url, "failures").stdout
+            assert "disks  c" in run("dlm", "--url", cluster["b"].url, "failures").stdout
             assert not found
             app.recovered(recovery)
             until(lambda: found, "the grant")

@@ -59,7 +59,7 @@ def test_every_node_lists_and_selects(cluster, node, monkeypatch):
     assert names("dlm ls --waiting --node c") == names("dlm ls --space @ --node 3") == ["z"]
     assert names(f"dlm ls --space @ --pid {os.getpid()}") == [LONG, "z"]
     assert names(f"dlm ls --space @ --pid {os.getpid() + 1}") == names("dlm ls --waiting --space default") == []
-    assert f"1/{os.getpid()}:EX {LONG}" in run("dlm ls z --waiting")
+    assert f"a/{os.getpid()}:EX {LONG}" in run("dlm ls z --waiting")
     waited = [row["waited_s"] for row in json.loads(run("dlm ls --waiting --json"))["waits"]]
     assert waited == sorted(waited, reverse=True)
     assert "the longest 2 of 9 waits" in run("dlm ls --waiting --limit 2")
@@ -70,7 +70,7 @@ def test_a_lock_of_another_node_is_listed_from_its_grant_to_its_release(cluster)
     with dlm.connect(cluster["b"].url) as there, dlm.connect() as here:
         for name in map("job/{}".format, range(20)):
             held = there.acquire(name, timeout=60)
-            assert f"2/{os.getpid()}" in run(f"dlm ls {name} --fresh")
+            assert f"b/{os.getpid()}" in run(f"dlm ls {name} --fresh")
             since = here.holders(name)[0].since_us
             if name.endswith("0"):
                 assert here.try_lock(name) is None

@@ -69,7 +69,7 @@ def test_record_and_replay(tmp_path: Path) -> None:
                     until(partial(events_of_b, locks), "node b's request has not come", LONG_S)
                 why = program("--url", url_b, "show", "--why", "nightly")
                 assert "waits for EX on nightly" in why.stdout
-                assert "of node 1 holds EX" in why.stdout
+                assert "of node a holds EX" in why.stdout
                 held.release()
                 waiter.join(LONG_S)
                 # Node b confirms the release when it has delivered it. Node a may deliver it later.

@@ -48,7 +48,7 @@ def parameters(command, words):
 def test_every_number_of_vsync_and_dlm_has_limits():
     found, unlimited = set(), set()
     for words, command, parameter in [*parameters(vsync.cli.cli, "vsync"), *parameters(program, "dlm")]:
-        if re.search("integer|float|seconds", parameter.type.name) or parameter.metavar == "TIME":
+        if re.search("integer|float|time", parameter.type.name) or parameter.metavar == "TIME":
             found.add(words)
             for text in (*ODD, "inf"):
                 with contextlib.suppress(click.BadParameter):

@@ -16,9 +16,12 @@ import click
 from vsync.cli.commands import cli
 from vsync.cli.options import EXIT_ERROR, EXIT_UNREACHABLE
 from vsync.errors import NotConnected, VsyncError
+from vsync.helpers.habits import with_habits
 from vsync.helpers.text_table import any_text, say
 
 __all__ = ["main", "run"]
+
+with_habits(cli)
 
 
 def main() -> NoReturn:

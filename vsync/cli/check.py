@@ -13,6 +13,7 @@ from vsync.cli.options import daemon_options, print_json
 from vsync.client.probe import probe
 from vsync.errors import VsyncError
 from vsync.health import Finding, Level, findings, level, longest_wait, unreachable
+from vsync.helpers.option_types import time_type
 from vsync.helpers.text import one_line
 from vsync.status.node import Status
 
@@ -38,14 +39,14 @@ class _Plugin(click.Command):
 @click.command(cls=_Plugin)
 @daemon_options
 @click.option(
-    "--max-wait", type=click.IntRange(1, 1_000_000_000), metavar="SECONDS",
-    help="Warn if a request has waited longer for a lock.",
+    "--max-wait", type=time_type(0.001, 1_000_000_000),
+    help="Warn if a request has waited longer for a lock, such as 2m.",
 )  # fmt: skip
 @click.option(
-    "-t", "--timeout", type=click.IntRange(1, 3600), default=3, show_default=True, metavar="SECONDS",
+    "-t", "--timeout", type=time_type(0.001, 3600), default="3s", show_default=True,
     help="A daemon that does not answer in this time is critical.",
 )  # fmt: skip
-def check(url: str | None, as_json: bool, max_wait: int | None, timeout: int) -> int:
+def check(url: str | None, as_json: bool, max_wait: float | None, timeout: float) -> int:
     """Say what is wrong with the cluster, and what to do.
 
     Exit codes: 0 fine, 1 warning, 2 critical (also: no daemon), 3 unknown (also: wrong usage).
@@ -59,8 +60,8 @@ def check(url: str | None, as_json: bool, max_wait: int | None, timeout: int) ->
     return _report(summary, found, as_json)
 
 
-def _examine(url: str | None, max_wait: int | None, timeout: int) -> tuple[str, list[Finding]]:
-    answer = probe(url, timeout=1, patience=timeout - 1)
+def _examine(url: str | None, max_wait: float | None, timeout: float) -> tuple[str, list[Finding]]:
+    answer = probe(url, timeout=min(timeout, 1), patience=max(timeout - 1, 0))
     status = answer.status
     if status is None:
         assert answer.trouble is not None

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+from argparse import ArgumentTypeError
 from collections.abc import Mapping
 from typing import Any
 
@@ -10,6 +12,7 @@ import click
 from vsync.cli.options import EXIT_ERROR, daemon_options, print_json
 from vsync.client.client import connect
 from vsync.config.toml import parse_toml
+from vsync.helpers.option_types import MAX_COUNT, duration
 from vsync.helpers.text import setting
 from vsync.helpers.text_table import say, show
 from vsync.ipc.framing import encode
@@ -65,7 +68,8 @@ def diff(url: str | None, as_json: bool) -> int:
 def set_(url: str | None, as_json: bool, settings: tuple[str, ...]) -> int:
     """Change settings at all nodes, as in: vsync config set timing.lease_ms=3000
 
-    They are in force when the command returns. Correct the configuration files as well.
+    They are in force when the command returns. Correct the configuration files as well. A key that ends in _ms
+    also takes a time such as 3s.
     """
     values = dict(map(_pair, settings))
     with connect(url, "vsync") as client:
@@ -86,6 +90,10 @@ def _pair(text: str) -> tuple[str, Any]:
     key, equals, value = (part.strip() for part in text.partition("="))
     if not equals or not key or not value:
         raise click.UsageError(f"{text!r} is not KEY=VALUE, as in timing.lease_ms=3000")
+    if key.endswith("_ms") and value.endswith(("s", "m", "h")):
+        with contextlib.suppress(ArgumentTypeError):  # the node says what it wants
+            ms = round(duration(unit="ms", high=MAX_COUNT)(value), 6)
+            return key, int(ms) if ms.is_integer() else ms
     try:
         parsed = parse_toml(f"value = {value}")["value"]
         encode([parsed])

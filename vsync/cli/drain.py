@@ -26,7 +26,7 @@ Report = dict[str, Any]
 
 @click.command()
 @daemon_options
-@click.option("--timeout", type=seconds, default="60", metavar="S", help="Give up after S seconds; default 60.")
+@click.option("--timeout", type=seconds, default="60s", show_default=True, help="Give up after this time.")
 @click.option("--undo", is_flag=True, help="Give locks again.")
 def drain(url: str | None, as_json: bool, timeout: float, undo: bool) -> int:
     """Prepare this node for a restart: give no new locks, and wait for the holders.

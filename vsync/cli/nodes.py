@@ -11,6 +11,7 @@ import click
 from vsync.cli.options import EXIT_ERROR, daemon_options, print_json
 from vsync.client.client import Client, connect
 from vsync.errors import RequestFailed
+from vsync.helpers.option_types import leading_url
 from vsync.helpers.text import as_word
 from vsync.helpers.text_table import say, show
 from vsync.node_list import MAX_NODE, MAX_VOTES
@@ -24,8 +25,9 @@ class _Group(click.Group):
     """``vsync nodes`` alone lists them."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        wants_help = args[:1] in (["-h"], ["--help"])
-        return super().parse_args(ctx, args if args and (args[0][:1] != "-" or wants_help) else ["ls", *args])
+        rest = leading_url(args)[1]
+        wants_help = rest[:1] in (["-h"], ["--help"])
+        return super().parse_args(ctx, args if rest and (rest[0][:1] != "-" or wants_help) else ["ls", *args])
 
 
 @click.group(cls=_Group)

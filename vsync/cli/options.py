@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import json
 import re
-from argparse import ArgumentTypeError
 from collections.abc import Callable, Mapping
 from typing import Any
 
 import click
 
-from vsync.helpers.option_types import duration
+from vsync.helpers.habits import url_option
+from vsync.helpers.option_types import time_type
 
 __all__ = [
     "EXIT_ERROR",
@@ -28,29 +28,13 @@ EXIT_ERROR, EXIT_NOT_PRIMARY, EXIT_UNREACHABLE = 1, 3, 4
 LISTEN = r"(?:([A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]):)?([0-9]{1,5})"
 SCHEMA = 1  #: the "v" of every JSON object
 
+seconds = time_type()  #: the type of an option for any time
+
 
 def daemon_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add ``--url`` and ``--json`` to a command."""
     command = click.option("--json", "as_json", is_flag=True, help="JSON instead of a table.")(command)
     return url_option(command)
-
-
-def url_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add ``--url`` to a command."""
-    return click.option(
-        "-u",
-        "--url",
-        metavar="URL",
-        help="The daemon: a path or vsync://HOST:PORT. Default: $VSYNC_URL, else unix:///run/vsync/vsyncd.sock.",
-    )(command)
-
-
-def seconds(text: str) -> float:
-    """The type of an option for a time."""
-    try:
-        return duration()(text)
-    except ArgumentTypeError as error:
-        raise click.BadParameter(str(error)) from None
 
 
 def listen_address(text: str) -> tuple[str, int]:

@@ -21,7 +21,7 @@ AGAIN_S = 0.1
 
 @click.command()
 @daemon_options
-@click.option("--wait", type=seconds, metavar="N", help="Wait up to N seconds for the daemon and a primary view.")
+@click.option("--wait", type=seconds, help="Wait so long for the daemon and a primary view, such as 5s.")
 @click.option("-v", "--verbose", is_flag=True, help="Also addresses, links, all past views and raw counters.")
 def status(url: str | None, as_json: bool, wait: float | None, verbose: bool) -> int:
     """Show the cluster: its view, its nodes, who hears whom, and who is absent and why."""

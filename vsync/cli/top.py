@@ -7,6 +7,7 @@ import contextlib
 import click
 
 from vsync.cli.options import EXIT_NOT_PRIMARY, EXIT_UNREACHABLE, url_option
+from vsync.helpers.option_types import time_type
 
 __all__ = ["top"]
 
@@ -17,13 +18,12 @@ __all__ = ["top"]
 @click.option(
     "-d",
     "--interval",
-    type=click.IntRange(1, 60),
-    default=1,
+    type=time_type(0.1, 3600),
+    default="1s",
     show_default=True,
-    metavar="SECONDS",
     help="Between two frames.",
 )
-def top(url: str | None, once: bool, interval: int) -> int:
+def top(url: str | None, once: bool, interval: float) -> int:
     """Show findings, waiting requests, nodes and views, live.
 
     The keys f, w, n and v show one of these alone, a shows all, q ends. Arrows, j, k, PgUp, PgDn, Home and End

@@ -37,9 +37,7 @@ def view(context: click.Context, url: str | None, as_json: bool) -> int:
     help="You vouch that this node is switched off. If it is not, a lock can have two holders. Once for each node.",
 )
 @click.option("--after", type=click.IntRange(1, MAX_COUNT), metavar="N", help="Refuse unless word N is the last.")
-@click.option(
-    "--timeout", type=seconds, default="10", metavar="TIME", help="How long to wait for the nodes (10 s)."
-)
+@click.option("--timeout", type=seconds, default="10s", show_default=True, help="How long to wait for the nodes.")
 @click.pass_obj
 def set_(
     outer: tuple[str | None, bool],

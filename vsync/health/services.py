@@ -43,12 +43,12 @@ def check(status: Status) -> Iterator[Finding]:
 
 
 def longest_wait(status: Status, limit_us: float | None = None) -> Finding | None:
-    """Return the request that has waited longest, if that is a second or more.
+    """Return the request that has waited longest, if that is a second or more, or above the limit.
 
     It is a warning only above the limit: the candidate of an election waits for months, and all is well.
     """
     wait = status["services"].get("dlm", {}).get("longest_wait")
-    if not wait or wait["waited_us"] < 1_000_000:
+    if not wait or wait["waited_us"] < min(limit_us or 1_000_000, 1_000_000):
         return None
     level = Level.WARNING if limit_us is not None and wait["waited_us"] > limit_us else Level.OK
     waited = f"a request has waited {duration(wait['waited_us'])}"

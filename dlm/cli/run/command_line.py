@@ -21,6 +21,8 @@ from vsync.ipc.socket_channel import url_of
 __all__ = ["command_line", "main", "parse"]
 
 EPILOG = """
+Options stand before NAME, also -h and --url. All that follows NAME belongs to the command.
+
 The command runs in a process group of its own. Its environment has DLM_LOCK, DLM_SPACE, DLM_MODE and DLM_FENCE (the
 fencing token). Signals are passed on to it. A signal that comes before the lock is granted ends dlm run.
 
@@ -31,8 +33,8 @@ If dlm run itself is killed (kill -9, out of memory), a second process, "job-gua
 group. The lock is free when all processes of the group have ended. Processes that have left the group (setsid, or
 timeout in a script) go on. So do those that are still in the background when the command ends by itself.
 
-If the lock is lost the command is killed at once, as others may get the lock. With --kill-after S it has S seconds
-to clean up, or to pass the signal on (docker run, ssh). Then give the lockspace a --lock-delay of S, too (dlm space
+If the lock is lost the command is killed at once, as others may get the lock. With --kill-after 5s it has 5 s
+to clean up, or to pass the signal on (docker run, ssh). Then give the lockspace --lock-delay 5s, too (dlm space
 set): after a failure of this node others wait so long.
 
 dlm run cannot end processes of other users, and says so. Use "sudo dlm run NAME -- CMD", not "dlm run NAME -- sudo
@@ -132,8 +134,8 @@ def command_line() -> argparse.ArgumentParser:
     mode.add_argument("--shared", "-s", action="store_const", const="PR", dest="mode", help="the same as --mode PR")
     mode.add_argument("--exclusive", "-x", "-e", action="store_const", const="EX", dest="mode", help="the default")
     wait = partial(parser.add_mutually_exclusive_group().add_argument, dest="wait_s")
-    limit = "give up after S seconds, and wait so long for a daemon that is away; default: no limit for the lock"
-    wait("--wait", "--timeout", "-w", type=duration(), metavar="S", help=limit)
+    limit = "give up after TIME (5s, 2m); wait so long for a daemon that is away; default: no limit for the lock"
+    wait("--wait", "--timeout", "-w", type=duration(), metavar="TIME", help=limit)
     wait("--no-wait", "--nonblock", "--nb", "-n", action="store_const", const=0, help="give up at once")
     fork = partial(parser.add_mutually_exclusive_group().add_argument, action="store_true")
     fork("--close", "-o", help="the default: processes that the command leaves behind do not keep the lock")
@@ -143,8 +145,8 @@ def command_line() -> argparse.ArgumentParser:
          help="code if not granted; 75")  # fmt: skip
     code("--lost-exit-code", dest="lost_code", default=LOCK_LOST, help="code if the lock is lost; 76")
     add("--on-lost", choices=("kill", "warn", "ignore"), default="kill", help="when the lock is lost; default kill")
-    kill = "lock lost: send SIGKILL S seconds after SIGTERM; default 0"
-    add("--kill-after", dest="kill_after_s", type=duration(), default=0.0, metavar="S", help=kill)
+    kill = "lock lost: send SIGKILL so long after SIGTERM; default 0"
+    add("--kill-after", dest="kill_after_s", type=duration(), default=0.0, metavar="TIME", help=kill)
     keep = "keep the lock even if the daemon crashes; or never keep it. Default: across a planned restart"
     add("--keep", action=argparse.BooleanOptionalAction, help=keep)
     add("--verbose", "-v", action="store_true", help="print how long the lock was waited for")

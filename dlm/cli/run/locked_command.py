@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dlm import errors
+from dlm.cli.node_names import node_names
 from dlm.cli.run import nesting
 from dlm.cli.run.child_job import ChildJob
 from dlm.cli.run.guard_process import LocalLease
@@ -30,7 +31,7 @@ from dlm.cli.run.terminal import STOPS
 from dlm.session.replies import LOST_TEXT
 from dlm.types.deadlock import cycle_text
 from dlm.types.locks import Mode
-from dlm.types.names import name_bytes
+from dlm.types.names import NO_NAMES, name_bytes
 from vsync.helpers.clock import boot_us
 from vsync.ipc.socket_channel import SocketBase
 
@@ -90,6 +91,7 @@ class LockedCommand:
         #: The guard kills the command no earlier, and that of a remote client then; 0: no such time.
         self._limit = 0
         self._watched: Held | None = None  #: the lock whose end the guard enforces
+        self._nodes = NO_NAMES  #: the names of nodes, for the text of a deadlock
         self._telling = threading.Lock()
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # ignored, it would cost the exit code
         try:
@@ -106,7 +108,12 @@ class LockedCommand:
             locks = self._connect()
             locks.connection.reads_marks = self._options.on_lost != "kill"  # the guard sees only the lease
             with locks:
-                code = self._run_with(locks)
+                try:
+                    code = self._run_with(locks)
+                except errors.Deadlock:
+                    if session := locks.connection.session:
+                        self._nodes = node_names(session.channel)
+                    raise
         except errors.DLMError as error:
             code = self._not_granted(error)
         if not self._started:
@@ -131,7 +138,7 @@ class LockedCommand:
         if isinstance(error, errors.Deadlock) and error.cycle:
             if len({(each.space, each.name) for each in error.cycle}) == 1:
                 return f"{lock}: deadlock: a dlm run around this one holds it"
-            cycle = cycle_text(each for each in error.cycle if each.asked is not Mode.NL)
+            cycle = cycle_text((each for each in error.cycle if each.asked is not Mode.NL), self._nodes)
             return f"{lock}: deadlock: {cycle}. Let all scripts take these locks in the same order"
         return str(error)
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
+from dlm.cli.node_names import node_names
 from dlm.cli.run.job import say
 from dlm.client.client import Client
 from dlm.session import replies
@@ -51,12 +52,12 @@ def _reason(locks: Client, name: bytes) -> str:
     for each in why.withheld if why else map(Withheld.from_row, of_node.result or ()):
         if each.reason != "stable":
             return f"{each.text}; {each.remedy}"
-    return _holders(why) if why else ""
+    return _holders(why, node_names(session.channel)) if why and why.waits else ""
 
 
-def _holders(why: Why) -> str:
-    held = [f"{each.who} holds {each.mode.name}" for each in why.held if each.mode not in (None, Mode.NL)]
-    if not held or not why.waits:
+def _holders(why: Why, nodes: Mapping[int, str]) -> str:
+    held = [f"{one.who_with(nodes)} holds {one.mode.name}" for one in why.held if one.mode not in (None, Mode.NL)]
+    if not held:
         return ""
     more = f", and {len(held) - 1} more" if len(held) > 1 else ""
     return f"{held[0]}{more}; dlm show --why has the queue"

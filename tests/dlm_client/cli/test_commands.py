@@ -44,9 +44,9 @@ PRIVATE = {
 
 
 TABLE = """\
-RESOURCE        MODE  HOLDERS        WAITERS              FENCE  VALUE  STATE    OWNER  PROGRAMS
-cache/\\xff\\x1b  -     ?              ?                    -      -      private  2      -
-job/1           PR    1/4001 1/4002  1/4003:EX 1/4004:EX  82     valid  shared   -      backup
+RESOURCE        MODE  HOLDERS        WAITERS              FENCE  VALUE  PROGRAMS
+cache/\\xff\\x1b  -     ?              ?                    -      -      -
+job/1           PR    a/4001 a/4002  a/4003:EX a/4004:EX  82     valid  backup
 """
 
 
@@ -58,7 +58,7 @@ def daemon(channel: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
         SHARED if args["name"] == b"job/1" else PRIVATE if args["name"] == b"cache" else RequestFailed("unknown")
     )
 
-    def connect(url: str | None = None, **more: Any) -> dlm.Client:
+    def connect(url: str | None = None, name: str = "", **more: Any) -> dlm.Client:
         channel.url = url
         return dlm.Client.over(channel, clock_us=lambda: channel.now, **more)
 
@@ -95,12 +95,67 @@ def test_show_lists_the_queues_in_order(daemon: Any, capsys: pytest.CaptureFixtu
     lines = capsys.readouterr().out.splitlines()
     assert "fence:     82" in lines
     assert [line.split()[0] for line in lines[-4:]] == ["held", "held", "converting", "waiting"]
-    assert lines[-1].split() == ["waiting", "1", "4004", "backup", "-", "EX", "-"]
+    assert lines[-1].split() == ["waiting", "a", "4004", "backup", "-", "EX", "-"]
 
 
 def test_show_says_when_only_the_owner_knows(daemon: Any, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["show", "cache"]) == 0
-    assert "only node 2 knows them" in capsys.readouterr().out
+    assert "only node b knows them" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("state", "owner", "where"),
+    [("shared", None, "at all nodes"), ("private", 2, "at node b alone"), ("handover", 3, "node c to all nodes")],
+)
+def test_shared_is_no_word_for_an_exclusive_lock(daemon, capsys, state, owner, where):
+    row = {**SHARED, "state": state, "owner": owner, "mode": "EX", "holders": [lock(1, "EX", "EX", 81)]}
+    daemon.script["show"], daemon.script["ls"] = lambda args: row, lambda args: [row]
+    for words in (["ls"], ["show", "job/1"]):
+        daemon.closed = False
+        assert main(words) == 0
+        out = capsys.readouterr().out
+        assert "shared" not in out
+        assert "owner" not in out.lower()
+    assert out.splitlines()[4].startswith("queues:")
+    assert out.splitlines()[4].endswith(where)
+    daemon.closed = False
+    assert main(["show", "job/1", "--json"]) == 0
+    found = json.loads(capsys.readouterr().out)["lock"]
+    assert (found["state"], found["owner"], found["holders"][0]["node"]) == (state, owner, 1)
+
+
+def test_history_has_names_of_nodes_and_no_word_shared(daemon, capsys):
+    event = {
+        **lock(1, None, None), "position": 8, "own": False, "at_us": 0, "space": "default", "name": b"x",
+        "node": 2, "what": "shared", "program": "", "before": None, "before_fence": 0, "code": "",
+        "holders": [lock(1, "EX", None)],
+    }  # fmt: skip
+    daemon.script["history"] = lambda _: {"position": 9, "since": 0, "own_since": 0, "now_us": 0, "events": [event]}
+    daemon.script["held_at"] = lambda _: {**event, "state": "shared", "owner": None}
+    assert main(["history", "x"]) == 0
+    row = capsys.readouterr().out.splitlines()[1].split()
+    assert (row[2:6], row[-1]) == (["at", "all", "nodes", "b"], "a/4001:EX")
+    daemon.closed = False
+    assert main(["history", "x", "--at", "8"]) == 0
+    first, _, holder = capsys.readouterr().out.splitlines()
+    assert (first, holder.split()[0]) == ("position 8: the queues are at all nodes", "a")
+
+
+def test_a_refused_break_names_the_node(daemon, capsys):
+    daemon.script["break"] = lambda args: RequestFailed("permission", "it is another user's")
+    assert main(["break", "job/1"]) == 1
+    assert "stays with process 4003 of node a: " in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("error", [TimeoutError(), RequestFailed("unknown_service")])
+def test_ids_stand_in_for_names_that_the_daemon_does_not_tell(daemon, capsys, monkeypatch, error):
+    def call(service, *_):
+        assert service == "node"
+        raise error
+
+    monkeypatch.setattr(daemon, "call", call)
+    assert main(["ls"]) == 0
+    assert "1/4001 1/4002" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("flags", [[], ["--json"]])

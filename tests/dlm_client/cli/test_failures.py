@@ -24,7 +24,7 @@ ROWS = [
 ]  # fmt: skip
 TABLE = """\
 NODE  ID  SINCE  ACTOR  STATE       FAILED         EXIT  SAID
-c     3   41 s   1      waits, 4 s  1, 2 gave up  1     no route\\x1b
+c     3   41 s   a      waits, 4 s  1, 2 gave up  1     no route\\x1b
 d     4   0 s    -      no agent    0              -     -
 """
 
@@ -43,8 +43,6 @@ def daemon(channel: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
         channel.url, channel.closed = url, False
         return channel
 
-    call = channel.call  # it knows the lock manager only
-    monkeypatch.setattr(channel, "call", lambda service, verb, args: call("dlm", verb, args))
     monkeypatch.setattr(ipc, "connect", connect)
     return channel
 

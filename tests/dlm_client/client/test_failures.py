@@ -121,8 +121,8 @@ class TestCommands:
         assert main(["failures"]) == 0
         assert capsys.readouterr().out == (
             "SPACE    NODE  NEEDS              NAMES  SINCE\n"
-            "default  3     fencing, recovery  2      41s\n"
-            "*        3     fencing            all    41s\n"
+            "default  c     fencing, recovery  2      41s\n"
+            "*        c     fencing            all    41s\n"
         )
 
     def test_failures_in_json(self, daemon: Any, capsys: pytest.CaptureFixture[str]) -> None:
@@ -130,10 +130,17 @@ class TestCommands:
         data = json.loads(capsys.readouterr().out)
         assert (data["v"], [row["space"] for row in data["failures"]]) == (1, ["default", "*"])
 
-    def test_recovered(self, daemon: Any) -> None:
-        assert main(["recovered", "web", "3"]) == 0
-        assert daemon.last("recovered") == {"space": "web", "node": 3}
+    @pytest.mark.parametrize(("word", "node"), [("3", 3), ("c", 3), ("9", 9)])  # 9 has been taken out
+    def test_recovered(self, daemon: Any, word: str, node: int) -> None:
+        assert main(["recovered", "web", word]) == 0
+        assert daemon.last("recovered") == {"space": "web", "node": node}
         assert "space_create" not in daemon.verbs()
+
+    @pytest.mark.parametrize(("word", "said"), [("z", "there are a, b, c"), ("0", "from 1 to"), ("9" * 30, "id")])
+    def test_recovered_of_no_node(self, daemon: Any, capsys: Any, word: str, said: str) -> None:
+        assert main(["recovered", "web", word]) == 2
+        assert said in capsys.readouterr().err
+        assert "recovered" not in daemon.verbs()
 
     @pytest.mark.parametrize(("code", "exit_code"), [("no_failure", 1), ("early", 1), ("no_quorum", 3)])
     def test_recovered_refused(

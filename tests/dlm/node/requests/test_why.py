@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from dlm.modes import EX, NL, PR
 from dlm.node.requests.why import MAX_BLOCKERS, MAX_WAITS
 from dlm.types.why import Why
@@ -72,7 +74,24 @@ def test_who_is_ahead_is_explained_once() -> None:
     ways = [[each.how for each in wait.by] for wait in waits]
     assert ways == [["holds"], ["holds", "ahead"], ["holds", "ahead", "ahead"]]
     assert waits[1].by[1].then[0].again
-    assert "(see above)" in str(why(bus, 1))
+    ends = [line.rpartition(", ")[2] for line in why(bus, 1).lines()][1:]
+    assert ends == ["and waits for nothing", "behind 2 listed above", "behind 3 listed above"]
+
+
+@pytest.mark.parametrize(
+    ("waiters", "lines", "last"),
+    [(9, 10, "behind 9 listed above"), (20, 21, "behind 10 listed above and 10 more"), (30, 22, "10 more wait")],
+)
+def test_a_waiter_has_one_line(waiters: int, lines: int, last: str) -> None:
+    bus = Bus()
+    hold(bus, 1, b"A", 1)
+    for owner in range(waiters):
+        hold(bus, 2, b"A", 2 + owner)
+    said = list(why(bus, 1).lines({1: "a", 2: "b"}))
+    assert len(said) == lines
+    assert "of node b waits for EX" in said[0]
+    assert "of node a holds EX" in said[1]
+    assert said[-1].endswith(last)
 
 
 def test_a_circle_ends_where_it_began() -> None:
@@ -86,6 +105,7 @@ def test_a_circle_ends_where_it_began() -> None:
     (waiting,) = why(bus, 3).waits
     back = waiting.by[0].then[0].by[0].then[0]
     assert (back.party, back.again, back.by) == (waiting.party, True, ())
+    assert str(why(bus, 3)).endswith("(see above)")
 
 
 def test_a_multi_lock_waits_as_a_whole() -> None:
@@ -101,6 +121,7 @@ def test_a_multi_lock_waits_as_a_whole() -> None:
     assert [each.party.name for each in ahead.then] == [b"C", b"A"]
     assert ahead.then[1].by[0].party.node == 1
     assert ahead.then[0].together == (b"A", b"C")
+    assert "waits for EX on A" in str(why(bus, 1, b"C"))  # what is new about one that is ahead is not left out
 
 
 def test_private_queues_are_known_to_the_owner_alone() -> None:
@@ -146,7 +167,7 @@ class TestWithheld:
         assert said.nodes == (3,)
         assert said.left_s is not None
         assert 0 < said.left_s <= 2.1
-        assert said.text == f"answers wait for the grace period because node 3 vanished: {said.left_s:.1f} s left"
+        assert said.text == f"answers wait for the grace period because node n3 vanished: {said.left_s:.1f} s left"
         bus.lock(1, b"A", mode=EX)
         bus.call(2, "unlock", h=2)
         bus.run()

@@ -86,7 +86,7 @@ def test_a_long_wait_names_the_holder_once(cluster, locks, start):
     with locks.lock("held"):
         run = start(cluster["a"], "held", "true")
         line = run.stderr.readline()
-    assert f"waiting for 'held': process {os.getpid()} (backup) of node 2 holds EX" in line
+    assert f"waiting for 'held': process {os.getpid()} (backup) of node b holds EX" in line
     assert end(run) == (0, "", "")
 
 
@@ -154,7 +154,7 @@ def test_a_deadlock_of_scripts_is_found(cluster, locks, start, other):
     until(lambda: waiters(locks, "right") == 3, "the request, and those of the two runs around it", LONG_S)
     (won, _, _), (refused, _, err) = sorted([end(second), end(first)])
     assert (won, refused) == (0, 75)
-    assert re.search("deadlock: .* waits for .* in EX behind .* waits for", err)
+    assert re.search("deadlock: .* of node [abc] waits for .* in EX behind .* waits for", err)
     assert all(words in err for words in ("'left'", "'right'", "in the same order"))
 
 

@@ -17,7 +17,7 @@ from random import Random
 
 from vsync.client.events import Message
 from vsync.errors import VsyncError
-from vsync.helpers.option_types import SEED, whole
+from vsync.helpers.option_types import SEED, duration, whole
 from vsync.testing.groups.histories import check_history
 from vsync.testing.groups.rules import GroupRules
 from vsync.testing.groups.storm.notes import Notes
@@ -159,7 +159,7 @@ def judge(every: Sequence[Notes], living: Sequence[Notes]) -> str:
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command. Return 0 if all rules hold, 1 if one is broken, 2 if the storm cannot run here."""
     parser = argparse.ArgumentParser(prog="python -m vsync.testing.groups.storm", description=__doc__)
-    parser.add_argument("--seconds", type=whole(1, 10**6), default=60, help="default 60")
+    parser.add_argument("--seconds", type=duration(1, high=10**6), default=60, help="default 60")
     parser.add_argument("--transport", choices=TRANSPORTS, default="zmq")
     parser.add_argument("--loss", type=whole(0, 50), default=2, metavar="PERCENT", help="of packets (default 2)")
     parser.add_argument("--seed", type=SEED, default=1)
