@@ -142,6 +142,7 @@ def test_history_has_names_of_nodes_and_no_word_shared(daemon, capsys):
 
 
 def test_a_refused_break_names_the_node(daemon, capsys):
+    daemon.script["show"] = lambda args: SHARED
     daemon.script["break"] = lambda args: RequestFailed("permission", "it is another user's")
     assert main(["break", "job/1"]) == 1
     assert "stays with process 4003 of node a: " in capsys.readouterr().err
