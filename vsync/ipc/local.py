@@ -19,7 +19,7 @@ from vsync.ipc.channel import Channel, ThreadChannel
 from vsync.ipc.sessions import LocalHost, Session
 from vsync.service import Credentials, SharedMemory
 
-__all__ = ["LocalBase", "LocalChannel", "LocalSession"]
+__all__ = ["LocalBase", "LocalChannel", "LocalHost", "LocalSession"]
 
 
 class LocalSession(Session):
