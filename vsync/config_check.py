@@ -40,8 +40,8 @@ def print_check(file: str, settings: Settings, user: str | None) -> int:
     Without ``user`` the file may be meant for another host, so the state of this one is no error.
     """
     cluster, daemon = settings.cluster, settings.daemon
-    with as_service(file, daemon.state_dir, user) as reader:
-        if "remote" in cluster.sections:
+    with as_service(file, daemon.state_dir, user, settings.managed) as reader:
+        if "remote" in cluster.sections and not settings.managed:
             read_key_list(cluster.sections["remote"]["keys"])
         found = list(_obstacles(settings))
         if user is not None and (certain := [each.text for each in found if each.certain]):

@@ -6,17 +6,22 @@ import grp
 import os
 import pwd
 from pathlib import Path
+from typing import Any
+from urllib.parse import quote
 
 import click
 
-from vsync.cli.options import print_json
-from vsync.errors import ConfigError
+from vsync.cli.options import manage, print_json, url_option
+from vsync.client.client import Client, connect
+from vsync.errors import ConfigError, NotConnected
 from vsync.helpers.text_table import say, show
+from vsync.keystore.ports import client_address
 
 __all__ = ["clients"]
 
+_USUAL_CONFIG = "/etc/vsync/vsyncd.toml"
 _config = click.option(
-    "-c", "--config", "file", metavar="FILE", envvar="VSYNC_CONFIG", default="/etc/vsync/vsyncd.toml",
+    "-c", "--config", "file", metavar="FILE", envvar="VSYNC_CONFIG", default=_USUAL_CONFIG,
     help="The daemon's configuration. Default: $VSYNC_CONFIG, else /etc/vsync/vsyncd.toml.",
 )  # fmt: skip
 
@@ -25,7 +30,8 @@ _config = click.option(
 def clients() -> None:
     """Make, list and revoke the keys of programs on other hosts.
 
-    These commands work on the key list of this host. Copy it to all other nodes after each change.
+    In a managed cluster these commands act on all nodes. Otherwise they work on the key list of this host: copy it
+    to all other nodes after each change.
     """
 
 
@@ -36,12 +42,23 @@ def clients() -> None:
 @click.option("--operator", is_flag=True, help="Allow root or the daemon's user, who may change the cluster.")
 @click.option("-o", "--output", metavar="FILE", help="Where to write the key. Default: NAME.key.")
 @_config
-def add(name: str, user: str, group: str | None, operator: bool, output: str | None, file: str) -> int:
+@url_option
+def add(
+    name: str, user: str, group: str | None, operator: bool, output: str | None, file: str, url: str | None
+) -> int:
     """Make a client key."""
     from vsync.config.file import key_files
     from vsync.ipc.remote.key_changes import add_key
 
-    path, (uid, gid), target = _key_list(file), _ids(user, group), Path(output or f"{name}.key")
+    (uid, gid), target = _ids(user, group), Path(output or f"{name}.key")
+    if (client := _manager(url, file)) is not None:
+        with client:
+            answer = _add_to_cluster(client, name, target, uid=uid, gid=gid, operator=operator)
+        hosts = ",".join(map(client_address, answer["addresses"]))
+        say(f"Wrote {target} for user {uid}, group {gid}. Give it to the program, and keep it secret.")
+        say(f"Its URL is vsync://{hosts}?key={quote(os.fsencode(target.absolute()))}")
+        return 0
+    path = _key_list(file)
     like = next((each for each in (path, *key_files(file)) if os.path.exists(each)), None)
     if _may_be_operator(user, like) and not operator:
         raise ConfigError(f"user {user} may change the whole cluster; choose another user, or add --operator")
@@ -54,32 +71,89 @@ def add(name: str, user: str, group: str | None, operator: bool, output: str | N
 @clients.command()
 @click.option("--json", "as_json", is_flag=True, help="JSON instead of a table.")
 @_config
-def ls(as_json: bool, file: str) -> int:
+@url_option
+def ls(as_json: bool, file: str, url: str | None) -> int:
     """List the client keys."""
     from vsync.ipc.remote.key_list import read_key_list
 
-    keys, _ = read_key_list(str(_key_list(file)))
-    rows = [{"name": key.name, "uid": key.uid, "gid": key.gid, "made": key.made} for key in keys.clients]
+    if (client := _manager(url, file)) is not None:
+        with client:
+            answer = manage(client, "clients")
+        fingerprint, rows = answer["fingerprint"], answer["clients"]
+    else:
+        keys, _ = read_key_list(str(_key_list(file)))
+        fingerprint = keys.fingerprint
+        rows = [{"name": key.name, "uid": key.uid, "gid": key.gid, "made": key.made} for key in keys.clients]
     if as_json:
-        print_json({"fingerprint": keys.fingerprint, "clients": rows})
+        print_json({"fingerprint": fingerprint, "clients": rows})
     else:
         show(("NAME", "USER", "GROUP", "MADE"), [tuple(row.values()) for row in rows])
-        say(f"The fingerprint of the list is {keys.fingerprint}.", err=True)
+        say(f"The fingerprint of the list is {fingerprint}.", err=True)
     return 0
 
 
 @clients.command()
 @click.argument("name")
 @_config
-def revoke(name: str, file: str) -> int:
+@url_option
+def revoke(name: str, file: str, url: str | None) -> int:
     """Revoke a client key. Each node ends its sessions when it has the new list."""
     from vsync.ipc.remote.key_changes import revoke_key
 
+    if (client := _manager(url, file)) is not None:
+        with client:
+            absent = manage(client, "revoke_client", name=name)["absent"]
+        later = f" {', '.join(absent)} will serve no remote client before it has the new list." * bool(absent)
+        say(f"Revoked {name} at all members.{later}")
+        return 0
     path = _key_list(file)
     keys = revoke_key(path, name)
     say(f"Revoked {name} on this host. Other nodes accept it until they have the new list.")
     say(f"Copy {path} to all other nodes. Its fingerprint is {keys.fingerprint}.")
     return 0
+
+
+def _manager(url: str | None, file: str) -> Client | None:
+    """Return a session with the daemon if its cluster is managed, and ``None`` if the key list is a file."""
+    from vsync.config.file import DEFAULT_SOCKET, load_daemon
+    from vsync.keystore.folder import Folder
+
+    asked = url or (os.environ.get("VSYNC_URL") if file == _USUAL_CONFIG else None)
+    socket, must_answer = DEFAULT_SOCKET, bool(asked) and not os.path.exists(file)
+    try:
+        daemon = load_daemon(file, None)
+        socket = daemon.socket
+        must_answer = Folder(daemon.state_dir).exists()
+    except ConfigError:  # the file may be meant for another host, and name only the key list
+        if not asked and file != _USUAL_CONFIG:
+            return None
+    try:
+        client = connect(asked or socket, "vsync")
+    except NotConnected:
+        if must_answer:
+            raise
+        return None
+    if "key_store" in client.status(brief=True) and (must_answer or asked or file == _USUAL_CONFIG):
+        return client
+    client.close()
+    return None
+
+
+def _add_to_cluster(client: Client, name: str, target: Path, **rights: object) -> dict[str, Any]:
+    """The secret is made here, and never leaves this host."""
+    from vsync.ipc.remote.key_changes import check_name, write_key
+
+    check_name(name)
+    node_certificate = manage(client, "clients")["node_certificate"]
+    try:
+        certificate = write_key(target, name, node_certificate)
+    except OSError as e:
+        raise ConfigError(f"{target} cannot be written: {e.strerror}; name another file with --output") from None
+    try:
+        return manage(client, "add_client", name=name, certificate=certificate, **rights)
+    except BaseException:
+        target.unlink()
+        raise
 
 
 def _key_list(file: str) -> Path:

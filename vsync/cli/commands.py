@@ -18,11 +18,13 @@ from vsync.cli.clients import clients
 from vsync.cli.config import config
 from vsync.cli.drain import drain
 from vsync.cli.install import install
+from vsync.cli.invite import invite
 from vsync.cli.keys import keys
 from vsync.cli.metrics import metrics
 from vsync.cli.nodes import nodes
 from vsync.cli.options import EXIT_NOT_PRIMARY, SCHEMA, daemon_options, print_json
 from vsync.cli.report import report
+from vsync.cli.setup import adopt, init, join
 from vsync.cli.status import status
 from vsync.cli.top import top
 from vsync.cli.view import view as view_command
@@ -38,12 +40,16 @@ __all__ = ["cli"]
 @click.group(context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(vsync.__version__, message="vsync %(version)s")
 def cli() -> None:
-    """Look at a vsync cluster from one of its hosts.
+    """Make, change and look at a vsync cluster from one of its hosts.
 
     Exit codes: 0 fine, 1 error, 2 usage, 3 reachable but not primary, 4 daemon unreachable.
     """
 
 
+cli.add_command(init)
+cli.add_command(join)
+cli.add_command(invite)
+cli.add_command(adopt)
 cli.add_command(status)
 cli.add_command(top)
 cli.add_command(web)

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from vsync.cli.options import daemon_options, print_json
+from vsync.cli.options import daemon_options, manage, print_json
 from vsync.client.client import Client, connect
 from vsync.errors import VsyncError
 from vsync.helpers.text_table import say, show
@@ -21,7 +21,8 @@ _RELOAD_S = 30.0
 def keys() -> None:
     """Show and change the cluster key without a stop.
 
-    Take each step in the configuration file of every node, each followed by vsync keys reload.
+    A managed cluster needs only vsync keys rotate. With key files, take each of these steps in the configuration
+    of every node, each followed by vsync keys reload.
 
     \b
     1. key = OLD, next_key = NEW
@@ -47,6 +48,25 @@ def reload(url: str | None, as_json: bool, force: bool) -> int:
     with connect(url, "vsync") as client:
         client.channel.call("node", "reload_keys", {"force": force}, _RELOAD_S)
         _show(client, as_json)
+    return 0
+
+
+@keys.command()
+@daemon_options
+@click.option("--force", is_flag=True, help="Even if nodes are absent. They must join anew then.")
+def rotate(url: str | None, as_json: bool, force: bool) -> int:
+    """Give all nodes of a managed cluster a new key. No lock is lost.
+
+    Run again, at any member, it finishes a change that was cut off. Open invitations become invalid.
+    """
+    with connect(url, "vsync") as client:
+        answer = manage(client, "rotate_key", force=force)
+    if as_json:
+        print_json(answer)
+        return 0
+    say(f"{'The change that was under way is finished. ' * answer['resumed']}All members have key {answer['key']}.")
+    for name in answer["absent"]:
+        say(f"vsync: node {name} may be shut out; if so, run vsync invite --replace {name}", err=True)
     return 0
 
 

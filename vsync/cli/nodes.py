@@ -62,6 +62,7 @@ def add(url: str | None, as_json: bool, node: int | None, **what: Any) -> int:
     """Take in a new node: NAME at ADDRESS (host:port; one for each link, in the order of the others').
 
     Its own file must list it and at least one of the others. It has no vote before it has been in a primary view.
+    In a managed cluster use vsync invite instead.
     """
     return _change(url, as_json, "add", node, **what)
 
@@ -86,7 +87,8 @@ def remove(url: str | None, as_json: bool, node: str, yes: bool) -> int:
 def replace(url: str | None, as_json: bool, node: str, **what: Any) -> int:
     """Give NODE's id and votes to another machine, or to the same one with a new disk; at ADDRESS, if given.
 
-    What the former machine has stored does not count any more. Its vsyncd must be off.
+    What the former machine has stored does not count any more. Its vsyncd must be off. In a managed cluster use
+    vsync invite --replace instead.
     """
     return _change(url, as_json, "replace", node, **what)
 

@@ -9,6 +9,8 @@ from typing import Any
 
 import click
 
+from vsync.client.client import Client
+from vsync.errors import RequestFailed, VsyncError
 from vsync.helpers.habits import url_option
 from vsync.helpers.option_types import time_type
 
@@ -19,6 +21,7 @@ __all__ = [
     "SCHEMA",
     "daemon_options",
     "listen_address",
+    "manage",
     "print_json",
     "seconds",
     "url_option",
@@ -27,6 +30,7 @@ __all__ = [
 EXIT_ERROR, EXIT_NOT_PRIMARY, EXIT_UNREACHABLE = 1, 3, 4
 LISTEN = r"(?:([A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]):)?([0-9]{1,5})"
 SCHEMA = 1  #: the "v" of every JSON object
+_MANAGE_S = 120.0  # the daemon gives up sooner
 
 seconds = time_type()  #: the type of an option for any time
 
@@ -44,6 +48,17 @@ def listen_address(text: str) -> tuple[str, int]:
         forms = "PORT, HOST:PORT or [IPV6]:PORT with a port from 0 to 65535"
         raise click.BadParameter(f"{text!r} is not {forms}", param_hint="--listen")
     return match[1] or "127.0.0.1", int(match[2])
+
+
+def manage(client: Client, verb: str, **args: Any) -> dict[str, Any]:
+    """Give a command on the key store, and return the reply. Raises ``VsyncError``."""
+    try:
+        answer: dict[str, Any] = client.channel.call("node", verb, args, _MANAGE_S)
+    except RequestFailed as e:
+        if e.code == "unknown_verb":
+            raise VsyncError("this daemon is too old to manage nodes and keys: upgrade and restart it") from None
+        raise
+    return answer
 
 
 def print_json(answer: Mapping[str, Any]) -> None:

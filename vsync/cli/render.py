@@ -79,6 +79,15 @@ def _kept(locks: Mapping[str, Any]) -> None:
     say(f"Kept    {keep}; kept now: {locks['kept']}{parked}")
 
 
+def _key_store(store: Mapping[str, Any], names: Mapping[int, str]) -> None:
+    changing = "; a change of the cluster key is not finished: run vsync keys rotate" * store["changing_key"]
+    say(f"Keys    managed by the cluster{changing}")
+    if store["trouble"]:
+        say(f"Keys    {store['trouble']}")
+    if due := [names[node] for node in store["votes_due"] if node in names]:
+        say(f"Votes   {', '.join(due)} will get a vote when that makes no single failure cost the quorum")
+
+
 def _complaints(answer: Mapping[str, Any]) -> None:
     if "remote" in answer:
         _remote(answer["remote"])
@@ -96,7 +105,9 @@ def _complaints(answer: Mapping[str, Any]) -> None:
         say(f"Refused node {row['node']}: {row['why']}")
     for row in answer.get("transport", {}).get("refused", ()):
         say(f"Refused {row['source']}: {row['why']}")
-    if any(row["next_key"] or row["previous_key"] for row in answer.get("transport", {}).get("keys", ())):
+    if store := answer.get("key_store"):
+        _key_store(store, {row["id"]: row["name"] for row in answer["nodes"]})
+    elif any(row["next_key"] or row["previous_key"] for row in answer.get("transport", {}).get("keys", ())):
         say("Keys    two keys are accepted until their change is finished: see vsync keys show")
     for warning in answer.get("transport", {}).get("warnings", ()):
         say(f"Network {warning}")

@@ -32,8 +32,8 @@ from vsync.transport.key_change import Keys
 from vsync.types import POLICIES, ClusterConfig, Peer, QuorumConfig
 
 __all__ = [
-    "DEFAULT_CONFIG", "DEFAULT_SOCKET", "DaemonConfig", "Settings", "key_files", "load", "load_daemon", "load_keys",
-    "with_paths",
+    "DEFAULT_CONFIG", "DEFAULT_SOCKET", "MAX_SOCKET_PATH", "DaemonConfig", "Settings", "key_files", "listed_node",
+    "load", "load_daemon", "load_keys", "with_paths",
 ]  # fmt: skip
 
 DEFAULT_CONFIG = Path("/etc/vsync/vsyncd.toml")
@@ -44,8 +44,8 @@ _LOG_FORMATS = ("auto", "json", "text")
 _MAX_RECORDER_MB = 4096
 _MAX_HISTORY = 10_000_000
 # sockaddr_un holds 108 bytes with the final zero; the kernel's own message does not say so.
-_MAX_SOCKET_PATH = 107
-_TOO_LONG = f"is longer than the {_MAX_SOCKET_PATH} bytes that a Unix socket's path may have; choose a shorter one"
+MAX_SOCKET_PATH = 107
+_TOO_LONG = f"is longer than the {MAX_SOCKET_PATH} bytes that a Unix socket's path may have; choose a shorter one"
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +103,14 @@ def load_daemon(file: str, node: str | None) -> DaemonConfig:
     """Return ``[daemon]`` of a file whose keys and settings may be wrong. Raises ``ConfigError``."""
     root = _root(file)
     return _daemon(root.table("daemon"), _own_name(root, node))
+
+
+def listed_node(file: str) -> tuple[str, Peer] | None:
+    """Return the cluster and the own node of a file, unless it has no ``[[nodes]]``. Raises ``ConfigError``."""
+    root = _root(file)
+    if not root.tables("nodes"):
+        return None
+    return root.table("cluster", required=True).name("name"), _own_peer(root, _peers(root), None)[0]
 
 
 def key_files(file: str) -> list[Path]:
@@ -311,13 +319,11 @@ def _timing(table: Section, default: Timing) -> Timing:
 
 
 def _quorum(table: Section, default: QuorumConfig) -> QuorumConfig:
-    if not table.values:
-        return default
     policy = table.choice("policy", POLICIES, "majority")
     answers = [table.yes_or_no(key) for key in ("wait_for_all", "auto_tie_breaker", "unsafe")]
     table.end()
     try:
-        return QuorumConfig(policy, *answers)
+        return QuorumConfig(policy, *answers) if table.values else default
     except ValueError as e:
         table.fail("", str(e))
 
@@ -336,7 +342,7 @@ def _daemon(table: Section, node: str) -> DaemonConfig:
         log_file=_expand(log, node) if log else None,
     )
     table.end()
-    if len(os.fsencode(config.socket)) > _MAX_SOCKET_PATH:
+    if len(os.fsencode(config.socket)) > MAX_SOCKET_PATH:
         table.fail("socket", _TOO_LONG)
     return config
 
@@ -366,7 +372,7 @@ def with_paths(settings: Settings, socket: str | None = None, state_dir: str | N
     daemon, node = settings.daemon, settings.cluster.name(settings.cluster.node)
     if socket:
         daemon = replace(daemon, socket=_expand(socket, node))
-        if len(os.fsencode(daemon.socket)) > _MAX_SOCKET_PATH:
+        if len(os.fsencode(daemon.socket)) > MAX_SOCKET_PATH:
             raise ConfigError(f"--socket: {daemon.socket} {_TOO_LONG}")
     if state_dir:
         daemon = replace(daemon, state_dir=_expand(state_dir, node))

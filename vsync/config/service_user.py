@@ -6,16 +6,19 @@ import contextlib
 import os
 import pwd
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 from vsync.config.file import key_files, load_keys
-from vsync.errors import ConfigError
+from vsync.config.toml import read_toml
+from vsync.errors import ConfigError, StateDirectoryError
+from vsync.keystore.folder import Folder
 
-__all__ = ["as_service"]
+__all__ = ["as_service", "as_user"]
 
 
 @contextlib.contextmanager
-def as_service(file: str, state_dir: Path, user: str | None) -> Iterator[str | None]:
+def as_service(file: str, state_dir: Path, user: str | None, managed: bool = False) -> Iterator[str | None]:
     """Read the configuration and its keys as ``user``, and run a block as that user. Raises ``ConfigError``.
 
     The default is the owner of the state directory, or else of the key file. Yield the user's name unless it is
@@ -25,18 +28,33 @@ def as_service(file: str, state_dir: Path, user: str | None) -> Iterator[str | N
         yield None
         return
     name, uid, groups = _owner(state_dir, *key_files(file)) if user is None else _named(user)
+    read = partial(_read_stored, file, state_dir) if managed else partial(load_keys, file)
     if uid == os.geteuid():
-        load_keys(file)
+        read()
         yield None
         return
     try:
         with _acting_as(uid, groups):
-            load_keys(file)
+            read()
             yield name
     except OSError as e:
         raise ConfigError(f"cannot check as user {name}: {e.strerror}; run the check as that user") from e
     except ConfigError as e:
         raise ConfigError(f"as user {name} (another one: --user NAME): {e}") from e
+
+
+def as_user(user: str) -> contextlib.AbstractContextManager[None]:
+    """Let root run a block as that user. Raises ``ConfigError`` and ``OSError``."""
+    return _acting_as(*_named(user)[1:])
+
+
+def _read_stored(file: str, state_dir: Path) -> None:
+    """The key store takes the place of the key files."""
+    read_toml(file)
+    try:
+        Folder(state_dir).read()
+    except StateDirectoryError as e:
+        raise ConfigError(str(e)) from None
 
 
 def _named(user: str) -> tuple[str, int, list[int]]:

@@ -18,8 +18,9 @@ from vsync.errors import ConfigError
 from vsync.helpers.shapes import unpacked
 from vsync.node_list import parse_address
 
-__all__ = ["NUMBER_BYTES", "SECRET_BYTES", "Invitation"]
+__all__ = ["MAX_VALID_S", "NUMBER_BYTES", "SECRET_BYTES", "Invitation"]
 
+MAX_VALID_S = 30 * 86400
 NUMBER_BYTES = 4
 SECRET_BYTES = 16
 MAX_ADDRESSES = 5  #: more would only make the line longer

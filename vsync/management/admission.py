@@ -107,7 +107,8 @@ def _check_place(host: Mapping[str, Any], old: Peer | None, standing: Standing) 
         if peer.name == host["name"]:
             _refuse(f"the cluster has a node {peer.name} already; give another --name, {instead}")
         if taken := set(peer.addresses) & set(host["addresses"]):
-            _refuse(f"{min(taken)} is the address of node {peer.name}; give another --address, {instead}")
+            text = f"{min(taken)} is the address of node {peer.name}; give another --address, {instead}"
+            raise RequestFailed("address_taken", text)
 
 
 def _refuse(text: str) -> NoReturn:

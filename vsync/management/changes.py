@@ -21,7 +21,7 @@ from vsync.management.own_node import OwnNode, Standing
 from vsync.quorum.due_votes import still_due
 from vsync.quorum.node_changes import Change
 
-__all__ = ["NOT_MANAGED", "PATIENCE_S", "Changes", "Draft", "persist"]
+__all__ = ["NOT_MANAGED", "PASSING", "PATIENCE_S", "Changes", "Draft", "persist"]
 
 PATIENCE_S = 10.0  #: for one change; a failure of a member takes a few seconds to pass
 #: Codes of refusals that another attempt may not meet.

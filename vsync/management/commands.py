@@ -15,7 +15,7 @@ from vsync.helpers.shapes import either, fits
 from vsync.ipc.remote.key_changes import certificate_of, check_new_key
 from vsync.ipc.remote.key_list import MAX_ID
 from vsync.keystore.contents import Client, Invited, KeyStore
-from vsync.keystore.invitation import NUMBER_BYTES, Invitation
+from vsync.keystore.invitation import MAX_VALID_S, NUMBER_BYTES, Invitation
 from vsync.management.admission import invited, time_text
 from vsync.management.adoption import adopt
 from vsync.management.certificates import invitation_secret, pin_of
@@ -25,9 +25,8 @@ from vsync.management.members import Members
 from vsync.management.own_node import OwnNode, Standing
 from vsync.management.rotation import Rotation
 
-__all__ = ["MAX_VALID_S", "Commands"]
+__all__ = ["Commands"]
 
-MAX_VALID_S = 30 * 86400
 MAX_INVITATIONS = 200
 REMEMBERED_S = 86400  #: after an invitation has expired, so that its host can be told why it is refused
 

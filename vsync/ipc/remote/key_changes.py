@@ -19,7 +19,9 @@ from vsync.errors import ConfigError
 from vsync.ipc.remote.key_list import MAX_ID, ClientKey, KeyList, read_key_list
 from vsync.node_list import NAME
 
-__all__ = ["add_key", "certificate_of", "check_new_key", "new_pem", "revoke_key", "self_signed", "write_key"]
+__all__ = [
+    "add_key", "certificate_of", "check_name", "check_new_key", "new_pem", "revoke_key", "self_signed", "write_key",
+]  # fmt: skip
 
 MAX_KEYS = 1000
 
@@ -45,10 +47,15 @@ def add_key(path: Path, name: str, uid: int, gid: int, output: Path, like: Path 
     return keys
 
 
-def check_new_key(keys: KeyList, name: str) -> None:
-    """Raise ``ConfigError`` if the list cannot take a key of this name."""
+def check_name(name: str) -> None:
+    """Raise ``ConfigError`` if no key can have this name."""
     if not NAME.fullmatch(name):
         raise ConfigError(f"{name!r} is not a name: up to 63 letters, digits and . _ - are allowed")
+
+
+def check_new_key(keys: KeyList, name: str) -> None:
+    """Raise ``ConfigError`` if the list cannot take a key of this name."""
+    check_name(name)
     if any(key.name == name for key in keys.clients):
         raise ConfigError(f"there is a client key {name} already; revoke it, or choose another name")
     if len(keys.clients) >= MAX_KEYS:

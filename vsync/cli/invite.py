@@ -1,0 +1,58 @@
+"""``vsync invite``: makes, lists and revokes the invitations of new hosts."""
+
+from __future__ import annotations
+
+import math
+
+import click
+
+from vsync.cli.options import daemon_options, manage, print_json
+from vsync.client.client import connect
+from vsync.helpers.option_types import time_type
+from vsync.helpers.text_table import say, show
+from vsync.keystore.invitation import MAX_VALID_S
+
+__all__ = ["invite"]
+
+
+@click.command()
+@daemon_options
+@click.option("--replace", metavar="NODE", help="The host takes the place of this node, which must be off.")
+@click.option("--no-vote", is_flag=True, help="The new node has no vote, so its failure never counts.")
+@click.option("--expires", type=time_type(1, MAX_VALID_S), default="1h", show_default=True, help="After this time.")
+@click.option("--list", "only_list", is_flag=True, help="Make none; list the invitations.")
+@click.option("--revoke", metavar="ID", help="Make none; revoke this one. A node that it has made stays.")
+def invite(
+    url: str | None,
+    as_json: bool,
+    replace: str | None,
+    no_vote: bool,
+    expires: float,
+    only_list: bool,
+    revoke: str | None,
+) -> int:
+    """Print the line that makes a further host a node.
+
+    The invitation in it belongs to the first host that uses it. Keep it secret until then.
+    """
+    if sum((replace is not None, no_vote, only_list, revoke is not None)) > 1:
+        raise click.UsageError("give only one of --replace, --no-vote, --list and --revoke")
+    with connect(url, "vsync") as client:
+        if only_list:
+            answer = manage(client, "invitations")
+        elif revoke is not None:
+            answer = manage(client, "revoke_invitation", number=revoke)
+        else:
+            valid, votes = math.ceil(expires), int(not no_vote)
+            answer = manage(client, "invite", seconds=valid, replaces=replace, votes=votes, up_to=0)
+    rows = answer["invitations"]
+    if as_json:
+        print_json(answer)
+    elif only_list or revoke is not None:
+        table = [[row[key] for key in ("id", "state", "expires", "replaces", "node")] for row in rows]
+        show(("ID", "STATE", "EXPIRES", "REPLACES", "USED BY"), table)
+    else:
+        host = "the new host" if replace is None else f"the host that replaces {rows[0]['replaces']}"
+        say(f"Invitation {rows[0]['id']}: run this line on {host} before {rows[0]['expires']}.", err=True)
+        say(f"vsync join {rows[0]['text']}")
+    return 0

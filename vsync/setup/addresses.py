@@ -1,0 +1,150 @@
+"""Chooses the address and the name of a new node. It sends nothing."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import ipaddress
+import os
+import re
+import socket
+from collections.abc import Collection, Iterator, Sequence
+from typing import NamedTuple
+
+from vsync.errors import ConfigError
+from vsync.helpers.url import host_text
+from vsync.keystore import ports
+from vsync.node_list import NAME, parse_address
+
+__all__ = ["Choice", "checked_name", "choose", "host_name", "is_local"]
+
+_ANYWHERE = ("192.0.2.1", "2001:db8::1")  #: reserved for examples, so only the default route leads there
+_SIOCGIFADDR = 0x8915
+_BLOCKS = 64  #: of ports, that are tried
+
+
+class Choice(NamedTuple):
+    """``why`` is for people; it is empty if they have chosen."""
+
+    addresses: tuple[str, ...]
+    why: str
+
+
+def choose(given: Sequence[str], members: Sequence[str] = (), taken: Collection[str] = ()) -> Choice:
+    """Return ``given`` with ports, or else an address from which the ``members`` are reached.
+
+    ``taken``: addresses of other nodes, whose ports may be free just now. Raises ``ConfigError``.
+    """
+    if given:
+        return Choice(tuple(_with_free_ports(*_parse(text), {*members, *taken}) for text in given), "")
+    host, why = _toward(members) if members else _of_first_host()
+    return Choice((_with_free_ports(host, None, {*members, *taken}),), why)
+
+
+def is_local(address: str) -> bool:
+    """True if a node of this host could have this address."""
+    return _obstacle(parse_address(address)[0], [0]) is None
+
+
+def host_name() -> str:
+    """Return the name of this host, as a node may have it."""
+    return re.sub(r"[^A-Za-z0-9_-]+", "-", os.uname().nodename.partition(".")[0]).strip("_-")[:63] or "node"
+
+
+def checked_name(name: str, option: str) -> str:
+    """Raises ``ConfigError``."""
+    if not NAME.fullmatch(name):
+        raise ConfigError(f"{name!r} is not a name; give {option} up to 63 letters, digits and . _ -")
+    return name
+
+
+def _parse(text: str) -> tuple[str, int | None]:
+    """The port may be missing, and then the brackets of an IPv6 address, too."""
+    with contextlib.suppress(ValueError):
+        return str(ipaddress.IPv6Address(text.removeprefix("[").removesuffix("]"))), None
+    if re.fullmatch(r"[\w.-]+", text, re.ASCII):
+        return text, None
+    return parse_address(text)
+
+
+def _of_first_host() -> tuple[str, str]:
+    if (host := _source(_ANYWHERE[0])) is not None:
+        return host, "the address of its default route"
+    if (found := next(_interfaces(), None)) is not None:
+        return found[1], f"the address of {found[0]}"
+    if (host := _source(_ANYWHERE[1])) is not None:
+        return host, "the address of its default route"
+    return "127.0.0.1", "it has no network, so only nodes on this host can join"
+
+
+def _toward(members: Sequence[str]) -> tuple[str, str]:
+    for member in members:
+        if (host := _source(parse_address(member)[0])) is not None:
+            return host, f"the address from which it reaches {member}"
+    raise ConfigError(f"this host has no route to {', '.join(members)}; connect it to the network of the cluster")
+
+
+def _source(destination: str) -> str | None:
+    """Return the own address that the kernel would use."""
+    with contextlib.suppress(OSError, ValueError):
+        family, kind, _, _, where = socket.getaddrinfo(destination, ports.FIRST, type=socket.SOCK_DGRAM)[0]
+        with socket.socket(family, kind) as probe:
+            probe.connect(where)
+            host = str(probe.getsockname()[0])
+            return None if host.startswith("fe80:") else host
+    return None
+
+
+def _interfaces() -> Iterator[tuple[str, str]]:
+    """Yield name and IPv4 address of each that leads to other hosts."""
+    with socket.socket(type=socket.SOCK_DGRAM) as probe:
+        for _, name in socket.if_nameindex():
+            with contextlib.suppress(OSError):
+                host = socket.inet_ntoa(fcntl.ioctl(probe, _SIOCGIFADDR, os.fsencode(name).ljust(40, b"\0"))[20:24])
+                if not host.startswith("127."):
+                    yield name, host
+
+
+def _with_free_ports(host: str, port: int | None, taken: Collection[str]) -> str:
+    _check_host(host)
+    if port is not None:
+        last = port + ports.COUNT - 1
+        if last > 65535:
+            raise ConfigError(f"a node needs {ports.COUNT} ports in a row; choose a lower one than {port}")
+        if error := _obstacle(host, range(port, last + 1)):
+            raise ConfigError(f"ports {port} to {last} of {host} cannot be used: {error.strerror}; choose others")
+        return host_text(host, port)
+    for first in range(ports.FIRST, ports.FIRST + _BLOCKS * ports.COUNT, ports.COUNT):
+        if host_text(host, first) not in taken and not _obstacle(host, range(first, first + ports.COUNT)):
+            return host_text(host, first)
+    raise ConfigError(f"no ports from {ports.FIRST} on are free at {host}; give --address HOST:PORT")
+
+
+def _check_host(host: str) -> None:
+    with contextlib.suppress(ValueError, OSError):  # it is a name
+        if ":" not in host and socket.inet_ntoa(socket.inet_aton(host)) != host:
+            host = "0.0.0.0"
+    try:
+        unfit = (found := ipaddress.ip_address(host)).is_unspecified or found.is_multicast
+    except ValueError:
+        unfit = False
+    if unfit:
+        raise ConfigError("--address is where other hosts reach this one; write it in full, as in 10.0.0.1")
+    if (error := _obstacle(host, [0])) is not None:
+        why = "is no address of this host" if error.errno == errno.EADDRNOTAVAIL else "cannot be looked up"
+        raise ConfigError(f"{host} {why}; ip address lists those that --address may name")
+
+
+def _obstacle(host: str, numbers: Collection[int]) -> OSError | None:
+    """Return why a daemon could not open these ports."""
+    try:
+        for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
+            for number in numbers:
+                family, _, _, _, where = socket.getaddrinfo(host, number, type=kind)[0]
+                with socket.socket(family, kind) as probe:
+                    probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == socket.SOCK_STREAM)
+                    probe.bind(where)
+    except (OSError, UnicodeError) as e:
+        return e if isinstance(e, OSError) else OSError(errno.EINVAL, "no host name")
+    return None

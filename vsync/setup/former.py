@@ -1,0 +1,27 @@
+"""Which node this host is already."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from vsync.config.file import listed_node
+from vsync.errors import ConfigError
+from vsync.node_list import Peer, parse_address
+from vsync.setup.place import Place
+
+__all__ = ["check_unchanged", "node_of_file"]
+
+
+def node_of_file(place: Place) -> tuple[str, Peer] | None:
+    """Return cluster and node of a configuration that lists the nodes. Raises ``ConfigError``."""
+    return listed_node(str(place.config)) if place.config.exists() else None
+
+
+def check_unchanged(own: Peer, name: str, addresses: Sequence[str]) -> None:
+    """Raise ``ConfigError`` if the options ask for another node than this one."""
+    spellings = {text for each in own.addresses for text in (each, each.rpartition(":")[0], parse_address(each)[0])}
+    if name not in ("", own.name) or not set(addresses) <= spellings:
+        raise ConfigError(
+            f"this host has become node {own.name} at {', '.join(own.addresses)}; leave out --name and --address, "
+            "which vsync nodes set changes"
+        )

@@ -1,0 +1,128 @@
+"""``vsync join``: a further node. The host changes nothing that it has before the cluster has admitted it."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from vsync.errors import ConfigError, RequestFailed
+from vsync.keystore.folder import StoredNode
+from vsync.keystore.invitation import Invitation
+from vsync.management.calls import call
+from vsync.management.changes import PASSING
+from vsync.node_list import NAME, Peer, parse_address
+from vsync.setup import addresses, readiness
+from vsync.setup.former import check_unchanged, node_of_file
+from vsync.setup.place import Place
+from vsync.setup.service import Daemon
+
+__all__ = ["join"]
+
+ANSWER_S = 15.0
+AGAIN_S = 0.3
+FOREIGN = (
+    "the invitation is not of the cluster at {where}, or that has changed its key since; "
+    "run vsync invite at a member for a new one"
+)
+
+Tell = Callable[[str], None]
+
+
+def join(
+    place: Place, invitation: Invitation, name: str, given: Sequence[str], seconds: float, tell: Tell
+) -> Mapping[str, Any]:
+    """Return the status of the ready node. ``name`` and ``given`` may be empty. Raises ``VsyncError``."""
+    stored, daemon = place.stored(), Daemon(place)
+    own = stored.own if stored and stored.invitation == invitation.number else None
+    if own is not None and place.config.exists() and not _moves(own, given):
+        check_unchanged(own, name, given)
+    else:
+        new, transport = _admitted(place, stored, invitation, name, given, seconds, tell)
+        if own is None or own.addresses != new.own.addresses:
+            daemon.stop()
+            place.write_state(new)
+        if not place.config.exists():
+            place.write_config(new.cluster, transport)
+    daemon.start()
+    return daemon.wait(readiness.for_work, seconds)
+
+
+def _moves(own: Peer, given: Sequence[str]) -> bool:
+    """True if the host tries again at another address. The cluster refuses that once the node is a member."""
+    try:
+        check_unchanged(own, "", given)
+    except ConfigError:
+        return True
+    return False
+
+
+def _admitted(
+    place: Place,
+    stored: StoredNode | None,
+    invitation: Invitation,
+    name: str,
+    given: Sequence[str],
+    seconds: float,
+    tell: Tell,
+) -> tuple[StoredNode, Mapping[str, Any]]:
+    """Return what the cluster gives this host: its node, and the keys of ``[cluster]``."""
+    listed = node_of_file(place)
+    cluster, was = (stored.store.cluster, stored.own) if stored else listed or (b"", None)
+    if listed is not None:  # the daemon will go by that file
+        check_unchanged(was := listed[1], name, given)
+    beside = not place.is_system and any(map(addresses.is_local, invitation.addresses))
+    name = addresses.checked_name(name or (was.name if was else _name(place, beside)), "--name")
+    stays = was and (listed or (not _moves(was, given) and all(map(addresses.is_local, was.addresses))))
+    host = {"number": invitation.number, "host": place.host_secret(), "name": name, "cluster": cluster}
+    taken: set[str] = set()
+    while True:
+        choice = addresses.Choice(was.addresses, "") if was and stays else None
+        choice = choice or addresses.choose(given, invitation.addresses, taken)
+        request = {**host, "addresses": list(choice.addresses), "was": was.node if was else 0}
+        try:
+            reply = _ask(invitation, request, seconds, tell)
+            break
+        except RequestFailed as e:
+            if e.code != "address_taken" or not beside or taken.issuperset(choice.addresses):
+                raise
+            taken.update(choice.addresses)  # by a node of this host that does not run
+    if choice.why:
+        tell(f"This host takes {parse_address(choice.addresses[0])[0]}: {choice.why}. --address names another.")
+    try:
+        return StoredNode.decode(reply["stored"]), reply["transport"]
+    except ValueError:
+        raise ConfigError("the member's reply makes no sense; install the same release on this host") from None
+
+
+def _name(place: Place, beside: bool) -> str:
+    """Several nodes on one host are called like their folders."""
+    folder = place.config.parent.name
+    return folder if beside and NAME.fullmatch(folder) else addresses.host_name()
+
+
+def _ask(invitation: Invitation, request: Mapping[str, Any], seconds: float, tell: Tell) -> dict[str, Any]:
+    """Try all members, again and again while their refusals may pass."""
+    end, told = time.monotonic() + seconds, False
+    while True:
+        failures = {}
+        for address in invitation.addresses:
+            try:
+                return call(address, {invitation.pin: invitation.secret}, "join", request, ANSWER_S)
+            except RequestFailed as e:
+                if e.code not in (*PASSING, "foreign", "failed"):
+                    raise
+                failures[address] = e
+        answers = [e for e in failures.values() if e.code not in ("foreign", "unreachable")]
+        if not answers and (foreign := [address for address, e in failures.items() if e.code == "foreign"]):
+            raise RequestFailed("foreign", FOREIGN.format(where=foreign[0]))
+        failure = (*answers, *failures.values())[0]
+        if time.monotonic() >= end:
+            if answers:
+                raise failure
+            remedy = "start vsyncd there or open that TCP port, and repeat the command"
+            raise RequestFailed("unreachable", f"no member is reached: {failure}; {remedy}")
+        if not told:
+            tell(f"Trying again: {failure}")
+            told = True
+        time.sleep(AGAIN_S)

@@ -1,0 +1,135 @@
+"""Where a new node has its files: in the system's folders, or in one that the user names."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import json
+import os
+import secrets
+import shutil
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from vsync.config.file import DEFAULT_CONFIG, DEFAULT_SOCKET, MAX_SOCKET_PATH, load_daemon
+from vsync.config.service_user import as_user
+from vsync.errors import ConfigError
+from vsync.helpers.files import read_file, replace_file
+from vsync.keystore.folder import Folder, StoredNode
+from vsync.runtime.state_directory import StateDirectory
+
+__all__ = ["USER", "Place", "writing"]
+
+USER = "vsync"  #: of the service
+_SYSTEM_STATE = Path("/var/lib/vsync")
+_SECRET_BYTES = 16
+_HEAD = "# The cluster manages its nodes, keys and timers: see vsync nodes, keys, clients and config.\n"
+
+
+@dataclass(frozen=True, slots=True)
+class Place:
+    """The methods raise ``VsyncError``."""
+
+    config: Path
+    state_dir: Path
+    socket: Path
+    log: Path | None = None  #: ``None``: systemd runs the daemon, and has its log
+
+    @classmethod
+    def of(cls, folder: str | None) -> Place:
+        """Return the place in this folder, or that of the system. Nothing is written."""
+        if folder is None:
+            if os.geteuid() != 0 or not os.path.isdir("/run/systemd/system"):
+                lack = "root; use sudo" if os.geteuid() else "systemd, which does not run here"
+                raise ConfigError(f"the service needs {lack}; or give --dir FOLDER to run the node in that folder")
+            return cls(DEFAULT_CONFIG, _SYSTEM_STATE / "node", DEFAULT_SOCKET)
+        path = Path(os.path.abspath(os.path.expanduser(folder)))
+        if not folder or not str(path).isprintable() or "{node}" in str(path):
+            raise ConfigError(f"--dir {folder!r} cannot stand in a configuration; choose a plain name")
+        place = cls(path / "vsyncd.toml", path / "state", path / "vsyncd.sock", path / "vsyncd.log")
+        if len(os.fsencode(place.socket)) > MAX_SOCKET_PATH:
+            raise ConfigError(f"{path} is too long for the path of a Unix socket; choose a shorter --dir")
+        return place
+
+    @property
+    def is_system(self) -> bool:
+        return self.log is None
+
+    @contextlib.contextmanager
+    def opened(self) -> Iterator[Place]:
+        """Keep other commands out. Yield the place with the paths of its configuration, if it has one."""
+        folder = self.config.parent
+        with writing(folder):
+            folder.mkdir(mode=0o755, parents=True, exist_ok=True)
+            descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except OSError:
+                raise ConfigError(f"another vsync init or join is at work in {folder}; wait for it") from None
+            daemon = load_daemon(str(self.config), None) if self.config.exists() else None
+            yield replace(self, state_dir=daemon.state_dir, socket=daemon.socket) if daemon else self
+        finally:
+            os.close(descriptor)
+
+    def stored(self) -> StoredNode | None:
+        """Return what the node's key store says."""
+        return Folder(self.state_dir).read()
+
+    def host_secret(self) -> bytes:
+        """Return that by which the cluster knows this host again when it repeats its join."""
+        path = self.config.with_name("host.secret")
+        with writing(path):
+            if not path.exists():
+                replace_file(path, secrets.token_bytes(_SECRET_BYTES), 0o600)
+            return read_file(path, 1)
+
+    def write_state(self, stored: StoredNode) -> None:
+        """Make a new state directory. A former one gets the ending ``.old``; its daemon must have ended."""
+        old = self.state_dir.with_name(f"{self.state_dir.name}.old")
+        with writing(self.state_dir):
+            if self.is_system:
+                _SYSTEM_STATE.mkdir(mode=0o700, exist_ok=True)
+                shutil.chown(_SYSTEM_STATE, USER, USER)
+            with self._as_owner():
+                if (self.state_dir / "record").exists():
+                    self._move_aside(old)
+                with contextlib.closing(StateDirectory(self.state_dir, stored.cluster, stored.node)):
+                    Folder(self.state_dir).write(stored)
+
+    def write_config(self, cluster: str, transport: Mapping[str, Any]) -> None:
+        """Write the file of a new node. ``transport``: further keys of ``[cluster]``."""
+        paths = {} if self.is_system else {"socket": self.socket, "log_file": self.log}
+        tables = {
+            "cluster": {"name": cluster, **{key: value for key, value in transport.items() if value}},
+            "daemon": {key: str(path) for key, path in ({"state_dir": self.state_dir} | paths).items()},
+        }
+        text = _HEAD
+        for name, table in tables.items():
+            rows = (f"{key} = {json.dumps(value, ensure_ascii=False)}\n" for key, value in table.items())
+            text += f"\n[{name}]\n{''.join(rows)}"
+        with writing(self.config):
+            replace_file(self.config, text.encode(), 0o640)
+
+    def _move_aside(self, old: Path) -> None:
+        if os.path.ismount(self.state_dir):
+            raise ConfigError(f"{self.state_dir} has a former node's files; empty it, and repeat the command")
+        shutil.rmtree(old, ignore_errors=True)
+        self.state_dir.rename(old)
+
+    def _as_owner(self) -> AbstractContextManager[object]:
+        return as_user(USER) if self.is_system else contextlib.nullcontext()
+
+
+@contextlib.contextmanager
+def writing(path: Path) -> Iterator[None]:
+    """Turn a refusal of the file system into one sentence."""
+    try:
+        yield
+    except OSError as e:
+        if e.errno is None:
+            raise
+        raise ConfigError(f"{path} cannot be written: {e.strerror}; mend that, and repeat the command") from None

@@ -1,0 +1,31 @@
+"""What a new node still lacks, by its status. Each function returns the words for people, or nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from vsync.keystore import ports
+
+__all__ = ["for_a_primary_view", "for_work"]
+
+
+def for_a_primary_view(status: Mapping[str, Any]) -> str:
+    if trouble := status.get("key_store", {}).get("trouble"):
+        return str(trouble)
+    if status["view"] is not None and status["view"]["primary"]:
+        return ""
+    if refusals := status["ring"]["refused"]:
+        return str(refusals[0]["why"])
+    if sum(row["member"] for row in status["nodes"]) > 1:
+        return f"its view is not primary ({status['quorum']['why']})"
+    return f"it reaches no member; open the {ports.COUNT} ports of each node between all hosts"
+
+
+def for_work(status: Mapping[str, Any]) -> str:
+    if why := for_a_primary_view(status):
+        return why
+    store = status.get("key_store")
+    if not store or not store["present"]:
+        return "it has not got the present keys yet"
+    return "" if store["votes_settled"] else "the votes are not given out yet; run vsync check at the first node"
