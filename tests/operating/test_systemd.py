@@ -32,7 +32,7 @@ print("user" if os.getuid() else "root", *(path for path in ("/run", "/var/lib/v
 @pytest.fixture(scope="module")
 def host(tmp_path_factory):
     with booted(tmp_path_factory.mktemp("host"), "alpha.example.org") as host:
-        assert "systemctl enable" in host(f"{Path(sys.executable).parent}/vsync install")
+        assert "vsync init" in host(f"{Path(sys.executable).parent}/vsync install")
         host.write(f"{DROP_INS}/test.conf", SOURCE)
         host.write("/etc/vsync/vsyncd.toml", CONFIG)
         host.write("/etc/agent", AGENT)

@@ -37,7 +37,7 @@ def installed(what, venv, offline):
 def test_all_packages_have_one_version():
     assert vsync.__version__ == VERSION
     assert (ROOT / "configs/debian/changelog").read_text().startswith(f"vsync ({VERSION})")
-    for path in (*MANIFEST.parent.iterdir(), ROOT / CONTAINERFILE, ROOT / "docs/packages.md"):
+    for path in (*MANIFEST.parent.glob("*.yaml"), ROOT / CONTAINERFILE, ROOT / "docs/packages.md"):
         assert set(re.findall(r"vsync[-:_](\d+\.\d+\.\d+)", path.read_text())) == {VERSION}, path
 
 

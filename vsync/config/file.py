@@ -126,7 +126,9 @@ def _settings(
     root: Section, node: str | int | None, any_owner: bool, state_dir: str | os.PathLike[str] | None
 ) -> Settings:
     cluster = root.table("cluster", required=True)
-    name, own_name = cluster.name("name"), _own_name(root, node)
+    name = cluster.name("name")
+    _kind(cluster)  # before the nodes, whose keys depend on it
+    own_name = _own_name(root, node)
     daemon = _daemon(root.table("daemon"), own_name)
     if state_dir:
         daemon = replace(daemon, state_dir=_expand(os.fspath(state_dir), own_name))

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from vsync.health.finding import LOG, Finding, Level, advice, fresh_facts, names, warning
 from vsync.health.network import broken_paths, refused_nodes, troubled_nodes
 from vsync.helpers.text import duration
-from vsync.status.node import Dropped, Status
+from vsync.status.node import NODES_CHANGED, Dropped, Status
 
 __all__ = ["check", "dropped"]
 
@@ -100,8 +100,9 @@ def _own_fault(status: Status) -> bool:
 
 
 def _breaks(status: Status) -> Iterator[Finding]:
-    """A rolling restart costs each node once, and is no finding."""
+    """A rolling restart costs each node once, and is no finding. Nor are the views that commands cause."""
     lately = [row for row in status.get("history", ()) if row["ago_us"] < LATELY_US]
+    lately = [row for row in lately if row["left"] or row["reason"] != NODES_CHANGED]
     breaks = [[row for row in lately if node["id"] in row["left"]] for node in status["nodes"]]
     most = max([*breaks, [row for row in lately if not row["left"] and not row["joined"]]], key=len)
     if len(most) >= BREAKS:

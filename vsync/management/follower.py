@@ -10,7 +10,7 @@ from vsync.errors import NotConnected, RequestFailed, VsyncError
 from vsync.helpers.logs import get_logger
 from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import REJOIN
-from vsync.management.changes import Changes, Draft
+from vsync.management.changes import PASSING, Changes, Draft
 from vsync.management.local_store import LocalStore
 from vsync.management.members import Members
 from vsync.management.own_node import OwnNode, Standing
@@ -20,7 +20,8 @@ from vsync.quorum.due_votes import next_vote, still_due
 __all__ = ["Follower"]
 
 AGAIN_S = 1.0  #: while something is wrong
-VOTE_S = 0.2  #: while a new node fetches its state
+VOTE_S = 0.2  #: while a new node opens its port and fetches its state
+QUIET_FAILURES = 10  #: in a row; only more are told
 
 _log = get_logger("vsync.keys")
 
@@ -56,9 +57,10 @@ class Follower:
             except NotConnected:
                 return
             except VsyncError as e:
-                failures, pause = failures + 1, AGAIN_S
-                passing = isinstance(e, RequestFailed) and e.code in ("busy", "overtaken", "lost", "no_quorum")
-                if failures > 2 or not passing:
+                failures += 1
+                if failures <= QUIET_FAILURES and isinstance(e, RequestFailed) and e.code in PASSING:
+                    pause = VOTE_S
+                else:
                     trouble = str(e)
             if trouble and trouble != self.trouble:
                 _log.error("key_store_trouble", why=trouble)

@@ -17,6 +17,8 @@ from __future__ import annotations
 
 from enum import Enum
 
+from vsync.status.node import NODES_CHANGED
+
 __all__ = [
     "ASK_TIMER", "HOLD_TIMER", "OPERATIONAL", "RECOVERY", "RETRANSMIT_TIMER", "STOPPED", "TIMERS", "TOKEN_TIMER",
     "TRANSITIONS", "Reason", "State", "Timer",
@@ -88,4 +90,4 @@ class Reason(Enum):
     STALLED = "a member stopped receiving"
     LOSSY = "a host loses packets"
     ASKED = "asked by a layer above"
-    NODES = "the set of nodes was changed"
+    NODES = NODES_CHANGED

@@ -92,7 +92,7 @@ class Place:
         old = self.state_dir.with_name(f"{self.state_dir.name}.old")
         with writing(self.state_dir):
             if self.is_system:
-                _SYSTEM_STATE.mkdir(mode=0o700, exist_ok=True)
+                _SYSTEM_STATE.mkdir(mode=0o700, parents=True, exist_ok=True)
                 shutil.chown(_SYSTEM_STATE, USER, USER)
             with self._as_owner():
                 if (self.state_dir / "record").exists():

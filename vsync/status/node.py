@@ -8,6 +8,7 @@ from typing import Any, Literal, NotRequired, TypedDict
 from vsync.status.locks import LockStatus
 
 __all__ = [
+    "NODES_CHANGED",
     "Absent", "ClientPort", "Corosync", "Descriptors", "Disk", "Dropped", "FileSetting", "HostStatus", "KeyStatus",
     "Link", "LinkHealth", "LinkStatus", "MemberRow", "NodeFacts", "NodeKeys", "NodeListStatus", "NodeRow",
     "PastView", "PathLoss", "Pauses", "Quorum", "Refusal", "RingStatus", "SaidFacts", "Services", "Status",
@@ -33,6 +34,9 @@ class ViewRow(TypedDict):
     primary: bool
     transitional: bool
     reason: str
+
+
+NODES_CHANGED = "the set of nodes was changed"  #: the ``reason`` of a view that a command has caused
 
 
 class PastView(TypedDict):

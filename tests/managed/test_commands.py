@@ -1,0 +1,221 @@
+"""What ``init``, ``join``, ``invite``, ``keys rotate``, ``clients`` and ``adopt`` do and refuse, on real daemons.
+"""
+
+import base64
+import io
+import json
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import tarfile
+from dataclasses import replace
+
+import pytest
+
+import dlm
+import vsync
+from tests.managed.hosts import Hosts
+from tests.waiting import until
+from vsync.keystore.folder import Folder
+from vsync.keystore.invitation import Invitation
+
+pytestmark = pytest.mark.live
+
+
+@pytest.fixture
+def hosts():
+    with Hosts() as hosts:
+        yield hosts
+
+
+def test_one_host_becomes_two_and_keeps_its_quorum_alone(hosts):
+    invitations = hosts.init()
+    assert len(set(invitations)) == 2
+    assert re.search(r"keep_ms +10000", hosts("a", "config", "show"))
+    with dlm.connect(hosts.url("a")) as locks, locks.lock("job", timeout=60) as held:
+        hosts("b", "join", typed=f"\ufeff  vsync join {invitations[0]}\r\n")
+        assert hosts.votes("b") == {"a": 1, "b": 0}
+        with dlm.connect(hosts.url("b")) as other:
+            assert other.try_lock("job") is None
+        hosts.stop("b", signal.SIGKILL)
+        hosts.together("a")
+        assert held.valid
+
+
+@pytest.mark.long
+def test_each_command_can_be_run_twice(hosts):
+    invitations = hosts.init()
+    assert hosts.init() == invitations
+    hosts("b", "join", invitations[0])
+    pids = hosts.pid("a"), hosts.pid("b")
+    hosts("b", "join", invitations[0])
+    assert [Invitation.parse(each).secret for each in hosts.init()] == [Invitation.parse(invitations[1]).secret]
+    assert (hosts.pid("a"), hosts.pid("b")) == pids
+    assert "has become node b at" in hosts.refusal("b", "join", invitations[0], "--name", "x")
+    assert "is node b already" in hosts.refusal("b", "join", invitations[1])
+    hosts("c", "join", invitations[1])
+    assert hosts.votes("a") == {"a": 1, "b": 1, "c": 1}
+    hosts.stop("c")
+    hosts("c", "join", invitations[1])
+    hosts.together("abc")
+    assert hosts.init() == []
+    assert hosts.attempt("a", "check").returncode == 0, hosts.attempt("a", "check").stdout
+
+
+@pytest.mark.long
+def test_a_wrong_invitation_gets_one_sentence_and_changes_nothing(hosts):
+    used, good = hosts.init()
+    expiring, revoked = hosts.invite("a", "--expires", "1s"), hosts.invite("a")
+    hosts("a", "invite", "--revoke", Invitation.parse(revoked).number.hex())
+    hosts("b", "join", used)
+    parsed, foreign = Invitation.parse(good), Invitation.parse(hosts.init("f")[0])
+    until(lambda: "expired" in hosts("a", "invite", "--list"), "the end of an invitation")
+    cases = {
+        used: "belongs to another host",
+        expiring: "has expired",
+        revoked: "has been revoked",
+        good[:-9]: "altered or incomplete",
+        good[:20] + ("a" if good[20] != "a" else "b") + good[21:]: "altered or incomplete",
+        replace(parsed, secret=bytes(16)).text(): "is not valid",
+        replace(foreign, addresses=parsed.addresses).text(): "is not of the cluster at",
+        replace(parsed, addresses=(f"{hosts.address('z')}:7410",)).text(): "no member is reached",
+        "hello": "is no invitation",
+    }
+    for invitation, words in cases.items():
+        assert words in hosts.refusal("c", "join", invitation, "--wait", "1s")
+    assert "a node of another cluster" in hosts.refusal("f", "join", good)
+    assert [path.name for path in (hosts.folder / "c").iterdir()] == ["host.secret"]
+    hosts("c", "join", good)
+    hosts.together("abc")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", ["a", "b"])
+def test_an_empty_disk_begins_no_second_cluster(hosts, name):
+    hosts.three()
+    hosts.stop(name)
+    shutil.rmtree(hosts.folder / name / "state")
+    daemon = [sys.executable, "-P", "-m", "vsync.daemon", "-c", hosts.folder / name / "vsyncd.toml"]
+    assert "vsync invite --replace" in subprocess.run(daemon, capture_output=True, text=True, timeout=60).stderr
+    assert "vsync invite --replace" in hosts.refusal(name, "init")
+    hosts(name, "join", hosts.invite("c", "--replace", name))
+    assert hosts.votes("c") == {"a": 1, "b": 1, "c": 1}
+    hosts.together("abc")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("transport", ["zmq", "udp"])
+def test_a_node_that_missed_a_key_is_told_what_to_do(hosts, transport):
+    hosts.three("--transport", transport)
+    with dlm.connect(hosts.url("b")) as locks, locks.lock("job", timeout=60) as held:
+        hosts.stop("c")
+        assert "--force" in hosts.refusal("a", "keys", "rotate")
+        hosts("a", "keys", "rotate", "--force")
+        hosts.start("c")
+        until(lambda: "vsync invite --replace c" in hosts.attempt("c", "status").stdout, "the advice")
+        assert "missed a change of the cluster key" in " ".join(hosts.attempt("c", "check").stdout.split())
+        hosts("c", "join", hosts.invite("a", "--replace", "c"))
+        hosts.together("abc")
+        assert hosts.votes("a") == {"a": 1, "b": 1, "c": 1}
+        assert held.valid
+
+
+@pytest.mark.long
+def test_a_node_that_was_away_serves_no_revoked_key(hosts):
+    def url(key):
+        return f"vsync://{hosts.address('c')}?key={hosts.folder / key}.key"
+
+    hosts.three()
+    hosts("a", "clients", "add", "old", "--user", "1234")
+    vsync.connect(url("old")).close()
+    hosts.stop("c")
+    hosts("b", "clients", "revoke", "old")
+    hosts("b", "clients", "add", "new", "--user", "1234")
+    hosts.stop("a")
+    hosts.stop("b")
+    hosts.start("c")
+    with pytest.raises(vsync.NotConnected, match="does not know which client keys are valid"):
+        vsync.connect(url("old"))
+    hosts.start("a")
+
+    def refuses_until_it_has_the_list():
+        present = hosts.status("c")["key_store"]["present"]
+        with pytest.raises(vsync.NotConnected):
+            vsync.connect(url("old"))
+        return present
+
+    until(refuses_until_it_has_the_list)
+    with dlm.connect(url("new")) as locks, locks.lock("job", timeout=60) as held:
+        assert held.valid
+
+
+@pytest.mark.long
+def test_no_key_is_in_a_recording_a_log_a_report_or_a_status(hosts):
+    hosts.three()
+    invitation = hosts.invite("a")
+    before = Folder(hosts.folder / "a/state").read().store
+    hosts("a", "clients", "add", "web", "--user", "1234")
+    hosts("b", "keys", "rotate")
+    after = Folder(hosts.folder / "a/state").read().store
+    raw = [before.keys.key.secret, after.keys.key.secret, Invitation.parse(invitation).secret]
+    pems = after.node_pem, (hosts.folder / "web.key").read_text()
+    secrets = [*raw, *(each.hex().encode() for each in raw), *(base64.b64encode(each)[:20] for each in raw)]
+    secrets += [invitation[12:50].encode(), *(pem.split("KEY-----")[1].split()[0].encode() for pem in pems)]
+    for name in "abc":
+        folder = hosts.folder / name
+        hosts(name, "report", "-c", str(folder / "vsyncd.toml"), "-o", str(folder / "report.tar.gz"))
+        hosts(name, "record", "dump", str(folder / "flight"))
+        with tarfile.open(fileobj=io.BytesIO((folder / "report.tar.gz").read_bytes())) as archive:
+            shown = [archive.extractfile(each).read() for each in archive if each.isfile()]
+        shown += [(folder / each).read_bytes() for each in ("vsyncd.log", "vsyncd.toml", "state/record")]
+        shown += [json.dumps(hosts.status(name), default=repr).encode(), (folder / "flight").read_bytes()]
+        assert b"key_store" in shown[-1]
+        assert not [secret for secret in secrets for text in shown if secret in text]
+        replayed = [sys.executable, "-P", "-m", "vsync.testing", "--replay", folder / "flight"]
+        assert subprocess.run(replayed, capture_output=True, timeout=120).returncode == 0
+
+
+@pytest.mark.long
+def test_hand_written_files_are_adopted_by_one_command(hosts):
+    nodes = "".join(
+        f'[[nodes]]\nid = {number}\nname = "{name}"\naddress = "{hosts.address(name)}:7410"\n'
+        for number, name in enumerate("abc", 1)
+    )
+    hosts("a", "keygen", "-o", "cluster.key")
+
+    def write(name, key='key = "../cluster.key"', nodes=nodes):
+        folder = hosts.folder / name
+        folder.mkdir(exist_ok=True)
+        (folder / "vsyncd.toml").write_text(
+            f'[cluster]\nname = "old"\n{key}\n{nodes}[node]\nname = "{name}"\n'
+            f'[remote]\nlisten = "{hosts.address(name)}:7412"\nkeys = "../clients.keys"\n'
+            f'[daemon]\nsocket = "{hosts.url(name)}"\nstate_dir = "{folder}/state"\n'
+            f'log_file = "{folder}/vsyncd.log"\n'
+        )
+
+    for name in "abc":
+        write(name)
+    hosts("a", "clients", "add", "web", "--user", "1234", "-c", "a/vsyncd.toml")
+    for name in "abc":
+        hosts.start(name)
+    url = f"vsync://{hosts.address('b')}?key={hosts.folder}/web.key"
+    with dlm.connect(url) as locks:
+        held = locks.acquire("job", timeout=60)
+        assert "vsync adopt" in hosts.refusal("a", "invite")
+        assert "vsync adopt" in hosts.refusal("a", "init")
+        assert "manages" in hosts("c", "adopt")
+        assert "Nothing to do" in hosts("a", "adopt")
+        for each in ("cluster.key", "clients.keys"):
+            (hosts.folder / each).unlink()
+        hosts("d", "join", hosts.invite("b"))
+        hosts("d", "keys", "rotate")
+        write("a", "", "")
+        for name in "ac":
+            hosts.stop(name)
+            hosts.start(name)
+            hosts.together("abcd")
+        assert held.valid
+        hosts("a", "clients", "revoke", "web")
+        until(lambda: not held.valid, "the end of the revoked key's lock")

@@ -1,0 +1,124 @@
+"""The life of a cluster by the commands of the manual: hosts with systemd, each in a network namespace of its own.
+"""
+
+import contextlib
+import json
+import os
+import re
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.frameworks.pages import ROOT
+from tests.operating.container import booted
+from tests.operating.units import DROP_INS, SOURCE
+from tests.waiting import until
+from vsync.testing.network_namespaces import ip, missing
+
+MISSING = missing()
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.live,
+    pytest.mark.timeout(600),
+    pytest.mark.skipif(bool(MISSING), reason=f"network namespaces: {MISSING}"),
+]
+
+MANUAL = "".join(page.read_text() for page in (ROOT / "docs").rglob("*.md") if "design" not in page.parts)
+HOLDER = """
+import dlm, pathlib, time
+with dlm.connect() as locks, locks.lock("job", timeout=60) as held:
+    print(held.fence, flush=True)
+    while held.valid and not pathlib.Path("/tmp/enough").exists():
+        time.sleep(0.005)
+    print("valid" if held.valid else "lost", flush=True)
+"""
+
+
+def by_manual(host, command, **values):
+    """Run a command that stands in the manual, with values for its capitals."""
+    assert command in MANUAL
+    return host("cd /tmp; echo y | " + re.sub(r"\b[A-Z]{2,}\b", lambda word: values[word[0]], command))
+
+
+@pytest.fixture
+def new_host(tmp_path):
+    bridge, numbers = f"vsm{os.getpid()}", iter(range(1, 9))
+    with contextlib.ExitStack() as stack:
+        ip("link", "add", bridge, "up", "type", "bridge")
+        stack.callback(ip, "link", "del", bridge)
+
+        def new_host(name, installed=True):
+            number = next(numbers)
+            host = stack.enter_context(booted(tmp_path / name, f"{name}.example.org"))
+            port = f"{bridge}p{number}"
+            ip("link", "add", port, "type", "veth", "peer", "name", "e0", "netns", str(host.pid))
+            ip("link", "set", port, "master", bridge, "up")
+            host(f"ip addr add 10.0.0.{number}/24 dev e0; ip link set e0 up")
+            host.write(f"{DROP_INS}/test.conf", SOURCE)
+            if installed:
+                host(f"{Path(sys.executable).parent}/vsync install")
+            return host
+
+        yield new_host
+
+
+def nodes(host):
+    rows = json.loads(host("vsync nodes --json"))["nodes"]
+    return [(row["id"], row["name"], row["addresses"][0], row["votes"], row["state"]) for row in rows]
+
+
+def test_from_three_empty_hosts_to_a_revoked_client_key(new_host):
+    alpha, beta, gamma = new_host("alpha"), new_host("beta"), new_host("gamma", installed=False)
+    first, second = by_manual(alpha, "vsync init").splitlines()
+    beta(first)
+    gamma(f"{Path(sys.executable).parent}/{second}")  # which installs the service, too
+    assert nodes(gamma) == [
+        (1, "alpha", "10.0.0.1:7410", 1, "member"),
+        (2, "beta", "10.0.0.2:7410", 1, "member"),
+        (3, "gamma", "10.0.0.3:7410", 1, "member"),
+    ]
+    assert gamma("systemctl is-enabled vsyncd; stat -c %U /var/lib/vsync/node/key_store") == "enabled\nvsync"
+    assert "good" in gamma("vsyncd --check-config --user vsync")
+    beta.write("/tmp/holder.py", HOLDER)
+    beta(f"setsid --fork {sys.executable} /tmp/holder.py > /tmp/held 2>&1")
+    fence = until(lambda: beta("cat /tmp/held"), "the first lock")
+    configuration = beta("cat /etc/vsync/vsyncd.toml")
+
+    delta = new_host("delta")
+    by_manual(delta, "vsync join INVITATION", INVITATION=by_manual(gamma, "vsync invite").split()[-1])
+    gamma("systemctl kill --signal=KILL vsyncd; systemctl disable --now vsyncd; ip link set e0 down")
+    until(lambda: nodes(alpha)[2][-1] != "member", "the end of gamma")
+    epsilon = new_host("epsilon")
+    epsilon(by_manual(delta, "vsync invite --replace NODE", NODE="gamma"))
+    assert nodes(alpha)[2:] == [
+        (3, "epsilon", "10.0.0.5:7410", 1, "member"),
+        (4, "delta", "10.0.0.4:7410", 1, "member"),
+    ]
+
+    def keys():
+        return {row["key"] for row in json.loads(alpha("vsync keys show --json"))["nodes"]}
+
+    (former,) = keys()
+    said = by_manual(epsilon, "vsync keys rotate")
+    assert former not in said
+    until(lambda: keys() == {said.split()[-1].rstrip(".")}, "the new key")
+
+    by_manual(alpha, "vsync clients add NAME --user USER", NAME="web", USER="nobody")
+    gamma.write("/tmp/web.key", alpha("cat /tmp/web.key"))
+    gamma("ip link set e0 up")
+
+    def remote(number, name):
+        return gamma.attempt(f"dlm --url 'vsync://10.0.0.{number}?key=/tmp/web.key' run --wait 2s {name} -- true")
+
+    assert [remote(4, "job").returncode, remote(5, "other").returncode] == [75, 0]
+    by_manual(delta, "vsync clients revoke NAME", NAME="web")
+    assert all("key" in remote(number, "other").stderr for number in (1, 5))
+
+    by_manual(delta, "systemctl disable --now vsyncd")
+    by_manual(alpha, "vsync nodes remove NODE", NODE="delta")
+    assert [row[1] for row in nodes(beta)] == ["alpha", "beta", "epsilon"]
+    assert beta("cat /etc/vsync/vsyncd.toml") == configuration
+    beta("touch /tmp/enough")
+    assert until(lambda: beta("cat /tmp/held").partition("\n")[2], "the holder's word") == "valid"
+    assert int(epsilon("dlm run --wait 30 job -- sh -c 'echo $DLM_FENCE'")) > int(fence)
