@@ -224,6 +224,25 @@ def test_two_holders_after_an_override_while_the_majority_runs() -> None:
     assert both_get_the_lock(desk, 1, 3)
 
 
+@pytest.mark.usefixtures("unchecked")
+@pytest.mark.parametrize("restored", [False, True])
+def test_two_holders_if_a_state_directory_comes_back_from_a_backup(restored: bool) -> None:
+    desk = Desk(5, "last_man_standing")
+    backup = desk.sim[3].disk
+    for nodes in ((4, 5), (3,)):
+        for node in nodes:
+            desk.sim[node].crash()
+        desk.sim.advance(4)
+    desk.sim.partition({1, 2}, {3, 4, 5})
+    if restored:
+        desk.sim[3].disk = backup
+    for node in (3, 4, 5):
+        desk.sim[node].start()
+    desk.sim.advance(6)
+    assert desk.acting() == ({(1, 2), (3, 4, 5)} if restored else {(1, 2)})
+    assert not restored or both_get_the_lock(desk, 1, 3)
+
+
 def test_a_host_whose_clock_stands_still_still_has_its_lease_when_another_gets_the_lock(monkeypatch) -> None:
     stage = Stage()
     _, held = stage.holding(3)
