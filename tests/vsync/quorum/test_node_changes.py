@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from vsync.errors import RequestFailed
-from vsync.node_list import NodeList, differences, own_addresses
+from vsync.node_list import ADOPTING, NodeList, differences, own_addresses
 from vsync.quorum.counted_node_list import assign_votes, node_list_of
 from vsync.quorum.node_changes import RULES, Change, Situation, changed, overlap
 from vsync.quorum.policy import REMOVED, MemberFlags, evaluate
@@ -92,6 +92,7 @@ REFUSED = [
     (AGREED, configure("timing.lease_ms", 20), Situation(), "lease"),
     (AGREED, configure("timing.keep_ms", 10000), Situation(present=(1,)), "all nodes are members"),
     (AGREED, configure("timing.keep_ms", 10000), Situation(present=(1, 2), know_keep=False), "and upgraded"),
+    (AGREED, change("key_store", 0, key_store=ADOPTING, stored_at=(1,)), Situation((1,)), "is adopted only while"),
     (AGREED, configure("quorum.policy", "none"), Situation(present=(1, 2)), "go with fence agents"),
     (
         AGREED,

@@ -1,0 +1,77 @@
+"""The steps of a new cluster key, and another command that takes over after any of them."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import pairwise
+
+import pytest
+
+from tests.vsync.key_stores import FULL, KEY, managed_list, standing
+from vsync.errors import RequestFailed
+from vsync.keystore.contents import KeyStore
+from vsync.management.own_node import Standing
+from vsync.management.rotation import Rotation
+from vsync.transport.key_change import Keys, obstacle
+
+ALL, WITHOUT_3 = standing(managed_list(1, 1, 1)), standing(managed_list(1, 1, 1), 3)
+BEFORE = replace(FULL, keys=Keys(KEY))
+
+
+def steps(rotation: Rotation, store: KeyStore, view: Standing = ALL) -> list[KeyStore]:
+    """Return ``store`` and all that follow. Each draft is asked for twice, as after an attempt that was lost."""
+    stores = [store]
+    while (draft := rotation.next_draft(view, stores[-1])) is not None:
+        assert rotation.next_draft(view, stores[-1]) == draft
+        assert draft.beside is None
+        assert len(stores) < 4
+        stores.append(draft.store)
+    return stores
+
+
+def test_three_steps_end_with_the_new_key_alone() -> None:
+    rotation = Rotation(force=False)
+    stores = steps(rotation, BEFORE)
+    new = stores[-1].keys.key
+    assert new not in (None, KEY)
+    assert [each.keys for each in stores[1:]] == [Keys(KEY, new), Keys(new, previous_key=KEY), Keys(new)]
+    assert not rotation.resumed
+
+
+def test_a_node_that_is_one_step_behind_is_not_lost() -> None:
+    for before, after in pairwise(each.keys.fingerprints for each in steps(Rotation(force=False), BEFORE)):
+        assert not obstacle(before, after, before)
+
+
+def test_invitations_end_with_the_first_step_and_all_else_stays() -> None:
+    for store in steps(Rotation(force=False), BEFORE)[1:]:
+        assert store == replace(BEFORE, keys=store.keys, invitations=())
+
+
+@pytest.mark.parametrize("done", [1, 2])
+def test_another_command_finishes_with_the_same_key(done: int) -> None:
+    stores, second = steps(Rotation(force=False), BEFORE), Rotation(force=False)
+    assert steps(second, stores[done]) == stores[done:]
+    assert second.resumed
+
+
+def test_a_command_after_the_last_step_makes_another_key() -> None:
+    first = steps(Rotation(force=False), BEFORE)[-1]
+    assert steps(Rotation(force=False), first)[-1].keys.key not in (KEY, first.keys.key)
+
+
+@pytest.mark.parametrize("done", [1, 2])
+def test_a_command_ends_if_another_has_finished_for_it(done: int) -> None:
+    first, store = Rotation(force=False), BEFORE
+    for _ in range(done):
+        store = first.next_draft(ALL, store).store
+    assert first.next_draft(WITHOUT_3, steps(Rotation(force=False), store)[-1]) is None
+
+
+@pytest.mark.parametrize("done", [0, 1, 2])
+def test_no_step_shuts_a_node_out_without_force(done: int) -> None:
+    store = steps(Rotation(force=False), BEFORE)[done]
+    with pytest.raises(RequestFailed, match=r"while n3 cannot follow.*--force") as refused:
+        Rotation(force=False).next_draft(WITHOUT_3, store)
+    assert refused.value.code == "absent"
+    assert KEY not in steps(Rotation(force=True), store, WITHOUT_3)[-1].keys.accepted
