@@ -189,6 +189,10 @@ NODES_HURRY = replace(
 )  # fmt: skip
 FOREIGN = Options(nodes=3, timing=scaled(0.2), partition=2, foreign=2)
 CONFIGURED = Options(nodes=3, timing=scaled(0.2), chaos=2_000_000, partition=1, settings_interval=100_000)
+MANAGED = Options(
+    nodes=3, timing=scaled(0.1), chaos=2_000_000, crash=1, partition=2, fault_interval=150_000,
+    key_store_interval=20_000,
+)  # fmt: skip
 
 MUTANTS = (
     Mutant("a duplicate token counts as a visit", "corosync 79c60fd0",
@@ -281,6 +285,10 @@ MUTANTS = (
         (counted_node_list.assign_votes, "if node_list.settings else", "if False else"), stress=CONFIGURED),
     Mutant("who missed a change of the timers keeps the former ones", "SETTINGS",
         (Engine.primary_installed, "self.update_settings()", "pass"), seed=5, stress=CONFIGURED),
+    Mutant("a key store counts although a member has not stored it", "CHAIN-C8",
+        (node_changes.changed, "change.key_store and not", "False and not"), stress=MANAGED),
+    Mutant("a key store that was made from a former one counts", "CHAIN-C8",
+        (NodesService._wanted, 'args.get("after") != self.host.node_list.digest', "False"), stress=MANAGED),
 )  # fmt: skip
 
 

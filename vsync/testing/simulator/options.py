@@ -72,6 +72,7 @@ class Options:
     nodes_interval: int = 0  #: mean time between two changes of the node list; 0: it stays as it is
     upgrade: int = 0  #: mean time between two upgrades from a former release; 0: all nodes run the present one
     settings_interval: int = 0  #: mean time between two changes of the settings; 0: they stay as they are
+    key_store_interval: int = 0  #: mean time between two changes of the key store; 0: none. See ``managed``
     lossy_interval: int = 0  #: mean time for which one host loses packets, then another; 0: none does
     silence: int = 0  #: the network stands still for up to so many µs, again and again; 0: never
 

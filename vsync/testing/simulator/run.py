@@ -12,6 +12,7 @@ from functools import partial
 from random import Random
 
 from vsync.testing.bounds import check_installed, delivery, idle, idle_safe, views
+from vsync.testing.faults.key_stores import KeyStores
 from vsync.testing.faults.manual_membership import Words
 from vsync.testing.faults.nemesis import Nemesis, Traffic
 from vsync.testing.faults.node_changes import NodeChanges
@@ -88,6 +89,8 @@ def _run(options: Options, plugins: Sequence[Plugin], keep_events: int | None) -
         plugins = (*plugins, NodeChanges(options.seed, options.nodes_interval))
     if options.settings_interval:
         plugins = (*plugins, SettingChanges(options.seed, options.settings_interval))
+    if options.key_store_interval:
+        plugins = (*plugins, KeyStores(options.seed, options.key_store_interval))
     if options.upgrade:
         plugins = (Upgrades(options.seed, options.upgrade), *plugins)
     cluster = SimCluster(options=options, plugins=plugins, keep_events=keep_events)
@@ -153,7 +156,7 @@ def _calm(cluster: SimCluster, nemesis: Nemesis, traffic: Traffic, measured: Mea
     cluster.network.options = replace(options.links, loss=0.0, reorder=0.0)
     nodes = cluster.nodes.values()
     for plugin in cluster.plugins:
-        if isinstance(plugin, NodeChanges | Words):
+        if isinstance(plugin, NodeChanges | Words | KeyStores):
             _put_in_order(cluster, plugin)
     cluster.run_until(lambda: all(n.up and not n.leaving for n in nodes), 10.0, "the end of every leave")
     cluster.options = replace(options, nodes=len(nodes))  # the bounds are for those who are there
@@ -167,7 +170,7 @@ def _calm(cluster: SimCluster, nemesis: Nemesis, traffic: Traffic, measured: Mea
         raise Violation("QUO-Q1", "no view has ever been primary")
 
 
-def _put_in_order(cluster: SimCluster, registrar: NodeChanges | Words) -> None:
+def _put_in_order(cluster: SimCluster, registrar: NodeChanges | Words | KeyStores) -> None:
     """Commands end, and exactly the nodes of the node list run. Each step may cost a view or two."""
     until = cluster.scheduler.now + 4 * cluster.patience
     while missing := registrar.disorder():

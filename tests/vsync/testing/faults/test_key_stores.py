@@ -1,0 +1,51 @@
+"""A managed cluster changes its key store and grows while everything breaks."""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from collections.abc import Callable
+
+import pytest
+
+from tests.effort import commit_seed, effort
+from tests.seeds import SEEDS
+from vsync.services.status import MANAGEMENT_VERBS
+from vsync.testing import draw, run
+from vsync.testing.faults.key_stores import KeyStores, managed
+from vsync.testing.tools.shrink import spell
+
+
+def check(seed: int) -> None:
+    options = managed(draw(seed, (1, 2, 3, 1, 4)[seed % 5]))
+    violation = run(options).violation
+    assert violation is None, f"{violation}\nagain: python -m vsync.testing --options {spell(options)}"
+
+
+def test_the_usual_seeds_stay_as_they_were() -> None:
+    assert not any(draw(seed, 3).key_store_interval for seed in range(100))
+
+
+@pytest.mark.long
+def test_each_change_comes_into_force_and_each_management_verb_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Else the runs would prove little."""
+    answers = Counter[tuple[str, str]]()
+
+    class Counted(KeyStores):
+        def close(self) -> None:
+            answers.update(self.answers)
+
+    monkeypatch.setattr(sys.modules["vsync.testing.simulator.run"], "KeyStores", Counted)
+    for seed in range(1, effort(21, 81)):
+        check(seed)
+    assert {what for what, code in answers if code == "ok"} == {"adopting", "alone", "add", "replace", "set"}
+    assert {code for _, code in answers} >= {"busy", "overtaken", "lost", "no_quorum"}
+    assert {each for each in answers if each[0] in MANAGEMENT_VERBS} == {(v, "invalid") for v in MANAGEMENT_VERBS}
+
+
+@pytest.mark.long
+def test_seeds_of_this_commit_break_no_rule(record_property: Callable[[str, object], None]) -> None:
+    seeds = range(1_000 + commit_seed(), 1_000 + effort(15, 60) + commit_seed())
+    record_property(SEEDS, f"managed clusters: of this commit, {seeds[0]} to {seeds[-1]}")
+    for seed in seeds:
+        check(seed)
