@@ -206,7 +206,7 @@ class NodesService(Service):
             try:
                 after = changed(self.host.node_list, change, self._situation(view))
             except RequestFailed as error:
-                self._end(serial, command, "invalid", str(error))
+                self._end(serial, command, error.code, str(error))
             else:
                 self._apply(view, after, change, origin, who)
 

@@ -1,0 +1,157 @@
+"""A managed cluster in the simulator: it grows from one node, and a new host fails at any instant."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from tests.effort import commit_seed, effort
+from vsync.node_list import DIGEST_BYTES
+from vsync.services.status import MANAGEMENT_VERBS
+from vsync.testing.faults.key_stores import KeyStores
+from vsync.testing.simulator.cluster import SimCluster
+from vsync.testing.simulator.host import SESSION
+from vsync.testing.simulator.options import LinkOptions, quiet, scaled
+from vsync.testing.simulator.plugin import Plugin
+from vsync.testing.violation import Violation
+from vsync.types import QuorumConfig
+
+POLICIES = ["majority", "last_man_standing"]
+
+
+class Cluster(Plugin):
+    """Has been adopted with ``first`` nodes, and others have joined until there are ``nodes``."""
+
+    def __init__(self, nodes: int, policy: str = "majority", first: int = 1) -> None:
+        self.stores, self.codes = KeyStores(1), []
+        options = replace(quiet(1, first, scaled(0.1)), quorum=QuorumConfig(policy))
+        options = replace(options, links=LinkOptions(cut_in_flight=True))
+        self.sim = SimCluster(options=options, plugins=(self.stores, self)).__enter__()
+        self.rest()
+        for _ in range(2):
+            self.stores.change(self.sim[1])
+            self.rest()
+        for _ in range(first, nodes):
+            self.stores.join(self.sim[1])
+            self.rest()
+
+    def reply(self, node, session, rid, ok, data) -> None:
+        if rid == 7:
+            self.codes.append("ok" if ok else data["code"])
+
+    def rest(self) -> None:
+        """Wait for the last vote. Looking after each event would take longer than the events."""
+        end = self.sim.now + 10
+        while missing := self.stores.disorder():
+            assert self.sim.now < end, missing
+            self.sim.advance(0.005)
+
+    @property
+    def votes(self) -> tuple[int, ...]:
+        return tuple(self.sim[1].core.node_list.votes.values())
+
+    def acts(self, nodes: tuple[int, ...]) -> bool:
+        views = [self.sim[node].view for node in nodes]
+        return all(view and view.primary and view.nodes == nodes for view in views)
+
+
+@pytest.mark.parametrize("policy", [POLICIES[0], pytest.param(POLICIES[1], marks=pytest.mark.long)])
+def test_one_node_becomes_four_with_one_vote_each(policy: str) -> None:
+    cluster = Cluster(1, policy)
+    for votes in (1, 0), (1, 1, 1), (1, 1, 1, 1):
+        cluster.stores.join(cluster.sim[1])
+        cluster.rest()
+        assert cluster.votes == votes
+    assert cluster.sim[4].core.node_list.is_managed
+
+
+def joiner_fails(new: int, policy: str, fault: str, steps: int) -> bool:
+    """Node ``new`` fails after so many events, and comes back later. False if its join was over by then."""
+    cluster = Cluster(new - 1, policy)
+    sim, others = cluster.sim, tuple(range(1, new))
+    cluster.stores.join(sim[1])
+    sim.run_until(lambda: new in sim.nodes and sim[new].up, 10, "the start of the new host")
+    end = sim.scheduler.steps + steps
+    sim.run_until(lambda: sim.scheduler.steps >= end or not cluster.stores.disorder(), 10)
+    early = bool(cluster.stores.disorder())
+    if fault == "crash":
+        sim.crash(new)
+    else:
+        sim.partition(others, {new})
+    sim.advance(2 * (sim.options.timing.token + sim.options.timing.consensus) / 1e6)
+    sim.run_until(lambda: cluster.acts(others), 10, f"a primary view after a {fault} at event {steps}")
+    sim.heal()
+    sim.restart(new)
+    cluster.rest()
+    assert cluster.votes == ((1, 0) if new == 2 else (1,) * new)
+    return early
+
+
+@pytest.mark.parametrize("fault", ["crash", "cut"])
+def test_the_second_host_fails_while_it_joins(fault: str) -> None:
+    assert joiner_fails(2, "majority", fault, 8)
+
+
+@pytest.mark.long
+@pytest.mark.rotating(4)
+@pytest.mark.parametrize("policy", POLICIES)
+@pytest.mark.parametrize("fault", ["crash", "cut"])
+@pytest.mark.parametrize("new", [2, 3, 4])
+def test_a_new_host_that_fails_at_any_instant_costs_no_quorum(new: int, fault: str, policy: str) -> None:
+    """The later joins have hundreds of events. Each commit takes others of them."""
+    stride = 1 if new == 2 else effort(13, 3)
+    steps = commit_seed() % stride
+    while joiner_fails(new, policy, fault, steps):
+        steps += stride
+    assert steps > 8
+
+
+@pytest.mark.long
+def test_a_vote_that_comes_too_early_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("vsync.quorum.due_votes._is_harmless", lambda *args: True)
+    with pytest.raises(Violation, match="a primary view after a crash"):
+        joiner_fails(2, "majority", "crash", 1000)
+
+
+def test_a_host_takes_the_place_of_a_node_that_has_died() -> None:
+    cluster = Cluster(3, first=3)
+    cluster.sim.crash(3)
+    cluster.sim.run_until(lambda: cluster.acts((1, 2)), 10)
+    cluster.stores.join(cluster.sim[2], replaces=3)
+    cluster.sim.run_until(lambda: cluster.votes == (1, 1, 0), 10)
+    cluster.rest()
+    assert cluster.votes == (1, 1, 1)
+
+
+def test_of_two_drafts_from_one_key_store_one_comes_into_force() -> None:
+    cluster = Cluster(3, first=3)
+    cluster.stores.answers.clear()
+    for node in 1, 2:
+        cluster.stores.change(cluster.sim[node])
+    cluster.rest()
+    assert cluster.stores.answers["alone", "ok"] == 1
+    assert cluster.stores.answers.total() == 2
+
+
+def test_a_draft_that_a_new_member_lacks_at_its_delivery_may_be_made_again() -> None:
+    """The command waits for the token while a node comes back. The management repeats what is ``overtaken``."""
+    cluster = Cluster(3, first=3)
+    sim = cluster.sim
+    sim.crash(3)
+    sim.run_until(lambda: cluster.acts((1, 2)), 10)
+    sim.restart(3)
+    sim.run_until(lambda: sim[1].state != "operational", 10)
+    before = sim[1].core.node_list
+    args = {"after": before.digest, "digest": bytes(DIGEST_BYTES), "stored_at": [1, 2]}
+    sim[1].request(SESSION, 7, "nodes", "key_store", args)
+    assert not cluster.codes
+    cluster.rest()
+    assert (cluster.codes, sim[1].core.node_list) == (["overtaken"], before)
+
+
+@pytest.mark.parametrize("verb", MANAGEMENT_VERBS)
+def test_a_simulated_node_refuses_the_commands_that_need_threads(verb: str) -> None:
+    cluster = Cluster(1)
+    cluster.sim[1].request(SESSION, 7, "node", verb, {})
+    assert cluster.codes == ["invalid"]
