@@ -10,7 +10,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.fuzz import client_targets, config_targets, local_targets, network_targets, runner  # noqa: F401
+from tests.fuzz import client_targets, config_targets, join_targets, local_targets, network_targets, runner  # noqa: F401
 from tests.fuzz.target import Target
 from tests.fuzz.traffic import story
 

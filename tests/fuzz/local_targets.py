@@ -17,7 +17,7 @@ from msgpack import packb
 from dlm.replication import recording
 from tests.fuzz.mutation import BYTES, NUMBERS, ODD, TEXTS, at_each_place
 from tests.fuzz.target import Target
-from tests.fuzz.traffic import KEEPING, LAST_REQUESTS, NAME, REQUESTS, ROOT, USER, Cluster, story
+from tests.fuzz.traffic import KEEPING, LAST_REQUESTS, MANAGING, NAME, REQUESTS, ROOT, USER, Cluster, story
 from vsync.core import flight_recorder
 from vsync.core.core import Push, Reply
 from vsync.errors import ConfigError, ProtocolError, RecordingError, StateDirectoryError
@@ -98,12 +98,11 @@ class Requests(Target):
     LARGE = (("<deep>", msgpack.unpackb(b"\x91" * 1010 + b"\0")), ("<long>", "\0" * 600_000))
 
     def prepare(self):
-        self.seeds = [
-            packb([[who, *each]]) for each in (*REQUESTS, *KEEPING, *LAST_REQUESTS) for who in (ROOT, USER)
-        ]
+        valid = *REQUESTS, *KEEPING, *MANAGING, *LAST_REQUESTS
+        self.seeds = [packb([[who, *each]]) for each in valid for who in (ROOT, USER)]
         self.sweep = [
             packb([[ROOT, service, verb, changed]])
-            for service, verb, args in (*REQUESTS, *KEEPING, *LAST_REQUESTS)
+            for service, verb, args in valid
             for value in (*NUMBERS, *TEXTS, *BYTES, *ODD, *dict(self.LARGE))
             for changed in at_each_place(args, value)
         ]
@@ -113,7 +112,8 @@ class Requests(Target):
         requests = [each for each in _items(data)[:4] if self._reaches_a_service(each)]
         if not requests:
             return False
-        cluster = pickle.loads(story().prepared)
+        adopts = any(verb == "key_store" for _, _, verb, _ in requests)
+        cluster = pickle.loads(story().complete if adopts else story().prepared)
         for session, service, verb, args in requests:
             cluster.request(1, service, verb, self.enlarged(args), ROOT if session % 2 else USER)
         if cluster.told and not any(getattr(told, "ok", True) for told in cluster.told):

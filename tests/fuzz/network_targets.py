@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pickle
+from dataclasses import replace
 from random import Random
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -25,7 +26,7 @@ from vsync.cli import render_facts
 from vsync.core.commit_entry import decode_payload
 from vsync.errors import FrameError
 from vsync.manual_membership import Proposal, Word
-from vsync.node_list import NodeList
+from vsync.node_list import ADOPTING, NodeList
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.overview import Overview
 from vsync.settings import Settings
@@ -258,6 +259,7 @@ class NodeLists(Target):
     def prepare(self):
         self.seeds = [story().cluster.cores[1].node_list.packed, NodeList.of_file(config(1).peers).packed]
         self.seeds.append(story().cluster.cores[1].node_list.under_policy(manual=True).packed)
+        self.seeds += [replace(NodeList.unpack(self.seeds[0]), key_store=each).packed for each in (b"", ADOPTING)]
 
     def take(self, data):
         assert NodeList.unpack(data).packed == data

@@ -33,6 +33,8 @@ GUIDES = (
     "vsync.transport.key_change.decode_notice", "vsync.transport.udp.UdpTransport._drain",
     "vsync.ipc.socket_channel.welcomed", "vsync.ipc.lease_page", "vsync.client.events", "dlm.idle_page",
     "dlm.recipes", "dlm.tooz_driver.layout", "vsync.transport.facts.decode_facts",
+    "vsync.keystore", "vsync.management.messages", "vsync.management.admission",
+    "vsync.management.certificates.is_ahead", "vsync.management.certificates.pin_shown",
 )  # fmt: skip
 OPTIONS = (
     "-max_len=8192", "-len_control=0", "-rss_limit_mb=0", "-verbosity=0",

@@ -13,7 +13,7 @@ from dlm.table.messages import TAG, Kind, decode, encode, key_of
 from tests.fuzz import local_targets as local
 from tests.fuzz import network_targets as network
 from tests.fuzz.network_targets import RING
-from tests.fuzz.traffic import PEERS, ROOT, SECOND, Cluster, story
+from tests.fuzz.traffic import MANAGING, PEERS, ROOT, SECOND, Cluster, story
 from vsync.core.commit_entry import decode_payload
 from vsync.errors import RecordingError
 from vsync.node_list import NodeList
@@ -144,3 +144,9 @@ def test_unreadable_messages_are_counted_in_the_status():
         service.deliver(cluster.cores[2].me, core.stable, bytes([service.tag, 0xC1]), False, core.now)
     logged = [each for each in core.take_outputs() if "garbage" in getattr(each, "name", "")]
     assert core.status()["bad_messages"] == len(logged) > 0
+
+
+def test_the_valid_inputs_reach_the_key_store(tmp_path):
+    node_list = story().cluster.cores[1].node_list
+    assert (node_list.is_managed, node_list.nodes) == (True, (1, 2, 3, 4))
+    assert local.Requests(tmp_path).take(packb([[ROOT, *MANAGING[-1]]]))

@@ -12,8 +12,10 @@ from dlm.node.service import DlmService
 from tests.fuzz.freezing import frozen
 from vsync.core.core import Core, Push, Reply
 from vsync.core.flight_recorder import Recorder
+from vsync.node_list import ADOPTING, DIGEST_BYTES
 from vsync.ring import LogEvent, Persist, Send
 from vsync.service import Credentials
+from vsync.services.status import MANAGEMENT_VERBS
 from vsync.types import ClusterConfig, Peer
 
 NAME = "fuzz"
@@ -87,10 +89,19 @@ KEEPING = [
     ("dlm", "unkeep", {"h": 21}),
     ("dlm", "keep", {"h": 21, "keep_us": 1000, **_SECRET}),
 ]
+#: The cluster is adopted, and changes its key store: alone, and with a node.
+PRESENT_LIST = "<node list>"  #: stands for the digest of the node list at the node that is asked
+_STORED = {"after": PRESENT_LIST, "digest": bytes(DIGEST_BYTES), "stored_at": [1, 2, 3], "beside": None}
+MANAGING = [
+    ("nodes", "key_store", {**_STORED, "digest": ADOPTING}),
+    ("nodes", "key_store", _STORED),
+    ("nodes", "key_store", {**_STORED, "beside": ["add", 4, "d", ["127.0.0.1:7440"], 0]}),
+]
 #: These would disturb the requests after them.
 LAST_REQUESTS = [
     *(("dlm", verb, {}) for verb in ("record", "record_read", "record_end")),
     ("node", "reload_keys", {"force": True}),
+    *(("node", verb, {}) for verb in MANAGEMENT_VERBS),  # these cores have no management, and refuse them
     ("node", "bootstrap", {"override": True}),
     *(("nodes", verb, {"node": 3, **_NODE}) for verb in ("set", "replace")),
     ("nodes", "add", {"node": "4", **_NODE}),
@@ -124,6 +135,8 @@ class Cluster:
         self.carry_out(node)
 
     def request(self, node: int, service: str, verb: str, args: dict[str, Any], session: int = ROOT) -> None:
+        if args.get("after") == PRESENT_LIST:
+            args = {**args, "after": self.cores[node].node_list.digest}
         self.cores[node].request(session, 1, service, verb, args, self.now)
         self.carry_out(node)
 
@@ -176,6 +189,8 @@ class Story:
             cluster.start(node)
         self._run(3 * SECOND)
         self._ask(PREPARED)
+        cluster.told.clear()
+        self.complete = frozen(cluster)  #: all nodes are members, so it can be adopted
         self._lose_a_node()
         cluster.told.clear()
         self.prepared = frozen(cluster)
@@ -187,6 +202,7 @@ class Story:
         self._ask(REQUESTS)
         self._run(SECOND)
         self._keep_a_lock()
+        self._manage()
         cluster.cores[2].close_session(ROOT, cluster.now)
         cluster.cores[3].leave(cluster.now)
         self._run(3 * SECOND)
@@ -200,6 +216,11 @@ class Story:
             self._run(100_000)
         cluster.cores[1].close_session(USER, cluster.now)
         self._run(4 * SECOND)
+
+    def _manage(self) -> None:
+        for request in MANAGING:
+            self.cluster.request(1, *request)
+            self._run(SECOND // 2)
 
     def _lose_a_node(self) -> None:
         cluster = self.cluster

@@ -1,0 +1,175 @@
+"""Targets for invitations, key stores, and what travels at the join port."""
+
+from __future__ import annotations
+
+import base64
+import ssl
+from dataclasses import replace
+from random import Random
+
+import msgpack
+from cryptography import x509
+from msgpack import packb
+
+from tests.fuzz.mutation import BYTES, NUMBERS, ODD, TEXTS, at_each_place
+from tests.fuzz.target import Target
+from tests.vsync.key_stores import FULL, KEY, OTHER_KEY, PLAIN, STORED, managed_list, standing
+from vsync.errors import ConfigError, RequestFailed
+from vsync.ipc.remote.key_changes import certificate_of, self_signed
+from vsync.keystore import folder, invitation
+from vsync.keystore.contents import Invited, KeyStore
+from vsync.keystore.folder import StoredNode
+from vsync.keystore.invitation import Invitation
+from vsync.management import certificates, messages
+from vsync.management.admission import admit, time_text
+from vsync.node_list import NodeList
+from vsync.quorum.due_votes import next_vote
+from vsync.quorum.node_changes import Change, Situation, changed
+
+
+def _swept(seeds):
+    """Return these cases with an odd value at each place."""
+    values = *NUMBERS, *TEXTS, *BYTES, *ODD
+    cases = [packb(new) for each in seeds for odd in values for new in at_each_place(msgpack.unpackb(each), odd)]
+    Random(0).shuffle(cases)
+    return cases
+
+
+class Invitations(Target):
+    """A case is a text. If it begins as an array, it is what is behind the letters, and gets a right checksum."""
+
+    inputs, errors = 100_000, (ConfigError,)
+    SEVERAL = "these are several invitations; give each host one of them"
+
+    def prepare(self):
+        row = b"1234", bytes(16), bytes(32), ("10.0.0.1:7410", "[::1]:7410")
+        self.valid = Invitation(*row)
+        word = self.valid.text()
+        texts = word, f"vsync join '{word.upper()}' --dir a", f"{word[:40]}\n> {word[40:]}"
+        self.seeds, self.sweep = [packb(row), *map(str.encode, texts)], _swept([packb(row)])
+
+    def take(self, data):
+        sealed = b"\x90" <= data[:1] <= b"\x9f"
+        letters = base64.b32encode(data + invitation._checksum(data)) if sealed else b""
+        try:
+            found = Invitation.parse((b"vsync1" + letters if sealed else data).decode(errors="surrogateescape"))
+        except ConfigError as error:
+            if str(error) not in (invitation._NONE, invitation._DAMAGED, self.SEVERAL):
+                raise AssertionError("the refusal may quote the invitation") from error
+            raise
+        assert Invitation.parse(found.text()) == found
+        assert sealed or found == self.valid
+        return True
+
+
+class KeyStores(Target):
+    """What is taken can be stored again, shown, and asked for the next vote."""
+
+    inputs = 100_000
+
+    def prepare(self):
+        self.seeds = [PLAIN.packed, FULL.packed]
+        self.sweep, self.nodes = _swept(self.seeds), replace(managed_list(1, 1, 0), added=(1, 1, 4))
+
+    def take(self, data):
+        try:
+            store = KeyStore.unpack(data)
+        except ValueError:
+            return False
+        assert KeyStore.unpack(store.packed) == store
+        assert store.keys.fingerprints.key
+        assert all(time_text(row.expires) for row in store.invitations)
+        next_vote(self.nodes, store.due, (1, 2, 3), (1, 2, 3))
+        return True
+
+
+class StoredNodes(Target):
+    """A case is a file. If it begins as an array, it gets the right beginning and checksum."""
+
+    inputs, errors = 100_000, (ValueError,)
+
+    def prepare(self):
+        body = STORED.encode()[len(folder._MAGIC) : -folder._SUM_BYTES]
+        self.seeds, self.sweep = [body, STORED.encode()], _swept([body])
+
+    def take(self, data):
+        if b"\x90" <= data[:1] <= b"\x9f":
+            data = folder._MAGIC + data + folder._checksum(folder._MAGIC + data)
+        stored = StoredNode.decode(data)
+        assert StoredNode.decode(stored.encode()) == stored
+        return bool(stored.own)
+
+
+class JoinRequests(Target):
+    """A ``join`` is treated as if its secret were right. The other members must be able to read what it changes."""
+
+    inputs, errors = 100_000, (RequestFailed,)
+
+    def prepare(self):
+        host = {"number": b"new", "host": b"h", "name": "d", "addresses": ["d:1"], "was": 0, "cluster": b""}
+        valid = [("join", host), ("join", host | {"number": b"again", "was": 3, "cluster": "name"}), ("state", {})]
+        valid += [(verb, {"digest": FULL.digest, "node": 1}) for verb in ("get", "fetch")]
+        assert {verb for verb, _ in valid} == set(messages.SHAPES)
+        self.seeds = [messages.Request(verb, bytes(16), args).encode() for verb, args in valid]
+        self.sweep, self.nodes = _swept(self.seeds), managed_list(1, 1, 1)
+        self.store = replace(PLAIN, invitations=(Invited(b"new", 1), Invited(b"again", 1, replaces=3)))
+        assert all(map(self.take, self.seeds))
+
+    def take(self, data):
+        request = messages.Request.decode(data)
+        if request.verb == "join":
+            store, beside = admit(standing(self.nodes, 3), self.store, "name", request.args, 0)
+            assert KeyStore.unpack(store.packed) == store
+            change = Change.of(["key_store", store.digest, [1, 2], msgpack.unpackb(packb(beside.row))])
+            NodeList.unpack(changed(self.nodes, change, Situation((1, 2))).packed)
+        return True
+
+
+class JoinReplies(Target):
+    """A case is read as the reply to each verb."""
+
+    inputs = 100_000
+
+    def prepare(self):
+        valid = (
+            {"stored": b"stored", "transport": {"transport": "udp", "mtu": 0}}, {"store": b"store"}, {},
+            {"view": "1.1", "digest": FULL.digest, "has_state": True, "keys": [KEY.fingerprint], "key_list": ""},
+            RequestFailed("refused", "why"),
+        )  # fmt: skip
+        self.seeds = list(map(messages.encode_reply, valid))
+        self.sweep = _swept(self.seeds)
+
+    def take(self, data):
+        return any([self._is_result(verb, data) for verb in messages.SHAPES])  # noqa: C419 - each verb gets it
+
+    def _is_result(self, verb, data):
+        try:
+            result = messages.decode_reply(verb, data)
+        except RequestFailed as error:
+            code, text = error.code, str(error)
+        else:
+            assert result.keys() >= messages.SHAPES[verb][1].keys()
+            return True
+        assert type(code) is type(text) is str
+        return False
+
+
+class JoinCertificates(Target):
+    """No certificate gets the cluster's pin without its public key."""
+
+    inputs, msgpack_at = 100_000, None
+
+    def prepare(self):
+        x509.random_serial_number = lambda: 1  # runs repeat; each target has a process of its own
+        names = {KEY: f"vsync 1 {KEY.fingerprint}", OTHER_KEY: f"vsync 9 {OTHER_KEY.fingerprint}"}
+        pems = [self_signed(certificates._private(key), name) for key, name in names.items()]
+        self.seeds = [ssl.PEM_cert_to_DER_cert(certificate_of(pem)) for pem in pems]
+        self.pin, self.public = certificates.pin_of(KEY), certificates._private(KEY).public_key().public_bytes_raw()
+        assert [certificates.pin_shown(each) == self.pin for each in self.seeds] == [True, False]
+        assert [certificates.is_ahead(each, 5, KEY) for each in self.seeds] == [False, True]
+
+    def take(self, data):
+        pin = certificates.pin_shown(data)
+        assert pin != self.pin or self.public in data
+        assert type(certificates.is_ahead(data, 5, KEY)) is bool
+        return bool(pin)
