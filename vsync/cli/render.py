@@ -79,13 +79,20 @@ def _kept(locks: Mapping[str, Any]) -> None:
     say(f"Kept    {keep}; kept now: {locks['kept']}{parked}")
 
 
-def _key_store(store: Mapping[str, Any], names: Mapping[int, str]) -> None:
+def _key_store(store: Mapping[str, Any], answer: Mapping[str, Any]) -> None:
     changing = "; a change of the cluster key is not finished: run vsync keys rotate" * store["changing_key"]
     say(f"Keys    managed by the cluster{changing}")
     if store["trouble"]:
         say(f"Keys    {store['trouble']}")
-    if due := [names[node] for node in store["votes_due"] if node in names]:
-        say(f"Votes   {', '.join(due)} will get a vote when that makes no single failure cost the quorum")
+    if due := [row["name"] for row in answer["nodes"] if row["id"] in store["votes_due"]]:
+        say(f"Votes   {', '.join(due)} will get a vote {when_votes_come(answer)}")
+
+
+def when_votes_come(answer: Mapping[str, Any]) -> str:
+    """Return what the due votes of a status wait for."""
+    if answer["quorum"]["auto_tie_breaker"]:
+        return "when quorum.auto_tie_breaker is switched off for a moment, by vsync config set"
+    return "when enough nodes are members that a single failure cannot cost the quorum"
 
 
 def _complaints(answer: Mapping[str, Any]) -> None:
@@ -106,7 +113,7 @@ def _complaints(answer: Mapping[str, Any]) -> None:
     for row in answer.get("transport", {}).get("refused", ()):
         say(f"Refused {row['source']}: {row['why']}")
     if store := answer.get("key_store"):
-        _key_store(store, {row["id"]: row["name"] for row in answer["nodes"]})
+        _key_store(store, answer)
     elif any(row["next_key"] or row["previous_key"] for row in answer.get("transport", {}).get("keys", ())):
         say("Keys    two keys are accepted until their change is finished: see vsync keys show")
     for warning in answer.get("transport", {}).get("warnings", ()):

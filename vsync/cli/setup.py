@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from vsync.cli.options import daemon_options, manage, print_json, seconds
+from vsync.cli.render import when_votes_come
 from vsync.client.client import connect
 from vsync.helpers.files import as_text
 from vsync.helpers.text_table import say
@@ -136,7 +137,7 @@ def _report(place: Place, status: Mapping[str, Any], as_json: bool, **more: obje
     others = f"one of {members} members" if members > 1 else "the only member"
     _tell(f"Node {own['name']} at {own['address']} is {others} of cluster {status['cluster']}.")
     if own["id"] in status["key_store"]["votes_due"]:
-        _tell("It serves locks already, and gets its vote when a further node has joined.")
+        _tell(f"It serves locks already, and gets its vote {when_votes_come(status)}.")
     kinds = "TCP and UDP" if status["transport"]["name"] == "udp" else "TCP"
     _tell(f"Other hosts must reach its {kinds} ports {first} to {first + ports.COUNT - 1}.")
     if not place.is_system:

@@ -38,6 +38,9 @@ class Request(NamedTuple):
     secret: bytes
     args: Mapping[str, Any]
 
+    def __repr__(self) -> str:
+        return f"Request({self.verb!r})"
+
     def encode(self) -> bytes:
         packed: bytes = msgpack.packb((VERSION, *self))
         return packed
