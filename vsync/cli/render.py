@@ -11,7 +11,7 @@ from vsync.client.events import ClusterView
 from vsync.helpers.text import as_word, duration, setting
 from vsync.helpers.text_table import say, show
 
-__all__ = ["groups", "links", "matrix", "members", "status", "view_line"]
+__all__ = ["groups", "links", "matrix", "members", "status", "view_line", "when_votes_come"]
 
 VIEWS = 5  #: past ones that are shown without --verbose
 
