@@ -75,6 +75,8 @@ class ClusterConfig:
     uid: int = 0  #: the user that the node runs as; like root, it may administer the node
     former_lease: int = 0  #: µs: a longer lease of a former incarnation, whose locks may still be valid
     former_keep: int = 0  #: µs: the longest keep time that the former incarnation knew
+    #: ``peers`` is from the key store, so it changes without an edit of ``sections``
+    stored_peers: bool = field(default=False, repr=False)
 
     @property
     def settings(self) -> Settings:

@@ -20,7 +20,7 @@ from typing import Any, Protocol
 
 import msgpack
 
-from dlm.node.failures.fence_agent_config import unfenced_peers
+from dlm.node.failures.fence_agent_config import unfenced_peers, unused_agents
 from dlm.node.locks.handles import Session
 from dlm.node.locks.lockspace_visibility import may_see_group
 from dlm.node.node import LockNode
@@ -80,10 +80,10 @@ class DlmService(LockNode, Service):
         self.postponed_inputs = self.replica.backlog.inputs
 
     def advice(self) -> list[str]:
-        """Name the nodes that this one could not fence, if a lockspace wants that."""
+        """Name the nodes that this one could not fence, if a lockspace wants that, and agents for no node."""
         wanting = [name for name in self.configured.names if self.configured.options(name).fencing]
         text = without_agent(wanting, unfenced_peers(self.config, self.agents))
-        return [text] if text else []
+        return ([text] if text else []) + unused_agents(self.config)
 
     # -- the commit token ------------------------------------------------------------------------------------
 

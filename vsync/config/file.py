@@ -33,7 +33,7 @@ from vsync.types import POLICIES, ClusterConfig, Peer, QuorumConfig
 
 __all__ = [
     "DEFAULT_CONFIG", "DEFAULT_SOCKET", "MAX_SOCKET_PATH", "DaemonConfig", "Settings", "key_files", "listed_node",
-    "load", "load_daemon", "load_keys", "with_paths",
+    "load", "load_daemon", "load_keys", "local_daemon", "with_paths",
 ]  # fmt: skip
 
 DEFAULT_CONFIG = Path("/etc/vsync/vsyncd.toml")
@@ -105,6 +105,18 @@ def load_daemon(file: str, node: str | None) -> DaemonConfig:
     return _daemon(root.table("daemon"), _own_name(root, node))
 
 
+def local_daemon(file: str) -> DaemonConfig:
+    """As ``load_daemon``. If only ``vsyncd --node`` names the node, it is one with a key store on this host."""
+    try:
+        return load_daemon(file, None)
+    except ConfigError:
+        root = _root(file)
+        for peer in _peers(root):
+            if Folder((daemon := _daemon(root.table("daemon"), peer.name)).state_dir).exists():
+                return daemon
+        raise
+
+
 def listed_node(file: str) -> tuple[str, Peer] | None:
     """Return the cluster and the own node of a file, unless it has no ``[[nodes]]``. Raises ``ConfigError``."""
     root = _root(file)
@@ -138,6 +150,9 @@ def _settings(
     cluster.end()
     peers = joined.node_list.peers if joined else _peers(root)
     me, listen = _own_peer(root, peers, joined.node if joined else node)
+    if joined and joined.node_list.is_managed:  # further links come from the record, so ``listen`` may lack them
+        listen = listen[: len(me.addresses)]
+        peers = tuple(replace(peer, addresses=peer.addresses[: len(listen) or 1]) for peer in peers)
     usual = (joined and joined.node_list.files) or SharedSettings(Timing(), QuorumConfig())
     timing, quorum = _timing(root.table("timing"), usual.timing), _quorum(root.table("quorum"), usual.quorum)
     groups = read_groups(root.table("group"))
@@ -145,7 +160,7 @@ def _settings(
     sections = _sections(root) | ({"group": groups} if groups else {}) | ({"remote": remote} if remote else {})
     root.end()
     config = ClusterConfig(name, me.node, peers, timing, history=daemon.history, quorum=quorum, sections=sections)
-    transport = replace(transport, listen=listen)
+    config, transport = replace(config, stored_peers=joined is not None), replace(transport, listen=listen)
     try:
         check_addresses(config, transport)
     except ConfigError as e:

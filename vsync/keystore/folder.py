@@ -2,7 +2,7 @@
 
 ::
 
-    key_store/present        which node this is, the nodes that it began with, and the key store in force
+    key_store/present        which node this is, the nodes that it knows, and the key store in force
     key_store/draft-DIGEST   a key store that a change has proposed
 
 A joined node has its key and the other nodes' addresses only here. So it cannot start with an empty disk, and never
@@ -37,7 +37,7 @@ class StoredNode(NamedTuple):
 
     cluster: str
     node: int
-    node_list: NodeList  #: as at its join. It stands for ``[[nodes]]``, ``[timing]`` and ``[quorum]``
+    node_list: NodeList  #: stands for ``[[nodes]]``; its ``files``, as at the join, for ``[timing]``, ``[quorum]``
     invitation: bytes  #: the number of that by which it joined; empty if there was none
     store: KeyStore
 

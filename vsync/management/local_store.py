@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ssl
 import threading
+from dataclasses import replace
 
 from vsync.errors import NotConnected, RequestFailed
 from vsync.helpers.logs import get_logger
@@ -15,6 +16,7 @@ from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import Folder, StoredNode
 from vsync.management.members import Members
 from vsync.management.own_node import OwnNode, Standing
+from vsync.node_list import NodeList
 
 __all__ = ["LocalStore", "key_list_of"]
 
@@ -69,6 +71,7 @@ class LocalStore:
             if self.present is None or self.present.digest != digest:
                 self._make_present(store, standing)
             self._node.use_keys(store.keys)
+            self._store_nodes(standing.node_list)
             return standing, store
 
     def close(self) -> None:
@@ -94,6 +97,17 @@ class LocalStore:
                     del self._known[old.digest]
                     self._lists.forget(old.digest)
         _log.info("key_store_in_force", serial=store.serial, client_keys=len(store.clients))
+
+    def _store_nodes(self, node_list: NodeList) -> None:
+        """The next start reads the configuration by them, such as the names in the tables of fence agents."""
+        with self._writing:
+            before = self._stored
+            if before and before.node_list.peers != node_list.peers and node_list.peer(before.node):
+                self._check_open()
+                stored = before._replace(node_list=replace(node_list, files=before.node_list.files))
+                if self._folder is not None:
+                    self._folder.write(stored)
+                self._stored = stored
 
     def _know(self, store: KeyStore) -> None:
         keys = key_list_of(store)

@@ -49,7 +49,7 @@ _ADDED: dict[type, dict[str, Any]] = {
     window.RingWindow: {"asked_up_to": 0, "receipts": {}, "receipts_owed": {}, "received_by_all": 0},
     node_list.NodeList: {"word": None, "key_store": b""},
     timing.Timing: {"keep": 0},
-    types.ClusterConfig: {"former_keep": 0},
+    types.ClusterConfig: {"former_keep": 0, "stored_peers": False},
 }  # fmt: skip
 _REMOVED: dict[type, set[str]] = {paths.Paths: {"understood_by"}}  #: by class: attributes of older recordings
 _PLAIN = frozenset({type(None), bool, int, float, str, bytes})

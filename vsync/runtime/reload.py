@@ -62,7 +62,7 @@ def not_applied(started: Settings, now: Settings) -> dict[str, list[str]]:
     old, new = _by_key(started), _by_key(now)
     found: dict[str, list[str]] = {}
     for key in sorted(old.keys() | new.keys()):
-        if old.get(key) != new.get(key):
+        if old.get(key) != new.get(key) and not (key == "nodes" and now.cluster.stored_peers):
             remedy = next((text for start, text in _REMEDIES.items() if key.startswith(start)), _RESTART)
             found.setdefault(remedy, []).append(key)
     return found

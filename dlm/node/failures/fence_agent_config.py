@@ -18,7 +18,7 @@ from dlm.table.lockspace_options import SECTION
 from vsync.config.table import Section
 from vsync.types import ClusterConfig
 
-__all__ = ["ACTIONS", "STAGGER_US", "Agent", "agents_of", "gist", "unfenced_peers"]
+__all__ = ["ACTIONS", "STAGGER_US", "Agent", "agents_of", "gist", "unfenced_peers", "unused_agents"]
 
 SECOND = 1_000_000
 STAGGER_US = 5 * SECOND  #: between two shots of a cut cluster's parts at each other, if nothing else is said
@@ -56,16 +56,28 @@ class Agent:
 
 def agents_of(config: ClusterConfig) -> dict[int, Agent]:
     """The agents by the node that they fence. Raises ``ConfigError`` that names the key."""
-    section = Section("", SECTION, config.sections.get(SECTION, {})).table("fencing")
+    section = _section(config)
     ids = {peer.name: peer.node for peer in config.peers}
     agents: dict[int, Agent] = {}
     delayed = False
     for name, table in section.named():
-        if name not in ids:
+        if name not in ids and not config.stored_peers:
             section.fail(name, f"no node has this name; there are {', '.join(ids)}")
-        delayed = delayed or "delay_s" in table.values
-        agents[ids[name]] = _read(table, name)
+        agent = _read(table, name)
+        if name in ids:
+            agents[ids[name]], delayed = agent, delayed or "delay_s" in table.values
     return agents if delayed else _staggered(agents, config)
+
+
+def unused_agents(config: ClusterConfig) -> list[str]:
+    """Return advice on tables for no node. A removal at another host must not keep a managed node from starting."""
+    names = [peer.name for peer in config.peers]
+    unknown = [name for name, _ in _section(config).named() if name not in names]
+    return [f"[dlm.fencing.{name}] is not used: the nodes are {', '.join(names)}" for name in unknown]
+
+
+def _section(config: ClusterConfig) -> Section:
+    return Section("", SECTION, config.sections.get(SECTION, {})).table("fencing")
 
 
 def _read(table: Section, node: str) -> Agent:

@@ -63,7 +63,8 @@ class Peers:
         me = self.own.node
         peers = {peer.node: peer for peer in (*voting.peers, *self.newest.peers)}
         listed = peers.get(me) or replace(self.own, votes=0)
-        peers[me] = replace(listed, addresses=own_addresses(self.own.addresses, listed.addresses))
+        own = self.own.addresses[:1] if voting.is_managed else self.own.addresses  # no file corrects a link there
+        peers[me] = replace(listed, addresses=own_addresses(own, listed.addresses))
         before, self.known = self.known, tuple(peers[node] for node in sorted(peers))
         return self.known != before
 
