@@ -16,6 +16,7 @@ from vsync.client.client import Client, connect
 from vsync.errors import ConfigError, NotConnected
 from vsync.helpers.text_table import say, show
 from vsync.keystore.ports import client_address
+from vsync.node_list import parse_address
 
 __all__ = ["clients"]
 
@@ -54,9 +55,13 @@ def add(
     if (client := _manager(url, file)) is not None:
         with client:
             answer = _add_to_cluster(client, name, target, uid=uid, gid=gid, operator=operator)
-        hosts = ",".join(map(client_address, answer["addresses"]))
+            listen = client.status(brief=True).get("remote", {}).get("listen")
+        hosts = [client_address(address) for address in answer["addresses"]]
         say(f"Wrote {target} for user {uid}, group {gid}. Give it to the program, and keep it secret.")
-        say(f"Its URL is vsync://{hosts}?key={quote(os.fsencode(target.absolute()))}")
+        if listen and parse_address(listen)[1] in (parse_address(host)[1] for host in hosts):
+            say(f"Its URL is vsync://{','.join(hosts)}?key={quote(os.fsencode(target.absolute()))}")
+        else:  # the file of an adopted node has another port, or none
+            say("Its URL needs the addresses of [remote] listen in the nodes' configurations.")
         return 0
     path = _key_list(file)
     like = next((each for each in (path, *key_files(file)) if os.path.exists(each)), None)
@@ -115,13 +120,13 @@ def revoke(name: str, file: str, url: str | None) -> int:
 
 def _manager(url: str | None, file: str) -> Client | None:
     """Return a session with the daemon if its cluster is managed, and ``None`` if the key list is a file."""
-    from vsync.config.file import DEFAULT_SOCKET, load_daemon
+    from vsync.config.file import DEFAULT_SOCKET, local_daemon
     from vsync.keystore.folder import Folder
 
     asked = url or (os.environ.get("VSYNC_URL") if file == _USUAL_CONFIG else None)
     socket, must_answer = DEFAULT_SOCKET, bool(asked) and not os.path.exists(file)
     try:
-        daemon = load_daemon(file, None)
+        daemon = local_daemon(file)
         socket = daemon.socket
         must_answer = Folder(daemon.state_dir).exists()
     except ConfigError:  # the file may be meant for another host, and name only the key list
