@@ -133,13 +133,14 @@ def _report(place: Place, status: Mapping[str, Any], as_json: bool, **more: obje
         paths = {"url": place.socket, "config": place.config}
         print_json({"cluster": status["cluster"], "node": node, **paths, **more})
         return
-    members, first = sum(row["member"] for row in status["nodes"]), parse_address(own["address"])[1]
+    members = sum(row["member"] for row in status["nodes"])
     others = f"one of {members} members" if members > 1 else "the only member"
     _tell(f"Node {own['name']} at {own['address']} is {others} of cluster {status['cluster']}.")
     if own["id"] in status["key_store"]["votes_due"]:
         _tell(f"It serves locks already, and gets its vote {when_votes_come(status)}.")
     kinds = "TCP and UDP" if status["transport"]["name"] == "udp" else "TCP"
-    _tell(f"Other hosts must reach its {kinds} ports {first} to {first + ports.COUNT - 1}.")
+    for first in dict.fromkeys(parse_address(address)[1] for address in own["address"].split(", ")):
+        _tell(f"Other hosts must reach its {kinds} ports {first} to {first + ports.COUNT - 1}.")
     if not place.is_system:
         _tell(f"For programs and commands: export VSYNC_URL={shlex.quote(str(place.socket))}")
         lock = shlex.quote(str(place.state_dir / "lock"))
