@@ -234,6 +234,9 @@ RULES: tuple[tuple[tuple[str, ...], Callable[[_Case], object], str], ...] = (
      "no node would have a vote, so no view could ever be primary: give another one a vote first"),
     (("replace",), lambda c: c.change.node not in c.situation.present,
      "node {node} is a member of the view: stop its vsyncd first; to change only its votes: vsync nodes set"),
+    (("set",), lambda c: not c.node_list.is_managed or (c.old and c.new.addresses[0] == c.old.addresses[0]),
+     "node {node} would not learn its new address: in a managed cluster run vsync invite --replace {node}, and "
+     "on its host the line that this prints, with --address"),
     (("set",), lambda c: c.change.node not in c.situation.present or (c.old and c.new.addresses == c.old.addresses),
      "node {node} is a member of the view, and would be looked for where it is not: stop its vsyncd first"),
     (KINDS, lambda c: len(c.after.packed) <= MAX_BYTES, "there is no room for so many nodes and addresses"),

@@ -23,5 +23,5 @@ def check_unchanged(own: Peer, name: str, addresses: Sequence[str]) -> None:
     if name not in ("", own.name) or not set(addresses) <= spellings:
         raise ConfigError(
             f"this host has become node {own.name} at {', '.join(own.addresses)}; leave out --name and --address, "
-            "which vsync nodes set changes"
+            "or let it join anew with vsync invite --replace"
         )

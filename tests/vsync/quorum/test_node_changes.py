@@ -60,6 +60,12 @@ REFUSED = [
         Situation((1,)),
         "set it in all files",
     ),
+    (
+        replace(node_list(1, 1, 1), key_store=bytes(16)),
+        change("set", 3, addresses=("10.0.0.9:7410",)),
+        Situation((1, 2)),
+        "invite --replace 3",
+    ),
     (node_list(1, 1, 1), add(2), Situation(), "node 2 belongs to the cluster already"),
     (node_list(1, 1, 1), change("remove", 4), Situation(), "there is no node 4"),
     (node_list(1, 1, 1), change("replace", 4), Situation(), "there is no node 4"),
