@@ -68,9 +68,11 @@ def _admitted(
 ) -> tuple[StoredNode, Mapping[str, Any]]:
     """Return what the cluster gives this host: its node, and the keys of ``[cluster]``."""
     listed = node_of_file(place)
-    cluster, was = (stored.store.cluster, stored.own) if stored else listed or (b"", None)
+    cluster: bytes | str
+    cluster, was = (stored.store.cluster, stored.own) if stored else (b"", None)
     if listed is not None:  # the daemon will go by that file
-        check_unchanged(was := listed[1], name, given)
+        cluster, was = listed
+        check_unchanged(was, name, given)
     beside = not place.is_system and any(map(addresses.is_local, invitation.addresses))
     name = addresses.checked_name(name or (was.name if was else _name(place, beside)), "--name")
     stays = was and (listed or (not _moves(was, given) and all(map(addresses.is_local, was.addresses))))
