@@ -1,0 +1,150 @@
+"""A managed cluster together with other features: links, fence agents, changes of nodes, and files from before."""
+
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+
+import pytest
+
+import vsync
+from tests.managed.hosts import Hosts
+from tests.waiting import until
+
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.rotating(2, of="tests")]
+
+
+@pytest.fixture
+def hosts():
+    with Hosts() as hosts:
+        yield hosts
+
+
+def config(hosts, name):
+    return hosts.folder / name / "vsyncd.toml"
+
+
+def append(hosts, name, text):
+    config(hosts, name).write_text(config(hosts, name).read_text() + text)
+
+
+def check_config(hosts, name):
+    command = [sys.executable, "-P", "-m", "vsync.daemon", "--check-config", "-c", config(hosts, name)]
+    done = subprocess.run(command, env=hosts.env, capture_output=True, text=True, timeout=60)
+    return done.stdout + done.stderr
+
+
+def restart(hosts, name, members):
+    hosts.stop(name)
+    hosts.start(name)
+    hosts.together(members)
+
+
+def links_are_up(hosts, name, count):
+    def are_up():
+        return [row["state"] for row in hosts.status(name)["transport"]["links"]] == ["up"] * count
+
+    until(are_up, f"all links of {name}")
+
+
+def by_hand(hosts, names, tables="", own=True):
+    """Write the files of a cluster whose nodes have port 7411. ``own``: each file says which node it is for."""
+    hosts("a", "keygen", "-o", "cluster.key")
+    nodes = "".join(
+        f'[[nodes]]\nid = {number}\nname = "{name}"\naddress = "{hosts.address(name)}:7411"\n'
+        for number, name in enumerate(names, 1)
+    )
+    for name in names:
+        folder = hosts.folder / "{node}"
+        (hosts.folder / name).mkdir()
+        config(hosts, name).write_text(
+            f'[cluster]\nname = "old"\nkey = "../cluster.key"\n{nodes}'
+            + f'[node]\nname = "{name}"\n' * own
+            + f'[daemon]\nsocket = "{folder}/vsyncd.sock"\nstate_dir = "{folder}/state"\n'
+            + f'log_file = "{folder}/vsyncd.log"\n{tables.format(host=hosts.address(name))}'
+        )
+
+
+def test_fence_agents_go_by_the_present_nodes(hosts):
+    hosts("b", "join", hosts.init()[0])
+    append(hosts, "a", '[dlm.fencing.b]\nagent = "true"\n')
+    until(lambda: "node 'a' of 2" in check_config(hosts, "a"), "the second node in the first one's configuration")
+    restart(hosts, "a", "ab")
+    command = [sys.executable, "-P", "-m", "dlm", "fence-check", "b", "--url", hosts.url("a")]
+    assert subprocess.run(command, env=hosts.env, capture_output=True, timeout=60).returncode == 0
+    hosts.stop("b")
+    hosts("a", "nodes", "remove", "b", "--yes")
+    until(lambda: "[dlm.fencing.b] is not used" in check_config(hosts, "a"), "the advice")
+    restart(hosts, "a", "a")
+
+
+def test_a_host_with_two_networks_joins_and_follows_a_corrected_link(hosts):
+    def addresses(name):
+        return "--address", f"{hosts.address(name)}:7410", "--address", f"{hosts.address(name)}:7420"
+
+    said = hosts.attempt("b", "join", hosts.init("a", *addresses("a"))[0], *addresses("b"))
+    assert said.returncode == 0, said.stderr
+    assert re.findall(r"ports (.*)\.", said.stderr) == ["7410 to 7413", "7420 to 7423"]
+    hosts("a", "nodes", "remove-link")
+    hosts("a", "nodes", "add-link", *(f"{name}={hosts.address(name)}:7430" for name in "ab"))
+    links_are_up(hosts, "a", 2)
+    append(hosts, "a", f'[node]\nlisten = "{hosts.address("a")}:7410"\n')
+    for name in "ab":
+        restart(hosts, name, "ab")
+        links_are_up(hosts, name, 2)
+
+
+def test_a_node_moves_by_an_invitation(hosts):
+    hosts("b", "join", hosts.init()[0])
+    hosts.stop("b")
+    there = f"{hosts.address('m')}:7410"
+    assert "vsync invite --replace" in hosts.refusal("a", "nodes", "set", "b", "--address", there)
+    hosts("a", "nodes", "set", "b", "--name", "bb")
+    moved = hosts("b", "join", hosts.invite("a", "--replace", "bb"), "--address", there, "--name", "bb", "--json")
+    assert json.loads(moved)["node"] == {"id": 2, "name": "bb", "address": there, "votes": 0}
+    hosts.together("ab")
+    os.kill(hosts.pid("a"), signal.SIGHUP)
+    log = hosts.folder / "a/vsyncd.log"
+    until(lambda: "reloaded" in log.read_text(), "the reload")
+    assert "settings_not_applied" not in log.read_text()
+
+
+def test_a_removed_host_with_its_old_file_is_refused_before_it_is_added(hosts):
+    by_hand(hosts, "abc")
+    for name in "abc":
+        hosts.start(name)
+    hosts("a", "adopt")
+    hosts.stop("c")
+    hosts("a", "nodes", "remove", "c", "--yes")
+    invitation = hosts.invite("a")
+    assert "remove that file" in hosts.refusal("c", "join", invitation, "--wait", "20s")
+    assert hosts.votes("a") == {"a": 1, "b": 1}
+    config(hosts, "c").unlink()
+    hosts("c", "join", invitation)
+    hosts.together("abc")
+
+
+def test_an_old_script_revokes_a_key_in_the_adopted_cluster(hosts):
+    """One file serves all nodes, and ``vsyncd --node`` says which this one is."""
+
+    def script(*words):
+        command = [sys.executable, "-P", "-m", "vsync", "clients", *words, "-c", config(hosts, "a")]
+        done = subprocess.run(command, env=hosts.env, cwd=hosts.folder, capture_output=True, text=True, timeout=60)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    by_hand(hosts, "ab", '[remote]\nlisten = "{host}:7412"\nkeys = "../clients.keys"\n', own=False)
+    script("add", "web", "--user", "1234")
+    for name in "ab":
+        daemon = [sys.executable, "-P", "-m", "vsync.daemon", "-c", config(hosts, name), "--node", name]
+        subprocess.run(["setsid", "--fork", *daemon], env=hosts.env, stdin=subprocess.DEVNULL, check=True)
+    until(lambda: hosts.status("a") and hosts.status("b"), "the start")
+    hosts("a", "adopt")
+    url = f"vsync://{hosts.address('a')}?key={hosts.folder}/web.key"
+    vsync.connect(url).close()
+    script("revoke", "web")
+    with pytest.raises(vsync.NotConnected):
+        vsync.connect(url)
+    assert ":7413" not in hosts("a", "clients", "add", "new", "--user", "1234")  # no node listens there
