@@ -13,6 +13,7 @@ from dlm.node.lockspaces.owners import other_owners, without_room
 from dlm.replication.lease import leases_of
 from dlm.table.lockspace_options import ANSWERS, Options
 from vsync.helpers.text import as_word, duration, shell_words
+from vsync.quorum.counted_node_list import node_list_of
 from vsync.status.locks import ServiceFinding
 
 if TYPE_CHECKING:
@@ -28,7 +29,9 @@ def notices(service: LockNode) -> dict[str, str]:
     """Return all that there is to correct now, by the name of the event for the log."""
     found = {}
     if service.last_view is not None:
-        found[LEASES] = leases_of(service.last_view.entries.values()).notice(service.host.config.name)
+        entries, node_list = service.last_view.entries, node_list_of(service.last_view.entries)
+        if node_list is None or not node_list.is_managed:  # else the lease is not from a file
+            found[LEASES] = leases_of(entries.values()).notice(service.host.config.name)
     if service.replica.complete:
         owners = other_owners(service.configured, service.table.spaces)
         missing = without_room(service.configured, service.table.spaces)

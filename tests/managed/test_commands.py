@@ -45,6 +45,16 @@ def test_one_host_becomes_two_and_keeps_its_quorum_alone(hosts):
 
 
 @pytest.mark.long
+def test_a_node_that_joins_after_a_change_of_the_lease_has_nothing_to_correct(hosts):
+    invitation, _ = hosts.init()
+    hosts("a", "config", "set", "timing.lease_ms=6000")
+    hosts("b", "join", invitation)
+    for name in "ab":
+        assert "lease_ms" not in hosts.attempt(name, "check").stdout
+    assert re.search(r"lease_ms +6000", hosts("b", "config", "show"))
+
+
+@pytest.mark.long
 def test_each_command_can_be_run_twice(hosts):
     invitations = hosts.init()
     assert hosts.init() == invitations
