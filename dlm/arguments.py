@@ -1,6 +1,7 @@
 """Reads the arguments of requests. Each function raises ``BadArgument`` with a sentence for people.
 
-A request that is refused here has no other effect. ``rule`` names the rule in docs/locks.md that it breaks.
+A request that is refused here has no other effect. ``rule`` names the rule that it breaks;
+docs/design/lock-rules.md has them.
 """
 
 from __future__ import annotations

@@ -42,7 +42,8 @@ __all__ = [
 class DLMError(Exception):
     """The base of all exceptions of this package.
 
-    ``str()`` is a sentence for people. ``rule`` is the rule in docs/locks.md that was broken, if there is one.
+    ``str()`` is a sentence for people. ``rule`` is the id of the rule that was broken, if there is one;
+    docs/design/lock-rules.md lists them.
     """
 
     rule = ""
@@ -169,7 +170,7 @@ class SessionLost(NotConnected):
 class InvalidRequest(DLMError, ValueError):
     """The request is not valid. ``code`` is a word for the reason that does not change between releases.
 
-    ``rule`` is the rule in docs/locks.md that it breaks, if there is one.
+    ``rule`` is the rule in docs/design/lock-rules.md that it breaks, if there is one.
     """
 
     def __init__(self, message: str = "", *, code: str = "invalid", rule: str = "") -> None:

@@ -8,9 +8,9 @@ callbacks.
         ...
         space.unlock(lksb.lkid)
 
-Mistakes of the caller are raised at once; ``rule`` of the exception names the rule in docs/libdlm.md. Everything
-else is a ``Status``, which comes by callback, by waiting for the status block, or by a future. ``dlm.Client`` is
-easier to use. Both can use the same session.
+Mistakes of the caller are raised at once; ``rule`` of the exception names the rule in docs/design/lock-rules.md.
+Everything else is a ``Status``, which comes by callback, by waiting for the status block, or by a future.
+``dlm.Client`` is easier to use. Both can use the same session.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """One lockable name, written from the rules of the lock model alone, and as dumb as possible.
 
 Plain lists, looked through from the start each time; nothing is counted, cached or shared with ``dlm``.
-Modes and flags are the words of the rules. Where the rules leave a choice, docs/locks.md says which one was
-made: holders are told in the order of their keys; HEADQUE that fits and would be first is granted at once; a
+Modes and flags are the words of the rules in docs/design/lock-rules.md. Where they leave a choice, this one
+was made: holders are told in the order of their keys; HEADQUE that fits and would be first is granted at once; a
 process that dies counts as a node that dies (L7); an adopted orphan gets a new fence (F4).
 
 Every operation returns its effects in order: ``("ok", who, mode, fence, value read, outcome flags, former

@@ -1,7 +1,7 @@
 """What a client may ask for about its locks: one function for each request.
 
-Wrong arguments are refused at once, with the rule of docs/locks.md that they break. What happens to a lock is told
-when it has happened.
+Wrong arguments are refused at once, with the rule of docs/design/lock-rules.md that they break. What happens to a
+lock is told when it has happened.
 """
 
 from __future__ import annotations
