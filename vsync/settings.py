@@ -29,7 +29,7 @@ class QuorumConfig:
     policy: str = "majority"  #: majority, last_man_standing, two_node, none, manual
     wait_for_all: bool = False  #: after a start no view is primary until all nodes were there together once
     auto_tie_breaker: bool = False  #: exactly half of the votes are enough with the node of the lowest id
-    unsafe: bool = False  #: allow locks under two_node or none although the other side is not fenced
+    unsafe: bool = False  #: allow locks under two_node or none without STONITH of the other side
 
     @property
     def excludes(self) -> bool:

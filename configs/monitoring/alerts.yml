@@ -38,7 +38,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "Locks of {{ $labels.job }} wait for the fencing of a failed node."
+          summary: "Locks of {{ $labels.job }} wait for STONITH of a failed node."
           description: >-
             Repair the agent or its device; dlm fences shows what it said. Only if the node is certainly off, run
             dlm fence-ack NODE.

@@ -162,7 +162,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
         return AsyncBarrier(self, name, parties, timeout)
 
     def counter(self, name: str | bytes, start: int = 0) -> AsyncCounter:
-        """Return a number that the whole cluster shares as long as anybody has it open. It begins at ``start``."""
+        """Return a number that is common to all nodes as long as anybody has it open. It begins at ``start``."""
         return AsyncCounter(self, name, start)
 
     synchronized = Recipes.synchronized

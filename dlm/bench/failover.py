@@ -76,7 +76,7 @@ FIGURES = {
     "kill private": Figure(GRANT, "pause of others, private", CALM, 200,
                            "kill -9: longest pause on private names of survivors"),
     "join private": Figure(PAUSE, "private", CALM, 50, "join: longest pause of anybody, private names"),
-    "join shared": Figure(PAUSE, "shared", CALM, 50, "join: longest pause of anybody, shared names"),
+    "join shared": Figure(PAUSE, "shared", CALM, 50, "join: longest pause of anybody, common names"),
 }  # fmt: skip
 
 

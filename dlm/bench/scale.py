@@ -64,9 +64,9 @@ FIGURES = {
     "late": Figure("kill -9 of a node with {locks} locks: waiters granted, ms after the grace period", 300),
     "pause": Figure("the same: longest pause of survivors on private names, ms", 200),
     "p99 private": Figure("a node joins {names} names: p99 of the others, private, ms", 3, times=True),
-    "p99 shared": Figure("the same, shared names, ms", 3, times=True),
+    "p99 shared": Figure("the same, common names, ms", 3, times=True),
     "after private": Figure("afterwards: p99, private names, ms", 3, times=True),
-    "after shared": Figure("the same, shared names, ms", 3, times=True),
+    "after shared": Figure("the same, common names, ms", 3, times=True),
     "join": Figure("join: until the node has the whole table, s", 60),
 }
 

@@ -1,7 +1,7 @@
 """Commands about failed nodes, whose locks others cannot get yet.
 
 ``dlm failures`` lists them, and ``dlm recovered`` reports that an application has recovered. ``dlm fences`` lists
-those to be fenced, ``dlm fence-ack`` confirms that one is down, ``dlm fence-check`` tests the fence agent.
+those that wait for STONITH, ``dlm fence-ack`` confirms that one is down, ``dlm fence-check`` tests the agent.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ First make sure that it is powered off, or was restarted since it failed, or can
 def failures(url: str | None, as_json: bool) -> None:
     """List failed nodes whose locks others cannot get yet.
 
-    NEEDS is what must happen before that.
+    NEEDS is what must happen before that, named as the lockspace's options: --fencing is STONITH.
     """
     with dlm.connect(url) as locks:
         found = locks.failures()
@@ -67,9 +67,9 @@ def recovered(url: str | None, space: str, node: str) -> None:
 @json_option
 @url_option
 def fences(url: str | None, as_json: bool) -> None:
-    """List failed nodes that must be fenced.
+    """List failed nodes that wait for STONITH.
 
-    Before that others do not get their locks.
+    Others do not get the locks of such a node until it is switched off.
     """
     with connection(url, "dlm fence") as channel:
         rows = channel.call("dlm", "fences", {})
@@ -88,13 +88,13 @@ def fences(url: str | None, as_json: bool) -> None:
 def fence_ack(url: str | None, node: str, yes: bool) -> int:
     """Confirm that NODE, which failed, is down.
 
-    NODE is a name or an id. Others can then get the locks that waited for its fencing.
+    NODE is a name or an id. Others can then get the locks that waited for STONITH of that node.
 
     Only root and the daemon's user may do this. The log records who did.
     """
     found = [row for row in _call(url, "fences", {}) if node in (row["name"], str(row["node"]))]
     if not found:
-        say(f"dlm: nothing waits for node {node!r} to be fenced; see dlm fences", err=True)
+        say(f"dlm: nothing waits for STONITH of node {node!r}; see dlm fences", err=True)
         return 1
     row = found[0]
     click.echo(WARNING.format(name=one_line(row["name"]), node=row["node"]), nl=False, err=True)
@@ -112,7 +112,7 @@ def fence_ack(url: str | None, node: str, yes: bool) -> int:
 @click.argument("node")
 @url_option
 def fence_check(url: str | None, node: str) -> int:
-    """Ask the fence agent whether NODE is on.
+    """Ask the STONITH agent whether NODE is on.
 
     NODE is a name or an id. The agent runs on this host and switches nothing.
 

@@ -19,12 +19,12 @@ from vsync.helpers.option_types import MAX_COUNT, time_type
 
 __all__ = ["space"]
 
-COLUMNS = ("SPACE", "OWNER", "GROUP", "MODE", "VALUE", "NAMES", "STATE", "OPTIONS")
+COLUMNS = ("SPACE", "OWNER", "GROUP", "PERMISSIONS", "VALUE", "NAMES", "STATE", "OPTIONS")
 
 
 def _options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the options of a lockspace to a command; those that are not given are ``None``."""
-    fencing = "After a failure: wait until the node is fenced."
+    fencing = "After a failure: wait for STONITH of the node."
     recovery = "After a failure: wait for dlm recovered."
     delay = "After a failure: wait this long, such as 5s."
     for option in (
@@ -60,7 +60,7 @@ def ls(url: str | None, as_json: bool) -> None:
 
 @space.command("create")
 @click.argument("name")
-@click.option("--mode", "permissions", default=f"{PERMISSIONS:o}", show_default=True, help="Octal, as for chmod.")
+@click.option("--mode", "permissions", default=f"{PERMISSIONS:o}", show_default=True, help="Permissions, in octal.")
 @click.option(
     "--value-limit", type=click.IntRange(1, MAX_VALUE_LIMIT), default=VALUE_LIMIT, show_default=True,
     metavar="BYTES", help="Length limit of value blocks.",

@@ -47,7 +47,8 @@ async def create_space(
 
     If it exists this raises ``SpaceExists``; with ``exclusive=False`` the existing one is returned.
     ``value_limit`` is the length limit of its value blocks in bytes, at most 64 KiB. Options that are ``None``
-    come from the node's configuration; ``lock_delay`` is in seconds. docs/lockspaces.md explains them.
+    come from the node's configuration; ``lock_delay`` is in seconds, and ``fencing`` makes grants wait for STONITH
+    of a failed node. docs/lockspaces.md explains them.
 
     Raises ``PermissionDenied``, and ``InvalidRequest`` for a wrong argument or too many lockspaces.
     """

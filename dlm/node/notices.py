@@ -46,7 +46,7 @@ def findings(service: LockNode) -> list[ServiceFinding]:
     rows = [_finding("warning", text, event) for event, text in notices(service).items()]
     quorum = service.host.config.quorum
     if not quorum.excludes and (nodes := ", ".join(service.fencing.uncovered())):
-        cause = f"all locks are refused: policy {quorum.policy} needs fencing, and there is no agent for {nodes}"
+        cause = f"all locks are refused: policy {quorum.policy} needs STONITH, and there is no agent for {nodes}"
         rows.append(_finding("critical", cause, AGENTS))
     timing = service.host.config.timing
     if 0 < service.replica.keep.setting < KEEP_LEASES * timing.lease:
@@ -100,7 +100,7 @@ def without_agent(spaces: Sequence[str], nodes: Sequence[str]) -> str:
     if not spaces or not nodes:
         return ""
     return (
-        f"lockspace {as_word(spaces[0])} wants fencing, but there is no agent for {', '.join(nodes)} in "
+        f"lockspace {as_word(spaces[0])} wants STONITH, but there is no agent for {', '.join(nodes)} in "
         "[dlm.fencing]: after a failure its locks stay blocked until somebody confirms that it is down "
         "(dlm fence-ack)"
     )

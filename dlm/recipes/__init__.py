@@ -56,7 +56,7 @@ class Recipes:
         return Barrier(self, name, parties, timeout)
 
     def counter(self: Any, name: str | bytes, start: int = 0) -> Counter:
-        """Return a number that the whole cluster shares as long as anybody has it open. It begins at ``start``."""
+        """Return a number that is common to all nodes as long as anybody has it open. It begins at ``start``."""
         return Counter(self, name, start)
 
     @check_plain_number

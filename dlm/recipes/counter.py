@@ -35,7 +35,7 @@ class OutcomeUnknown(LockLost, NotConnected):
 
 
 class CounterBase:
-    """A whole number that the whole cluster shares. ``with locks.counter("jobs") as counter`` opens it.
+    """A whole number that is common to all nodes. ``with locks.counter("jobs") as counter`` opens it.
 
     When nobody has it open any more it is forgotten, and begins at ``start`` the next time. If a process or node
     dies during a change, the change is made completely or not at all. For numbers that must never be repeated use

@@ -38,7 +38,7 @@ _log = logging.getLogger("dlm")
 
 
 def check_plain_number(method: Callable[P, R], place: int = 2) -> Callable[P, R]:
-    """Check a plain number after the name. Other libraries take a time-out there; here 3 is a shared mode.
+    """Check a plain number after the name. Other libraries take a time-out there; here 3 is the mode PR.
 
     The number of a mode gets a warning, as released programs give it. Any other number is refused.
     """

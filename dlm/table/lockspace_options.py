@@ -88,7 +88,7 @@ def given(args: Mapping[str, Any]) -> Changes:
         raise BadArgument(f"lock_delay_ms must be 0 .. {MAX_DELAY_MS}")
     switches = [args.get(key) for key in ("fencing", "recovery")]
     if any(switch is not None and type(switch) is not bool for switch in switches):
-        raise BadArgument("fencing and recovery must be true or false")
+        raise BadArgument("the options fencing and recovery must be true or false")
     return None if answer is None else answer == "stable", delay, switches[0], switches[1]
 
 

@@ -47,7 +47,7 @@ class Access:
 class FencedResource:
     """One thing that is protected by one lock: some bytes, the fence of the last writer, and who came when.
 
-    Without ``path`` for the threads of a process; with one, a file that any number of processes of the host share:
+    Without ``path`` for the threads of a process; with one, a file that any number of processes of the host use:
     it is made if it is missing, and may be removed when nobody uses it. Thread-safe; may be passed to other
     processes if it has a path.
     """
@@ -69,7 +69,7 @@ class FencedResource:
         self._access("write", token, bytes(data))
 
     def claim(self, token: int) -> bytes:
-        """Begin to write: from now on smaller tokens are refused; the data as they are now.
+        """Begin to write: from now on smaller fencing tokens are refused; the data as they are now.
 
         Without this, a former holder could still write between the read and the write of its successor. Raises
         ``StaleFence``.
@@ -78,7 +78,7 @@ class FencedResource:
 
     def read(self, token: int) -> bytes:
         """The data, for a holder of any mode. Raises ``StaleFence``: then a writer came later, and whoever has this
-        token does not hold the lock any more.
+        fencing token does not hold the lock any more.
         """
         return self._access("read", token, b"")
 
@@ -86,13 +86,13 @@ class FencedResource:
 
     @property
     def data(self) -> bytes:
-        """The data, without a check of a token."""
+        """The data, without a check of a fencing token."""
         with self._locked():
             return self._data
 
     @property
     def fence(self) -> int:
-        """The last writer's token; 0 before the first."""
+        """The last writer's fencing token; 0 before the first."""
         with self._locked():
             return self._fence
 
@@ -109,7 +109,7 @@ class FencedResource:
 
     @property
     def refused(self) -> tuple[Access, ...]:
-        """The accesses that were refused because of an old token."""
+        """The accesses that were refused because of an old fencing token."""
         return tuple(access for access in self.accesses if not access.accepted)
 
     # -- details

@@ -15,9 +15,9 @@ __all__ = ["FailureInfo", "Recovery"]
 class FailureInfo(Row):
     """A node that failed, and what must happen in one lockspace (``*``: in all) before others get its locks.
 
-    ``needs`` has some of ``fencing``, ``recovery`` and ``lock_delay``. ``names`` is the number of names that wait
-    for that, ``None`` if all do. ``position`` is that of the view that removed the node. ``since_s``: for how many
-    seconds this node has known of the failure.
+    ``needs`` has some of ``fencing`` (STONITH), ``recovery`` and ``lock_delay``. ``names`` is the number of names
+    that wait for that, ``None`` if all do. ``position`` is that of the view that removed the node. ``since_s``: for
+    how many seconds this node has known of the failure.
     """
 
     space: str

@@ -25,9 +25,10 @@ class LockEvent(Row):
     event it is ``parked`` at node 0 or ``resumed``.
 
     ``before`` and ``mode`` are the modes that it held before and after the event. Or ``what`` is the new state of
-    the name itself: ``private``, ``handover``, ``shared`` or ``free``; then ``node`` is its owner, if it has one.
+    the name itself: ``private``, ``handover``, ``shared`` (the value for a common name) or ``free``; then
+    ``node`` is its owner, if it has one.
 
-    ``position`` is that of the ordered message or view that caused the event, the same at all nodes. With ``own``
+    ``position`` is that of the ordered message or view that caused the event, the same on all nodes. With ``own``
     this node decided alone, some time after that position. ``ago_s`` is in seconds, by the clock of the node that
     was asked.
     """
@@ -108,8 +109,8 @@ class NameHistory(Row):
 class HeldAt(Row):
     """Who held a name after the event at ``position`` and before the next one.
 
-    ``state``: ``free``, ``private``, ``handover`` or ``shared``. ``holders`` is ``None`` if only another node knew
-    them then, or if this node does not remember them.
+    ``state``: ``free``, ``private``, ``handover`` or ``shared`` (the value for a common name). ``holders`` is
+    ``None`` if only another node knew them then, or if this node does not remember them.
     """
 
     position: int

@@ -137,9 +137,9 @@ class Holder(Row):
 class LockInfo(Row):
     """One name, with its holders and waiters in the order in which they are served.
 
-    ``state``: ``shared`` (all nodes have the queues), ``private`` (node ``owner`` has them) or ``handover`` (the
-    owner is about to share them). If the owner could not be asked the queues are ``None``. ``fence`` is the highest
-    fencing token among the locks. ``value`` is the value block as it was last written.
+    ``state``: ``shared`` (a common name: all nodes have the queues), ``private`` (node ``owner`` has them) or
+    ``handover`` (the owner is about to send them to all). If the owner could not be asked the queues are ``None``.
+    ``fence`` is the highest fencing token among the locks. ``value`` is the value block as it was last written.
     """
 
     name: bytes

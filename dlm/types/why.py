@@ -103,9 +103,9 @@ class Withheld(Row):
     unknown).
 
     ``reason``: ``quorum``, ``catch-up``, ``transfer``, ``lease``, ``leaving``, ``draining``, ``horizon``,
-    ``fencing``, ``recovery``, ``delay`` or ``stable``; docs/failures.md explains them. ``text`` says it in a
-    sentence, ``remedy`` says what to do. ``nodes`` are the nodes concerned, ``space`` the lockspace (``None``: more
-    than one).
+    ``fencing`` (STONITH), ``recovery``, ``delay`` or ``stable``; docs/failures.md explains them. ``text`` says it
+    in a sentence, ``remedy`` says what to do. ``nodes`` are the nodes concerned, ``space`` the lockspace
+    (``None``: more than one).
     """
 
     reason: str

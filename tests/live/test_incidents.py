@@ -1,4 +1,9 @@
-"""The incidents of docs/incidents.md: each is staged, the commands print the quoted words, and the remedy helps."""
+"""The incidents of docs/incidents.md: each is staged, the commands print the quoted words, and the remedy helps.
+
+Each incident is staged with real daemons, each in a network namespace of its own, which needs root. The output is
+compared with the page, apart from times, process ids and counts of open files. Then the test applies the remedy,
+and checks that the trouble is gone. The page shows paths as on an installed node.
+"""
 
 from __future__ import annotations
 
@@ -123,6 +128,7 @@ def test_node_id_twice(stage):
 
 
 def test_port_in_use(stage):
+    """Imitated: the test reads the daemon's stderr in place of the journal."""
     stage.leave("c")
     other = stage.spawn("c", "other.log", sys.executable, "-c", LISTENER.format(stage.network.address("c")))
     until(lambda: stage.read("other.log"), "the other program listens", PATIENCE_S)
@@ -146,6 +152,7 @@ def test_disk_full(new):
 
 
 def test_disk_hung(new):
+    """Imitated: the disk is a FUSE file system whose server is stopped. The write really blocks in the kernel."""
     stage = new()
     server = stage.served_disk("c")
     with stage:
@@ -181,6 +188,7 @@ def test_no_descriptors(stage):
 
 
 def test_clock_ahead(new):
+    """Imitated: the daemon's ``time.time`` and ``time.time_ns`` are shifted."""
     stage = new()
     stage.programs["c"] = CLOCK_AHEAD
     with stage:
@@ -203,6 +211,7 @@ def power_on(stage, host):
 
 
 def test_power_loss(stage):
+    """Imitated: the cable is pulled and the daemon is killed; the disk loses nothing."""
     power_off(stage, "c")
     stage.as_on_the_page()
     power_on(stage, "c")
@@ -251,7 +260,8 @@ def test_deadlock_of_two_scripts(new):
         assert [each.wait(PATIENCE_S) for each in [script(host, "db", "files") for host in "ab"]] == [0, 0]
 
 
-def test_unanswered_fencing(new):
+def test_unanswered_stonith(new):
+    """Imitated: the power loss as in ``test_power_loss``; the agent is a script that sleeps."""
     stage = new()
     agent = stage.folder / "fence_silent"
     agent.write_text("#!/bin/sh\nexec sleep 10\n")
@@ -267,7 +277,7 @@ def test_unanswered_fencing(new):
 
 
 def test_files_that_say_what_is_not_in_force(stage):
-    """Another ``[quorum]`` section stops nobody. Fencing that is wanted and missing is named at each step."""
+    """Another ``[quorum]`` section stops nobody. STONITH that is wanted and missing is named at each step."""
 
     def named(host, line, *words):
         eventually(lambda: stage.output(host, line), lambda text: says(text, "…".join(words)))
@@ -284,4 +294,4 @@ def test_files_that_say_what_is_not_in_force(stage):
     assert "there is no agent for" in run("vsync.daemon", "--check-config", "-c", stage["c"].config).stdout
     named("c", "vsync check", "file says fencing = true remedy dlm space set default --fencing")
     stage.output("a", "dlm space set default --fencing")
-    named("c", "vsync check", "wants fencing, but there is no agent for a, b", "remedy add [dlm.fencing.NODE]")
+    named("c", "vsync check", "wants STONITH, but there is no agent for a, b", "remedy add [dlm.fencing.NODE]")

@@ -61,7 +61,7 @@ def test_a_good_host_stays_as_it_is_even_if_the_node_runs(folder, check):
 @pytest.mark.parametrize(
     ("name", "says"),
     [
-        ("c", "c: cannot be read: Permission denied; correct its owner and mode"),
+        ("c", "c: cannot be read: Permission denied; correct its owner and permissions"),
         ("clients.keys", "clients.keys cannot be read: Permission denied; give it to the node's user"),
         ("state", "correct [daemon] state_dir"),
         ("state/record", "correct [daemon] state_dir"),

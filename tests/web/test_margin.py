@@ -42,7 +42,7 @@ def status(votes, absent="", policy="majority", tie=False, not_named=(), primary
         (status([1] * 5, policy=LAST_MAN), 2, "", "at once, or 3 one after another"),
         (status([1] * 5, "de", LAST_MAN), 1, "", "whichever"),
         (status([1] * 5, "abc", LAST_MAN, tie=True), 0, "d", "needs d"),
-        (status([1] * 2, policy="two_node"), 1, "", "node fencing"),
+        (status([1] * 2, policy="two_node"), 1, "", "STONITH"),
         (status([1] * 2, "a", "two_node"), 0, "b", "every member"),
         (status([1] * 4, "d", "none"), 2, "", "unsafe"),
         (status([1] * 3, policy="manual", not_named=["c"]), 0, "ab", "vsync view set"),

@@ -38,7 +38,7 @@ def clients() -> None:
 
 @clients.command()
 @click.argument("name")
-@click.option("--user", required=True, metavar="USER", help="Whose rights and shares it has: a name or a number.")
+@click.option("--user", required=True, metavar="USER", help="Whose rights and quotas it has: a name or a number.")
 @click.option("--group", metavar="GROUP", help="Its group. Default: that of the user, else the user's number.")
 @click.option("--operator", is_flag=True, help="Allow root or the daemon's user, who may change the cluster.")
 @click.option("-o", "--output", metavar="FILE", help="Where to write the key. Default: NAME.key.")

@@ -227,7 +227,11 @@ def version(as_json: bool) -> int:
 @click.option("--show", metavar="FILE", help="Make nothing; show the fingerprint of that key.")
 @click.option("--json", "as_json", is_flag=True, help="JSON instead of text.")
 def keygen(output: str, show: str | None, as_json: bool) -> int:
-    """Make the cluster's key. Copy the file to every node, owned by who runs vsyncd, and set [cluster] key."""
+    """Make the cluster's key.
+
+    Copy the file to every node, and set [cluster] key. On an installed node it is /etc/vsync/cluster.key, owned by
+    root:vsync, with permissions 0640.
+    """
     from vsync.transport.cluster_key import create_key_file, load_key
 
     key = load_key(show, any_owner=True) if show else create_key_file(output)

@@ -66,7 +66,7 @@ def diff(url: str | None, as_json: bool) -> int:
 @daemon_options
 @click.argument("settings", nargs=-1, required=True, metavar="KEY=VALUE…")
 def set_(url: str | None, as_json: bool, settings: tuple[str, ...]) -> int:
-    """Change settings at all nodes, as in: vsync config set timing.lease_ms=3000
+    """Change settings on all nodes, as in: vsync config set timing.lease_ms=3000
 
     They are in force when the command returns. Correct the configuration files as well. A key that ends in _ms
     also takes a time such as 3s.

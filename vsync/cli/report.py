@@ -38,8 +38,8 @@ def report(
     Run it as root on each host, also if the daemon is dead. The archive has versions, configuration, status, locks,
     the log, and the protocol events of flight recordings, all as text.
 
-    It has no cluster keys, options of fence agents, value blocks or messages. It does have addresses, and names of
-    hosts, users, programs, groups and locks.
+    It has no cluster keys, options of STONITH agents, value blocks or messages. It does have addresses, and names
+    of hosts, users, programs, groups and locks.
     """
     if gc.isenabled():
         gc.disable()  # it would look at all records again and again

@@ -38,7 +38,8 @@ def read_toml(file: str) -> dict[str, Any]:
         return parse_toml(re.sub(r"\r\n?", "\n", text))
     except OSError as e:
         denied = isinstance(e, PermissionError)
-        remedy = "correct its owner and mode, or be another user" if denied else "give the right file with --config"
+        rights = "correct its owner and permissions, or be another user"
+        remedy = rights if denied else "give the right file with --config"
         raise ConfigError(f"{file}: cannot be read: {e.strerror}; {remedy}") from e
     except UnicodeDecodeError as e:
         raise ConfigError(f"{file}: is not UTF-8 text ({e.reason} at byte {e.start}); save it as UTF-8") from e

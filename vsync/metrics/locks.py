@@ -46,7 +46,7 @@ LOCKS: tuple[Metric[LockStatus], ...] = (
     Metric("dlm_divergences_total", "Times that copies of the lock table differed.",
            lambda s: s["diverged"]),
 
-    Metric("dlm_cluster_names", "Names in the lock table.",
+    Metric("dlm_cluster_names", "Names in the lock table. The placement 'shared' counts common names.",
            lambda s: {"private": s["private"], "shared": s["shared"], "handover": s["handover"]}, ("placement",)),
     Metric("dlm_cluster_kept_locks", "Locks that would outlive their session, with the parked ones.",
            lambda s: s["kept"]),
@@ -58,9 +58,9 @@ LOCKS: tuple[Metric[LockStatus], ...] = (
            lambda s: s["waiters"]),
     Metric("dlm_cluster_longest_wait_seconds", "Age of the oldest request that waits; 0 without one.",
            lambda s: seconds(s["longest_wait"]["waited_us"]) if s["longest_wait"] else 0),
-    Metric("dlm_cluster_unfenced_nodes", "Failed nodes that still have to be fenced.",
+    Metric("dlm_cluster_unfenced_nodes", "Failed nodes that still wait for STONITH.",
            lambda s: len({row["node"] for row in s["fences"]})),
-    Metric("dlm_cluster_fencing_attempts", "Failed attempts to fence those nodes.",
+    Metric("dlm_cluster_fencing_attempts", "Failed attempts to switch those nodes off.",
            lambda s: sum(row["attempts"] for row in s["fences"])),
 )
 # fmt: on

@@ -215,8 +215,8 @@ RULES: tuple[tuple[tuple[str, ...], Callable[[_Case], object], str], ...] = (
     (("set",), lambda c: c.new != c.old, "node {node} is so already"),
     (("configure",), lambda c: c.after.settings != c.node_list.settings, "it is so already"),
     (("configure",), lambda c: _may_split(c.node_list) == _may_split(c.after),
-     "policies two_node and none go with fence agents, which are read at the start: change the policy in all "
-     "files, and restart the daemons one after another"),
+     "policies two_node and none go with STONITH agents, which are read at the start: change the policy in "
+     "all files, and restart the daemons one after another"),
     (("configure",), lambda c: c.node_list.word or not c.after.word or c.situation.manual_files,
      "policy manual cannot begin by a command: set it in all files, and restart the daemons one after another"),
     (("remove", "replace"), lambda c: not c.node_list.word or c.change.node not in c.node_list.word.nodes,

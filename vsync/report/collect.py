@@ -33,7 +33,7 @@ RECORDINGS = 2  #: of those that the daemon has written by itself
 _PYTHON = (sys.executable, "-P", "-m")  # -P: no module of the current folder
 _ABOUT = """\
 A report of one vsync node. Times are UTC.
-It has no cluster keys, options of fence agents, value blocks or messages.
+It has no cluster keys, options of STONITH agents, value blocks or messages.
 It has addresses, and names of hosts, users, programs, groups and locks.
 """
 

@@ -126,9 +126,9 @@ class Engine(EngineState):
         if urgent:
             self.queue.appendleft(entry)
         elif len(self.queue) >= self.config.send_queue:
-            raise Backpressure(f"{len(self.queue)} messages wait for the token")
+            raise Backpressure(f"{len(self.queue)} messages wait for the ring's token")
         elif size > self.config.packet_bytes and len(self.queue) >= MAX_LARGE:
-            raise Backpressure(f"{len(self.queue)} messages wait for the token, too many to take in a large one")
+            raise Backpressure(f"{len(self.queue)} messages wait for the ring's token, too many for a large one")
         else:
             self.queue.append(entry)
         token_visit.wake(self, now)

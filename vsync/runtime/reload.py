@@ -18,7 +18,7 @@ _log = get_logger("vsync.daemon")
 _APPLIED = ("log_level", "log_format")
 _RESTART = "restart this node"
 _ALL_AT_ONCE = "stop all nodes, then start them with the new value"
-_SHARED = "vsync config show says what is in force; vsync config set changes it at all nodes"
+_SHARED = "vsync config show says what is in force; vsync config set changes it on all nodes"
 #: By the beginning of a key. All other keys need a restart.
 _REMEDIES = {
     "cluster.name": _ALL_AT_ONCE,

@@ -39,7 +39,7 @@ _DROPS = {
 _SAME_MEMBERS = {
     Reason.NODES: "the nodes or settings of the cluster were changed",
     Reason.ASKED: "an operator or a service asked for a new view",
-    Reason.TOKEN_LOST: "the token was lost; the members are the same",
+    Reason.TOKEN_LOST: "the ring's token was lost; the members are the same",
 }
 
 

@@ -2,7 +2,7 @@
 
 ::
 
-    # vsync cluster key. Keep it secret; every node of the cluster needs this same file, mode 0600.
+    # vsync cluster key. Keep it secret; every node needs this same file, with permissions 0600 or 0640.
     vsync-key-1 4k7P…=
 
 Every other key is derived from it, each purpose with a label of its own, so that no two uses share a key. Whoever
@@ -27,7 +27,7 @@ __all__ = ["ClusterKey", "create_key_file", "load_key"]
 
 KEY_BYTES = 32
 _TAG = "vsync-key-1"
-_COMMENT = "# vsync cluster key. Keep it secret; every node of the cluster needs this same file, mode 0600.\n"
+_COMMENT = "# vsync cluster key. Keep it secret; every node needs this same file, with permissions 0600 or 0640.\n"
 _MAX_FILE = 4096
 
 
@@ -108,7 +108,8 @@ def load_key(path: str | os.PathLike[str], *, any_owner: bool = False) -> Cluste
     except FileNotFoundError:
         _fail(path, "is missing; copy the cluster's key file there, or make one with: vsync keygen -o FILE")
     except OSError as e:
-        _fail(path, f"cannot be read: {e.strerror}; give it to the node's user, or to root:GROUP with mode 0640")
+        remedy = "give it to the node's user, or to root:GROUP with permissions 0640"
+        _fail(path, f"cannot be read: {e.strerror}; {remedy}")
     try:
         state = os.fstat(fd)
         if not stat.S_ISREG(state.st_mode):
@@ -119,7 +120,7 @@ def load_key(path: str | os.PathLike[str], *, any_owner: bool = False) -> Cluste
         if state.st_mode & (0o077 if state.st_uid else 0o037):
             mode = stat.S_IMODE(state.st_mode)
             right = 640 if state.st_gid and not state.st_uid else 600  # the node may read it by its group
-            _fail(path, f"may be accessed by other users (mode {mode:04o}); do: chmod {right} {path}")
+            _fail(path, f"may be accessed by other users (permissions {mode:04o}); do: chmod {right} {path}")
         raw = os.read(fd, _MAX_FILE + 1)
     finally:
         os.close(fd)

@@ -48,7 +48,7 @@ def margin(status: Status) -> Margin | None:
     else:
         text = "whichever it is" if at_once == 1 else "whichever they are"
     if at_once and policy in ("two_node", "none"):
-        text += "; locks need node fencing, or unsafe = true"
+        text += "; locks need STONITH, or unsafe = true"
     if at_once and "corosync" in status.get("transport", {}):
         text += ", if corosync keeps its quorum"
     return Margin(at_once, in_turn, needed, text)

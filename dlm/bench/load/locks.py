@@ -47,7 +47,7 @@ def _session(scene: Watched, client: dlm.Client, count: int) -> Iterator[LoadRow
     cluster = scene.cluster
     with ExitStack() as holders:
         holder, _ = (holders.enter_context(Holder(cluster[name].url, SPACE)) for name in "ab")
-        with scene.measure("locks: take, half of them shared", count) as row:
+        with scene.measure("locks: take, half of them common", count) as row:
             holder.fill("", count)
         yield row
         with scene.measure("locks: list", count) as row:

@@ -297,7 +297,7 @@ class Fencing:
         }
 
     def words(self, target: Member) -> str:
-        """How far it is, for people: behind "waiting for fencing of node c"."""
+        """How far it is, for people: behind "waiting for STONITH of node c"."""
         row = self.row(target)
         if row["actor"] is None:
             return f"no member has an agent for node {self._host.config.name(target.node)}"

@@ -43,7 +43,7 @@ def _recovered(service: LockNode, session: int, rid: int, args: Args) -> None:
         text = f"nothing in lockspace {space!r} waits for recovery from a failure of node {name}"
         raise BadArgument(text, code="no_failure")
     if not all(map(service.recovery.ready, found)):
-        text = f"node {name} may still hold locks in lockspace {space!r}: it is not fenced yet, or its leases run"
+        text = f"node {name} may still hold locks in lockspace {space!r}: it waits for STONITH, or its leases run"
         raise BadArgument(text, code="early")
     service.recovery.recovered(session, rid, found, _who(service, session))
 
@@ -67,7 +67,7 @@ def _fence_ack(service: LockNode, session: int, rid: int, args: Args) -> None:
     _check_administrator(service, session)
     _check_view(service)
     if not service.fencing.acknowledge(session, rid, target, _who(service, session)):
-        raise BadArgument(f"nothing waits for node {name} to be fenced", code="unknown")
+        raise BadArgument(f"nothing waits for STONITH of node {name}", code="unknown")
     service.host.event("dlm.fence_ack", target=name, uid=who.uid, pid=who.pid, program=who.name)
 
 

@@ -90,7 +90,7 @@ def _fencing(service: LockNode, failures: list[Failure]) -> Iterator[WaitReason]
         mine = [each for each in failures if each.member == member and each.needs & FENCING]
         since = service.replica.now - min(each.since for each in mine)
         name, row = service.host.config.name(member.node), service.fencing.row(member)
-        text = f"waiting for fencing of node {name} since {_span(since)}; {service.fencing.words(member)}"
+        text = f"waiting for STONITH of node {name} since {_span(since)}; {service.fencing.words(member)}"
         remedy = f"if the node is certainly down: dlm fence-ack {name}"
         if row["actor"] is None:
             remedy = f"configure an agent, [dlm.fencing.{name}], at some node; or {remedy}"
@@ -133,7 +133,7 @@ def _stable(service: LockNode, key: bytes | None) -> Iterator[WaitReason]:
     if count:
         since = service.replica.now - backlog.unstable_since
         text = f"{count} answer{'s' if count > 1 else ''} wait until all members have what decided them"
-        remedy = "nothing to do: it takes two rotations of the token; if it lasts, vsync status shows who is slow"
+        remedy = "nothing to do: it takes two rotations of the ring; if it lasts, vsync status shows who is slow"
         yield _row("stable", f"{text}, since {_span(since)}", remedy, since)
 
 

@@ -75,7 +75,7 @@ def test_lockspaces_that_the_file_does_not_name_are_nobodys_mistake():
 @pytest.mark.parametrize(("fenced", "missing"), [((), "n2, n3"), ((2,), "n3"), ((1, 2, 3), "")])
 def test_fencing_without_agents(log, fenced, missing):
     bus = FencedBus(fenced=fenced)
-    text = f"lockspace default wants fencing, but there is no agent for {missing} in [dlm.fencing]"
+    text = f"lockspace default wants STONITH, but there is no agent for {missing} in [dlm.fencing]"
     assert notice(bus, 1).startswith(text) if missing else notice(bus, 1) == ""
     assert any(event == "dlm.no_fence_agent" for event, _ in log) == bool(missing)
 
@@ -89,7 +89,7 @@ def test_the_configuration_alone_shows_that_agents_are_missing():
     peers = tuple(Peer(i, name, (f"127.0.0.1:{i}",)) for i, name in ((1, "a"), (2, "b")))
     wanting = {"lockspace": {"disks": {"fencing": True}}}
     (advice,) = DlmService(ClusterConfig("test", 1, peers, sections={"dlm": wanting})).advice()
-    assert advice.startswith("lockspace disks wants fencing, but there is no agent for b in [dlm.fencing]")
+    assert advice.startswith("lockspace disks wants STONITH, but there is no agent for b in [dlm.fencing]")
     agents = {"fencing": {"b": {"agent": "fence_test"}}}
     assert DlmService(ClusterConfig("test", 1, peers, sections={"dlm": wanting | agents})).advice() == []
     assert DlmService(ClusterConfig("test", 1, peers)).advice() == []

@@ -21,9 +21,9 @@ ROWS = [
 PLAIN = {"answer": "delivery", "lock_delay_ms": 0, "fencing": False, "recovery": False}
 
 TABLE = """\
-SPACE    OWNER  GROUP  MODE  VALUE  NAMES  STATE    OPTIONS
-default  root   root   0666  1024   3      open     -
-web\\x1b  4711   4712   0060  65536  0      closing  stable,fencing,lock_delay=1.5s
+SPACE    OWNER  GROUP  PERMISSIONS  VALUE  NAMES  STATE    OPTIONS
+default  root   root   0666         1024   3      open     -
+web\\x1b  4711   4712   0060         65536  0      closing  stable,fencing,lock_delay=1.5s
 """
 
 

@@ -22,7 +22,7 @@ EVERYTHING = {**ROW, "space": "*", "needs": "fencing", "names": None}
 RECOVERY = {"space": "default", "node": 3, "incarnation": 7, "position": 12, "names": 2, "ready": True}
 WAITING = {
     "for": "fencing", "node": 3, "nodes": [3], "space": None, "since_us": 41_000_000, "until_us": None,
-    "text": "waiting for fencing of node 3 since 41 s; actor node 1; agent exit 1",
+    "text": "waiting for STONITH of node 3 since 41 s; actor node 1; agent exit 1",
     "remedy": "repair the agent or its device; or if the node is certainly down: dlm fence-ack c",
 }  # fmt: skip
 

@@ -113,14 +113,14 @@ def test_status_shows_what_is_refused(capsys: pytest.CaptureFixture[str]) -> Non
 
 
 def test_status_shows_what_a_service_waits_for(capsys: pytest.CaptureFixture[str]) -> None:
-    waiting = [{"text": "waiting for the fencing of node 3 since 41 s", "remedy": "dlm fence-ack c"}]
+    waiting = [{"text": "waiting for STONITH of node 3 since 41 s", "remedy": "dlm fence-ack c"}]
     render.status({
         "cluster": "prod", "node": {"name": "alpha", "id": 1}, "view": None, "nodes": [],
         "services": {"dlm": {"state": "running", "fences": [1], "waiting": waiting}},
         "ring": {"state": "operational", "delivered": 0, "queue": 0, "refused": [], "counters": {}},
     }, verbose=True)  # fmt: skip
     lines = capsys.readouterr().out.splitlines()
-    assert lines[2:4] == ["dlm: waiting for the fencing of node 3 since 41 s", "     dlm fence-ack c"]
+    assert lines[2:4] == ["dlm: waiting for STONITH of node 3 since 41 s", "     dlm fence-ack c"]
     assert lines[-1] == "dlm: state=running  fences[1]"
 
 

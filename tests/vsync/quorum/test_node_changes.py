@@ -99,7 +99,7 @@ REFUSED = [
     (AGREED, configure("timing.keep_ms", 10000), Situation(present=(1,)), "all nodes are members"),
     (AGREED, configure("timing.keep_ms", 10000), Situation(present=(1, 2), know_keep=False), "and upgraded"),
     (AGREED, change("key_store", 0, key_store=ADOPTING, stored_at=(1,)), Situation((1,)), "is adopted only while"),
-    (AGREED, configure("quorum.policy", "none"), Situation(present=(1, 2)), "go with fence agents"),
+    (AGREED, configure("quorum.policy", "none"), Situation(present=(1, 2)), "go with STONITH agents"),
     (
         AGREED,
         configure("quorum.auto_tie_breaker", True),

@@ -169,5 +169,5 @@ def test_the_history_says_why_and_is_bounded():
     assert add([1, 2], "token lost", (Member(2, 2),)) == "host2 joined again after a time apart"
     assert add([1], "token lost") == "host2 left: not heard by all"
     for _ in range(VIEWS):
-        assert add([1], "token lost") == "the token was lost; the members are the same"
+        assert add([1], "token lost") == "the ring's token was lost; the members are the same"
     assert len(history.rows(0)) == VIEWS

@@ -97,7 +97,7 @@ def test_back_pressure_reaches_the_submitter_and_ends() -> None:
     assert world.data(1) == [b"%d" % n for n in range(taken)]
     for _ in range(64):
         world.engines[2].submit(b"x" * 1000, world.now)
-    with pytest.raises(Backpressure, match="too many to take in a large one"):
+    with pytest.raises(Backpressure, match="too many for a large one"):
         for _ in range(10):
             world.engines[2].submit(b"x" * 1000, world.now)
     world.engines[2].submit(b"a small one", world.now)

@@ -58,7 +58,7 @@ def test_nothing_is_overwritten(key_file: Path) -> None:
 @pytest.mark.parametrize("mode", [0o650, 0o604, 0o660, 0o644, 0o601])
 def test_others_must_not_read_it(key_file: Path, mode: int) -> None:
     key_file.chmod(mode)
-    with pytest.raises(ConfigError, match=rf"other users \(mode {mode:04o}\); do: chmod 600"):
+    with pytest.raises(ConfigError, match=rf"other users \(permissions {mode:04o}\); do: chmod 600"):
         load_key(key_file)
 
 

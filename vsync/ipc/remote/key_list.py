@@ -20,7 +20,7 @@ from vsync.ipc.remote.tls import node_context, pem_parts, reason
 __all__ = ["MAX_ID", "ClientKey", "KeyList", "read_key_list"]
 
 MAX_ID = (1 << 31) - 1  #: of a user or a group
-_HEAD = "# Written by vsync clients. Keep it secret, and the same at all nodes.\nversion = 1\n"
+_HEAD = "# Written by vsync clients. Keep it secret, and the same on all nodes.\nversion = 1\n"
 
 
 class ClientKey(NamedTuple):
@@ -71,7 +71,7 @@ def read_key_list(path: str) -> tuple[KeyList, ssl.SSLContext]:
     except ConfigError:
         raise
     except PermissionError as e:
-        remedy = "give it to the node's user, or to root:GROUP with mode 0640"
+        remedy = "give it to the node's user, or to root:GROUP with permissions 0640"
         raise ConfigError(f"the key list {path} cannot be read: {e.strerror}; {remedy}") from None
     except (OSError, ValueError) as e:
         remedy = "make it with vsync clients add, or copy it from another node"

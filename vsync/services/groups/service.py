@@ -200,7 +200,7 @@ class GroupService(Service):
             raise RequestFailed("invalid", "data must be bytes")
         safe = _safe(client, group, args)
         if (session, group) in self._parked:
-            raise Backpressure("earlier messages of this session wait for the token")
+            raise Backpressure("earlier messages of this session wait for the ring's token")
         if len(data) > MAX_MESSAGE:
             raise MessageTooLarge(f"message of {len(data)} bytes; the limit is {MAX_MESSAGE}")
         if args.get("wait"):
@@ -234,7 +234,7 @@ class GroupService(Service):
     def _request_accepted(self, client: Client, rid: int, group: str, args: Args) -> None:
         """For a client that was interrupted, and does not know whether it has sent a batch."""
         if (client.session, group) in self._parked:
-            raise Backpressure("a batch of this session waits for the token")
+            raise Backpressure("a batch of this session waits for the ring's token")
         self.host.reply(client.session, rid, {})
 
     def _request_flush(self, session: int, rid: int) -> None:
@@ -242,7 +242,7 @@ class GroupService(Service):
             self.host.reply(session, rid, {})
             return
         if self.clients.unsent:
-            raise Backpressure("earlier messages wait for the token")
+            raise Backpressure("earlier messages wait for the ring's token")
         self.clients.flush(WaitingSend(session, rid, True, self.stream.ring.get("primary", False)))
 
     def _request_claim(self, client: Client, rid: int, group: str, args: Args) -> None:

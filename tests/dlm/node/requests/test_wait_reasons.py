@@ -109,11 +109,11 @@ def test_fencing() -> None:
     fail_3(bus, b"A", b"B")
     bus.advance(41 * SECOND)
     row = waits(bus, 1)["fencing"]
-    assert row["text"].startswith("waiting for fencing of node n3 since 41 s; actor node n1; agent exit 1")
+    assert row["text"].startswith("waiting for STONITH of node n3 since 41 s; actor node n1; agent exit 1")
     assert (row["node"], row["since_us"], row["until_us"]) == (3, 41 * SECOND, None)
     assert "repair the agent" in row["remedy"]
     assert "dlm fence-ack n3" in row["remedy"]
-    assert waits(bus, 2, key=b"\0A")["fencing"]["text"].startswith("waiting for fencing of node n3")
+    assert waits(bus, 2, key=b"\0A")["fencing"]["text"].startswith("waiting for STONITH of node n3")
     assert "fencing" not in waits(bus, 2, key=b"\0free")
 
 
