@@ -69,6 +69,6 @@ class LockAllBase(LockObject[G]):
 
 
 class LockAll(LockAllBase[HeldAll], BlockingLock[HeldAll]):
-    """A multi-lock for threads."""
+    """Several names that are locked at one moment or not at all. For threads."""
 
     handle_class = HeldAll

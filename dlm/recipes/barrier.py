@@ -225,7 +225,7 @@ class BarrierBase:
 
 
 class Barrier(BarrierBase, Block[Passage]):
-    """A barrier for threads; see ``BarrierBase``."""
+    """Lets ``parties`` parties wait for each other. For threads; see ``BarrierBase``."""
 
     wait = blocking_call(BarrierBase._wait)
 

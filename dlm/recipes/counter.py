@@ -192,7 +192,7 @@ class CounterBase:
 
 
 class Counter(CounterBase, Block["Counter"]):
-    """A counter for threads; see ``CounterBase``."""
+    """One whole number for the cluster, opened by ``with``. For threads; see ``CounterBase``."""
 
     value = property(blocking_call(CounterBase._read))
     add = blocking_call(CounterBase._add)

@@ -363,7 +363,7 @@ class Term(TermBase[Held], BlockingHandle):
 
 
 class Election(ElectionBase[Term]):
-    """A candidate for threads; see ``ElectionBase``."""
+    """A candidate in the election of one leader. For threads; see ``ElectionBase``."""
 
     term_class = Term
     campaign = blocking_call(ElectionBase[Term]._campaign)

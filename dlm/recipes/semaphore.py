@@ -317,7 +317,7 @@ class Permit(PermitBase[Held], BlockingHandle):
 
 
 class Semaphore(SemaphoreBase[Permit], Block[Permit]):
-    """A semaphore for threads; see ``SemaphoreBase``."""
+    """Lets up to ``permits`` holders in at once. For threads; see ``SemaphoreBase``."""
 
     permit_class = Permit
     acquire = blocking_call(SemaphoreBase[Permit]._acquire)

@@ -20,7 +20,7 @@ OnBlocking = Callable[["Held", Mode], object]  #: with the mode that another cli
 
 
 class Loss(LossBase):
-    """Is set when a lock is lost, like a ``threading.Event``, and has the ``reason``; see ``LossBase``."""
+    """Is set when a lock is lost, like a ``threading.Event``, and has the ``reason``. See ``LossBase``."""
 
     wait = blocking(LossBase._wait)
 

@@ -65,7 +65,7 @@ class LockClient(Generic[H]):
 
     @property
     def state(self) -> str:
-        """``offline``: no session. ``open``. ``suspended``: a session, but no lease. ``closed``: by the program."""
+        """``offline`` (no session), ``open``, ``suspended`` (no lease) or ``closed`` (by the program)."""
         return self.connection.state()[0]
 
     @property

@@ -26,7 +26,7 @@ class Watching(Inbox):
 
 
 class GroupWatch(Watching):
-    """Iterate over it in one thread: it returns the current ``View``, then every change.
+    """Iterates over the views of a group. Use it in one thread: it gives the current ``View``, then every change.
 
     The loop ends after ``close``, and raises ``NotConnected`` when the session ends. It raises ``RequestFailed``
     with code ``denied`` if the group has got permissions that exclude this user.

@@ -13,7 +13,9 @@ __all__ = ["ReplicatedDict"]
 
 
 class ReplicatedDict:
-    """Lives in the memory of its members. Calls are linearizable, and wait and raise as those of ``Replica``.
+    """A dictionary in the memory of its members.
+
+    Calls are linearizable, and wait and raise as those of ``Replica``.
 
     ``node`` is a ``Client`` or a ``Node``. Keys are text, bytes or integers; values are what msgpack can express.
     ``on_change(key, old, new)`` is called in the replica's thread, with ``MISSING`` for an absent key.

@@ -15,6 +15,8 @@ __all__ = ["MISSING", "Entries", "Key", "OnChange", "change", "change_if"]
 
 
 class _Missing(enum.Enum):
+    """Stands in place of a value: the key is absent."""
+
     MISSING = "MISSING"
 
     def __repr__(self) -> str:

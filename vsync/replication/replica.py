@@ -95,8 +95,7 @@ class Replica:
         self._call(None, timeout)
 
     def resume(self, timeout: float | None = None) -> None:
-        """As ``sync``. But if the newest state is lost, all members go on from the best copy that one of them has.
-        """
+        """As ``sync``, but if the newest state is lost, all members go on from their best copy."""
         member = self._calls.member
         member.resuming = not member.active
         try:

@@ -34,7 +34,7 @@ RECORDER_BYTES = 16 << 20
 
 
 class Node:
-    """One node. Its ring runs on a thread of its own; no user code runs there.
+    """A node inside this program. Its ring runs on a thread of its own; no user code runs there.
 
     * ``config``: a ``ClusterConfig`` or the path of a configuration file
     * ``name``: which of its nodes this is; default: the one that the configuration names

@@ -32,7 +32,7 @@ _MAX_FILE = 4096
 
 
 class ClusterKey:
-    """A secret that appears neither in logs nor in a traceback."""
+    """The secret of a cluster. It appears neither in logs nor in a traceback."""
 
     __slots__ = ("_secret",)
 

@@ -21,7 +21,7 @@ NEEDS_KEY = "engine corosync needs a key, as corosync may not protect messages: 
 
 @dataclass(frozen=True, slots=True)
 class TransportConfig:
-    """``kind`` and ``key`` are the same on all nodes, the rest is this node's own."""
+    """How nodes reach each other. ``kind`` and ``key`` are the same on all nodes, the rest is this node's own."""
 
     kind: str = "zmq"  #: zmq, udp or corosync
     key: ClusterKey | None = None  #: without one only loopback addresses are accepted
