@@ -42,8 +42,7 @@ __all__ = [
 class DLMError(Exception):
     """The base of all exceptions of this package.
 
-    ``str()`` is a sentence for people. ``rule`` is the id of the rule that was broken, if there is one;
-    docs/design/lock-rules.md lists them.
+    ``str()`` is a sentence for people. ``rule`` is empty, or an id of docs/reference/exceptions.md.
     """
 
     rule = ""
@@ -103,7 +102,7 @@ class LockLost(LockError):
 
 
 class LockSuspended(LockLost):
-    """The lease has run out (``reason`` is ``lease``): the node has lost contact to the others, or does not run.
+    """The lease has run out. ``reason`` is ``lease``: the node has lost contact to the others, or does not run.
 
     Others may get the lock, so stop using what it protects. If nobody does it is valid again when the node is back.
     """
@@ -170,7 +169,7 @@ class SessionLost(NotConnected):
 class InvalidRequest(DLMError, ValueError):
     """The request is not valid. ``code`` is a word for the reason that does not change between releases.
 
-    ``rule`` is the rule in docs/design/lock-rules.md that it breaks, if there is one.
+    ``rule`` is empty, or an id of docs/reference/exceptions.md.
     """
 
     def __init__(self, message: str = "", *, code: str = "invalid", rule: str = "") -> None:

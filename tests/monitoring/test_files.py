@@ -15,6 +15,7 @@ from vsync.metrics import collector, locks, node
 
 METRICS = (*collector.DAEMON, *collector.CHECK, *node.NODE, *locks.LOCKS)
 PAGE = (ROOT / "docs/monitoring.md").read_text()
+REFERENCE = (ROOT / "docs/reference/metrics.md").read_text()
 CASES = Path(__file__).with_name("alerts_test.yml")
 
 
@@ -34,11 +35,12 @@ def test_every_alert_has_a_remedy_a_test_and_a_row():
 
 def test_the_page_lists_every_metric():
     for metric in METRICS:
-        assert f"| `{metric.name}` | {', '.join(metric.labels)} | {metric.meaning} |" in PAGE
+        labels = f"{{{','.join(metric.labels)}}}" if metric.labels else ""
+        assert f"- `{metric.name}{labels}`: {metric.meaning}\n" in REFERENCE
 
 
 def test_only_metrics_that_exist_are_used():
-    text = RULES + PAGE + (CONFIGS / "dashboard.json").read_text()
+    text = RULES + PAGE + REFERENCE + (CONFIGS / "dashboard.json").read_text()
     assert set(re.findall(r"\b(?:vsync|dlm)_\w*[a-z]\b", text)) == {metric.name for metric in METRICS}
 
 

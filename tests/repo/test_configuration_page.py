@@ -1,4 +1,4 @@
-"""docs/configuration.md has exactly the keys that the program knows, with their defaults."""
+"""docs/reference/settings.md has exactly the keys that the program knows, with their defaults."""
 
 import re
 import tomllib
@@ -10,7 +10,7 @@ from vsync.config.plugins import load_services
 from vsync.config.table import Section
 from vsync.types import QuorumConfig, Timing
 
-PAGE = Path(__file__).parents[2] / "docs/configuration.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/settings.md"
 #: A table of each kind, so that the program asks for all of its keys.
 CONFIG = """
 cluster.name = "keys"
@@ -29,7 +29,7 @@ def documented() -> dict[str, dict[str, str]]:
     """By section: each key and its default."""
     sections = re.split(r"^## `\[+(.+?)\]+`$", PAGE.read_text(), flags=re.MULTILINE)[1:]
     return {
-        name: dict(re.findall(r"^\| `(\w+)` \| (.+?) \|", text, re.MULTILINE))
+        name: dict(re.findall(r"^- `(\w+)` \((.+?)\): ", text, re.MULTILINE))
         for name, text in zip(sections[::2], sections[1::2], strict=True)
     }
 
@@ -63,3 +63,20 @@ def test_defaults():
         for key, value in values.items():
             text = page[section][key].strip("`")
             assert tomllib.loads(f"x = {text}")["x"] == (str(value) if isinstance(value, Path) else value), key
+
+
+def test_defaults_that_no_dataclass_has(monkeypatch, tmp_path):
+    page, get, compared = documented(), Section._get, set()
+
+    def compare(section, key, kind, wanted, default):
+        name = re.sub(r"\[\d+\]$", "", section.path)
+        if default is not None and (stated := re.fullmatch(r"`([^`]*)`", page.get(name, {}).get(key, ""))):
+            assert tomllib.loads(f"x = {stated[1]}")["x"] == default, f"{name}.{key}"
+            compared.add(key)
+        return get(section, key, kind, wanted, default)
+
+    monkeypatch.setattr(Section, "_get", compare)
+    file = tmp_path / "vsyncd.toml"
+    file.write_text(CONFIG)
+    load_services(load(file).cluster)
+    assert compared >= {"engine", "transport", "votes", "keys", "timeout_ms", "answer", "lock_delay_ms", "retries"}

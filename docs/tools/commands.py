@@ -1,0 +1,84 @@
+"""The page of commands and exit codes."""
+
+from __future__ import annotations
+
+import re
+import signal
+from collections.abc import Iterator
+
+import click
+
+from dlm.cli.run import job, locked_command
+from docs.tools.text import sentence
+from vsync.cli.options import EXIT_ERROR, EXIT_NOT_PRIMARY, EXIT_UNREACHABLE
+from vsync.health.finding import Level
+from vsync.install.commands import Command, Option, all_commands
+
+COMMON = """\
+- `-h`, `--help`: explains every option of a command; so do the man pages.
+- `-u`, `--url`: the daemon's socket or `vsync://HOST:PORT`.
+  Default: `$VSYNC_URL`, else `unix:///run/vsync/vsyncd.sock`.
+- `--version`: of a program.
+- `--json`: print JSON; most commands that show something take it."""
+EVERYWHERE = {"--help", "--version", "--url", "--json"}  #: not named at each command
+USAGE = click.UsageError.exit_code
+EXIT_CODES: dict[str, dict[int | str, str]] = {
+    "`vsync`, `dlm`": {
+        0: "success",
+        EXIT_ERROR: "error, or nothing found",
+        USAGE: "wrong usage",
+        EXIT_NOT_PRIMARY: "no quorum",
+        EXIT_UNREACHABLE: "no daemon",
+        128 + signal.SIGINT: "interrupted",
+    },
+    "`vsync check`": {
+        Level.OK.value: "fine",
+        Level.WARNING.value: "warning",
+        Level.CRITICAL.value: "critical, or no daemon",
+        Level.UNKNOWN.value: "unknown, or wrong usage",
+    },
+    "[`dlm run`](../run.md)": {
+        USAGE: "wrong usage",
+        locked_command.UNREACHABLE: "no daemon",
+        locked_command.NOT_ACQUIRED: "not granted",
+        locked_command.LOCK_LOST: "lock lost",
+        job.OWN_FAILURE: "another error",
+        job.CANNOT_EXECUTE: "command not executable",
+        job.NOT_FOUND: "command not found",
+        "128+n": "ended by signal n; else that of the command",
+    },
+    "`vsyncd`": {0: "left the cluster", EXIT_ERROR: "error", USAGE: "wrong usage"},
+}
+
+
+def blocks() -> Iterator[str]:
+    """Give the paragraphs of the page."""
+    yield "# Commands"
+    yield "## Common options"
+    yield COMMON
+    yield "A `TIME` is seconds, or has a unit: `500ms`, `5s`, `1.5m`, `1h`. A `NODE` is a name or an id."
+    yield "## Exit codes"
+    yield "\n".join(
+        f"- {who}: {'; '.join(f'**{code}** {meaning}' for code, meaning in table.items())}."
+        for who, table in EXIT_CODES.items()
+    )
+    commands = all_commands().values()
+    for program in ("vsync", "dlm", "vsyncd"):
+        yield f"## `{program}`"
+        yield "\n".join(
+            f"- `{_usage(command)}`: {sentence(command.text, command.words)}"
+            for command in commands
+            if command.words.split()[0] == program and (not command.children or "[COMMAND]" in command.usage[0])
+        )
+
+
+def _usage(command: Command) -> str:
+    options = () if "bench" in command.words.split() else command.options
+    shown = "".join(f" {_option(option)}" for option in options if EVERYWHERE.isdisjoint(option.flags))
+    return re.sub(r" \[COMMAND\] \[ARGS\]\.\.\.", "", re.sub(r" \[(OPTIONS|options)\]", shown, command.usage[0]))
+
+
+def _option(option: Option) -> str:
+    value = option.value[1:-1] if option.choices and option.value.startswith("[") else option.value
+    text = "|".join(option.flags) + (f"={value}" if value else "")
+    return text if "[required]" in option.text else f"[{text}]"
