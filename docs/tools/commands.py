@@ -15,12 +15,12 @@ from vsync.health.finding import Level
 from vsync.install.commands import Command, Option, all_commands
 
 COMMON = """\
-- `-h`, `--help`: explains every option of a command; so do the man pages.
+- `-h`, `--help`: explains a command in full; so do the man pages.
 - `-u`, `--url`: the daemon's socket or `vsync://HOST:PORT`.
   Default: `$VSYNC_URL`, else `unix:///run/vsync/vsyncd.sock`.
 - `--version`: of a program.
-- `--json`: print JSON; most commands that show something take it."""
-EVERYWHERE = {"--help", "--version", "--url", "--json"}  #: not named at each command
+- `--json`: print JSON, with each fencing token also as a string."""
+EVERYWHERE = {"--help", "--version", "--url"}  #: not named at each command
 USAGE = click.UsageError.exit_code
 EXIT_CODES: dict[str, dict[int | str, str]] = {
     "`vsync`, `dlm`": {
@@ -66,19 +66,23 @@ def blocks() -> Iterator[str]:
     for program in ("vsync", "dlm", "vsyncd"):
         yield f"## `{program}`"
         yield "\n".join(
-            f"- `{_usage(command)}`: {sentence(command.text, command.words)}"
+            _entry(command)
             for command in commands
             if command.words.split()[0] == program and (not command.children or "[COMMAND]" in command.usage[0])
         )
 
 
-def _usage(command: Command) -> str:
-    options = () if "bench" in command.words.split() else command.options
-    shown = "".join(f" {_option(option)}" for option in options if EVERYWHERE.isdisjoint(option.flags))
-    return re.sub(r" \[COMMAND\] \[ARGS\]\.\.\.", "", re.sub(r" \[(OPTIONS|options)\]", shown, command.usage[0]))
+def _entry(command: Command) -> str:
+    options = [option for option in command.options if EVERYWHERE.isdisjoint(option.flags)]
+    as_json = " [--json]" * any("--json" in option.flags for option in options)
+    usage = re.sub(r" \[COMMAND\] \[ARGS\]\.\.\.", "", re.sub(r" \[(OPTIONS|options)\]", as_json, command.usage[0]))
+    lines = [f"- **`{usage}`**: {sentence(command.text, command.words)}"]
+    if "bench" not in command.words.split():  # docs/benchmarks.md has their options
+        lines += [f"  - {_option(option)}" for option in options if "--json" not in option.flags]
+    return "\n".join(lines)
 
 
 def _option(option: Option) -> str:
-    value = option.value[1:-1] if option.choices and option.value.startswith("[") else option.value
-    text = "|".join(option.flags) + (f"={value}" if value else "")
-    return text if "[required]" in option.text else f"[{text}]"
+    flags = ", ".join(option.flags) + (f" {option.value}" if option.value else "")
+    text = re.sub(r"(?<!\S)(--?[a-z][\w-]*|\$\w+)", r"`\1`", " ".join(option.text.split()))
+    return f"`{flags}`: {text}"

@@ -1,4 +1,4 @@
-"""Fencing with real daemons and real programs: the agent of docs/stonith.md, and ``fence_dummy`` where it is."""
+"""Fencing with real daemons and real programs: the documented agent, and ``fence_dummy`` where it is."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
-PAGE = Path(__file__).parents[2] / "docs/stonith.md"
+PAGE = Path(__file__).parents[2] / "docs/testing-programs.md"
 NAME = "journal"
 #: Does what a file says: hangs until the file is gone, or ends at once with the exit code that is in it.
 OBEDIENT = """#!/bin/sh

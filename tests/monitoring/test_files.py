@@ -29,7 +29,7 @@ def test_every_alert_has_a_remedy_a_test_and_a_row():
     alerts = re.findall(r"- alert: (\w+)", RULES)
     assert RULES.count("description:") == len(alerts)
     assert set(re.findall(r'alertname="(\w+)"', CASES.read_text())) == set(alerts)
-    assert re.findall(r"^\| `(Vsync\w+)`", PAGE, re.MULTILINE) == alerts
+    assert re.findall(r"^- `(Vsync\w+)`", REFERENCE, re.MULTILINE) == alerts
     assert set(re.search(r'check!~"(.*?)"', RULES)[1].split("|")) < set(CHECKS)
 
 

@@ -1,4 +1,4 @@
-"""The documentation: its Python runs, its links lead somewhere, the files it names exist."""
+"""The documentation: its links lead somewhere, the files it names exist, and it keeps its rules."""
 
 import re
 from pathlib import Path
@@ -6,10 +6,9 @@ from pathlib import Path
 import pytest
 
 import vsync
+from tests.repo.pages import MANUAL, PAGES, ROOT, blocks, prose
 from vsync.testing.local_cluster import free_ports
 
-ROOT = Path(__file__).parents[2]
-PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("tests/regressions/*.md")])
 #: A node alone, with short timers so that it soon grants locks.
 CONFIG = """
 [cluster]
@@ -31,10 +30,8 @@ FILE = r"(?<![\w/.])((?:vsync|dlm|tests|docs|configs)/[\w./-]*\.(?:py|md|toml))"
 
 
 def snippets(page: Path) -> list[str]:
-    """Its Python, but for whole programs with a ``#!``, which have tests of their own."""
-    if page.name == "pytest.md":  # tests/pytest_plugin runs its examples as a project
-        return []
-    return re.findall(r"^```python\n((?!#!).*?)^```", page.read_text(), re.DOTALL | re.MULTILINE)
+    """The Python of a page for developers, but for whole programs. ``test_examples.py`` runs that of the manual."""
+    return [] if page in MANUAL else [code for code, _ in blocks(page, "python") if not code.startswith("#!")]
 
 
 @pytest.fixture
@@ -81,3 +78,29 @@ def test_files_that_are_named_exist():
     named = [(path, name) for path in PAGES for name in re.findall(FILE, path.read_text())]
     named += [(path, name) for path in code for name in re.findall(FILE, path.read_text()) if name.endswith(".md")]
     assert [f"{path.relative_to(ROOT)}: {name}" for path, name in named if not (ROOT / name).exists()] == []
+
+
+@pytest.mark.parametrize("page", MANUAL, ids=lambda page: page.stem)
+def test_a_word_of_the_manual_has_one_meaning(page):
+    """*Shared* is the mode PR, and a *fence* is a token."""
+    text = " ".join(prose(page).split())
+    assert re.findall(r"(?i)\b(?:fenced|fenc\w+ agents?|node fencing|fencing(?! token|-token)|shar(?:es?|ing))\b", text) == []
+    assert re.findall(r"(?i)\bshared (?:name|host|disk|memory|storage|state)", text) == []
+
+
+@pytest.mark.parametrize("page", MANUAL, ids=lambda page: page.stem)
+def test_the_manual_has_no_rule_number_and_no_old_release(page):
+    if page.name != "exceptions.md":  # it defines the ids of ``error.rule``
+        assert re.findall(r"\b[A-Z]\d\d?\b", prose(page)) == []
+    if page.name != "CHANGELOG.md":
+        assert re.findall(r"\b0\.[12]\.0\b", prose(page)) == []
+
+
+def test_no_page_names_a_commit_or_a_second_machine():
+    found = r"(?<![\w/.])(?:78ab309|4fc77d6|[Cc]ommit [0-9a-f]{7,})\b|slow machine"
+    assert [page.name for page in PAGES if re.search(found, page.read_text())] == []
+
+
+def test_the_manual_stays_short():
+    pages = [page for page in MANUAL if page.name != "CHANGELOG.md"]
+    assert sum(len(page.read_text().split()) for page in pages) < 37_000

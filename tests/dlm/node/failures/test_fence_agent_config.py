@@ -24,6 +24,7 @@ from vsync.types import ClusterConfig, Peer, QuorumConfig
 
 SECOND = 1_000_000
 PAGE = Path(__file__).parents[4] / "docs/stonith.md"
+TRIALS = PAGE.with_name("testing-programs.md")
 PEERS = tuple(Peer(n, name, (f"127.0.0.1:{n}",)) for n, name in enumerate("abc", 1))
 
 
@@ -183,7 +184,7 @@ CLUSTER = '[cluster]\nname = "x"\n[node]\nname = "a"\n'
 
 
 def snippets(language: str) -> list[str]:
-    return re.findall(rf"^```{language}\n(.*?)^```", PAGE.read_text(), re.DOTALL | re.MULTILINE)
+    return re.findall(rf"^```{language}\n(.*?)^```", PAGE.read_text() + TRIALS.read_text(), re.DOTALL | re.MULTILINE)
 
 
 def test_the_tables_on_the_page(tmp_path: Path) -> None:

@@ -1,0 +1,130 @@
+"""The examples of the manual run as they are printed, each by itself, beside ``vsync demo --keep``."""
+
+import contextlib
+import json
+import os
+import re
+import select
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.repo.pages import MANUAL, ROOT, blocks
+from tests.waiting import until
+
+BIN = Path(sys.executable).parent
+ENDLESS = "runs until Ctrl-C"
+#: By page and number: the program, and its output if that is shown. Files and tests have tests of their own.
+EXAMPLES = {
+    f"{page.stem}-{number}": (program, output)
+    for page in MANUAL
+    for number, (program, output) in enumerate(blocks(page, "python"), 1)
+    if not program.startswith("#!") and page.name != "pytest.md"
+}
+
+
+@contextlib.contextmanager
+def running(*command, env, cwd=None):
+    """Yield a process. ``line`` returns its next line."""
+    options = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "bufsize": 0}
+    with subprocess.Popen(command, env=env, cwd=cwd, **options) as process:
+
+        def line():
+            assert select.select([process.stdout], [], [], 90)[0]
+            return process.stdout.readline().decode() or process.stderr.read().decode()
+
+        process.line = line
+        try:
+            yield process
+        finally:
+            process.terminate()
+
+
+@contextlib.contextmanager
+def kept_demo():
+    """Yield the nodes, and the environment of another terminal."""
+    env = os.environ | {"PATH": f"{BIN}:{os.environ['PATH']}", "PYTHONUNBUFFERED": "1"}
+    with running("vsync", "demo", "--keep", "--json", env=env) as demo:
+        said = json.loads(demo.line())
+        yield {node["name"]: node for node in said["nodes"]}, env | {"VSYNC_URL": said["VSYNC_URL"]}
+
+
+@pytest.fixture(scope="module")
+def env():
+    with kept_demo() as (_, env):
+        yield env
+
+
+def python(name, env, cwd=None):
+    return running(sys.executable, "-c", EXAMPLES[name][0], env=env, cwd=cwd)
+
+
+def shell(script, env):
+    return subprocess.run(["sh", "-c", script], env=env, capture_output=True, text=True, timeout=90)
+
+
+def test_examples_look_like_programs():
+    assert len(EXAMPLES) > 20
+    assert [name for name, (program, _) in EXAMPLES.items() if "assert " in program] == []
+
+
+@pytest.mark.live
+@pytest.mark.long
+@pytest.mark.parametrize("name", EXAMPLES)
+def test_an_example_runs(name, env, tmp_path):
+    program, output = EXAMPLES[name]
+    with python(name, env, tmp_path) as process:
+        if ENDLESS in program:
+            assert re.search(r"\d{15}$", process.line())
+            process.send_signal(signal.SIGINT)
+            assert process.wait(90) == -signal.SIGINT
+        else:
+            printed, errors = process.communicate(timeout=90)
+            assert (process.returncode, errors) == (0, b"")
+            assert not re.search(rb"not free|stopped|interrupted|another host", printed)
+            assert output is None or printed.decode() == output
+
+
+@pytest.mark.live
+@pytest.mark.long
+def test_the_tutorial():
+    ((script, _),) = blocks(ROOT / "docs/tutorial.md", "sh")
+    with kept_demo() as (nodes, env):
+        with python("tutorial-1", env) as backup:
+            assert "I hold db" in backup.line()
+            with running("sh", "-c", f"{script}wait", env=env):
+                until(lambda: "waits for EX on db" in shell("dlm show --why db", env).stdout, "the wait")
+                assert re.search(r"\(backup\) of node a, .* holds EX", shell("dlm show --why db", env).stdout)
+                backup.send_signal(signal.SIGINT)
+                until(lambda: shell("dlm show db", env).returncode == 1, "the end of the command")
+        with python("tutorial-1", env) as backup:
+            old = int(backup.line().split()[-1])
+            os.kill(nodes["a"]["pid"], signal.SIGKILL)
+            assert b"LockLost" in backup.communicate(timeout=90)[1]
+        env |= {"VSYNC_URL": nodes["b"]["url"]}
+        assert int(shell("dlm run db -- sh -c 'echo $DLM_FENCE'", env).stdout) > old
+        assert "start vsyncd on a" in " ".join(shell("vsync check", env).stdout.split())
+
+
+@pytest.mark.live
+@pytest.mark.long
+def test_the_leader_survives_an_upgrade_and_not_its_own_end():
+    with kept_demo() as (nodes, env), python("recipes-1", env) as leader:
+        term = leader.line().split()[-1]
+        with python("recipes-1", env | {"VSYNC_URL": nodes["b"]["url"]}) as second:
+            until(lambda: "waits for EX" in shell("dlm show --why scheduler/leader", env).stdout, "a candidate")
+            os.kill(nodes["a"]["pid"], signal.SIGTERM)
+            until(lambda: shell("vsync status", env).returncode == 4, "the end of the daemon")
+            with running("vsyncd", "--config", nodes["a"]["config"], env=env):
+
+                def holders():
+                    shown = shell("dlm show --json scheduler/leader", env).stdout
+                    return '"parked": true' not in shown and term in shown
+
+                until(holders, "the resumed term")
+                assert not select.select([leader.stdout, second.stdout], [], [], 0)[0]
+                leader.kill()
+                assert int(second.line().split()[-1]) > int(term)
