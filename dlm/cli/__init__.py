@@ -1,6 +1,7 @@
 """The program ``dlm``: shows locks, and runs commands under them.
 
 ``dlm run`` is started here, before click and rich are imported, as cron jobs and scripts pay for its start-up time.
+``dlm ctdb-mutex`` is started without the other commands, as CTDB waits for it in each recovery.
 """
 
 from __future__ import annotations
@@ -21,6 +22,10 @@ def main(argv: Sequence[str] | None = None) -> int:
         from dlm.cli.run.command_line import main as run
 
         return run(rest[1:], url)
+    if rest and rest[0] == "ctdb-mutex":
+        from dlm.cli.ctdb_mutex import main as ctdb_mutex
+
+        return ctdb_mutex(arguments)
     from dlm.cli.commands import main as commands
 
     return commands(arguments)

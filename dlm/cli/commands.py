@@ -15,6 +15,7 @@ import click
 import dlm
 from dlm.cli.bench import bench
 from dlm.cli.break_lock import break_lock
+from dlm.cli.ctdb_mutex import ctdb_mutex
 from dlm.cli.failures import failures, fence_ack, fence_check, fences, recovered
 from dlm.cli.history import history
 from dlm.cli.ls import ls
@@ -69,6 +70,7 @@ def program() -> None:
 
 for _command in (
     ls, bench, space, history, failures, recovered, fences, fence_ack, fence_check, record, replay, break_lock,
+    ctdb_mutex,
 ):  # fmt: skip
     program.add_command(_command)
 
