@@ -5,7 +5,6 @@ Each cell is one line of text, whatever users have put into it (``vsync.helpers.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
@@ -13,6 +12,7 @@ import click
 
 import dlm
 from dlm.types.names import NO_NAMES, name_text
+from vsync.helpers.json_output import json_text
 from vsync.helpers.text_table import say, show
 
 __all__ = [
@@ -20,7 +20,6 @@ __all__ = [
     "print_table", "where_queues_are",
 ]  # fmt: skip
 
-SCHEMA = 1  #: "v" in JSON
 LOCK_COLUMNS = ("RESOURCE", "MODE", "HOLDERS", "WAITERS", "FENCE", "VALUE", "PROGRAMS")
 
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
@@ -34,7 +33,7 @@ in_space = click.option(
 
 def print_json(**content: Any) -> None:
     """Print one JSON object, with the version of its schema first."""
-    click.echo(json.dumps({"v": SCHEMA, **content}, check_circular=False))
+    click.echo(json_text(content))
 
 
 def print_locks(rows: Iterable[dlm.LockInfo], nodes: Mapping[int, str]) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import shutil
 from dataclasses import asdict
 from datetime import UTC, datetime
@@ -22,7 +21,7 @@ from vsync.cli.invite import invite
 from vsync.cli.keys import keys
 from vsync.cli.metrics import metrics
 from vsync.cli.nodes import nodes
-from vsync.cli.options import EXIT_NOT_PRIMARY, SCHEMA, daemon_options, print_json
+from vsync.cli.options import EXIT_NOT_PRIMARY, daemon_options, print_json
 from vsync.cli.report import report
 from vsync.cli.setup import adopt, init, join
 from vsync.cli.status import status
@@ -31,6 +30,7 @@ from vsync.cli.view import view as view_command
 from vsync.cli.web import web
 from vsync.client.client import connect
 from vsync.errors import VsyncError
+from vsync.helpers.json_output import json_text
 from vsync.helpers.option_types import MAX_COUNT
 from vsync.helpers.text_table import say
 
@@ -93,7 +93,7 @@ def watch(url: str | None, as_json: bool, count: int | None) -> int:
         for number, view in enumerate(client.views(), 1):
             now = datetime.now(UTC).isoformat(timespec="milliseconds")
             if as_json:
-                click.echo(json.dumps({"v": SCHEMA, "time": now, **asdict(view)}))
+                click.echo(json_text({"time": now, **asdict(view)}))
             else:
                 say(f"{now}  {render.view_line(view)}")
             if number == count:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -12,13 +11,13 @@ import click
 from vsync.client.client import Client
 from vsync.errors import RequestFailed, VsyncError
 from vsync.helpers.habits import url_option
+from vsync.helpers.json_output import json_text
 from vsync.helpers.option_types import time_type
 
 __all__ = [
     "EXIT_ERROR",
     "EXIT_NOT_PRIMARY",
     "EXIT_UNREACHABLE",
-    "SCHEMA",
     "daemon_options",
     "listen_address",
     "manage",
@@ -29,7 +28,6 @@ __all__ = [
 
 EXIT_ERROR, EXIT_NOT_PRIMARY, EXIT_UNREACHABLE = 1, 3, 4
 LISTEN = r"(?:([A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]):)?([0-9]{1,5})"
-SCHEMA = 1  #: the "v" of every JSON object
 _MANAGE_S = 120.0  # the daemon gives up sooner
 
 seconds = time_type()  #: the type of an option for any time
@@ -63,8 +61,4 @@ def manage(client: Client, verb: str, **args: Any) -> dict[str, Any]:
 
 def print_json(answer: Mapping[str, Any]) -> None:
     """Print a daemon's answer as one JSON object."""
-    click.echo(json.dumps({"v": SCHEMA, **answer}, indent=2, default=_jsonable))
-
-
-def _jsonable(value: object) -> str:
-    return value.decode("utf-8", "backslashreplace") if isinstance(value, bytes) else str(value)
+    click.echo(json_text(answer, indent=2))
