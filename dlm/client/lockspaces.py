@@ -52,7 +52,7 @@ async def create_space(
 
     Raises ``PermissionDenied``, and ``InvalidRequest`` for a wrong argument or too many lockspaces.
     """
-    args = {"permissions": permissions, "value_limit": value_limit, "exclusive": exclusive}
+    args = {"permissions": permissions, "value_limit": value_limit, "exclusive": bool(exclusive)}
     args |= _options(answer, lock_delay, fencing, recovery)
     return SpaceInfo.from_row(await self.call("space_create", {"space": name, **args}, repeat=False))
 

@@ -70,7 +70,7 @@ async def find(
     found: list[LockInfo] = []
     after = b""
     verb = "find" if whose else "ls_fresh" if fresh else "ls"
-    args: dict[str, Any] = {"prefix": name_bytes(prefix), **({**whose, "fresh": fresh} if whose else {})}
+    args: dict[str, Any] = {"prefix": name_bytes(prefix), **({**whose, "fresh": bool(fresh)} if whose else {})}
     pages = _Pages(self, verb)
     while limit is None or len(found) < limit:  # a long list comes in several replies
         try:

@@ -27,6 +27,8 @@ __all__ = ["LockClient"]
 R = TypeVar("R")
 PROMPT_MOVES = 3  #: to other nodes in one call; each further one takes a pause, and counts against the patience
 
+_OF_ALL_SPACES = ("failures", "purge", "space_ls")  #: verbs that take no ``space``
+
 
 class LockClient(Generic[H]):
     """A connection and a lockspace. ``H`` is the class of its lock handles."""
@@ -160,7 +162,8 @@ class LockClient(Generic[H]):
 
     async def call(self, verb: str, args: Mapping[str, Any], name: bytes = b"", repeat: bool = True) -> Any:
         """Send a request, by default about this lockspace, and return its result; see ``attempt``."""
-        args = {"space": self._space, **args}
+        if verb not in _OF_ALL_SPACES:
+            args = {"space": self._space, **args}
         return await self.attempt(lambda session: session.call(verb, args, name), repeat=repeat)
 
     async def _open_space(self, root: Session, deadline: Deadline) -> Session:

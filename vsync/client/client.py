@@ -121,7 +121,7 @@ class Client:
         Raises ``RequestFailed`` if this user may not do it, the node has been in a primary view already, or it has
         no view yet.
         """
-        answer = self.channel.call("node", "bootstrap", {"override": override}, _CALL_S)
+        answer = self.channel.call("node", "bootstrap", {"override": bool(override)}, _CALL_S)
         return bool(answer["needed"])
 
     def nodes(self) -> dict[str, Any]:

@@ -61,7 +61,7 @@ class Membership(Inbox):
 
     def claim(self, ring: str, epoch: tuple[int, int, int], force: bool, data: bytes) -> None:
         """For replicas: claim to go on. If the node has room for it, the result comes as an event."""
-        args = {"group": self.name, "ring": ring, "epoch": list(epoch), "force": force, "data": data}
+        args = {"group": self.name, "ring": ring, "epoch": list(epoch), "force": bool(force), "data": data}
         self._channel.post("group", "claim", args)
 
     def _note_members(self, view: Mapping[str, Any]) -> None:
@@ -76,8 +76,11 @@ class Membership(Inbox):
                 self._data[process["node"], process["session"]] = process["data"]
 
     def _transmit(self, batch: bytes, order: Way, on_reply: OnReply) -> None:
-        verb, way = "sends" if batch else "accepted", "order" if type(order) is str else "to"
-        self._channel.request("group", verb, {"group": self.name, "batch": batch, way: order}, on_reply)
+        if batch:
+            way = "order" if type(order) is str else "to"
+            self._channel.request("group", "sends", {"group": self.name, "batch": batch, way: order}, on_reply)
+        else:
+            self._channel.request("group", "accepted", {"group": self.name}, on_reply)
 
     def _send_args(self, data: bytes, order: str) -> dict[str, Any]:
         """Return the arguments of a send that waits."""
