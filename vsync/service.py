@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from vsync.errors import RequestFailed
+from vsync.helpers.arguments import Arguments
 from vsync.types import ClusterConfig, Member, View
 
 __all__ = [
@@ -48,6 +49,7 @@ class Credentials:
     gid: int
     name: str = ""
     shared: SharedMemory | None = field(default=None, compare=False, repr=False)  #: the lock service uses it
+    strict: bool = False  #: it wants its requests checked against ``Service.verb_arguments``
 
 
 class Host(Protocol):
@@ -159,6 +161,8 @@ class Service:
     own_leases: Container[int] = ()
     #: Verbs that give something back. They are taken even from a user who has too many waiting requests.
     releasing: frozenset[str] = frozenset()
+    #: What each verb takes. Other requests of a strict session are refused; a verb that is missing is not checked.
+    verb_arguments: Mapping[str, Arguments] = {}
     #: Inputs that it has taken and will handle soon. While there are any, each user may add only a few requests.
     postponed_inputs: Sized = ()
 

@@ -29,6 +29,7 @@ from dlm.node.operators.breaks import BREAKS_ASIDE
 from dlm.node.ordered_inputs import OrderedInputs
 from dlm.node.requests import verbs
 from dlm.node.requests.inspection_requests import status
+from dlm.node.requests.known_arguments import DLM
 from dlm.replication.backlog import Delivered
 from dlm.replication.lease import ASIDE
 from dlm.replication.present_rules import RULES_ASIDE
@@ -55,6 +56,7 @@ class DlmService(LockNode, Service):
 
     name = "dlm"
     tag = TAG
+    verb_arguments = DLM
     warnings = frozenset({
         *EVENTS, "dlm.failed", "dlm.fence_ack", "dlm.fenced", "dlm.fencing", "dlm.garbage", "dlm.transfer_damaged",
         "dlm.draining", "dlm.lock_broken",

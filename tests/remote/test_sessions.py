@@ -39,6 +39,13 @@ def test_the_own_process_id_purges_no_orphans_of_the_nodes_host(site):
         site.connect(site.url("a")).purge(pid=os.getpid())
 
 
+def test_a_remote_session_is_strict(site):
+    channel = site.connect(site.url("a")).session.channel
+    assert channel.welcome["strict"] is True
+    with pytest.raises(vsync.RequestFailed, match="no argument 'lockspace'"):
+        channel.call("dlm", "lock", {"h": 1, "name": "x", "mode": 5, "lockspace": "bank"}, 30)
+
+
 def test_asyncio(site):
     async def program():
         async with dlm.AsyncClient(site.url("a", "b")) as locks, locks.lock("y", timeout=30) as held:

@@ -79,7 +79,7 @@ def probe(
 def _probe_remote(url: str, name: str, brief: bool, timeout: float) -> Probe:
     try:
         with contextlib.closing(connect(url, name)) as channel:
-            return Probe(channel.call("node", "status", {"brief": brief}, timeout))
+            return Probe(channel.call("node", "status", {"brief": bool(brief)}, timeout))
     except (VsyncError, TimeoutError) as error:
         return Probe(trouble=Trouble("refused", str(error), "vsync status on the node's host says more"))
 
@@ -114,7 +114,7 @@ class _Question:
         while True:
             match _next_frame(self._socket, self._decoder, deadline):
                 case ["welcome", int(), dict()]:
-                    self._send([1, "node", "status", {"brief": self._brief}])
+                    self._send([1, "node", "status", {"brief": bool(self._brief)}])
                 case [1, True, dict(status)]:
                     return cast(Status, status)
                 case ["error", str(code), str(text)] | [1, False, {"code": str(code), "message": str(text)}]:
@@ -136,7 +136,7 @@ class _Question:
                 time.sleep(0.01)
         peer = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
         self._pid = _CREDENTIALS.unpack(peer)[0] or None  # 0: it is in another namespace
-        self._send(["vsync", PROTOCOL_VERSION, {"name": self._name, "pid": os.getpid()}])
+        self._send(["vsync", PROTOCOL_VERSION, {"name": self._name, "pid": os.getpid(), "strict": True}])
 
     def _send(self, frame: list[Any]) -> None:
         with contextlib.suppress(BrokenPipeError):  # the daemon may have said why

@@ -20,6 +20,7 @@ from vsync.core.flight_recorder import RecordedEngine, Recorder
 from vsync.core.under_way import UnderWay
 from vsync.core.view_event import view_fields
 from vsync.errors import Backpressure, MessageTooLarge, RequestFailed
+from vsync.helpers.arguments import SLIPS
 from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import node_list_of
 from vsync.quorum.policy import MemberFlags, cluster_id_of, voter_set_of
@@ -125,6 +126,7 @@ class Core:
         )
         self._out: list[CoreOutput] = []
         self.sessions: dict[int, Credentials] = {}
+        self._strict: set[int] = set()  # sessions
         self.under_way = UnderWay()
         self._submitted = 0  # messages so far
         self._asking: int | None = None  # the session whose request is being handled
@@ -198,6 +200,8 @@ class Core:
         """A local client connected; ``session`` is never used again in this incarnation."""
         self.now = now
         self.sessions[session] = who
+        if who.strict:
+            self._strict.add(session)
         for service in self.by_name.values():
             service.open(session, who, now)
         self._drain(now)
@@ -212,6 +216,7 @@ class Core:
     def close_session(self, session: int, now: int) -> None:
         """A local client has gone."""
         self.now = now
+        self._strict.discard(session)
         if self.sessions.pop(session, None) is not None:
             for service in self.by_name.values():
                 service.close(session, now)
@@ -226,6 +231,8 @@ class Core:
             return
         self._asking = session
         try:
+            if session in self._strict and verb in target.verb_arguments:
+                target.verb_arguments[verb].check(rid, verb, args)
             target.request(session, rid, verb, args, now)
         except Backpressure as error:
             self.refuse(session, rid, "backpressure", str(error))
@@ -332,6 +339,9 @@ class Core:
     def refuse(self, session: int, rid: int, code: str, message: str, **more: Any) -> None:
         if rid and session in self.sessions:
             self._out.append(Reply(session, rid, False, {"code": code, "message": message, **more}))
+        elif session in self._strict and code in SLIPS:
+            # The session goes on: its end would free locks that the program is using.
+            self.push(session, "node", "refused", {"code": code, "message": message, **more})
 
     def push(self, session: int, service: str, kind: str, data: Any) -> None:
         if session in self.sessions:

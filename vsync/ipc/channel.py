@@ -12,6 +12,7 @@ come before its reply are handled meanwhile. Any thread and any signal handler m
 from __future__ import annotations
 
 import itertools
+import logging
 import os
 import threading
 import time
@@ -146,7 +147,9 @@ class Channel(ABC):
             case [rid, False, {"code": str(code), "message": str(text), **more}] if type(rid) is int and rid > 0:
                 self._resolve(rid, None, RequestFailed(code, text, {str(k): v for k, v in more.items()}))
             case [0, service, kind, data] if type(service) is str and type(kind) is str:
-                if service in self._push_handlers:
+                if kind == "refused" and service == "node":
+                    _log_refusal(data)
+                elif service in self._push_handlers:
                     self._push_handlers[service][0](kind, data)
             case ["error", str(code), str(text)]:
                 raise ProtocolError(f"{text} ({code})")
@@ -217,6 +220,13 @@ class ThreadChannel(Channel):
         limit = None if timeout is None else time.monotonic() + timeout
         while not done() and (limit is None or time.monotonic() < limit):
             self._read(None if limit is None else max(0.0, limit - time.monotonic()))
+
+
+def _log_refusal(refusal: Any) -> None:
+    """A request without a reply was refused. Without ``argument`` that may be a race, as of two cancels."""
+    match refusal:
+        case {"argument": _, "message": str(text)}:
+            logging.getLogger("vsync").error("the node has refused a request: %s", text)
 
 
 def _settle(future: Future[Any], result: Any, error: Exception | None) -> None:

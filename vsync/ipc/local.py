@@ -25,6 +25,8 @@ __all__ = ["LocalBase", "LocalChannel", "LocalHost", "LocalSession"]
 class LocalSession(Session):
     """The node's end: called by the node's thread only."""
 
+    strict = True
+
     def __init__(self, number: int, put: Callable[[list[Any]], None]) -> None:
         """``put`` takes a frame to the channel; it must not block."""
         self.number = number
@@ -61,7 +63,7 @@ class LocalBase(Channel):
         self._loop = loop
         session = self._session = LocalSession(loop.new_session(), put)
         self.shared = SharedMemory()
-        who = Credentials(os.getpid(), os.getuid(), os.getgid(), name, self.shared)
+        who = Credentials(os.getpid(), os.getuid(), os.getgid(), name, self.shared, session.strict)
         loop.adopt(session)
         loop.post(lambda: loop.session_opened(session, who))
 

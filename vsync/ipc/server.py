@@ -399,6 +399,9 @@ class Server:
                     raise ProtocolError(f"version {version} is not spoken here, only {PROTOCOL_VERSION}")
             case _:
                 raise ProtocolError('the first frame must be ["vsync", 1, {"name": ..., "pid": ...}]')
+        session.strict = frame[2].get("strict", False)
+        if type(session.strict) is not bool:
+            raise ProtocolError("strict must be true or false")
         number = self._host.new_session()
         try:
             who = session.greeted(self._pages / str(number), name[:64], frame[2].get("shared") is True)

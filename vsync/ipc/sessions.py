@@ -20,13 +20,15 @@ class Session(ABC):
     """The node's end of a session: a socket, or a channel in the same process. Frames wait until ``flush``."""
 
     number = 0
+    strict = False  #: the client wants its slips refused
     page: LeasePage | None = None  #: ``None`` in the same process
     _put: Callable[[list[Any]], object]  #: queues a frame
 
     def welcome(self, body: Mapping[str, Any]) -> None:
         """Queue the first frame."""
         page = str(self.page.path) if self.page else None
-        self._put(["welcome", PROTOCOL_VERSION, {**body, "session": self.number, "page": page}])
+        strict = {"strict": True} if self.strict else {}
+        self._put(["welcome", PROTOCOL_VERSION, {**body, "session": self.number, "page": page, **strict}])
 
     def reply(self, rid: int, ok: bool, data: Any) -> None:
         """Queue the reply to request ``rid``."""

@@ -214,7 +214,8 @@ def hello(name: str | None) -> bytes:
     """Return the first frame of a client called ``name``, by default after the program."""
     name = name or os.path.basename(sys.argv[0]) or "python"
     name = name.encode(errors="backslashreplace").decode()  # the name of a file need not be UTF-8
-    return encode(["vsync", PROTOCOL_VERSION, {"name": name, "pid": os.getpid(), "shared": POSSIBLE}])
+    options = {"name": name, "pid": os.getpid(), "shared": POSSIBLE, "strict": True}
+    return encode(["vsync", PROTOCOL_VERSION, options])
 
 
 def welcomed(frame: Any, greeted: int | None) -> tuple[dict[str, Any], LeasePageReader | None]:

@@ -65,7 +65,7 @@ class SocketSession(Session):
     def greeted(self, page: Path, name: str, shared: bool) -> Credentials:
         """Make what the session shares with its client, and return who that is. Raises ``OSError``."""
         self.page = LeasePage(page)
-        return Credentials(*self.credentials, name, self.share_memory() if shared else None)
+        return Credentials(*self.credentials, name, self.share_memory() if shared else None, self.strict)
 
     def share_memory(self) -> MappedMemory | None:
         """Make memory to share with the client, if that is possible. ``welcome`` must follow."""

@@ -26,6 +26,7 @@ from vsync.quorum.node_changes import KINDS, Change, Situation, changed
 from vsync.quorum.policy import REMOVED, MemberFlags, evaluate, voter_set_of
 from vsync.service import Host, Service
 from vsync.services.host import NodeHost, check_administrator
+from vsync.services.known_arguments import NODES
 from vsync.services.manual_commands import WordCommands
 from vsync.services.settings import file_differences, settings_listing
 from vsync.settings import Settings
@@ -63,6 +64,7 @@ class NodesService(Service):
 
     name = "nodes"
     tag = TAG
+    verb_arguments = NODES
     warnings = frozenset({"nodes_changed", "nodes_differ", "removed", "settings_differ", "word_proposed"})
     host: NodeHost
 

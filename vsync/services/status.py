@@ -12,6 +12,7 @@ from vsync.quorum.policy import PolicyFlags, bootstrapped, evaluate, policy_flag
 from vsync.ring import State
 from vsync.service import Service
 from vsync.services.host import NodeHost, check_administrator
+from vsync.services.known_arguments import NODE
 from vsync.services.nodes import OUTSIDE
 from vsync.services.view_history import ViewHistory
 from vsync.status.node import MemberRow, NodeRow, Quorum, Services, Status, ViewRow
@@ -33,6 +34,7 @@ class StatusService(Service):
 
     name = "node"
     tag = 0
+    verb_arguments = NODE
     warnings = frozenset({
         "bootstrap", "bootstrapped", "incarnation_raised", "incarnation_too_low", "quorum_override",
         "quorum_overridden",

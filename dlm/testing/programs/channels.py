@@ -72,6 +72,8 @@ class SimChannel(Channel):
             self._end("the daemon has closed the connection")
         elif frame[0] == "error":
             self._end(self._broken(ProtocolError(frame[2])))
+        elif (frame[1] is False or frame[1:3] == ["node", "refused"]) and "argument" in frame[-1]:
+            raise AssertionError(f"the node has refused a request of the client: {frame[-1]['message']}")
         else:
             self._handle(frame)
         self._seat.changed()

@@ -87,7 +87,7 @@ class Program:
             around = self.clock() - slack, self.clock() + slack
             self.channel = LocalChannel(seat, door, number, rng.random() < 0.9, *around, not self._other_clock)
         pid = 0 if self.node is None else self.pid
-        who = Credentials(pid, self.uid, self.uid, f"program{self.pid}", self.channel.shared)
+        who = Credentials(pid, self.uid, self.uid, f"program{self.pid}", self.channel.shared, strict=True)
         self.process.scheduler.after(0, door.admit, self.channel.end, who)
         world.met["remote session" if self.node is None else "local session"] += 1
         return self.channel

@@ -69,7 +69,7 @@ class RemoteSession(SocketSession):
         self._remote = server
 
     def greeted(self, page: Path, name: str, shared: bool) -> Credentials:
-        return Credentials(*self.credentials, f"{self.key.name}@{self.source}/{name}"[:64])
+        return Credentials(*self.credentials, f"{self.key.name}@{self.source}/{name}"[:64], strict=self.strict)
 
     def welcome(self, body: Mapping[str, Any]) -> None:
         super().welcome({**body, "wanted": self._remote.host.wants_clients()})

@@ -30,6 +30,7 @@ from vsync.services.groups.messages import (
 )
 from vsync.services.groups.stream import Stream
 from vsync.services.groups.table import Table
+from vsync.services.known_arguments import GROUP
 from vsync.types import MAX_MESSAGE, Member, View
 
 __all__ = ["DATA_LIMIT", "GROUP_DATA_LIMIT", "GroupService"]
@@ -53,6 +54,7 @@ class GroupService(Service):
 
     name = "group"
     tag = TAG
+    verb_arguments = GROUP
     releasing = frozenset({"leave", "unwatch"})
 
     def __init__(self, configured: Args | None = None, owner: int = 0, services: Iterable[Service] = ()) -> None:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from vsync.client.session_groups import SessionGroups
 from vsync.ipc.channel import Channel
+from vsync.service import Credentials
 from vsync.testing.simulator.plugin import Plugin
 
 if TYPE_CHECKING:
@@ -23,10 +24,12 @@ class SimSession(Channel):
         self.node = node
         self.number = number
         self.groups = SessionGroups(self)
-        node.open_session(number, f"program {number}")
+        node.admit(number, Credentials(number, 0, 0, f"program {number}", strict=True))
 
     def take(self, frame: list[Any]) -> None:
         """The node has sent a reply or a push."""
+        if (frame[1] is False or frame[1:3] == ["node", "refused"]) and "argument" in frame[-1]:
+            raise AssertionError(f"the node has refused a request of the client: {frame[-1]['message']}")
         self._handle(frame)
 
     def lease_deadline(self) -> tuple[int, int]:

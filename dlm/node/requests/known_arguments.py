@@ -1,0 +1,48 @@
+"""The arguments of all verbs of the lock service, for strict sessions."""
+
+from __future__ import annotations
+
+from dlm.arguments import FLAGS
+from vsync.helpers.arguments import Arguments
+
+__all__ = ["DLM"]
+
+_FLAGS = " ".join(FLAGS)  # the handlers refuse those that do not fit, and name the rule
+_NEW_LOCK = "h space no_quorum timeout_us xid owner parent range"
+_SELECTION = "space prefix contains node pid limit"
+_OPTIONS = "space answer lock_delay_ms fencing recovery"
+
+DLM = {
+    "lock": Arguments(
+        f"{_NEW_LOCK} name mode value fences one_of", _FLAGS, words={"cache": ["private"]}, grants=True
+    ),
+    "lock_all": Arguments(f"{_NEW_LOCK} locks", _FLAGS, grants=True),
+    "convert": Arguments("h mode value timeout_us parent range", _FLAGS, grants=True),
+    "unlock": Arguments("h value", f"{_FLAGS} keep"),
+    # Not ``cancel``: the handler would release the lock.
+    "unlock_all": Arguments(records={"locks": Arguments("h value", "valblk ivvalblk forceunlock keep")}),
+    **dict.fromkeys(("cancel", "in_use", "unkeep", "confirm_break"), Arguments("h")),
+    "purge": Arguments("node pid"),
+    "keep": Arguments("h secret keep_us"),
+    "resume": Arguments("h space name secret move", grants=True),
+    **dict.fromkeys(("farewell", "watch_keeping", "ready"), Arguments()),
+    "space_create": Arguments(f"{_OPTIONS} permissions value_limit no_quorum", "exclusive"),
+    "space_open": Arguments("space no_quorum"),
+    "space_set": Arguments(_OPTIONS),
+    "space_release": Arguments("space force"),
+    **dict.fromkeys(("space_close", "recoveries", "recover_watch", "waiting"), Arguments("space")),
+    "recovered": Arguments("space node position"),
+    **dict.fromkeys(("fence_ack", "fence_check"), Arguments("node")),
+    "break": Arguments("space name node session h fence"),
+    "reads_marks": Arguments(flags="in_order"),
+    "drain": Arguments("on"),
+    **dict.fromkeys(("ls", "ls_fresh"), Arguments(f"{_SELECTION} after")),
+    "find": Arguments(f"{_SELECTION} after", "fresh"),
+    "waits": Arguments(_SELECTION, "fresh"),
+    **dict.fromkeys(("show", "show_fresh"), Arguments("space name", "local")),
+    "history": Arguments("space name position limit"),
+    "held_at": Arguments("space name position"),
+    "why": Arguments("space name"),
+    **dict.fromkeys(("space_ls", "failures", "fences", "stats"), Arguments()),
+    **dict.fromkeys(("record", "record_read", "record_end"), Arguments()),
+}

@@ -1,0 +1,41 @@
+"""The arguments of all verbs of the services ``node``, ``nodes`` and ``group``, for strict sessions."""
+
+from __future__ import annotations
+
+from vsync.helpers.arguments import Arguments
+
+__all__ = ["GROUP", "NODE", "NODES"]
+
+NODE = {
+    **dict.fromkeys(("members", "groups", "watch", "record", "invitations", "clients"), Arguments()),
+    "status": Arguments(flags="brief"),
+    "bootstrap": Arguments(flags="override"),
+    "reload_keys": Arguments(flags="force"),
+    "adopt": Arguments(flags="anew"),
+    "invite": Arguments("seconds replaces votes up_to"),
+    "revoke_invitation": Arguments("number"),
+    "rotate_key": Arguments(flags="force"),
+    "add_client": Arguments("name uid gid certificate", "operator"),
+    "revoke_client": Arguments("name"),
+}
+
+NODES = {
+    **dict.fromkeys(("ls", "settings", "word", "remove_link"), Arguments()),
+    **dict.fromkeys(("add", "remove", "replace", "set"), Arguments("node name addresses votes")),
+    "add_link": Arguments("addresses"),
+    "configure": Arguments("settings"),
+    "key_store": Arguments("after digest stored_at beside"),
+    "set_view": Arguments("nodes off after wait_ms"),
+}
+
+GROUP = {
+    **dict.fromkeys(("join", "join_with", "join_owned"), Arguments("group data permissions", "changes")),
+    **dict.fromkeys(("leave", "accepted"), Arguments("group")),
+    "ls": Arguments("after"),
+    "flush": Arguments(),
+    "watch": Arguments("group watch", "changes"),
+    "unwatch": Arguments("group watch"),
+    "send": Arguments("group data order", "wait primary"),
+    "sends": Arguments("group batch order to"),
+    "claim": Arguments("group ring epoch data", "force"),
+}
