@@ -54,7 +54,7 @@ def test_status_and_rows(cluster):
         holder.lock("x", timeout=60),
     ):
         ask = client.channel.call
-        client.channel.post("dlm", "lock", {"h": 1, "name": b"x", "mode": 5})
+        client.channel.start("dlm", "lock", {"h": 1, "name": b"x", "mode": 5})
         until(lambda: client.status()["services"]["dlm"]["longest_wait"], "a request that waits")
         status = client.status()
         assert status["absent"]
