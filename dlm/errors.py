@@ -208,7 +208,7 @@ class NotSupported(InvalidRequest):
 
 
 class StaleFence(DLMError):
-    """Storage has refused a fencing ``token``, as it is smaller than ``newest``, that of the last writer.
+    """Storage has refused a ``token``, as it is smaller than ``newest``, that of the last writer.
 
     So the program does not hold the lock any more, even if it does not know that yet. See docs/fencing.md.
     """

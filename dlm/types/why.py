@@ -103,7 +103,7 @@ class Withheld(Row):
     unknown).
 
     ``reason``: ``quorum``, ``catch-up``, ``transfer``, ``lease``, ``leaving``, ``draining``, ``horizon``,
-    ``fencing`` (STONITH), ``recovery``, ``delay`` or ``stable``; docs/failures.md explains them. ``text`` says it
+    ``fencing`` (STONITH), ``recovery``, ``delay`` or ``stable``; see docs/troubleshooting.md. ``text`` says it
     in a sentence, ``remedy`` says what to do. ``nodes`` are the nodes concerned, ``space`` the lockspace
     (``None``: more than one).
     """

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 from docs.tools.text import markdown
 from vsync.metrics import collector, locks, node
 from vsync.metrics.metric import Metric
 
+RULES = Path(__file__).parents[2] / "configs/monitoring/alerts.yml"
+_LABEL = r"\{\{ \$(?:labels\.)?(\w+).*?\}\}"
 PARTS: dict[str, tuple[Metric[Any], ...]] = {
     "Health": (*collector.DAEMON, *collector.CHECK),
     "Node": node.NODE,
@@ -26,6 +30,17 @@ def blocks() -> Iterator[str]:
     for title, metrics in PARTS.items():
         yield f"## {title}"
         yield "\n".join(map(_line, metrics))
+    yield "## Alerts"
+    yield "[The rules](../../configs/monitoring/alerts.yml) have the conditions and remedies."
+    yield "\n".join(map(_alert, RULES.read_text().split("- alert: ")[1:]))
+
+
+def _alert(rule: str) -> str:
+    fields = dict(re.findall(r"(?m)^ +(for|labels|summary): (.*)$", rule))
+    severity = re.findall(r"severity: (\w+)", fields["labels"])[0]
+    summary = re.sub(_LABEL, lambda found: found[1].upper(), fields["summary"].strip('"'))
+    after = f" after {fields['for']}" if "for" in fields else ""
+    return f"- `{rule.split()[0]}`, {severity}{after}: {summary}"
 
 
 def _line(metric: Metric[Any]) -> str:

@@ -31,6 +31,7 @@ OTHERS = [
     "vsync clients add @ --user @ -c @", "vsync clients ls -c @", "vsync clients revoke @ -c @",
     "dlm break @", "vsync drain --undo", "dlm ctdb-mutex @ --url @",
     "dlm run --@ a --", "vsync config diff", "vsync keys show", "vsync keys reload",
+    "vsync init --dir @", "vsync join @ --dir @", "vsync invite --replace @", "vsync adopt", "vsync keys rotate",
     "vsync view", "vsync view set @ --off @",
 ]  # fmt: skip
 

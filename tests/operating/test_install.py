@@ -117,7 +117,7 @@ def test_sysusers_and_tmpfiles(root):
 def test_man_shows_every_command_with_every_option(root, tmp_path):
     commands = all_commands()
     assert {"vsyncd", "vsync nodes add", "dlm space set"} <= set(commands)
-    assert "--kill-after S" in run("man", "-M", root / "usr/share/man", "dlm", "run", LC_ALL="C.UTF-8")
+    assert "--kill-after TIME" in run("man", "-M", root / "usr/share/man", "dlm", "run", LC_ALL="C.UTF-8")
     files = [next(root.glob(f"usr/share/man/*/{words.replace(' ', '-')}.?")) for words in commands]
     (tmp_path / "all.1").write_text("".join(file.read_text() for file in files))
     pages = run("man", "--warnings", "-l", tmp_path / "all.1", LC_ALL="C.UTF-8").split("\nNAME\n")[1:]

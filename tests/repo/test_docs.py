@@ -84,7 +84,7 @@ def test_files_that_are_named_exist():
 def test_a_word_of_the_manual_has_one_meaning(page):
     """*Shared* is the mode PR, and a *fence* is a token."""
     text = " ".join(prose(page).split())
-    assert re.findall(r"(?i)\b(?:fenced|fenc\w+ agents?|node fencing|fencing(?! token|-token)|shar(?:es?|ing))\b", text) == []
+    assert re.findall(r"(?i)\b(?:fenced|fenc\w+ agents?|fencing(?! token)|shar(?:es?|ing))\b", text) == []
     assert re.findall(r"(?i)\bshared (?:name|host|disk|memory|storage|state)", text) == []
 
 

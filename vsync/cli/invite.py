@@ -19,7 +19,7 @@ __all__ = ["invite"]
 @daemon_options
 @click.option("--replace", metavar="NODE", help="The host takes the place of this node, which must be off.")
 @click.option("--no-vote", is_flag=True, help="The new node has no vote, so its failure never counts.")
-@click.option("--expires", type=time_type(0.1, MAX_VALID_S), default="1h", show_default=True, help="After this time.")
+@click.option("--expires", type=time_type(0.1, MAX_VALID_S), default="1h", show_default=True, help="After so long.")
 @click.option("--list", "only_list", is_flag=True, help="Make none; list the invitations.")
 @click.option("--revoke", metavar="ID", help="Make none; revoke this one. A node that it has made stays.")
 def invite(

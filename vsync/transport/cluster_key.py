@@ -6,7 +6,7 @@
     vsync-key-1 4k7P…=
 
 Every other key is derived from it, each purpose with a label of its own, so that no two uses share a key. Whoever
-has the file is a member; nodes have no individual identities (see ``docs/transports.md``).
+has the file is a member; nodes have no individual identities (see ``docs/keys.md``).
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ TCP_MAXRT), so that TCP's growing pauses do not delay a healed network.
 
 libzmq is given IP addresses only. It would look a name up in the one thread that carries all frames.
 
-With a key both ends of every connection prove that they know it (CURVE); see ``docs/transports.md``.
+With a key both ends of every connection prove that they know it (CURVE); see ``docs/design/networks.md``.
 
 Everything is polled by the node's loop: sockets, monitors, the handler of authentication and probes.
 ``zmq.asyncio`` costs five to seven times as much for a hop. The loop polls plain descriptors, because

@@ -47,7 +47,7 @@ def test_a_longer_lease_is_forgotten_when_its_locks_have_ended() -> None:
 
 
 def test_the_last_disk_that_knows_a_longer_lease_is_lost() -> None:
-    """No node can know that lease. The simulator waits for its end, as ``docs/failures.md`` tells operators."""
+    """No node can know that lease. The simulator waits for its end, as ``docs/guarantees.md`` tells operators."""
     stage = Operated()
     stage.change_lease(LONG)
     _, held = stage.holding(3)

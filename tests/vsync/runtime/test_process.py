@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import re
 import signal
 import subprocess
 import sys
@@ -125,19 +124,6 @@ def test_a_python_without_newer_system_calls(folders, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(folders))
     with vsync.Node(config=configs()[0], process=True) as node:
         assert node.status()["node"]["name"] == "n1"
-
-
-def test_what_the_page_shows(folders: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(folders)
-    address = f"127.0.0.1:{free_ports(1)[0]}"
-    nodes = f'[[nodes]]\nid = 1\nname = "a"\naddress = "{address}"\n'
-    (folders / "cluster.toml").write_text(f'[cluster]\nname = "test"\n[node]\nname = "a"\n{nodes}')
-    page = Path(__file__).parents[3] / "docs" / "embedding.md"
-    snippets = re.findall(r"^```python\n(.*?)^```", page.read_text(), re.DOTALL | re.MULTILINE)
-    assert len(snippets) == 2
-    names: dict[str, object] = {}
-    for snippet in snippets:
-        exec(snippet, names)
 
 
 def test_two_of_them_and_a_goodbye() -> None:

@@ -1,4 +1,4 @@
-"""Most machines are gone for good, and an operator goes on with the rest as ``docs/nodes.md`` says.
+"""Most machines are gone for good, and an operator goes on with the rest as ``docs/operating.md`` says.
 
 A minority is cut off while the others go on for a few views. These are switched off, and the operator overrides the
 quorum and removes them. Later they are switched on again one by one, and then lose their way to the members.

@@ -179,8 +179,8 @@ class SimNode:
         file from before the others were added, these nodes would be all nodes. They would begin another cluster
         while the others continue, and no quorum can tell that from a new one.
 
-        Nobody can know a lease whose last disk is lost, so ``docs/failures.md`` demands that the operator waits for
-        its end. The host keeps such a lease here, and its next process waits instead.
+        Nobody can know a lease whose last disk is lost, so ``docs/guarantees.md`` demands that the operator waits
+        for its end. The host keeps such a lease here, and its next process waits instead.
         """
         others = [host._longest_stored() for host in self.cluster.nodes.values() if host is not self]
         if self._longest_stored() <= max(others, default=0):

@@ -184,7 +184,8 @@ CLUSTER = '[cluster]\nname = "x"\n[node]\nname = "a"\n'
 
 
 def snippets(language: str) -> list[str]:
-    return re.findall(rf"^```{language}\n(.*?)^```", PAGE.read_text() + TRIALS.read_text(), re.DOTALL | re.MULTILINE)
+    text = PAGE.read_text() + TRIALS.read_text()
+    return re.findall(rf"^```{language}\n(.*?)^```", text, re.DOTALL | re.MULTILINE)
 
 
 def test_the_tables_on_the_page(tmp_path: Path) -> None:
