@@ -1,0 +1,62 @@
+"""docs/ipc.md says what the code does: a client is written from that page alone."""
+
+import re
+import struct
+from pathlib import Path
+
+from dlm.node.requests import verbs
+from vsync.helpers.clock import boot_us, clock_id
+from vsync.ipc.lease_page import LeasePage
+from vsync.services import nodes, status
+
+ROOT = Path(__file__).parents[2]
+PAGE = (ROOT / "docs/ipc.md").read_text()
+
+
+def section(heading):
+    return PAGE.split(f"# {heading}\n")[1].split("\n#")[0]
+
+
+def listed(*headings):
+    """The words in the first column of the tables under these headings."""
+    cells = re.findall(r"^\| (.*?) \|", "\n".join(map(section, headings)), re.MULTILINE)
+    return set(re.findall(r"`(\w+)`", " ".join(cells)))
+
+
+def test_every_verb_is_listed():
+    source = (ROOT / "vsync/services/groups/service.py").read_text()
+    group = {*re.findall(r'"(\w+)": self\._request_', source), *re.findall(r'verb == "(\w+)"', source)}
+    assert {"join", "flush"} <= group
+    assert group <= listed("Service `group`")
+    assert set(verbs.VERBS) <= listed("Service `dlm`", "Kept locks")
+    assert set(status.VERBS) == listed("Service `node`")
+    assert set(nodes.VERBS) == listed("Service `nodes`")
+
+
+def test_offsets_and_check_word_are_those_of_the_lease_page(tmp_path):
+    text = section("The lease page")
+    page, before = LeasePage(tmp_path / "page"), boot_us()
+    page.write(2, 82966533422)
+    page.note_hang_up()
+    data = page.path.read_bytes()
+    page.close()
+    rows = re.findall(r"^\| (\d+) \| `(\w+)`", text, re.MULTILINE)
+    words = {word: struct.unpack_from("=Q", data, int(offset))[0] for offset, word in rows}
+    assert before <= words.pop("written") <= boot_us()
+    assert words == {
+        "magic": int(re.search(r"`magic` \| `(\w+)`", text)[1], 16),
+        "version": 4,
+        "generation": 2,
+        "deadline": 82966533422,
+        "check": eval(re.search(r"^check = (.*)", text, re.MULTILINE)[1], dict(words)),
+        "clock": clock_id(),
+        "hung_up": 1,
+    }
+    assert f"version 4, generation 2 and deadline 82966533422 give {words['check']}." in text
+
+
+def test_every_reason_of_a_loss_is_listed():
+    source = "\n".join(path.read_text() for path in (ROOT / "dlm/node").rglob("*.py"))
+    pushed = re.findall(r'"lost", \{.*"reason": "(\w+)"', source)
+    passed = re.findall(r'\b(?:lose|lose_packed|_end_membership|_drop_copy)\((?:[^(),]+, )?"(\w+)"', source)
+    assert {*pushed, *passed} == listed("Reasons of `lost`")
