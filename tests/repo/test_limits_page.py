@@ -23,7 +23,7 @@ def number(cell):
 
 def test_the_table_has_every_limit():
     shares = {name: (each.user, each.node) for name, each in vars(limits).items() if type(each) is limits.Limit}
-    rows = [line.split("|") for line in PAGE.partition("\n## ")[0].splitlines() if line.startswith("| ")][1:]
+    rows = [line.split("|") for line in PAGE.split("\n## ")[1].splitlines() if line.startswith("| ")][1:]
     assert {row[1].strip(): tuple(map(number, row[2:6])) for row in rows} == {
         "connections; each is one session": (0, *shares.pop("CONNECTIONS"), limits.KEPT_CONNECTIONS),
         "seconds until the greeting": (limits.GREETING_S, 0, 0, 0),

@@ -30,7 +30,7 @@ def test_every_public_name_is_there(package):
 def test_every_command_is_there():
     page = (reference.FOLDER / "commands.md").read_text()
     for words, command in all_commands().items():
-        assert command.children or re.search(rf"^- `{words}[ `]", page, re.MULTILINE), words
+        assert command.children or re.search(rf"^- \*\*`{words}[ `]", page, re.MULTILINE), words
 
 
 def test_every_rule_of_the_source_has_a_meaning_and_no_other():
