@@ -97,7 +97,7 @@ def test_the_tutorial():
             assert "I hold db" in backup.line()
             with running("sh", "-c", f"{script}wait", env=env):
                 until(lambda: "waits for EX on db" in shell("dlm show --why db", env).stdout, "the wait")
-                assert re.search(r"\(backup\) of node a, .* holds EX", shell("dlm show --why db", env).stdout)
+                assert re.search(r"\(backup\) of node a holds EX", shell("dlm show --why db", env).stdout)
                 backup.send_signal(signal.SIGINT)
                 until(lambda: shell("dlm show db", env).returncode == 1, "the end of the command")
         with python("tutorial-1", env) as backup:
