@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -17,7 +17,6 @@ from vsync.ipc.remote.key_list import read_key_list
 from vsync.runtime.state_directory import StateReader
 from vsync.service import complete
 from vsync.transport.config import name_warnings
-from vsync.transport.corosync.library import load as load_corosync
 
 __all__ = ["print_check"]
 
@@ -39,11 +38,11 @@ def print_check(file: str, settings: Settings, user: str | None) -> int:
 
     Without ``user`` the file may be meant for another host, so the state of this one is no error.
     """
-    cluster, daemon = settings.cluster, settings.daemon
+    cluster, daemon, load_corosync = settings.cluster, settings.daemon, _corosync_loader(settings)
     with as_service(file, daemon.state_dir, user, settings.managed) as reader:
         if "remote" in cluster.sections and not settings.managed:
             read_key_list(cluster.sections["remote"]["keys"])
-        found = list(_obstacles(settings))
+        found = list(_obstacles(settings, load_corosync))
         if user is not None and (certain := [each.text for each in found if each.certain]):
             raise ConfigError(certain[0])
     services = [complete(service) for service in load_services(cluster)]
@@ -64,7 +63,16 @@ def print_check(file: str, settings: Settings, user: str | None) -> int:
     return 0
 
 
-def _obstacles(settings: Settings) -> Iterator[_Obstacle]:
+def _corosync_loader(settings: Settings) -> Callable[[], object] | None:
+    """Other daemons do not import that engine. And the service's user may be unable to read this Python."""
+    if settings.transport.kind != "corosync":
+        return None
+    from vsync.transport.corosync.library import load
+
+    return load
+
+
+def _obstacles(settings: Settings, load_corosync: Callable[[], object] | None) -> Iterator[_Obstacle]:
     """Yield what on this host would end the start, for the effective user. The node may run meanwhile."""
     daemon = settings.daemon
     state = [daemon.state_dir / name for name in _STATE_FILES]
@@ -78,7 +86,7 @@ def _obstacles(settings: Settings) -> Iterator[_Obstacle]:
             yield from _denied("log_file", place)
     if all(_may(path, os.R_OK) for path in (daemon.state_dir, *filter(os.path.exists, state))):
         yield from _damage(settings)
-    if settings.transport.kind == "corosync":
+    if load_corosync is not None:
         try:
             load_corosync()
         except TransportError as e:

@@ -21,7 +21,7 @@ from tests.waiting import until
 from vsync.keystore.folder import Folder
 from vsync.keystore.invitation import Invitation
 
-pytestmark = [pytest.mark.live, pytest.mark.rotating(2, of="tests")]
+pytestmark = [pytest.mark.live, pytest.mark.rotating(4, of="tests")]
 
 
 @pytest.fixture

@@ -104,7 +104,8 @@ def test_from_three_empty_hosts_to_a_revoked_client_key(new_host):
     assert former not in said
     until(lambda: keys() == {said.split()[-1].rstrip(".")}, "the new key")
 
-    by_manual(alpha, "vsync clients add NAME --user USER", NAME="web", USER="nobody")
+    alpha("echo www-data:x:33:33::/:/bin/sh >> /etc/passwd")
+    by_manual(alpha, "vsync clients add web --user www-data")
     gamma.write("/tmp/web.key", alpha("cat /tmp/web.key"))
     gamma("ip link set e0 up")
 

@@ -93,7 +93,7 @@ def test_set_takes_several_values_as_in_the_file(config: Command) -> None:
         ("timing.lease_ms=", 2, "is not KEY=VALUE"),
         ("=3", 2, "is not KEY=VALUE"),
         ("timing.lease_ms=22000 colour=red", 1, "no setting 'colour': vsync config show lists them"),
-        ("timing.lease_ms=3s", 1, "must be a number"),
+        ("timing.lease_ms=3x", 1, "must be a number"),
         ("timing.lease_ms=[1]", 1, "must be a number"),
         ("timing.lease_ms=00:00:03", 1, "must be a number"),
         ("timing.lease_ms=99999999999999999999999", 1, "timing.lease_ms must be"),
