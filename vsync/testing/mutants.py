@@ -199,7 +199,7 @@ MUTANTS = (
         (token_visit.on_token, 'e.counters["rx_token_dropped"] += 1', """
         if ring is not None and token.ring == ring.id and token.token_seq == ring.token_seq:
             ring.stable = max(ring.stable, min(token.aru, ring.last_aru, ring.aru))
-            ring.release(ring.stable)"""), seed=11, stress=CRASHES),
+            ring.release(ring.stable)"""), seed=8, stress=CRASHES),
     Mutant("a duplicate token is accepted", "",
         (token_visit.on_token, "token.token_seq <= ring.token_seq", "token.token_seq < ring.token_seq"), seed=2),
     Mutant("the ring's sequence is restored when recovery fails", "corosync 6aa47fde",
@@ -253,7 +253,7 @@ MUTANTS = (
     entries = {node: replace(entry, **mark) for node, entry in c.entries.items()}
     view = replace(as_view(c), quorum=as_view(replace(c, entries=entries)).quorum)""")),
     Mutant("an attempt is not stored", "CHAIN-K7",
-        (interrupted._newest, FIRST, "return views"), seed=8, stress=ATTEMPTS),
+        (interrupted._newest, FIRST, "return views"), seed=83, stress=ATTEMPTS),
     Mutant("what was reached is not claimed", "CHAIN-K7",
         (interrupted.recovered_views, FIRST, "return ()"), seed=1, stress=ATTEMPTS),
     Mutant("who missed an attempt does not make it void", "CHAIN-K7",
