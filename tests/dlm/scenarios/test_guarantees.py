@@ -225,6 +225,17 @@ def test_two_holders_after_an_override_while_the_majority_runs() -> None:
 
 
 @pytest.mark.usefixtures("unchecked")
+def test_two_holders_if_an_operator_says_that_running_nodes_are_off() -> None:
+    desk = Desk()
+    desk.sim.partition({1, 2}, {3})
+    desk.sim.advance(4)
+    assert desk.set(1, 1, 2)["primary"]
+    assert desk.set(3, 3, off=[1, 2])["primary"]
+    desk.sim.advance(3)
+    assert both_get_the_lock(desk, 1, 3)
+
+
+@pytest.mark.usefixtures("unchecked")
 @pytest.mark.parametrize("restored", [False, True])
 def test_two_holders_if_a_state_directory_comes_back_from_a_backup(restored: bool) -> None:
     desk = Desk(5, "last_man_standing")
