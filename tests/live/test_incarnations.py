@@ -24,6 +24,8 @@ from vsync.types import ClusterConfig, Member, Peer
 from vsync.wire.frames import MAX_U64, FrameType
 from vsync.wire.membership_frames import Join, encode_join
 
+pytestmark = pytest.mark.long
+
 EX = 5
 SETTLE = 5_000_000
 DAY = 86_400_000_000
@@ -142,7 +144,6 @@ def test_the_flight_recording_replays_after_the_change():
 
 
 @pytest.mark.live
-@pytest.mark.long
 @pytest.mark.parametrize("kind", TRANSPORTS)
 @pytest.mark.parametrize("own_process", [False, True])
 def test_a_real_node_joins_after_its_clock_was_ahead(kind, own_process, tmp_path, monkeypatch):

@@ -16,7 +16,7 @@ from tests.live.helpers import run
 from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster, LocalNode
 
-pytestmark = [pytest.mark.live, pytest.mark.sampled(3)]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 SOMEBODY = 65501  #: a user and group that owns nothing
 
@@ -117,9 +117,7 @@ def test_a_joiner_gets_the_registry(cluster: LocalCluster) -> None:
         pass
 
 
-@pytest.mark.long
 @pytest.mark.skipif(os.getuid() != 0, reason="only root can become somebody else")
-@pytest.mark.long
 def test_permissions_are_the_kernels_word(cluster: LocalCluster) -> None:
     with dlm.connect(cluster["a"].url) as root:
         root.create_space("roots", permissions=0o660)

@@ -21,7 +21,7 @@ from tests.waiting import until
 from vsync.keystore.folder import Folder
 from vsync.keystore.invitation import Invitation
 
-pytestmark = [pytest.mark.live, pytest.mark.rotating(4, of="tests")]
+pytestmark = [pytest.mark.live, pytest.mark.rotating(4, of="tests"), pytest.mark.long]
 
 
 @pytest.fixture
@@ -44,7 +44,6 @@ def test_one_host_becomes_two_and_keeps_its_quorum_alone(hosts):
         assert held.valid
 
 
-@pytest.mark.long
 def test_a_node_that_joins_after_a_change_of_the_lease_has_nothing_to_correct(hosts):
     invitation, _ = hosts.init()
     hosts("a", "config", "set", "timing.lease_ms=6000")
@@ -54,7 +53,6 @@ def test_a_node_that_joins_after_a_change_of_the_lease_has_nothing_to_correct(ho
     assert re.search(r"lease_ms +6000", hosts("b", "config", "show"))
 
 
-@pytest.mark.long
 def test_each_command_can_be_run_twice(hosts):
     invitations = hosts.init()
     assert hosts.init() == invitations
@@ -74,7 +72,6 @@ def test_each_command_can_be_run_twice(hosts):
     assert hosts.attempt("a", "check").returncode == 0, hosts.attempt("a", "check").stdout
 
 
-@pytest.mark.long
 def test_a_wrong_invitation_gets_one_sentence_and_changes_nothing(hosts):
     used, good = hosts.init()
     expiring, revoked = hosts.invite("a", "--expires", "1s"), hosts.invite("a")
@@ -101,7 +98,6 @@ def test_a_wrong_invitation_gets_one_sentence_and_changes_nothing(hosts):
     hosts.together("abc")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", ["a", "b"])
 def test_an_empty_disk_begins_no_second_cluster(hosts, name):
     hosts.three()
@@ -115,7 +111,6 @@ def test_an_empty_disk_begins_no_second_cluster(hosts, name):
     hosts.together("abc")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("transport", ["zmq", "udp"])
 def test_a_node_that_missed_a_key_is_told_what_to_do(hosts, transport):
     hosts.three("--transport", transport)
@@ -132,7 +127,6 @@ def test_a_node_that_missed_a_key_is_told_what_to_do(hosts, transport):
         assert held.valid
 
 
-@pytest.mark.long
 def test_a_node_that_was_away_serves_no_revoked_key(hosts):
     def url(key):
         return f"vsync://{hosts.address('c')}?key={hosts.folder / key}.key"
@@ -161,7 +155,6 @@ def test_a_node_that_was_away_serves_no_revoked_key(hosts):
         assert held.valid
 
 
-@pytest.mark.long
 def test_no_key_is_in_a_recording_a_log_a_report_or_a_status(hosts):
     hosts.three()
     invitation = hosts.invite("a")
@@ -187,7 +180,6 @@ def test_no_key_is_in_a_recording_a_log_a_report_or_a_status(hosts):
         assert subprocess.run(replayed, capture_output=True, timeout=120).returncode == 0
 
 
-@pytest.mark.long
 def test_hand_written_files_are_adopted_by_one_command(hosts):
     nodes = "".join(
         f'[[nodes]]\nid = {number}\nname = "{name}"\naddress = "{hosts.address(name)}:7410"\n'

@@ -24,7 +24,7 @@ from vsync.metrics.server import MAX_CONNECTIONS
 from vsync.service import Service
 from vsync.testing.local_cluster import LocalCluster
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 OK = (200, "ok\n")
 
 
@@ -114,7 +114,6 @@ def test_a_node_without_view_facts_and_lock_service(cluster, port, monkeypatch):
     assert not [series for series in found if series.startswith(("dlm_", "vsync_open_fds"))]
 
 
-@pytest.mark.long
 def test_only_the_rings_thread_hangs():
     class Stuck(Service):
         name, tag = "stuck", 9
@@ -137,7 +136,6 @@ def test_only_the_rings_thread_hangs():
             becomes(lambda: get(port, "/livez"), OK)
 
 
-@pytest.mark.long
 def test_the_command_listens_on_loopback_and_needs_no_daemon(tmp_path):
     with start("vsync", "metrics", "--url", tmp_path / "none", "--listen", "0") as process:
         try:
@@ -150,7 +148,6 @@ def test_the_command_listens_on_loopback_and_needs_no_daemon(tmp_path):
     assert process.returncode == 0
 
 
-@pytest.mark.long
 def test_no_other_command_loads_the_exporter():
     program = "import sys, vsync.cli, vsync.daemon, dlm.cli; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()

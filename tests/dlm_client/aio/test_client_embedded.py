@@ -16,6 +16,8 @@ from tests.in_loop import in_loop
 from tests.vsync.support import ALONE
 from vsync.transport.memory import MemoryHub
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[vsync.Node]:

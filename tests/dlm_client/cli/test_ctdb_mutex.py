@@ -12,7 +12,7 @@ from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.remote_access import RemoteAccess
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 PATIENCE_S = 90
 #: A parent that ends when its input does.
@@ -82,7 +82,6 @@ def test_a_break_ends_the_helper(start, locks, name):
     assert "is lost (broken)" in last_words(helper)
 
 
-@pytest.mark.long
 def test_it_holds_across_a_planned_restart_and_ends_with_its_lease(start, cluster, locks, name):
     helper, answer = start()
     (before,) = locks.show(name).holders
@@ -101,7 +100,6 @@ def test_it_holds_across_a_planned_restart_and_ends_with_its_lease(start, cluste
         cluster.cont("a")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("space", ["default", "missing"])
 def test_no_quorum_is_contention_with_a_cause(space, start):
     with LocalCluster(2) as two:
@@ -112,7 +110,6 @@ def test_no_quorum_is_contention_with_a_cause(space, start):
         assert "not in a primary view" in last_words(helper)
 
 
-@pytest.mark.long
 def test_sigterm_leaves_no_parked_lock_of_a_remote_helper(start, name):
     remote = RemoteAccess(far := LocalCluster(2, timing={"keep_ms": 10_000}))
     with far, dlm.connect(far["b"].url) as locks:

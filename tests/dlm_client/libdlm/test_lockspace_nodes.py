@@ -13,6 +13,8 @@ from tests.dlm_client.three import Three
 from tests.waiting import until
 from vsync.types import Timing
 
+pytestmark = pytest.mark.long
+
 WAIT_S = 30
 TURNS = 8  #: of each node
 
@@ -101,7 +103,6 @@ def test_ping(spaces: dict[str, Lockspace]) -> None:
     assert len(players) == 3
 
 
-@pytest.mark.long
 def test_the_owner_of_ex_is_cut_off(three: Three, spaces: dict[str, Lockspace]) -> None:
     """L7, K10: it is told of the loss; who waited gets the lock, and a value block that is not valid."""
     lost: list[tuple[int, str]] = []

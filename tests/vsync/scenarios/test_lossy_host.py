@@ -6,6 +6,8 @@ import pytest
 
 from tests.vsync.scenarios.broken_paths import both, broken, pauses, primary
 
+pytestmark = pytest.mark.sampled(3)
+
 
 def report(cluster, host, heavily):
     for node in cluster:

@@ -21,6 +21,8 @@ from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.trace import Noted
 from vsync.types import Member, Peer, QuorumConfig, View
 
+pytestmark = pytest.mark.sampled(3)
+
 
 def peer(node: int, votes: int = 1, port: int = 7000) -> Peer:
     """As ``SimCluster`` makes them."""

@@ -17,7 +17,7 @@ from vsync.transport.cluster_key import ClusterKey, create_key_file
 from vsync.transport.config import TransportConfig, open_transport
 from vsync.types import ClusterConfig, Peer
 
-pytestmark = pytest.mark.usefixtures("hurry")
+pytestmark = [pytest.mark.usefixtures("hurry"), pytest.mark.long]
 
 
 class Net:
@@ -121,7 +121,6 @@ def test_a_name_moves_and_another_node_gets_its_address(net, dns):
     meet(a, net.start(2, "127.0.0.1", "b.test"), other)
 
 
-@pytest.mark.long
 def test_two_nodes_swap_their_addresses(net, dns):
     """Each answers the pings for the other. Those replies say nothing about the way to itself."""
     net.ports[2] = net.ports[1]

@@ -19,7 +19,7 @@ from vsync.transport.udp import ENCAPSULATION
 from vsync.transport.udp_encryption import OVERHEAD, Encryptor
 from vsync.types import ClusterConfig, Peer
 
-pytestmark = pytest.mark.sampled(3)
+pytestmark = pytest.mark.long
 
 ANOTHER = ("cluster key is another one", "this cluster's key")  # as zmq and udp say it
 KEY, OTHER = ClusterKey(bytes(32)), ClusterKey(bytes(31) + b"\1")
@@ -134,7 +134,6 @@ def refused(transport: Transport, node: int) -> str:
     return "".join(f"{row['source']}: {row['why']}" for row in transport.status()["refused"] if row["node"] == node)
 
 
-@pytest.mark.long
 @pytest.mark.usefixtures("hurry")
 @pytest.mark.parametrize("wrong", ["key", "transport"])
 @pytest.mark.parametrize(("kind", "other"), [("zmq", "udp"), ("udp", "zmq")])
@@ -154,7 +153,6 @@ def test_both_sides_name_the_other_until_it_is_corrected(kind, other, wrong, cap
             assert a.status()["refused"] == []
 
 
-@pytest.mark.long
 def test_a_node_that_stands_still_is_not_said_to_have_another_key():
     ports, accepted = free_ports(2), []
     with socket.create_server(("127.0.0.1", ports[1])) as still, closing(a := opened("zmq", 1, KEY, ports)):

@@ -15,7 +15,7 @@ from dlm.node.locks import cached_locks
 from tests.dlm_client.three import Three, cached
 from tests.waiting import until
 
-pytestmark = pytest.mark.sampled(3)
+pytestmark = pytest.mark.long
 
 InThread = Callable[[Callable[[], Any]], Any]
 LONG_S = 30.0
