@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from vsync.ipc.remote.key_changes import self_signed
-from vsync.ipc.remote.tls import load_own
+from vsync.ipc.remote.tls import TlsSocket, load_own
 from vsync.keystore.invitation import SECRET_BYTES
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
@@ -64,6 +64,7 @@ def port_context(keys: Keys, serial: int) -> ssl.SSLContext:
     """Return the context of a node that has these keys from the key store with this serial."""
     name = f"vsync {serial} {' '.join(key.fingerprint for key in keys.accepted)}"
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.sslsocket_class = TlsSocket
     context.minimum_version, context.num_tickets = ssl.TLSVersion.TLSv1_3, 0
     load_own(context, "", self_signed(_private(keys.accepted[0]), name))
     return context
@@ -74,6 +75,7 @@ def caller_context() -> ssl.SSLContext:
     it is the pinned one.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.sslsocket_class = TlsSocket
     context.minimum_version, context.check_hostname = ssl.TLSVersion.TLSv1_3, False
     context.verify_mode = ssl.CERT_NONE
     return context

@@ -27,6 +27,11 @@ class TlsSocket(ssl.SSLSocket):
             return super().recv(buflen)
         except _NOT_NOW:
             raise BlockingIOError from None
+        except ConnectionError:
+            # ``wrap_socket`` reads from a connection that was reset. Some versions of Python then leave it open.
+            if getattr(self, "_sslobj", None) is None:
+                self.close()
+            raise
 
     def send(self, data: Any, flags: int = 0, **of_gevent: Any) -> int:
         try:
