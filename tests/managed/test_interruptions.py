@@ -97,19 +97,13 @@ def noticed(cluster, members, how, victim):
         until(lambda: cluster.members(victim) == {victim}, f"a view of {victim} alone")
 
 
-def bring_back(cluster, members, how, victim, locks):
-    """Start the member again, or mend its cable.
-
-    After a short cut TCP resumes one path sooner than another. The ring may take that for a broken path, and go on
-    without a healthy member, also if no command runs. So the locks are judged before and after that moment.
-    """
+def bring_back(cluster, members, how, victim):
+    """Start the member again, or mend its cable."""
     if how == "kill":
         cluster.start(victim)
         return
-    locks.close()
     cluster.network.mend(victim)
     until(lambda: all(cluster.members(name) >= set(members) for name in members), f"the return of {victim}")
-    locks.take()
 
 
 def ended(command, more=()):
@@ -142,7 +136,7 @@ def test_join(cluster, size, step, how, victim):
                 ended(command)
                 cluster.network.mend(joiner)
             elif victim in members:
-                bring_back(cluster, members, how, victim, locks)
+                bring_back(cluster, members, how, victim)
             elif victim == joiner:
                 command.kill()  # it may wait for its daemon, which only the next command starts
             if not gives_up:
@@ -178,7 +172,7 @@ def test_rotate(cluster, step, how, victim):
                 strike(cluster, command, how, victim)
             noticed(cluster, members, how, victim)
             if victim in members:
-                bring_back(cluster, members, how, victim, locks)
+                bring_back(cluster, members, how, victim)
             if output := ended(command, [NO_DAEMON] * ((how, victim) == ("kill", "b"))):
                 assert json.loads(output)["key"] == only_key(cluster) != former
         cluster.together(members)

@@ -46,6 +46,7 @@ _ADDED: dict[type, dict[str, Any]] = {
         "agreement": engine_state.Agreement(), "waits_since": 0, "usual_wait": 0, "repeated_at": 0,
         "late_since": 0, "lossy_node": 0, "heavy_loss": False,
     },
+    engine_state.Gathering: {"former": set()},
     window.RingWindow: {"asked_up_to": 0, "receipts": {}, "receipts_owed": {}, "received_by_all": 0},
     node_list.NodeList: {"word": None, "key_store": b""},
     timing.Timing: {"keep": 0},

@@ -51,6 +51,7 @@ class Gathering:
     rejected_by: dict[Member, int] = field(default_factory=dict)
     rows: dict[Member, Row] = field(default_factory=dict)  #: who receives from whom: the newest row of each member
     early_rows: dict[Member, Row] = field(default_factory=dict)  #: the same, halfway to the consensus timeout
+    former: set[Member] = field(default_factory=set)  #: members whose JOINs show release 0.2.0
     intervals: int = 0  #: join intervals since this node's sets last changed
     informed: dict[int, int] = field(default_factory=dict)  #: by node: when one outside the ring was last answered
 

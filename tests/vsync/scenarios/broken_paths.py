@@ -8,10 +8,11 @@ from vsync.ring import State
 from vsync.testing.simulator.cluster import SimCluster
 
 
-def broken(nodes, *paths, seed=1):
+def broken(nodes, *paths, seed=1, former=False):
     """A cluster that has had its first pause."""
     cluster = SimCluster(nodes, seed)
     for node in cluster:
+        node.former = former
         node.start()
     cluster.settle()
     cluster.advance(Random(seed).random())

@@ -8,16 +8,20 @@ same rows come to the same two decisions:
   groups in which every node receives from every other: the largest first, and of equal ones that with the lowest
   ids (``clique``). A node keeps to its clique. Without this rule each of the two would fail the other, and a node
   that receives from both would fail both.
+
+The members of a primary ring hold locks. While they all hear each other, they first set aside the nodes outside it
+that do not hear them all (``misfits``), so the clique that is chosen has the whole ring.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
+from itertools import combinations
 
 from vsync.types import Member
 from vsync.wire.membership_frames import Row
 
-__all__ = ["clique", "unreachable", "worth_merging"]
+__all__ = ["clique", "is_clique", "misfits", "unreachable", "worth_merging"]
 
 EXACT = 20  #: candidates up to which the largest clique is searched for exactly
 
@@ -43,8 +47,18 @@ def clique(me: Member, candidates: Iterable[Member], rows: Rows) -> set[Member]:
         left -= found
 
 
+def is_clique(members: Iterable[Member], rows: Rows) -> bool:
+    """True if all of them hear each other."""
+    return all(_hears(a, b, rows) for a, b in combinations(members, 2))
+
+
+def misfits(ring: frozenset[Member], outside: Iterable[Member], rows: Rows) -> set[Member]:
+    """Return the nodes outside a ring that have a broken path to one of its members."""
+    return {other for other in outside if not all(_hears(other, member, rows) for member in ring)}
+
+
 def worth_merging(ring: frozenset[Member], outside: Collection[Member], rows: Rows) -> set[Member]:
-    """Return the nodes outside a ring with which a merge would give some of its members a larger one.
+    """Return the nodes with which release 0.2.0 merges: also if only some members would get a larger ring.
 
     If a larger clique exists, these are all: any of them may be the representative of the nodes that it needs.
     """
@@ -53,7 +67,7 @@ def worth_merging(ring: frozenset[Member], outside: Collection[Member], rows: Ro
         if found & ring:
             return set(outside)
         left -= found
-    return {other for other in outside if all(_hears(other, member, rows) for member in ring)}
+    return set(outside) - misfits(ring, outside, rows)
 
 
 def _hears(a: Member, b: Member, rows: Rows) -> bool:

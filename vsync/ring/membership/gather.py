@@ -20,7 +20,7 @@ from vsync.ring.engine_state import EngineState, Gathering
 from vsync.ring.membership import backoff, commit, connectivity, interrupted, lossy_host, node_lists, survey
 from vsync.ring.states import Reason, State, Timer
 from vsync.types import Member
-from vsync.wire.frames import FrameType
+from vsync.wire.frames import SPOKEN_VERSION, FrameType
 from vsync.wire.membership_frames import Join, MergeDetect, encode_join, encode_merge_detect
 
 __all__ = [
@@ -155,7 +155,7 @@ def on_consensus_timeout(e: EngineState, now: int) -> None:
         _give_up(e, lossy, Reason.LOSSY, now)
         return
     if not failed:
-        failed = candidates - connectivity.clique(e.me, candidates, _completed_rows(e))
+        failed = candidates - _clique(e, candidates)
         if failed:
             unheard = sorted(m.node for m in candidates - present)
             e.log("cell", excluded=sorted(m.node for m in failed), unheard=unheard)
@@ -184,6 +184,19 @@ def _join(e: EngineState, leaving: bool) -> Join:
     g = e.gathering
     _note_row(e)
     return Join(e.info, e.ring_seq, frozenset(g.proc), frozenset(g.failed), leaving, dict(g.rows), e.change.first())
+
+
+def _clique(e: EngineState, candidates: set[Member]) -> set[Member]:
+    """Return the nodes to go on with. A primary ring that is whole gives up no member for a node outside it.
+
+    Release 0.2.0 lacks that rule, and members that choose differently can fail each other. So all must have it.
+    """
+    ring, rows = e.ring.member_set, _completed_rows(e)
+    all_have_the_rule = e.info.wire_max >= SPOKEN_VERSION and not ring & e.gathering.former
+    whole = ring <= candidates and connectivity.is_clique(ring, rows)
+    if all_have_the_rule and whole and e.record.last_primary == e.ring.id:
+        candidates = candidates - connectivity.misfits(ring, candidates - ring, rows)
+    return connectivity.clique(e.me, candidates, rows)
 
 
 def _completed_rows(e: EngineState) -> connectivity.Rows:
@@ -297,6 +310,8 @@ def _step_back(g: Gathering, others: frozenset[Member], ring_seq: int) -> None:
 
 def _hear(g: Gathering, sender: Member, join: Join) -> None:
     g.heard.add(sender)
+    if join.info.wire_max < SPOKEN_VERSION:
+        g.former.add(sender)
     for member, row in join.connectivity.items():
         if member not in g.rows or g.rows[member][0] < row[0]:
             g.rows[member] = row

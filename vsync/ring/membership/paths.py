@@ -27,7 +27,7 @@ class Paths:
     """What one node knows. The argument ``after`` is the time before which news count as old."""
 
     outside: dict[Member, int] = field(default_factory=dict)  #: alive and not in this ring: when last heard of
-    welcome: set[Member] = field(default_factory=set)  #: those of them with which a merge would make a larger ring
+    welcome: set[Member] = field(default_factory=set)  #: those of them that have no broken path to a member
     heard: dict[Member, int] = field(default_factory=dict)  #: when the last PATHS frame of each arrived
     reports: dict[int, Report] = field(default_factory=dict)  #: by node
     broken: list[tuple[int, int]] = field(default_factory=list)  #: the second node does not hear the first

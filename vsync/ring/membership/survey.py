@@ -3,7 +3,7 @@
 A node that is alive may be left out of a ring because it and one member do not hear each other. Each attempt to
 take it in would stop the ring for a consensus timeout, and end as before. So as long as such a node lives, all
 nodes send each other a PATHS frame at each merge interval. It says whom the sender hears, and passes on what the
-others have said. A primary ring ignores the node until these rows promise a larger ring.
+others have said. A primary ring ignores the node until these rows show that it and all members hear each other.
 
 A ring that is not primary has no locks to lose, and keeps trying. The survey only decides when Gather begins, never
 who is a member or which view is primary.
@@ -17,7 +17,7 @@ from vsync.ring.engine_state import EngineState
 from vsync.ring.membership import connectivity
 from vsync.ring.outputs import Send
 from vsync.types import Member
-from vsync.wire.frames import FrameType
+from vsync.wire.frames import SPOKEN_VERSION, FrameType
 from vsync.wire.membership_frames import PathsFrame, encode_paths
 
 __all__ = ["keeps_out", "on_merge_interval", "on_paths", "ring_installed"]
@@ -87,7 +87,11 @@ def _judge(e: EngineState) -> None:
     if not paths.outside:
         paths.welcome, paths.broken = set(), []
         return
-    paths.welcome = connectivity.worth_merging(e.ring.member_set, paths.outside, paths.rows(e.now - window))
+    ring, rows = e.ring.member_set, paths.rows(e.now - window)
+    if e.info.wire_max < SPOKEN_VERSION:  # a recording of 0.2.0 is replayed
+        paths.welcome = connectivity.worth_merging(ring, paths.outside, rows)
+    else:
+        paths.welcome = paths.outside.keys() - connectivity.misfits(ring, paths.outside, rows)
     before, paths.broken = paths.broken, paths.find_broken(e.now - window, window)
     for source, target in paths.broken:
         if (source, target) not in before:
