@@ -35,7 +35,7 @@ from dlm.errors import (
 )
 from dlm.libdlm.lockspace import Lockspace
 from dlm.libdlm.status import Lksb, Status
-from dlm.recipes import Barrier, Counter, Election, Semaphore
+from dlm.recipes import Barrier, Counter, Election, Leader, Passage, Permit, ReentrantLock, Semaphore, Term
 from dlm.session.held import Held, HeldAll, Loss
 from dlm.session.transaction import Transaction
 from dlm.types.deadlock import Waiting
@@ -52,12 +52,12 @@ if TYPE_CHECKING:
 __all__ = [
     "AsyncClient", "AsyncHeld", "AsyncHeldAll", "AsyncLock", "AsyncLockAll", "Barrier", "Blocker", "Client",
     "ConfigError", "Counter", "DLMError", "Deadlock", "Election", "FailureInfo", "FencedResource", "Flag",
-    "ForkedProcess", "Held", "HeldAll", "HeldAt", "Holder", "InvalidRequest", "Lksb", "Lock", "LockAll",
-    "LockBusy", "LockCancelled", "LockError", "LockEvent", "LockInfo", "LockLost", "LockSuspended",
+    "ForkedProcess", "Held", "HeldAll", "HeldAt", "Holder", "InvalidRequest", "Leader", "Lksb", "Lock",
+    "LockAll", "LockBusy", "LockCancelled", "LockError", "LockEvent", "LockInfo", "LockLost", "LockSuspended",
     "LockTimeout", "Lockspace", "Loss", "Mode", "NameHistory", "NoQuorum", "NoSuchSpace", "NotConnected",
-    "NotHeld", "NotSupported", "Outcome", "Party", "PermissionDenied", "Recovery", "Semaphore", "SessionLost",
-    "SpaceBusy", "SpaceExists", "SpaceInfo", "StaleFence", "Status", "Transaction", "Wait", "Waiting", "Why",
-    "Withheld", "connect",
+    "NotHeld", "NotSupported", "Outcome", "Party", "Passage", "PermissionDenied", "Permit", "Recovery",
+    "ReentrantLock", "Semaphore", "SessionLost", "SpaceBusy", "SpaceExists", "SpaceInfo", "StaleFence",
+    "Status", "Term", "Transaction", "Wait", "Waiting", "Why", "Withheld", "connect",
 ]  # fmt: skip
 
 #: Imported when it is first used. Importing asyncio takes as long as all the rest, and few programs need these.
