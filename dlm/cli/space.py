@@ -101,7 +101,7 @@ def set_options(url: str | None, name: str, as_json: bool, **options: Any) -> No
 
 @space.command("release")
 @click.argument("name")
-@click.option("--force", "-f", count=True, help="Even if other nodes have locks in it; twice: whoever has.")
+@click.option("--force", "-f", count=True, help="End the locks of other nodes, if this one has none. -ff ends all.")
 @url_option
 def release(url: str | None, name: str, force: int) -> None:
     """Release lockspace NAME. Only its owner and root may, and without --force it must have no locks."""
