@@ -175,3 +175,23 @@ def test_a_ring_with_the_first_release_is_refused_with_advice(fresh: Cluster, ol
     fresh.together()
     with dlm.connect(fresh.url("c")) as locks, locks.lock("plan", timeout=20) as after:
         assert after.fence > held.fence
+
+
+@last_release
+def test_a_cluster_is_not_adopted_beside_the_last_release(fresh: Cluster, old: Package, today: Package) -> None:
+    """That node could not read the node list any more, whether it is a member or away."""
+
+    def refusal() -> str:
+        done = today.run("vsync", "adopt", "--url", fresh.url("a"))
+        assert done.returncode == 1, done
+        return done.stderr
+
+    for node in NAMES:
+        fresh.start(node, old if node == "c" else today)
+    fresh.together()
+    assert "only while all nodes are members, and upgraded" in refusal()
+    fresh.leave("c")
+    fresh.together("ab")
+    assert "only while all nodes are members; start c" in refusal()
+    fresh.start("c", old)
+    fresh.together()
