@@ -133,7 +133,8 @@ class JoinReplies(Target):
     def prepare(self):
         valid = (
             {"stored": b"stored", "transport": {"transport": "udp", "mtu": 0}}, {"store": b"store"}, {},
-            {"view": "1.1", "digest": FULL.digest, "has_state": True, "keys": [KEY.fingerprint], "key_list": ""},
+            {"view": "1.1", "digest": FULL.digest, "has_state": True, "has_disk": True}
+            | {"keys": [KEY.fingerprint], "key_list": ""},
             RequestFailed("refused", "why"),
         )  # fmt: skip
         self.seeds = list(map(messages.encode_reply, valid))

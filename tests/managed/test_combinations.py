@@ -67,6 +67,21 @@ def by_hand(hosts, names, tables="", own=True):
         )
 
 
+def script(hosts, *words):
+    """Run ``vsync clients`` as for a key list in a file."""
+    command = [sys.executable, "-P", "-m", "vsync", "clients", *words, "-c", config(hosts, "a")]
+    done = subprocess.run(command, env=hosts.env, cwd=hosts.folder, capture_output=True, text=True, timeout=60)
+    assert done.returncode == 0, done.stderr
+
+
+def revokes(hosts):
+    url = f"vsync://{hosts.address('a')}?key={hosts.folder}/web.key"
+    vsync.connect(url).close()
+    script(hosts, "revoke", "web")
+    with pytest.raises(vsync.NotConnected):
+        vsync.connect(url)
+
+
 def test_fence_agents_go_by_the_present_nodes(hosts):
     hosts("b", "join", hosts.init()[0])
     append(hosts, "a", '[dlm.fencing.b]\nagent = "true"\n')
@@ -128,23 +143,43 @@ def test_a_removed_host_with_its_old_file_is_refused_before_it_is_added(hosts):
 
 def test_an_old_script_revokes_a_key_in_the_adopted_cluster(hosts):
     """One file serves all nodes, and ``vsyncd --node`` says which this one is."""
-
-    def script(*words):
-        command = [sys.executable, "-P", "-m", "vsync", "clients", *words, "-c", config(hosts, "a")]
-        done = subprocess.run(command, env=hosts.env, cwd=hosts.folder, capture_output=True, text=True, timeout=60)
-        assert done.returncode == 0, done.stderr
-        return done.stdout
-
     by_hand(hosts, "ab", '[remote]\nlisten = "{host}:7412"\nkeys = "../clients.keys"\n', own=False)
-    script("add", "web", "--user", "1234")
+    script(hosts, "add", "web", "--user", "1234")
     for name in "ab":
         daemon = [sys.executable, "-P", "-m", "vsync.daemon", "-c", config(hosts, name), "--node", name]
         subprocess.run(["setsid", "--fork", *daemon], env=hosts.env, stdin=subprocess.DEVNULL, check=True)
     until(lambda: hosts.status("a") and hosts.status("b"), "the start")
     hosts("a", "adopt")
-    url = f"vsync://{hosts.address('a')}?key={hosts.folder}/web.key"
-    vsync.connect(url).close()
-    script("revoke", "web")
-    with pytest.raises(vsync.NotConnected):
-        vsync.connect(url)
+    revokes(hosts)
     assert ":7413" not in hosts("a", "clients", "add", "new", "--user", "1234")  # no node listens there
+
+
+def test_an_old_script_reaches_a_daemon_whose_state_directory_is_not_in_the_file(hosts):
+    by_hand(hosts, "a", '[remote]\nlisten = "{host}:7412"\nkeys = "../clients.keys"\n')
+    file = config(hosts, "a")
+    file.write_text(file.read_text().replace("/state", "/unused"))
+    script(hosts, "add", "web", "--user", "1234")
+    daemon = [sys.executable, "-P", "-m", "vsync.daemon", "-c", file, "--state-dir", file.with_name("state")]
+    subprocess.run(["setsid", "--fork", *daemon], env=hosts.env, stdin=subprocess.DEVNULL, check=True)
+    until(lambda: hosts.status("a"), "the start")
+    hosts("a", "adopt")
+    revokes(hosts)
+
+
+def test_a_cluster_with_a_node_that_would_forget_its_keys_is_not_adopted(hosts):
+    by_hand(hosts, "ab")
+    hosts.start("a")
+    with vsync.Node(config=config(hosts, "b")):
+        until(lambda: hosts.status("a")["view"] and hosts.status("a")["view"]["primary"], "the quorum")
+        assert "node b has no state directory" in hosts.refusal("a", "adopt")
+    with vsync.Node(config=config(hosts, "b"), state_dir=hosts.folder / "b/state"):
+        until(lambda: len(hosts.status("a")["view"]["members"]) == 2, "the return of b")
+        assert "manages" in hosts("a", "adopt")
+
+
+def test_no_file_gives_a_managed_cluster_a_policy_under_which_two_parts_act(hosts):
+    hosts.init()
+    before = config(hosts, "a").read_text()
+    for policy in "two_node", "none":
+        config(hosts, "a").write_text(f'{before}[quorum]\npolicy = "{policy}"\nunsafe = true\n')
+        assert "two parts of a managed cluster could change its keys" in check_config(hosts, "a")

@@ -120,15 +120,16 @@ def revoke(name: str, file: str, url: str | None) -> int:
 
 def _manager(url: str | None, file: str) -> Client | None:
     """Return a session with the daemon if its cluster is managed, and ``None`` if the key list is a file."""
-    from vsync.config.file import DEFAULT_SOCKET, local_daemon
+    from vsync.config.file import DEFAULT_SOCKET, cluster_name, local_daemon
     from vsync.keystore.folder import Folder
 
     asked = url or (os.environ.get("VSYNC_URL") if file == _USUAL_CONFIG else None)
-    socket, must_answer = DEFAULT_SOCKET, bool(asked) and not os.path.exists(file)
+    socket, must_answer, cluster = DEFAULT_SOCKET, bool(asked) and not os.path.exists(file), None
     try:
         daemon = local_daemon(file)
         socket = daemon.socket
         must_answer = Folder(daemon.state_dir).exists()
+        cluster = cluster_name(file)  # ``vsyncd --state-dir`` may have put the key store elsewhere
     except ConfigError:  # the file may be meant for another host, and name only the key list
         if not asked and file != _USUAL_CONFIG:
             return None
@@ -138,7 +139,8 @@ def _manager(url: str | None, file: str) -> Client | None:
         if must_answer:
             raise
         return None
-    if "key_store" in client.status(brief=True) and (must_answer or asked or file == _USUAL_CONFIG):
+    status = client.status(brief=True)
+    if "key_store" in status and (must_answer or asked or file == _USUAL_CONFIG or status["cluster"] == cluster):
         return client
     client.close()
     return None

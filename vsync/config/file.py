@@ -117,6 +117,11 @@ def local_daemon(file: str) -> DaemonConfig:
         raise
 
 
+def cluster_name(file: str) -> str:
+    """Return the name in ``[cluster]``. Raises ``ConfigError``."""
+    return _root(file).table("cluster", required=True).name("name")
+
+
 def listed_node(file: str) -> tuple[str, Peer] | None:
     """Return the cluster and the own node of a file, unless it has no ``[[nodes]]``. Raises ``ConfigError``."""
     root = _root(file)
@@ -155,6 +160,8 @@ def _settings(
         peers = tuple(replace(peer, addresses=peer.addresses[: len(listen) or 1]) for peer in peers)
     usual = (joined and joined.node_list.files) or SharedSettings(Timing(), QuorumConfig())
     timing, quorum = _timing(root.table("timing"), usual.timing), _quorum(root.table("quorum"), usual.quorum)
+    if stored is not None and quorum.policy in ("two_node", "none"):
+        root.table("quorum").fail("policy", "two parts of a managed cluster could change its keys; write majority")
     groups = read_groups(root.table("group"))
     remote = read_remote(root.table("remote"), client_address((listen or me.addresses)[0]) if joined else "")
     sections = _sections(root) | ({"group": groups} if groups else {}) | ({"remote": remote} if remote else {})

@@ -93,6 +93,8 @@ def _of_files(node: OwnNode, members: Members, standing: Standing) -> KeyStore:
     _check_cluster(node, standing)
     key_list, own_keys = file_key_list(node), tuple(key.fingerprint for key in node.keys.accepted)
     for peer, state in members.ask_all(standing.members, "state").items():
+        if not state["has_disk"]:
+            raise RequestFailed("invalid", f"node {peer.name} has no state directory for the keys; give it one")
         if state["keys"] != own_keys:
             raise RequestFailed("invalid", f"node {peer.name} has other cluster keys; finish their change first")
         if state["key_list"] and key_list is None:

@@ -62,6 +62,7 @@ class Answers:
             "view": standing.view,
             "digest": store.digest if store else b"",
             "has_state": standing.has_state,
+            "has_disk": self._local.has_disk,
             "keys": [key.fingerprint for key in self._node.keys.accepted],
             "key_list": key_list.fingerprint if key_list else "",
         }

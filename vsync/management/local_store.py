@@ -45,6 +45,11 @@ class LocalStore:
         """The last key store that this node has seen in force."""
         return self._stored.store if self._stored else None
 
+    @property
+    def has_disk(self) -> bool:
+        """False if this node forgets its key stores when it ends."""
+        return self._folder is not None
+
     def find(self, digest: bytes) -> KeyStore | None:
         return self._known.get(digest)
 

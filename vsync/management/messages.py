@@ -25,7 +25,10 @@ SHAPES: dict[str, tuple[Any, Any]] = {
         {"number": bytes, "host": bytes, "name": str, "addresses": [str], "was": COUNT, "cluster": _ID_OR_NAME},
         {"stored": bytes, "transport": {"transport": str, "mtu": COUNT}},
     ),
-    "state": ({}, {"view": str, "digest": bytes, "has_state": bool, "keys": [str], "key_list": str}),
+    "state": (
+        {},
+        {"view": str, "digest": bytes, "has_state": bool, "has_disk": bool, "keys": [str], "key_list": str},
+    ),
     "get": ({"digest": bytes, "node": COUNT}, {"store": bytes}),
     "fetch": ({"digest": bytes, "node": COUNT}, {}),
 }
