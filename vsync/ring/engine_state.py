@@ -7,7 +7,7 @@ stands above them: it takes the inputs and calls these functions.
 from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Set
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
@@ -200,6 +200,14 @@ class EngineState:
             digest=known.digest,
         )
 
+    def have_quorum(self, members: Set[Member]) -> bool:
+        """True if the installed ring is primary, and those of its members that are among these are a majority."""
+        if self.node_list.word is not None or self.record.last_primary != self.ring.id:
+            return False  # with a word, an operator says who is a member
+        nodes = {member.node for member in self.ring.member_set & members}
+        votes = [(peer.votes, peer.node in nodes) for peer in self.config.peers]
+        return 2 * sum(count for count, here in votes if here) > sum(count for count, _ in votes)
+
     def active_ring(self) -> RingWindow | None:
         """Return the ring whose token counts in this state."""
         if self.state is State.OPERATIONAL:
@@ -229,6 +237,8 @@ class EngineState:
 
     def agree_on(self, members: Iterable[Member]) -> None:
         """Note a consensus: this node has seen it itself, or a commit token proves it."""
+        if not self.timers_adapt:
+            return
         last, agreed = self.agreement, frozenset(members)
         if agreed != last.members:
             self.agreement = Agreement(agreed, 1, self.change.attempts)
@@ -241,7 +251,7 @@ class EngineState:
         If the same members have to agree again, the time was probably too short.
         """
         factor = (1 + len(self.agreement.members) // MEMBERS_PER_LAP) * min(self.agreement.times, LONGEST_LAP)
-        return self.timing.consensus * (factor if self.timers_adapt else 1)
+        return self.timing.consensus * factor
 
     def change_ends(self) -> None:
         """The new view is installed: report why the view changed and how long it took."""

@@ -6,6 +6,7 @@ from random import Random
 import pytest
 
 from tests.vsync.scenarios.broken_paths import both, named, pauses, primary
+from vsync.ring import checkpoint
 from vsync.testing.simulator.cluster import SimCluster
 
 STEP_S = 0.01
@@ -59,6 +60,54 @@ def test_a_primary_ring_gives_up_no_member_for_a_larger_one():
         assert named(cluster[3]) == sorted(paths)
         cluster.crash(5)
         cluster.run_until(lambda: primary(cluster) == [1, 2, 3, 4], within=3)
+
+
+@pytest.mark.parametrize("end", ["crash", "leave"])
+def test_a_node_that_is_kept_out_takes_no_place_when_another_member_ends(end):
+    with SimCluster(5, 1) as cluster:
+        members = without(cluster, 1)
+        heal_but(cluster, *both(1, 2))
+        keep_their_ring(cluster, members, 3)
+        getattr(cluster[5], end)()
+        keep_their_ring(cluster, [2, 3, 4], 4)
+        assert primary(cluster) == [2, 3, 4]
+
+
+def test_members_without_a_majority_make_room_for_those_that_give_one():
+    with SimCluster(5, 1) as cluster:
+        without(cluster, 1, 2)
+        heal_but(cluster, *both(1, 3), *both(2, 3))
+        cluster.advance(3)
+        cluster.crash(5)
+        cluster.run_until(lambda: primary(cluster) == [1, 2, 4], within=3)
+
+
+@pytest.mark.parametrize("unheard", [2, 3])
+def test_a_member_that_restarts_before_it_is_missed_pushes_no_other_out(unheard):
+    with SimCluster(3, 1) as cluster:
+        cluster.settle()
+        cluster.crash(1)
+        heal_but(cluster, *both(1, unheard))
+        cluster.advance(0.3)
+        cluster.restart(1)
+        keep_their_ring(cluster, [2, 3], 4)
+
+
+def test_the_former_release_changes_no_attribute_that_its_recordings_lack():
+    """Else a replay would differ from a checkpoint that was made during a view change."""
+    cluster = SimCluster(3, 1)
+    for node in cluster:
+        node.former = True
+    with cluster:
+        cluster.settle()
+        heal_but(cluster, *both(1, 2))
+        for _ in range(3000):
+            cluster.advance(0.001)
+            engine = cluster[3].core.engine
+            for part in engine, engine.gathering, engine.ring:
+                added = checkpoint._ADDED[type(part)]
+                assert {name: getattr(part, name) for name in added} == added
+        assert len(primary(cluster)) == 2
 
 
 @pytest.mark.parametrize("former", [2, 3])

@@ -9,19 +9,17 @@ same rows come to the same two decisions:
   ids (``clique``). A node keeps to its clique. Without this rule each of the two would fail the other, and a node
   that receives from both would fail both.
 
-The members of a primary ring hold locks. While they all hear each other, they first set aside the nodes outside it
-that do not hear them all (``misfits``), so the clique that is chosen has the whole ring.
+The members of a primary ring hold locks. So the first clique can be one that has them, though another is larger.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
-from itertools import combinations
+from collections.abc import Collection, Iterable, Mapping, Set
 
 from vsync.types import Member
 from vsync.wire.membership_frames import Row
 
-__all__ = ["clique", "is_clique", "misfits", "unreachable", "worth_merging"]
+__all__ = ["clique", "largest_clique", "misfits", "unreachable", "worth_merging"]
 
 EXACT = 20  #: candidates up to which the largest clique is searched for exactly
 
@@ -37,22 +35,22 @@ def unreachable(candidates: Iterable[Member], heard: frozenset[Member], rows: Ro
     return set(candidates) - known
 
 
-def clique(me: Member, candidates: Iterable[Member], rows: Rows) -> set[Member]:
-    """Return the clique that ``me`` belongs to. A node without a row receives from none."""
+def clique(
+    me: Member, candidates: Iterable[Member], rows: Rows, together: Set[Member] = frozenset()
+) -> set[Member]:
+    """Return the clique that ``me`` belongs to. A node without a row receives from none.
+
+    ``together``: a clique that is not divided.
+    """
     left = set(candidates) | {me}
-    while True:
-        found = _largest_clique(sorted(left), rows)
-        if me in found:
-            return found
+    found = largest_clique(left - misfits(together, left - together, rows), rows)
+    while me not in found:
         left -= found
+        found = largest_clique(left, rows)
+    return found
 
 
-def is_clique(members: Iterable[Member], rows: Rows) -> bool:
-    """True if all of them hear each other."""
-    return all(_hears(a, b, rows) for a, b in combinations(members, 2))
-
-
-def misfits(ring: frozenset[Member], outside: Iterable[Member], rows: Rows) -> set[Member]:
+def misfits(ring: Set[Member], outside: Iterable[Member], rows: Rows) -> set[Member]:
     """Return the nodes outside a ring that have a broken path to one of its members."""
     return {other for other in outside if not all(_hears(other, member, rows) for member in ring)}
 
@@ -63,7 +61,7 @@ def worth_merging(ring: frozenset[Member], outside: Collection[Member], rows: Ro
     If a larger clique exists, these are all: any of them may be the representative of the nodes that it needs.
     """
     left = {*ring, *outside}
-    while len(found := _largest_clique(sorted(left), rows)) > len(ring):
+    while len(found := largest_clique(left, rows)) > len(ring):
         if found & ring:
             return set(outside)
         left -= found
@@ -74,8 +72,9 @@ def _hears(a: Member, b: Member, rows: Rows) -> bool:
     return a in rows and b in rows and b in rows[a][1] and a in rows[b][1]
 
 
-def _largest_clique(members: list[Member], rows: Rows) -> set[Member]:
+def largest_clique(candidates: Iterable[Member], rows: Rows) -> set[Member]:
     """Return the largest clique; of equal ones the first in lexical order."""
+    members = sorted(candidates)
     neighbours = {a: {b for b in members if a != b and _hears(a, b, rows)} for a in members}
     if len(members) > EXACT:
         return _greedy(members, neighbours)

@@ -187,16 +187,15 @@ def _join(e: EngineState, leaving: bool) -> Join:
 
 
 def _clique(e: EngineState, candidates: set[Member]) -> set[Member]:
-    """Return the nodes to go on with. A primary ring that is whole gives up no member for a node outside it.
+    """Return the nodes to go on with. Members of a primary ring that can go on by themselves stay together.
 
     Release 0.2.0 lacks that rule, and members that choose differently can fail each other. So all must have it.
     """
     ring, rows = e.ring.member_set, _completed_rows(e)
+    members = connectivity.largest_clique(ring & candidates, rows)
     all_have_the_rule = e.info.wire_max >= SPOKEN_VERSION and not ring & e.gathering.former
-    whole = ring <= candidates and connectivity.is_clique(ring, rows)
-    if all_have_the_rule and whole and e.record.last_primary == e.ring.id:
-        candidates = candidates - connectivity.misfits(ring, candidates - ring, rows)
-    return connectivity.clique(e.me, candidates, rows)
+    can_go_on = e.have_quorum(members) or (members == ring and e.record.last_primary == e.ring.id)
+    return connectivity.clique(e.me, candidates, rows, members if all_have_the_rule and can_go_on else set())
 
 
 def _completed_rows(e: EngineState) -> connectivity.Rows:
@@ -262,7 +261,7 @@ def _on_join_in_gather(e: EngineState, sender: Member, join: Join, now: int) -> 
         g = e.gathering = Gathering({e.me})  # it formed a ring without this node, and asks anew
     if e.me in join.failed and sender not in e.ring.member_set:
         return  # it failed this node in an earlier attempt; to fail it in turn would go on for ever
-    _hear(g, sender, join)
+    _hear(e, sender, join)
     if join.proc <= g.proc and join.failed <= g.failed:
         _note_agreement(e, sender, join, now)  # or the sender has yet to learn what this node knows
     elif _learn(e, sender, join):
@@ -283,7 +282,7 @@ def _learn(e: EngineState, sender: Member, join: Join) -> bool:
     g = e.gathering
     before = (len(g.proc), len(g.failed))
     unheard = sender in g.rows and e.me not in g.rows[sender][1]
-    _hear(g, sender, join)
+    _hear(e, sender, join)
     g.proc |= join.proc | {sender}
     if e.me in join.failed:
         g.failed.add(sender)  # the two cannot be in one ring
@@ -308,10 +307,11 @@ def _step_back(g: Gathering, others: frozenset[Member], ring_seq: int) -> None:
         g.rejected_by[member] = ring_seq
 
 
-def _hear(g: Gathering, sender: Member, join: Join) -> None:
-    g.heard.add(sender)
-    if join.info.wire_max < SPOKEN_VERSION:
+def _hear(e: EngineState, sender: Member, join: Join) -> None:
+    g = e.gathering
+    if join.info.wire_max < SPOKEN_VERSION <= e.info.wire_max:
         g.former.add(sender)
+    g.heard.add(sender)
     for member, row in join.connectivity.items():
         if member not in g.rows or g.rows[member][0] < row[0]:
             g.rows[member] = row

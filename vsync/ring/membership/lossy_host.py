@@ -29,19 +29,19 @@ def dispensable(e: EngineState) -> Member | None:
     if lossy is None:
         return None
     others = candidates - {lossy}
-    return lossy if others <= g.heard | g.agreed and _have_quorum(e, others) else None
+    return lossy if others <= g.heard | g.agreed and e.have_quorum(others) else None
 
 
 def heavy_member(e: EngineState) -> Member | None:
     """Return the member with heavy loss, if the ring can do without it."""
     lossy = e.ring.by_node.get(e.lossy_node)
-    return lossy if lossy is not None and e.heavy_loss and _have_quorum(e, e.ring.member_set - {lossy}) else None
+    return lossy if lossy is not None and e.heavy_loss and e.have_quorum(e.ring.member_set - {lossy}) else None
 
 
 def keeps_out(e: EngineState, member: Member) -> bool:
     """True if the working ring is not to be broken up for this node."""
     outside = member.node == e.lossy_node and member.node not in e.ring.by_node
-    return outside and e.heavy_loss and _have_quorum(e, e.ring.member_set)
+    return outside and e.heavy_loss and e.have_quorum(e.ring.member_set)
 
 
 def token_deadline(e: EngineState, now: int) -> int:
@@ -49,11 +49,3 @@ def token_deadline(e: EngineState, now: int) -> int:
     if e.lease_basis is None or e.lossy_node not in e.ring.by_node:
         return now + e.timing.token
     return max(e.lease_basis + e.timing.token + e.timing.hold, now + e.timing.token // 2)
-
-
-def _have_quorum(e: EngineState, members: set[Member] | frozenset[Member]) -> bool:
-    if e.node_list.word is not None or e.record.last_primary != e.ring.id:
-        return False  # with a word, an operator says who is a member
-    nodes = {member.node for member in members & e.ring.member_set}
-    votes = [(peer.votes, peer.node in nodes) for peer in e.config.peers]
-    return 2 * sum(count for count, here in votes if here) > sum(count for count, _ in votes)

@@ -39,6 +39,19 @@ def test_cells_are_what_brute_force_finds(seed: int) -> None:
         assert reach.clique(me, members, rows) == expected[me]
 
 
+@pytest.mark.parametrize("seed", range(20))
+def test_a_clique_that_stays_together_is_not_divided(seed: int) -> None:
+    rng = Random(seed)
+    members = [Member(n, 1) for n in range(1, 8)]
+    rows = rows_of(rng, members, 0.85)
+    together = brute(sorted(rng.sample(members, 4)), rows)
+    chosen = {me: reach.clique(me, members, rows, together) for me in members}
+    assert all(chosen[me] >= together for me in together)
+    for found in chosen.values():
+        assert found == brute(sorted(found), rows)
+        assert all(chosen[other] == found for other in found)
+
+
 def test_who_has_no_row_hears_nobody() -> None:
     a, b, c = (Member(n, 1) for n in (1, 2, 3))
     rows = {a: (1, frozenset((a, b, c))), b: (1, frozenset((a, b, c)))}
