@@ -28,11 +28,14 @@ def name() -> bytes:
 
 
 def kept(locks: dlm.Client, name: bytes, mode: Mode = Mode.EX) -> int:
-    """An idle lock there; its fence."""
-    with locks.lock(name, mode, LONG_S, cache=True) as held:
-        fence = held.fence
-    assert cached(locks)
-    return fence
+    """An idle lock there; its fence. While the node waits for more fencing tokens, a grant serves only one use."""
+
+    def stays() -> int:
+        with locks.lock(name, mode, LONG_S, cache=True) as held:
+            fence = held.fence
+        return fence if cached(locks) else 0
+
+    return until(stays, "an idle lock")
 
 
 def share(three: Three, name: bytes) -> list[dlm.Held]:
