@@ -65,7 +65,7 @@ def test_commands_of_every_kind_come_into_force(monkeypatch: pytest.MonkeyPatch)
             made.append(self)
 
     monkeypatch.setattr(sys.modules["vsync.testing.simulator.run"], "NodeChanges", Kept)
-    for seed in range(1, effort(4, 9)):
+    for seed in range(1, effort(7, 12)):
         options = draw(seed, (3, 4, 5)[seed % 3])
         interval = options.timing.token // 2
         result = run(replace(options, nodes_interval=interval, foreign=0, chaos=2 * options.chaos))
