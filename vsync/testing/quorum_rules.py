@@ -70,6 +70,9 @@ class QuorumRules:
         if self._quorum.policy in ("two_node", "none"):
             return
         if view.transitional:
+            # A node may store the list and crash before it reports the regular view.
+            node_lists = (entry.node_list for entry in view.entries.values())
+            self._known |= {each.digest: each for each in node_lists if each is not None}
             since, _ = self._entered.get(node, (None, None))
             if since == event.time:
                 del self._entered[node]  # left in the same instant

@@ -73,3 +73,14 @@ def test_conversations_end_with_the_traffic() -> None:
     for seed in range(1, 6):
         result = run(replace(slow, seed=seed))
         assert result.violation is None, f"seed {seed}: {result.violation}"
+
+
+def test_the_rules_know_a_node_list_that_was_stored_just_before_a_crash() -> None:
+    """The next view takes the settings of an edited file, and only its nodes show that it follows that list."""
+    options = Options(
+        seed=87245118, nodes=1, chaos=2_000_000, timing=replace(scaled(0.1), linger=4500), drift_ppm=100,
+        links=LinkOptions(delay_high=4000, duplicate=0.01, reorder=0.1, reorder_delay=3000), fault_interval=40_000,
+        crash=2, one_way=4, pause=1, herd=2, frozen=0.5, fast_restart=0.0, send_interval=6666, big=0.1, safe=0.5,
+        votes=(1,), group_interval=6666, settings_interval=30_000, key_store_interval=12_500,
+    )  # fmt: skip
+    assert run(options).violation is None
