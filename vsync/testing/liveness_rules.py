@@ -36,6 +36,10 @@ class LivenessRules:
         self._recent: dict[int, deque[int]] = {}
         self._disturbances: deque[int] = deque()
 
+    def grown(self, nodes: int) -> None:
+        """The cluster has got another host, and has so many now."""
+        self._least = max(self._least, views_to_merge(nodes))
+
     def disturbed(self, now: int) -> None:
         """Something has happened to a node or a link. Disturbances at the same moment count once."""
         if not self._disturbances or self._disturbances[-1] != now:

@@ -137,6 +137,7 @@ class SimCluster:
         hosts = sorted({**self.nodes, peer.node: host}.items())
         self.nodes.clear()
         self.nodes.update(hosts)
+        self.checkers.liveness.grown(len(hosts))
         self.enlisted(host)
         return host
 

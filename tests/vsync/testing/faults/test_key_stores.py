@@ -22,6 +22,12 @@ def check(seed: int) -> None:
     assert violation is None, f"{violation}\nagain: python -m vsync.testing --options {spell(options)}"
 
 
+@pytest.mark.long
+def test_the_bound_of_views_grows_with_the_cluster() -> None:
+    """One node has become four, and a partition costs them more views than one node could have."""
+    check(700318)
+
+
 def test_the_usual_seeds_stay_as_they_were() -> None:
     assert not any(draw(seed, 3).key_store_interval for seed in range(100))
 
