@@ -132,7 +132,7 @@ def _evaluate(entries: Mapping[int, Entry]) -> QuorumResult:
             why = f"no node here has been in this cluster yet: {missing} more must come, or run vsync bootstrap"
             return QuorumResult(False, 0, expected, why)
         voters = every
-    result = _count(voters, policy, expected, all_present)
+    result = _count(voters, policy, expected, all_present or _only_voteless_absent(entries))
     if all_present and not result.primary:
         why = f"all nodes are here, though {result.why} are of nodes that know this cluster: what was held is lost"
         return QuorumResult(True, votes, expected, why, chained=False)
@@ -162,10 +162,18 @@ def _all_present(entries: Mapping[int, Entry]) -> bool:
     return all(node in entries for node in node_list.nodes)
 
 
-def _count(voters: list[Entry], policy: PolicyFlags, expected: int, all_present: bool) -> QuorumResult:
+def _only_voteless_absent(entries: Mapping[int, Entry]) -> bool:
+    """In a managed cluster a join that has failed leaves such a node, which may never come."""
+    node_list = next(entry.node_list for entry in entries.values())
+    if node_list is None or not node_list.is_managed:
+        return False
+    return all(node in entries for node, votes in node_list.votes.items() if votes)
+
+
+def _count(voters: list[Entry], policy: PolicyFlags, expected: int, all_awaited_here: bool) -> QuorumResult:
     if (
         policy & PolicyFlags.WAIT_FOR_ALL
-        and not all_present
+        and not all_awaited_here
         and all(entry.flags & MemberFlags.WAITING for entry in voters)
     ):
         votes = sum(entry.votes for entry in voters)

@@ -160,7 +160,8 @@ class QuorumRules:
         for votes in self._required_majorities(known, node_list, quorum):
             have, of = sum(votes.get(node, 0) for node in voters), sum(votes.values())
             enough, said = enough and _enough(votes, voters, quorum), f"{said}, {have} of {of}"
-        if quorum.wait_for_all and all(entries[node].flags & MemberFlags.WAITING for node in voters):
+        awaited = not node_list.is_managed or any(p.votes for p in node_list.peers if p.node not in entries)
+        if quorum.wait_for_all and awaited and all(entries[node].flags & MemberFlags.WAITING for node in voters):
             return False, f"{said}, of nodes that have just started"
         return enough, said
 

@@ -23,9 +23,9 @@ POLICIES = ["majority", "last_man_standing"]
 class Cluster(Plugin):
     """Has been adopted with ``first`` nodes, and others have joined until there are ``nodes``."""
 
-    def __init__(self, nodes: int, policy: str = "majority", first: int = 1) -> None:
+    def __init__(self, nodes: int, policy: str = "majority", first: int = 1, **quorum: bool) -> None:
         self.stores, self.codes = KeyStores(1), []
-        options = replace(quiet(1, first, scaled(0.1)), quorum=QuorumConfig(policy))
+        options = replace(quiet(1, first, scaled(0.1)), quorum=QuorumConfig(policy, **quorum))
         options = replace(options, links=LinkOptions(cut_in_flight=True))
         self.sim = SimCluster(options=options, plugins=(self.stores, self)).__enter__()
         self.rest()
@@ -91,6 +91,21 @@ def joiner_fails(new: int, policy: str, fault: str, steps: int) -> bool:
 @pytest.mark.parametrize("fault", ["crash", "cut"])
 def test_the_second_host_fails_while_it_joins(fault: str) -> None:
     assert joiner_fails(2, "majority", fault, 8)
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_wait_for_all_does_not_wait_for_a_host_whose_join_has_failed(nodes: int) -> None:
+    cluster = Cluster(nodes, wait_for_all=True)
+    sim, members, new = cluster.sim, tuple(range(1, nodes + 1)), nodes + 1
+    cluster.stores.join(sim[1])
+    sim.run_until(lambda: new in sim.nodes and sim[new].up, 10, "the start of the new host")
+    for node in (*members, new):
+        sim.crash(node)
+    for node in members:
+        assert not any(each.up and each.view.primary for each in sim)
+        sim.restart(node)
+        sim.advance(1)
+    assert cluster.acts(members)
 
 
 @pytest.mark.long
