@@ -20,6 +20,7 @@ from vsync.manual_membership import PROPOSAL, Proposal
 from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import file_settings
 from vsync.quorum.policy import MemberFlags
+from vsync.ring.state_record import StateRecord
 from vsync.testing.trace import Started, Viewed
 from vsync.testing.violation import Violation
 from vsync.types import Entry, Peer, QuorumConfig, RingId, View
@@ -64,15 +65,17 @@ class QuorumRules:
         if not event.kept:
             self._emptied[event.who.node] = event.who.incarnation
 
+    def found_on_disk(self, record: StateRecord) -> None:
+        """Note the node lists that a process starts with. A crash may have kept their views from being reported."""
+        node_lists = record.node_list, *(view.node_list for view in record.pending_views)
+        self._known |= {each.digest: each for each in node_lists if each is not None}
+
     def on_viewed(self, event: Viewed) -> None:
         """Check the quorum result of a regular view, and add a new primary view to the chain."""
         view, node = event.view, event.who.node
         if self._quorum.policy in ("two_node", "none"):
             return
         if view.transitional:
-            # A node may store the list and crash before it reports the regular view.
-            node_lists = (entry.node_list for entry in view.entries.values())
-            self._known |= {each.digest: each for each in node_lists if each is not None}
             since, _ = self._entered.get(node, (None, None))
             if since == event.time:
                 del self._entered[node]  # left in the same instant

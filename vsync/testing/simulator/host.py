@@ -140,6 +140,8 @@ class SimNode:
         config = replace(config, former_keep=self.keep if record is not None else 0)
         factory = FormerCore if self.former else self.cluster.core_factory
         self.core = factory(config, self.incarnation, services, record, start_seq)
+        if record is not None and hasattr(self.core, "engine"):
+            self.cluster.checkers.quorum.found_on_disk(self.core.engine.record)
         self.core.ring_clock = self._clock_for_a_leap
         self.phase = self.state  # from here on the notes among the outputs say where the engine is
         self._do(self.core.start)

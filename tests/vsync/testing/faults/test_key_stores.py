@@ -28,6 +28,11 @@ def test_the_bound_of_views_grows_with_the_cluster() -> None:
     check(700318)
 
 
+@pytest.mark.long
+def test_the_rules_know_the_node_list_of_a_view_that_only_a_disk_names() -> None:
+    check(800138)
+
+
 def test_the_usual_seeds_stay_as_they_were() -> None:
     assert not any(draw(seed, 3).key_store_interval for seed in range(100))
 
