@@ -42,6 +42,7 @@ __all__ = ["Election", "ElectionBase", "Leader", "Observer", "Term", "TermBase",
 
 MAX_IDENTITY = 1000  #: bytes, of the 1024 that a value block has
 LOOKS_PER_LEASE = 2  #: of an observer at its node's table
+LOOK_AGAIN_S = 0.01  #: for the lock of a leader that has left the group
 _HEAD = struct.Struct(">QIQ")  #: term, node, session; the identity follows
 
 
@@ -304,19 +305,30 @@ class Observer:
         while not heard.primary and session.connection.expects_daemon():  # a restart is no gap
             await self._notifier.wait(heard.notifications, _pause(session), lambda: heard.primary)
         self._seen = heard.notifications
-        leader = leader_in(await self._election._look(self._looks, session, lambda: not heard.primary))
-        if leader is not None and (leader.node, leader.session) not in heard.members:
-            # A dead process leaves the group and loses its locks by two messages: the first of them counts.
-            holder = _holder_of(leader.term, await self._show(session))
-            if holder is None or not (
-                holder.kept or (holder.node, holder.session) != (leader.node, leader.session)
-            ):
-                leader = None
+        look = await self._election._look(self._looks, session, lambda: not heard.primary)
+        leader = leader_in(look)
+        if leader is not None and not await self._lives(leader, session, self._notifier):
+            leader = None
         self._looks.abandon()
-        if not heard.primary and session.connection.expects_daemon():
+        if (look is None or not heard.primary) and session.connection.expects_daemon():
             self._seen = -1
             return self._known[0] if self._known else None
         return leader
+
+    async def _lives(self, leader: Leader, session: Session, notifier: Notifier) -> bool:
+        """A dead process leaves the group and loses its locks by two messages, so wait a moment for the second.
+
+        A leader that has moved is not in the group yet either, and its new session may have the former number.
+        """
+        who, patience = (leader.node, leader.session), _pause(session)
+        while who not in notifier.heard.members:
+            holder = _holder_of(leader.term, await self._show(session))
+            if holder is None:
+                return False
+            if holder.kept or (holder.node, holder.session) != who or patience.over:
+                break
+            await notifier.wait(notifier.heard.notifications, Deadline(LOOK_AGAIN_S))
+        return True
 
     async def _until_news(self, session: Session, notifier: Notifier) -> None:
         """Wait for a notification, or until this node's table does not show the known leader."""

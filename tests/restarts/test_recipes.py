@@ -117,3 +117,33 @@ def test_observers_hear_that_a_term_was_broken(site):
     assert next(changes).term == term.fence
     site.local("c").break_lock("chair/leader")
     assert InThread(lambda: next(changes)).outcome() is None
+
+
+def test_a_restart_is_no_gap_if_the_quorum_returns_just_after_a_look_has_stopped(site, monkeypatch):
+    term, locks = site.local("a").election("quick").campaign(), site.local("b")
+    election = locks.election("quick")
+    changes, look, looks = election.changes(), election._look, []
+    assert next(changes).term == term.fence
+
+    async def stopped_once(*args):
+        looks.append(args)
+        return await look(*args) if len(looks) > 1 else None
+
+    monkeypatch.setattr(election, "_look", stopped_once)
+    monkeypatch.setattr(type(locks.connection), "expects_daemon", lambda *_: True)
+    change = InThread(lambda: next(changes))
+    term._notifier.notify()
+    until(lambda: len(looks) > 1, "a second look", 20)
+    term.resign()
+    assert change.outcome() is None
+
+
+def test_a_leader_that_holds_its_lock_and_is_not_in_the_group_yet_leads(site):
+    """So it is after a restart, if its new session has the number of the former one."""
+    term = site.local("a").election("same").campaign()
+    term._notifier.abandon()
+    until(lambda: not term._notifier._groups.memberships, "the leave")
+    changes = site.local("b").election("same").changes()
+    assert next(changes).term == term.fence
+    term.held.release()
+    assert InThread(lambda: next(changes)).outcome() is None
