@@ -79,7 +79,8 @@ class Host(Protocol):
     def stable(self) -> int:
         """All members are known to have the messages of the current ring at positions below this.
 
-        The others deliver them even if this node fails.
+        The others deliver them even if this node fails, and before their transitional view. Only safe messages in
+        the last of these packets may follow that view.
         """
 
     def submit(self, payload: bytes, urgent: bool = False, safe: bool = False) -> None:
@@ -218,7 +219,7 @@ class Service:
         """The node has just accepted a token: ``lease_basis`` may have moved, and the send queue may have room."""
 
     def received(self, position: int, now: int) -> None:
-        """After ``ask_receipts``: all members have the messages of the current ring at positions below this."""
+        """After ``ask_receipts``: the messages at positions below this are stable, as in ``Host.stable``."""
 
     def fire(self, now: int) -> None:
         """The time of ``next_deadline`` has come. It may be called at any other time, too."""

@@ -318,7 +318,7 @@ class Core:
 
     @property
     def stable(self) -> int:
-        return self.engine.ring.stable + 1 << INDEX_BITS
+        return self._confirmed_position(self.engine.ring.stable)
 
     def submit(self, payload: bytes, urgent: bool = False, safe: bool = False) -> None:
         if self._announcing:
@@ -366,6 +366,9 @@ class Core:
             self.hurry()
         elif not self._announcing and self.in_view():
             self.engine.ask_receipts(self.now)
+            ring = self.engine.ring
+            if ring.confirmable(ring.delivered) < ring.delivered:  # receipts are not enough behind a SAFE packet
+                self.engine.request_token(self.now)
 
     def store_lease(self, lease: int) -> None:
         self._out.append(StoreLease(lease))
@@ -400,6 +403,10 @@ class Core:
         self._out.append(WriteRecording(session, rid))
 
     # ------------------------------------------------------------ details
+
+    def _confirmed_position(self, seq: int) -> int:
+        """Return the position below which services may confirm messages, if all members have packet ``seq``."""
+        return self.engine.ring.confirmable(seq) + 1 << INDEX_BITS
 
     def _commit_entry(self, recovered: Sequence[Configuration] = (), stored: Sequence[PendingView] = ()) -> bytes:
         record, flags = self.engine.record, self._member_flags()
@@ -441,7 +448,7 @@ class Core:
                     self._deliver(output, now)
                 elif type(output) is Received:
                     for service in self._on_received:
-                        service.received(output.seq + 1 << INDEX_BITS, now)
+                        service.received(self._confirmed_position(output.seq), now)
                 elif isinstance(output, Install):
                     self._install(output.configuration, now)
                 elif isinstance(output, Outdated):

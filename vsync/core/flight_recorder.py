@@ -57,7 +57,7 @@ OUT = 11  #: (kind, number of outputs taken, their digest)
 NOTE = 12  #: (kind, now, name, fields): what a layer above told operators; not replayed
 CHECKPOINT = 13  #: (kind, state)
 END = 14
-RELEASE_TOKEN, ISOLATE, SKIP_RING_NUMBERS, WITHDRAW, ASK_RECEIPTS, LOSSY = range(15, 21)  #: inputs
+RELEASE_TOKEN, ISOLATE, SKIP_RING_NUMBERS, WITHDRAW, ASK_RECEIPTS, LOSSY, REQUEST_TOKEN = range(15, 22)  #: inputs
 
 #: Inputs by name, as ``Engine`` has them. (Every public method of Engine that takes ``now`` must be here: a test.)
 INPUTS = {
@@ -65,7 +65,7 @@ INPUTS = {
     "start_membership_change": MEMBERSHIP_CHANGE, "primary_installed": PRIMARY,
     "non_primary_installed": NON_PRIMARY, "apply_node_list": NODE_LIST, "release_token": RELEASE_TOKEN,
     "isolate": ISOLATE, "skip_ring_numbers": SKIP_RING_NUMBERS, "withdraw": WITHDRAW, "ask_receipts": ASK_RECEIPTS,
-    "host_loses_packets": LOSSY,
+    "host_loses_packets": LOSSY, "request_token": REQUEST_TOKEN,
 }  # fmt: skip
 
 

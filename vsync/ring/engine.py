@@ -258,6 +258,10 @@ class Engine(EngineState):
         """Have the token passed on now if a member is holding it to send more."""
         token_hold.release(self, now)
 
+    def request_token(self, now: int) -> None:
+        """Make the token come here soon, even if the ring is idle."""
+        token_visit.wake(self, now)
+
     def ask_receipts(self, now: int) -> None:
         """Ask all members whether they have what was delivered here. All of them must speak wire version 4."""
         receipts.ask(self)

@@ -26,6 +26,7 @@ from vsync.quorum import counted_node_list, node_changes, policy
 from vsync.ring.engine import Engine
 from vsync.ring.membership import admission, commit, gather, interrupted, recovery
 from vsync.ring.ordering import delivery, token_visit
+from vsync.ring.ordering.window import RingWindow
 from vsync.services.nodes import NodesService
 from vsync.testing.simulator.options import LinkOptions, Options, draw, scaled
 from vsync.testing.simulator.plugin import no_plugins
@@ -200,6 +201,8 @@ MUTANTS = (
         if ring is not None and token.ring == ring.id and token.token_seq == ring.token_seq:
             ring.stable = max(ring.stable, min(token.aru, ring.last_aru, ring.aru))
             ring.release(ring.stable)"""), seed=8, stress=CRASHES),
+    Mutant("a packet behind a SAFE one is confirmed too early", "",
+        (RingWindow.confirmable, "not self.alone", "False")),
     Mutant("a duplicate token is accepted", "",
         (token_visit.on_token, "token.token_seq <= ring.token_seq", "token.token_seq < ring.token_seq"), seed=2),
     Mutant("the ring's sequence is restored when recovery fails", "corosync 6aa47fde",

@@ -94,8 +94,7 @@ class Keeper:
             await part._wait_for_lease(deadline)
 
     async def keep_for_restart(self, held: LockHandle, deadline: Deadline) -> bool:
-        """Have an ordinary lock kept now, if its node stops and the keeper is about to. Return True if it is kept.
-        """
+        """Keep an ordinary lock now if its node is stopping, ahead of the keeper. Return True if it is kept."""
         if held._session.root.phase != STOPPING or self._choice(held) is False or not self._connection.moves:
             return False
         await self.keep_now([held], deadline)
@@ -310,11 +309,13 @@ class Keeper:
         note, former = kept.note, kept.place.session
         if reply.error is None:
             kept.doubt()  # the reply counts only while the lock is valid (M8)
+            if (held := note()) is not None and not held.is_covered_by(Mode(reply.result["mode"])):
+                kept.lose("diverged")  # the table lacks a confirmed conversion, so others may hold the name (M10)
             kept.resumed, kept.hang_ups = reply.result, kept.hang_ups[-1:]
             place = Place(session, int(reply.result["generation"]), kept.place.until)
             if not kept.lost:
                 note.session = session
-                if (held := note()) is not None:
+                if held is not None:
                     held._session, held.generation = session, place.generation
             kept.place = place
             kept.send_unlock()

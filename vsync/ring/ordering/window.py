@@ -7,7 +7,7 @@ objects, a new ring that breaks is simply dropped, and the old one is as it was.
 from __future__ import annotations
 
 from vsync.types import Member, RingId
-from vsync.wire.frames import Packet, Token
+from vsync.wire.frames import SAFE, Packet, Token
 
 __all__ = ["PACKETS_PER_VISIT", "RingWindow"]
 
@@ -122,6 +122,19 @@ class RingWindow:
                 if len(gaps) == limit:
                     break
         return gaps
+
+    def confirmable(self, seq: int) -> int:
+        """Given that all members have the packets up to ``seq``, return up to where they may be confirmed.
+
+        A member that does not know that a SAFE packet is stable delivers the packets behind it only after the
+        transitional view, and services discard those if the next view is not primary. All members know it one
+        rotation after this one did. The packet is released no earlier, so only the unreleased ones matter.
+        """
+        if not self.alone:
+            for earlier in range(self.released + 1, seq):
+                if self.packets[earlier].flags & SAFE:
+                    return earlier
+        return seq
 
     def release(self, up_to: int) -> None:
         """Drop packets that no member will request again."""

@@ -17,6 +17,7 @@ from vsync.runtime.state_directory import remembered_leases
 from vsync.service import Credentials, Kill, Service, SharedMemory, Spawn
 from vsync.testing.bounds import check_buffers
 from vsync.testing.frame_faults import STATES, check_sent
+from vsync.testing.simulator.confirmations import check_confirmed
 from vsync.testing.simulator.former_release import FormerCore
 from vsync.testing.simulator.message_service import NOTE, MessageService
 from vsync.testing.trace import Crashed, Frame, Noted, Started
@@ -128,7 +129,7 @@ class SimNode:
         self._asked.clear()
         self._late.clear()
         self._lag = 0
-        self.recorder = MessageService()
+        self.recorder = MessageService(self._check_confirmed)
         self.services = [self.recorder]
         for plugin in self.cluster.plugins:
             self.services.extend(plugin.services(self.config))
@@ -149,6 +150,9 @@ class SimNode:
         for plugin in self.cluster.plugins:
             if self.up:
                 plugin.started(self)
+
+    def _check_confirmed(self, position: int) -> None:
+        check_confirmed(self.core.engine, position, [node.core.engine for node in self.cluster if node.up])
 
     def _former_lease(self, lease: int) -> int:
         """Do what a state directory does when the lease is this one from now on."""

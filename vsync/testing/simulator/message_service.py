@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 import zlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from vsync.errors import Backpressure
@@ -33,7 +33,8 @@ class MessageService(Service):
     name = "sim"
     tag = TAG
 
-    def __init__(self) -> None:
+    def __init__(self, on_stable: Callable[[int], object] = bool) -> None:
+        self._on_stable = on_stable  #: called with each position that the host reports as stable
         self.number = 0
         self._chat = 0  #: messages that follow ..
         self._awaited = 0  #: .. each when that one has been delivered
@@ -75,6 +76,12 @@ class MessageService(Service):
             self._chat -= 1
             self._awaited = self.number + 1
             self._send(b"", False)
+
+    def token(self, now: int) -> None:
+        self._on_stable(self.host.stable)
+
+    def received(self, position: int, now: int) -> None:
+        self._on_stable(position)
 
     def view(self, view: View, now: int) -> None:
         self.host.event(NOTE, event=Viewed(self.host.me, view))

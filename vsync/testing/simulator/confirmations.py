@@ -1,0 +1,32 @@
+"""The rule CONFIRMED: all members deliver a message that is reported as stable before their transitional view.
+
+A violation does harm only if a crash follows within one rotation of the token, which random faults rarely achieve.
+So this rule inspects the other members at the moment of the report.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from vsync.ring import Engine
+from vsync.testing.violation import Violation
+from vsync.types import INDEX_BITS
+from vsync.wire.frames import SAFE
+
+__all__ = ["check_confirmed"]
+
+
+def check_confirmed(reporter: Engine, position: int, engines: Iterable[Engine]) -> None:
+    """Check that at no member a message below ``position`` still waits behind a SAFE packet."""
+    confirmed = (position >> INDEX_BITS) - 1
+    for engine in engines:
+        ring = engine.ring
+        if ring.id != reporter.ring.id:
+            continue
+        for seq in range(ring.stable + 1, confirmed):
+            if seq in ring.packets and ring.packets[seq].flags & SAFE:
+                raise Violation(
+                    "CONFIRMED",
+                    f"node {reporter.me.node} reports packet {confirmed} of {ring.id} as stable, "
+                    f"but at node {engine.me.node} it waits behind the SAFE packet {seq}",
+                )
