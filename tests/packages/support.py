@@ -1,13 +1,19 @@
 """What the tests of all packages share."""
 
 import contextlib
+import json
 import os
 import re
+import select
+import signal
 import subprocess
 import sys
+import tempfile
 import tomllib
+from pathlib import Path
 
 from tests.frameworks.pages import ROOT
+from vsync.testing.ports import free_ports
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 VERSION = PROJECT["project"]["version"]
@@ -18,6 +24,22 @@ MANIFEST = ROOT / "configs/kubernetes/vsync.yaml"
 PLAIN = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8"}
 #: ``.ci/run`` puts the programs of Kubernetes there.
 TOOLS = os.pathsep.join([f"{sys.prefix}/bin", f"{sys.prefix}/kubernetes/bin", os.environ["PATH"]])
+#: Only the libraries of optional extras may be missing.
+IMPORT_EVERY_MODULE = """
+import importlib, importlib.util, pathlib, sys
+
+for package in sys.argv[1:]:
+    top = pathlib.Path(importlib.util.find_spec(package).origin).parent
+    for path in sorted(top.rglob("*.py")):
+        name = ".".join(path.relative_to(top.parent).with_suffix("").parts).removesuffix(".__init__")
+        try:
+            if path.name != "__main__.py":
+                print(importlib.import_module(name).__name__)
+        except ModuleNotFoundError as error:
+            extras = {"pytest_dlm": "pytest", "dlm.tooz_driver": "tooz", "vsync.metrics": "prometheus_client"}
+            if error.name != extras.get(".".join(name.split(".")[:2])):
+                raise
+"""
 
 
 def attempt(*command, env=PLAIN, cwd="/", text=""):
@@ -58,3 +80,35 @@ def files_below(folder):
 
 def run_demo(vsync, env=PLAIN):
     assert "never two holders" in run(vsync, "demo", env=env)
+
+
+def import_every_module(python, env=PLAIN):
+    imported = run(python, "-c", IMPORT_EVERY_MODULE, *PACKAGES, env=env).split()
+    assert {"vsync.management.certificates", "dlm.cli.run.guard"} <= set(imported)
+
+
+def run_init_and_join(vsync, env=PLAIN):
+    """Make a cluster of two nodes, rotate its key, and take a lock as a remote client."""
+    port, hosts = free_ports(1)[0], {"a": "127.0.39.1", "b": "127.0.39.2"}
+    with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as daemons:
+
+        def set_up(name, *words):
+            daemons.callback(stop_daemon, Path(directory, name))
+            options = "--dir", name, "--name", name, "--address", f"{hosts[name]}:{port}"
+            return run(vsync, *words, *options, env=env, cwd=directory)
+
+        invitation = set_up("a", "init").split()[-1]
+        url = json.loads(set_up("b", "join", invitation, "--json"))["url"]
+        run(vsync, "keys", "rotate", "--url", url, env=env)
+        run(vsync, "clients", "add", "web", "--user=12345", "--url", url, env=env, cwd=directory)
+        remote = f"vsync://{hosts['a']}:{port + 2}?key={directory}/web.key"
+        assert run(vsync.with_name("dlm"), "run", "--url", remote, "job", "--", "echo", "held", env=env) == "held\n"
+
+
+def stop_daemon(directory):
+    """Kill the daemon that ``init`` or ``join`` has started in this directory, and wait until it has exited."""
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError, ValueError):
+        pid = int((directory / "state/lock").read_text())
+        with open(os.pidfd_open(pid), "rb") as process:
+            signal.pidfd_send_signal(process.fileno(), signal.SIGKILL)
+            assert select.select([process], [], [], 60)[0]

@@ -13,8 +13,10 @@ from tests.packages.support import (
     attempt,
     commands_of,
     files_below,
+    import_every_module,
     run,
     run_demo,
+    run_init_and_join,
 )
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600), pytest.mark.rotating(2, of="files")]
@@ -74,6 +76,15 @@ def test_its_scripts_make_the_user_and_restart_no_node(root):
 @pytest.mark.live
 def test_the_demo(root):
     run_demo(root / "usr/bin/vsync", PLAIN | {"PYTHONPATH": str(root / LIBRARY)})
+
+
+def test_every_module_imports_with_the_libraries_of_debian(root):
+    import_every_module("/usr/bin/python3", PLAIN | {"PYTHONPATH": str(root / LIBRARY)})
+
+
+@pytest.mark.live
+def test_init_and_join_with_the_libraries_of_debian(root):
+    run_init_and_join(root / "usr/bin/vsync", PLAIN | {"PYTHONPATH": str(root / LIBRARY)})
 
 
 @pytest.mark.live

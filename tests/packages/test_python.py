@@ -16,8 +16,10 @@ from tests.packages.support import (
     VERSION,
     attempt,
     files_below,
+    import_every_module,
     run,
     run_demo,
+    run_init_and_join,
 )
 
 PIP = (sys.executable, "-m", "pip", "-q")
@@ -31,6 +33,7 @@ def installed(what, venv, offline):
         assert files_below(next(venv.glob(f"lib/*/site-packages/{package}"))) == files_below(ROOT / package)
     assert files_below(venv / "share/vsync/monitoring") == files_below(ROOT / "configs/monitoring")
     assert list(venv.glob("lib/*/site-packages/vsync-*/licenses/LICENSE"))
+    import_every_module(venv / "bin/python")
     return venv / "bin/vsync"
 
 
@@ -51,6 +54,7 @@ def test_the_wheel_alone_runs_the_demo(sdist, offline, tmp_path):
     run(*PIP, "wheel", "--no-deps", "--no-cache-dir", "-w", tmp_path, sdist, env=PLAIN | offline)
     program = installed(tmp_path / f"vsync-{VERSION}-py3-none-any.whl", tmp_path / "venv", offline)
     run_demo(program)
+    run_init_and_join(program)
     run(program, "install", "--root", tmp_path / "root")  # this imports every command
     assert "vsync[metrics]" in attempt(program, "metrics", "--url", tmp_path / "socket").stderr
 
@@ -66,6 +70,7 @@ def test_a_git_url_runs_the_demo(source, offline, tool, tmp_path):
     shutil.rmtree(repository)
     run(program.with_name("python"), "-c", "import vsync.metrics.server")
     run_demo(program)
+    run_init_and_join(program)
 
 
 @pytest.mark.long

@@ -9,10 +9,10 @@ from __future__ import annotations
 import hashlib
 import ssl
 from functools import lru_cache
+from typing import TYPE_CHECKING
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from vsync.ipc.remote.key_changes import self_signed
@@ -20,6 +20,9 @@ from vsync.ipc.remote.tls import TlsSocket, load_own
 from vsync.keystore.invitation import SECRET_BYTES
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
+
+if TYPE_CHECKING:  # cryptography 38, which Debian 12 has, lacks this name
+    from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 
 __all__ = [
     "caller_context", "invitation_secret", "is_ahead", "member_secret", "pin_of", "pin_shown", "port_context",
