@@ -21,6 +21,7 @@ from vsync.config.remote import read_remote
 from vsync.config.table import Section, meant
 from vsync.config.toml import read_toml
 from vsync.errors import ConfigError
+from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
 from vsync.keystore.folder import REJOIN, Folder, StoredNode
 from vsync.keystore.ports import client_address
 from vsync.node_list import MAX_BYTES, MAX_NODE, MAX_VOTES, NodeList, parse_address
@@ -250,6 +251,8 @@ def _path(table: Section, key: str, default: str = "") -> str:
     text = table.text(key, default=default)
     if "\0" in text:
         table.fail(key, "has the character U+0000, which no path may have; remove it")
+    if is_pasted_key(text):
+        table.fail(key, PASTED_KEY)
     return text
 
 

@@ -6,6 +6,7 @@ import os
 from typing import Any
 
 from vsync.config.table import Section
+from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
 from vsync.helpers.url import host_and_port, host_text
 
 __all__ = ["key_list_path", "read_remote"]
@@ -27,4 +28,6 @@ def key_list_path(table: Section) -> str:
     text = table.text("keys", default="clients.keys")
     if "\0" in text:
         table.fail("keys", "has the character U+0000, which no path may have; remove it")
+    if is_pasted_key(text):
+        table.fail("keys", PASTED_KEY)
     return os.path.abspath(os.path.join(os.path.dirname(table.file), os.path.expanduser(text)))

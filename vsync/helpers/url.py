@@ -11,6 +11,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from vsync.errors import NotConnected
+from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
 
 __all__ = ["DEFAULT_PORT", "Url", "host_and_port", "host_text", "parse"]
 
@@ -28,6 +29,8 @@ class Url(NamedTuple):
 
 def parse(url: str) -> Url:
     """Read an address. Raises ``NotConnected``, which says what is wrong with it."""
+    if is_pasted_key(url):
+        raise NotConnected(f"the address of vsyncd {PASTED_KEY}")
     scheme, separator, rest = url.partition("://")
     if not separator:
         return Url(url, (), {})

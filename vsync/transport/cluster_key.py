@@ -22,6 +22,7 @@ from typing import NoReturn
 
 from vsync.errors import ConfigError
 from vsync.helpers.files import as_text
+from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
 
 __all__ = ["ClusterKey", "create_key_file", "load_key"]
 
@@ -102,6 +103,8 @@ def load_key(path: str | os.PathLike[str], *, any_owner: bool = False) -> Cluste
     or belongs to another user, who could have put any key there. A file of root may be read by its group.
     ``any_owner``: the key is only looked at, so it may be that of another user's node.
     """
+    if is_pasted_key(os.fspath(path)):
+        raise ConfigError(f"the name of the key file {PASTED_KEY}")
     path = Path(path)
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)

@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 
 from vsync.errors import NotConnected, ProtocolError
 from vsync.helpers.clock import boot_us
+from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
 from vsync.helpers.url import host_text, parse
 from vsync.ipc.framing import Decoder, encode
 from vsync.ipc.remote.lease import Answer
@@ -71,6 +72,8 @@ def dial(url: str, name: str | None) -> Line:
     key = options.get("key") or os.environ.get(KEY_VARIABLE)
     if not key:
         raise NotConnected(f"{url} needs a client key; set {KEY_VARIABLE} to its file, or add ?key=FILE")
+    if is_pasted_key(key):
+        raise NotConnected(f"{'the option key' if options.get('key') else KEY_VARIABLE} {PASTED_KEY}")
     attempts = _Attempts(client_context(key), name)
     try:
         return attempts.first_good(_in_order(hosts, options.get("order") == "listed"))
