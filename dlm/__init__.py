@@ -44,6 +44,7 @@ from dlm.types.history import HeldAt, LockEvent, NameHistory
 from dlm.types.locks import Flag, Holder, LockInfo, Mode, Outcome
 from dlm.types.lockspaces import SpaceInfo
 from dlm.types.why import Blocker, Party, Wait, Why, Withheld
+from vsync import __version__ as __version__
 
 if TYPE_CHECKING:
     from dlm.aio import AsyncClient, AsyncHeld, AsyncHeldAll, AsyncLock, AsyncLockAll

@@ -24,6 +24,7 @@ from dlm.cli.output import fresh_option, in_space, json_option, print_json, prin
 from dlm.cli.record import record, replay
 from dlm.cli.run.locked_command import UNREACHABLE
 from dlm.cli.space import space
+from vsync import __version__
 from vsync.helpers.habits import url_option, with_habits
 from vsync.helpers.text_table import any_text, say
 
@@ -63,7 +64,7 @@ def _fail(text: str, code: int) -> int:
 
 
 @click.group(epilog="dlm run NAME -- CMD runs a command under a lock; see dlm run --help.")
-@click.version_option(package_name="vsync", prog_name="dlm")
+@click.version_option(__version__, prog_name="dlm")
 def program() -> None:
     """Show and manage the locks of the cluster, through this host's node."""
 

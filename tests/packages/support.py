@@ -13,10 +13,12 @@ import tomllib
 from pathlib import Path
 
 from tests.frameworks.pages import ROOT
+from vsync import __version__
 from vsync.testing.ports import free_ports
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
-VERSION = PROJECT["project"]["version"]
+VERSION = __version__
+DEBIAN_VERSION = VERSION.replace(".dev", "~dev")  #: only with a tilde does it sort before the release
 PACKAGES = PROJECT["tool"]["hatch"]["build"]["targets"]["wheel"]["packages"]
 CONTAINERFILE = "configs/container/Containerfile"
 MANIFEST = ROOT / "configs/kubernetes/vsync.yaml"

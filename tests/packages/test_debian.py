@@ -6,10 +6,10 @@ import pytest
 
 from tests.frameworks.pages import ROOT
 from tests.packages.support import (
+    DEBIAN_VERSION,
     PACKAGES,
     PLAIN,
     PROJECT,
-    VERSION,
     attempt,
     commands_of,
     files_below,
@@ -37,7 +37,7 @@ def deb(source, tool):
     if (check := attempt(tool("dpkg-checkbuilddeps"), source / "configs/debian/control")).returncode:
         pytest.skip(check.stderr)
     run("sh", "-ec", commands_of("packages.md", "Debian"), cwd=source, env=PLAIN | {"HOME": str(source.parent)})
-    return source.parent / f"vsync_{VERSION}_all.deb"
+    return source.parent / f"vsync_{DEBIAN_VERSION}_all.deb"
 
 
 @pytest.fixture(scope="module")

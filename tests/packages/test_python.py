@@ -6,10 +6,11 @@ import sys
 
 import pytest
 
-import vsync
+import dlm
 from tests.frameworks.pages import ROOT
 from tests.packages.support import (
     CONTAINERFILE,
+    DEBIAN_VERSION,
     MANIFEST,
     PACKAGES,
     PLAIN,
@@ -25,10 +26,13 @@ from tests.packages.support import (
 PIP = (sys.executable, "-m", "pip", "-q")
 
 
-def installed(what, venv, offline):
-    """Return the program ``vsync`` of a new virtual environment that has not even pip."""
+def installed(what, venv, offline, over=None):
+    """Return the program ``vsync`` of a new virtual environment without pip. ``over``: a wheel to upgrade from."""
     run(sys.executable, "-m", "venv", "--without-pip", venv)
-    run(*PIP, "--python", venv / "bin/python", "install", "--no-compile", what, env=PLAIN | offline)
+    for each in filter(None, (over, what)):
+        run(*PIP, "--python", venv / "bin/python", "install", "-U", "--no-compile", each, env=PLAIN | offline)
+    for program in ("vsync", "vsyncd", "dlm"):
+        assert run(venv / "bin" / program, "--version").split()[-1] == VERSION
     for package in PACKAGES:
         assert files_below(next(venv.glob(f"lib/*/site-packages/{package}"))) == files_below(ROOT / package)
     assert files_below(venv / "share/vsync/monitoring") == files_below(ROOT / "configs/monitoring")
@@ -38,10 +42,12 @@ def installed(what, venv, offline):
 
 
 def test_all_packages_have_one_version():
-    assert vsync.__version__ == VERSION
-    assert (ROOT / "configs/debian/changelog").read_text().startswith(f"vsync ({VERSION})")
+    assert dlm.__version__ == VERSION
+    assert (ROOT / "configs/debian/changelog").read_text().startswith(f"vsync ({DEBIAN_VERSION})")
     for path in (*MANIFEST.parent.glob("*.yaml"), ROOT / CONTAINERFILE, ROOT / "docs/packages.md"):
-        assert set(re.findall(r"vsync[-:_](\d+\.\d+\.\d+)", path.read_text())) == {VERSION}, path
+        named = re.findall(r"vsync([-:_]\d+\.\d+\.\d+(?:[.~]dev\d+)?)", path.read_text())
+        assert named, path
+        assert set(named) <= {f"-{VERSION}", f":{VERSION}", f"_{DEBIAN_VERSION}"}, path
 
 
 def test_the_containerfile_copies_each_package():

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from vsync.cli.render_facts import troubles
 from vsync.health import CHECKS, Level, findings, level, longest_wait
 
 S = 1_000_000
@@ -110,3 +111,15 @@ def test_a_long_wait_is_a_warning_only_above_a_limit(status):
 def test_the_page_has_every_check():
     page = (Path(__file__).parents[2] / "docs/troubleshooting.md").read_text()
     assert [check for check in CHECKS if f"\n| `{check}` |" not in page] == []
+
+
+@pytest.mark.parametrize(
+    ("older", "newer"),
+    [("0.2.0", "0.3.0.dev0"), ("0.3.0.dev9", "0.3.0rc1"), ("0.3.0rc1", "0.3.0"), ("0.9.0", "0.10.0"), ("x", "0.1")],
+)
+def test_check_and_status_name_the_nodes_that_need_the_upgrade(status, older, newer):
+    assert not list(troubles(status))
+    for row in status["facts"]:
+        row["version"] = newer if row["name"] == "b" else older
+    assert [each.remedy for each in findings(status)] == [f"upgrade a, c to {newer}, one node at a time"]
+    assert list(troubles(status)) == [f"Upgrade a, c to {newer}"]

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, cast
 
+from vsync.health.versions import pending_upgrade
 from vsync.helpers.text import duration, one_line
 from vsync.helpers.text_table import show
+from vsync.status.node import Status
 
 __all__ = ["matrix", "nodes", "troubles"]
 
@@ -83,6 +85,8 @@ def troubles(status: Row) -> Iterator[str]:
     yield from _links(fresh, status)
     for row in fresh:
         yield from _host(row)
+    if pending := pending_upgrade(cast(Status, status)):
+        yield f"Upgrade {pending}"
 
 
 def _links(fresh: Sequence[Row], status: Row) -> Iterator[str]:

@@ -5,7 +5,7 @@ A status of an older release has fewer facts, and gives fewer findings.
 
 from __future__ import annotations
 
-from vsync.health import hosts, membership, network, remote, services
+from vsync.health import hosts, membership, network, remote, services, versions
 from vsync.health.finding import CHECKS, Finding, Level, level
 from vsync.health.hosts import unreachable
 from vsync.health.services import longest_wait
@@ -17,5 +17,5 @@ __all__ = ["CHECKS", "Finding", "Level", "findings", "level", "longest_wait", "u
 def findings(status: Status) -> list[Finding]:
     """Return all that needs an operator now, the worst first."""
     found = [*membership.check(status), *network.check(status), *hosts.check(status), *services.check(status)]
-    found += remote.check(status)
+    found += [*remote.check(status), *versions.check(status)]
     return sorted(dict.fromkeys(found), key=lambda each: (-each.level, CHECKS.index(each.check)))

@@ -1,11 +1,11 @@
-"""Checks of each node's host and process: pauses, disk, descriptors, clock, version, its next start."""
+"""Checks of each node's host and process: pauses, disk, descriptors, clock, its next start."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Protocol
 
-from vsync.health.finding import LOG, Finding, Level, fresh_facts, names, warning
+from vsync.health.finding import LOG, Finding, Level, fresh_facts, warning
 from vsync.helpers.lately import LATELY_US
 from vsync.helpers.text import duration
 from vsync.status.node import NodeFacts, Status
@@ -51,7 +51,6 @@ def check(status: Status) -> Iterator[Finding]:
             remedy = f"restart vsyncd on {row['name']}, or run vsync drain --undo there"
             yield warning("locks", f"{row['name']} drains and grants no new locks", remedy)
     yield from _clocks(facts)
-    yield from _versions(status)
 
 
 def _pauses(row: NodeFacts) -> Iterator[Finding]:
@@ -104,12 +103,3 @@ def _clocks(facts: list[NodeFacts]) -> Iterator[Finding]:
             how = f"{duration(abs(offset))} {'ahead of' if offset > 0 else 'behind'}"
             cause = f"the clock of {row['name']} is {how} that of {middle['name']}"
             yield warning("clock", cause, "synchronize the clocks (timedatectl); leases do not depend on them")
-
-
-def _versions(status: Status) -> Iterator[Finding]:
-    by_version: dict[str, list[int]] = {}
-    for row in fresh_facts(status):
-        by_version.setdefault(row["version"], []).append(row["id"])
-    if len(by_version) > 1:
-        each = (f"{version} at {names(status, nodes)}" for version, nodes in sorted(by_version.items()))
-        yield warning("versions", f"versions differ: {'; '.join(each)}", "finish the upgrade, node by node")

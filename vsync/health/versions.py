@@ -1,0 +1,45 @@
+"""Which nodes still need the upgrade."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from vsync.health.finding import Finding, fresh_facts, names, warning
+from vsync.status.node import Status
+
+__all__ = ["check", "pending_upgrade"]
+
+_STAGES = ("dev", "a", "b", "rc", None, "post")
+_VERSION = re.compile(r"(\d{1,9}(?:\.\d{1,9})*)(?:\.?(dev|a|b|rc|post)(\d{1,9}))?")
+
+
+def check(status: Status) -> Iterator[Finding]:
+    """Return a finding while the nodes run different versions."""
+    if pending := pending_upgrade(status):
+        each = (f"{version} at {names(status, nodes)}" for version, nodes in _by_version(status))
+        yield warning("versions", f"versions differ: {'; '.join(each)}", f"upgrade {pending}, one node at a time")
+
+
+def pending_upgrade(status: Status) -> str:
+    """Return the nodes that are older than the newest one, as in ``b, c to 0.3.0``; empty if there are none."""
+    versions = _by_version(status)
+    older = [node for _, nodes in versions[:-1] for node in nodes]
+    return f"{names(status, older)} to {versions[-1][0]}" if older else ""
+
+
+def _by_version(status: Status) -> list[tuple[str, list[int]]]:
+    """Return each version with the nodes that run it, oldest first."""
+    nodes: dict[str, list[int]] = {}
+    for row in fresh_facts(status):
+        nodes.setdefault(row["version"], []).append(row["id"])
+    return [(version, nodes[version]) for version in sorted(sorted(nodes), key=_order)]
+
+
+def _order(version: str) -> tuple[list[int], int, int]:
+    """Return a sort key. A version that cannot be parsed counts as the oldest."""
+    match = _VERSION.match(version)
+    if match is None:
+        return [], 0, 0
+    release, stage, number = match.groups()
+    return [int(part) for part in release.split(".")], _STAGES.index(stage), int(number or 0)
