@@ -77,7 +77,7 @@ class NodeList:
 
     @property
     def has_new_format(self) -> bool:
-        """True if release 0.2.0 cannot read it, because of a keep time or a key store."""
+        """True if it needs wire version 4 and state record 7, because of a keep time or a key store."""
         return bool(self.key_store) or any(each and each.timing.keep for each in (self.settings, self.files))
 
     @property

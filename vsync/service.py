@@ -118,7 +118,7 @@ class Host(Protocol):
     def ask_receipts(self) -> None:
         """Ask all members whether they have the messages that were delivered here.
 
-        ``Service.received`` is called after one round trip, unless a frame is lost or a member is of release 0.2.0.
+        ``Service.received`` is called after one round trip, unless a frame is lost or they follow a safe message.
         ``stable`` tells the same later in any case.
         """
 

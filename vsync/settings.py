@@ -19,7 +19,7 @@ __all__ = ["FILE_KEEP", "FILE_SETTINGS", "POLICIES", "QuorumConfig", "Settings"]
 
 POLICIES = ("majority", "last_man_standing", "two_node", "none", "manual")
 FILE_SETTINGS = 0x103  #: the key of a member's report among its announcements; tags of services are below 0x100
-FILE_KEEP = 0x303  #: the key of the keep time in its file. Members of release 0.2.0 report none, and pass over it
+FILE_KEEP = 0x303  #: the key of the keep time in its file. Every member with wire version 4 reports it
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +84,7 @@ class Settings:
 
     @property
     def row(self) -> tuple[Any, ...]:
-        """The settings as they are sent and stored. Release 0.2.0 can read them while there is no keep time."""
+        """The settings as they are sent and stored. Without a keep time they have the form of wire version 2."""
         return astuple(self.timing)[: None if self.timing.keep else -1], astuple(self.quorum)
 
     @classmethod

@@ -37,7 +37,6 @@ from dlm.replication.catch_up import MissedMessages
 from dlm.replication.forecast import Forecast
 from dlm.replication.former_holders import cause_of
 from dlm.replication.lease import Lease
-from dlm.replication.present_rules import all_know_rules
 from dlm.replication.replica import Replica, State
 from dlm.replication.state_transfer import Donor
 from dlm.replication.surviving_state import (
@@ -224,7 +223,7 @@ class LockNode:
 
         A node that leaves has ended its handles, so it does not know in which lockspaces its holders had locks.
         """
-        if self.last_view is not None and all_know_rules(self.last_view) and not self.leaving_now:
+        if self.last_view is not None and not self.leaving_now:
             self.questions.send(Kind.NO_HOLDERS, cause)
 
     def _many_outcomes(self, effects: Effects) -> Iterator[int]:

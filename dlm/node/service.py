@@ -25,7 +25,6 @@ from dlm.node.locks.handles import Session
 from dlm.node.locks.lockspace_visibility import may_see_group
 from dlm.node.node import LockNode
 from dlm.node.notices import EVENTS, without_agent
-from dlm.node.operators.breaks import BREAKS_ASIDE
 from dlm.node.ordered_inputs import OrderedInputs
 from dlm.node.requests import verbs
 from dlm.node.requests.inspection_requests import status
@@ -117,7 +116,7 @@ class DlmService(LockNode, Service):
         remote = report(self.replica.lease, self.replica.now) if "remote" in self.config.sections else {}
         lease = self.replica.lease.report(attempts, self.replica.now).encode()
         keep = self.replica.keep.report(attempts, self.replica.now)
-        return {ASIDE: lease, BREAKS_ASIDE: b"", RULES_ASIDE: b"", **remote, **keep}
+        return {ASIDE: lease, RULES_ASIDE: b"", **remote, **keep}
 
     # -- the ordered sequence --------------------------------------------------------------------------------
 

@@ -7,8 +7,6 @@ has sent NO_HOLDERS, because all its clients have confirmed their losses. A view
 
 A node that gets the table, or catches up, may have missed such a release. So its grants wait in all lockspaces but
 ``default``, which is never released. That ends sooner if a member that has missed nothing waits for none.
-
-Nodes of release 0.2.0 send no NO_HOLDERS, so in a ring with them each wait takes the whole lease.
 """
 
 from __future__ import annotations

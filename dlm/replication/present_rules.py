@@ -1,9 +1,8 @@
 """Whether all members of a view know the present rules of the table.
 
-Releases up to 0.2.0 do not, and all members must compute the same table. So a message that needs these rules names
-the view in which its sender saw only members that know them. If it is delivered in a later view, which an older
-node may have joined, it changes nothing at any member: older nodes count a message of an unknown kind and pass over
-it.
+Every member of a live ring does. But a lock recording can have views with a node of wire version 3 or older, and
+its replay must apply the rules that held then. Nodes of release 0.2.0 also look for ``RULES_ASIDE``, and fall back
+to the old rules if a member does not send it.
 """
 
 from __future__ import annotations
@@ -17,5 +16,5 @@ RULES_ASIDE = 0x800 | TAG  #: in the commit token: this member knows the kinds f
 
 
 def all_know_rules(view: View) -> bool:
-    """True if no member of this regular view is of release 0.2.0 or older."""
+    """True if every member of this regular view speaks wire version 4."""
     return all(RULES_ASIDE in entry.announcements for entry in view.entries.values())

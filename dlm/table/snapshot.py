@@ -32,7 +32,7 @@ from vsync.types import RingId
 __all__ = ["Damage", "StateCopy", "StateReader", "decode", "digest", "encode"]
 
 FORMAT = 3  #: says that the table has ``small_blocks``; nothing else differs from format 2
-FORMER = 2  #: in views with a member of release 0.2.0, which reads no other
+FORMER = 2  #: in recordings of views that had a node of wire version 3 or older
 MODULUS = 1 << 64
 
 _PACK: Callable[[Any], bytes] = msgpack.Packer().pack

@@ -19,7 +19,6 @@ from dlm.plugin import service as make_service
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.testing.client_requests import ClientRequests
 from dlm.testing.failure_rules import FailureRules
-from dlm.testing.former_release import FormerService
 from dlm.testing.loss_rules import check_losses, watch_freezes
 from dlm.testing.node_failures import NodeFailures, sections
 from dlm.testing.programs.plugin import Programs
@@ -95,8 +94,7 @@ class LockPlugin(ClientRequests, Plugin):
         config = self._configured(config)
         if self.programs is not None and self.programs.serves_remote:
             config = replace(config, sections={**config.sections, "remote": {}})
-        former = self.cluster.nodes[config.node].former
-        locker = FormerService(config) if former else make_service(config)
+        locker = make_service(config)
         assert isinstance(locker, DlmService)
         self.lockers[config.node] = locker
         watch_queues(config.node, locker)

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from tests.manual.desk import Desk
+from tests.vsync.scenarios.broken_paths import lose_the_next_packet
 from vsync.testing.simulator.options import LinkOptions
 from vsync.types import QuorumConfig
 
@@ -64,7 +65,7 @@ def test_last_man_standing_ends_when_the_last_daemon_is_back():
 def test_the_last_node_keeps_its_locks_if_it_learns_of_the_removal_from_the_removed_one(stays, goes):
     desk = Desk(2, "majority", links=SHARP)
     desk.lock(stays)
-    desk.sim[stays].core.engine.counts_passed_aru = False  # as in 0.2.0: it applies the change last
+    lose_the_next_packet(desk.sim)  # so that its sender applies the change last
     desk.post(stays, "nodes", "remove", node=goes)
     step_until(desk, lambda: desk.sim[goes].core.node_list.version == 2)
     assert desk.sim[stays].core.node_list.version == 1

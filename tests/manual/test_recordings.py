@@ -1,4 +1,4 @@
-"""Recordings of the ring and of the lock table, with a word and from before there were words."""
+"""Recordings of the ring and of the lock table under the policy manual."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from dlm.replication.recording import frame, header
 from tests.dlm.replaying import replayed
 from tests.manual.desk import Desk
 from tests.vsync.recorders import Recorders, runs
-from vsync.core.flight_recorder import CHECKPOINT, Recording
 
 
 def test_a_flight_recording_holds_a_word():
@@ -19,21 +18,9 @@ def test_a_flight_recording_holds_a_word():
     assert not any(run.failure for run in runs(recorders.recordings()))
 
 
-def without_words(raw):
-    if not isinstance(raw, list):
-        return raw
-    new = (["word", None], ["parting", None], ["left_out", ["f", []]])
-    return [without_words(each) for each in raw if each not in new]
-
-
-def test_a_flight_recording_from_before_words_replays():
-    recorders = Recorders()
-    desk = Desk(policy="majority", core_factory=recorders)
-    assert "word" not in repr(desk.sim[1].core.node_list)  # the digest of a view is made of this text
-    now = recorders.recordings()[0]
-    records = [(CHECKPOINT, without_words(each[1])) if each[0] == CHECKPOINT else each for each in now.records]
-    assert records != now.records
-    assert not runs([Recording(now.head, records)])[0].failure
+def test_a_node_list_without_a_word_keeps_its_text():
+    """Flight recordings hold a digest of this text."""
+    assert "word" not in repr(Desk(policy="majority").sim[1].core.node_list)
 
 
 def test_a_recorded_lock_table_knows_who_was_a_guest():

@@ -104,7 +104,7 @@ class View:
 
     Each change of the cluster gives two views. The ``transitional`` one has the members that stay together; last
     messages of the others may follow it. The next regular one names the ``parts`` that its members come from.
-    A daemon that still runs release 0.2.0 gives no ``id``, no transitional view and no ``parts``.
+    A daemon that runs the first build of 0.2.0 gives no ``id``, no transitional view and no ``parts``.
     """
 
     group: str

@@ -18,11 +18,10 @@ from vsync.quorum.policy import MemberFlags, cluster_id_of, evaluate, policy_fla
 from vsync.ring.outputs import Configuration
 from vsync.ring.state_record import PendingView, StateRecord
 from vsync.service import Service
-from vsync.services.groups.messages import ASIDE
 from vsync.types import NO_RING, ClusterConfig, RingId, View
 from vsync.wire.frames import pack
 
-__all__ = ["all_of_this_release", "as_view", "compose", "decode_payload"]
+__all__ = ["as_view", "compose", "decode_payload"]
 
 
 def compose(
@@ -84,11 +83,6 @@ def decode_payload(raw: bytes) -> tuple[Any, ...]:
     except Exception:  # noqa: BLE001 - whatever a peer's bytes do to the decoder
         pass
     return (0, {})
-
-
-def all_of_this_release(view: View) -> bool:
-    """True if all members speak wire version 4. The aside of the groups came with that."""
-    return all(ASIDE in entry.announcements for entry in view.entries.values())
 
 
 def as_view(c: Configuration) -> View:

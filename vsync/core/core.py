@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from vsync.core.commit_entry import all_of_this_release, as_view, compose, decode_payload
+from vsync.core.commit_entry import as_view, compose, decode_payload
 from vsync.core.delivery_lag import DeliveryLag
 from vsync.core.flight_recorder import RecordedEngine, Recorder
 from vsync.core.under_way import UnderWay
@@ -132,7 +132,6 @@ class Core:
         self._asking: int | None = None  # the session whose request is being handled
         self._announcing = False  # the engine is calling the services, so they must not call it
         self._tokens = 0
-        self._receipts = False  # all members of the view give them
         self._lag = DeliveryLag()
         self._leave_by: int | None = None
         self._waiting = True  # not in a primary view since the start (wait_for_all)
@@ -362,9 +361,7 @@ class Core:
             self.engine.release_token(self.now)
 
     def ask_receipts(self) -> None:
-        if not self._receipts:
-            self.hurry()
-        elif not self._announcing and self.in_view():
+        if not self._announcing and self.in_view():
             self.engine.ask_receipts(self.now)
             ring = self.engine.ring
             if ring.confirmable(ring.delivered) < ring.delivered:  # receipts are not enough behind a SAFE packet
@@ -474,7 +471,7 @@ class Core:
         view = as_view(c)
         fields = view_fields(view, self.view, self.engine.last_change, self.config.name)
         if not view.transitional:
-            self.view, self._receipts = view, all_of_this_release(view)
+            self.view = view
             self._log_decisions(view)
             self._tell_ring(view, now)
             self._store_record()

@@ -30,7 +30,7 @@ from vsync.quorum.policy import PolicyFlags, eligible, policy_flags, possible_vo
 from vsync.settings import FILE_KEEP, FILE_SETTINGS, Settings
 from vsync.types import NO_RING, Entry, RingId, View
 
-__all__ = ["FILE_SETTINGS", "all_know_keep", "assign_votes", "file_settings", "node_list_of", "policy_is_due"]
+__all__ = ["FILE_SETTINGS", "assign_votes", "file_settings", "node_list_of", "policy_is_due"]
 
 SHOWN = 4  #: differences that are named
 
@@ -86,20 +86,10 @@ def node_list_of(entries: Mapping[int, Entry]) -> NodeList | None:
     return next((entry.node_list for entry in entries.values()), None)
 
 
-def all_know_keep(entries: Mapping[int, Entry]) -> bool:
-    """True if no member is of release 0.2.0."""
-    return all(FILE_KEEP in entry.announcements for entry in entries.values())
-
-
 def file_settings(entries: Mapping[int, Entry]) -> dict[int, Settings | None]:
-    """Return by node what its configuration file says; ``None`` if its report cannot be read.
-
-    Beside a member of release 0.2.0 no file has a keep time, as all members must decide alike.
-    """
+    """Return by node what its configuration file says; ``None`` if its report cannot be read."""
     files = {node: Settings.decode(entry.announcements.get(FILE_SETTINGS, b"")) for node, entry in entries.items()}
-    if not all_know_keep(entries):
-        return files
-    keeps = {node: int.from_bytes(entry.announcements[FILE_KEEP][:4], "big") for node, entry in entries.items()}
+    keeps = {node: int.from_bytes(entry.announcements.get(FILE_KEEP, b"")[:4]) for node, entry in entries.items()}
     return {node: file.with_keep(keeps[node]) if file and keeps[node] else file for node, file in files.items()}
 
 

@@ -126,7 +126,6 @@ class Situation:
     excludes: bool = True
     lone: bool = False
     manual_files: bool = False  #: the files of all members say ``manual``
-    know_keep: bool = True  #: no member is of release 0.2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,9 +183,9 @@ def _overlaps(c: _Case) -> bool:
 
 
 def _all_can_read(c: _Case) -> bool:
-    """A node of release 0.2.0 cannot read a list of the new format, and an absent node may be of that release."""
+    """An absent node may be too old for a list of the new format. Members of the last release apply this rule."""
     complete = set(c.node_list.nodes) <= set(c.situation.present)
-    return c.node_list.has_new_format or not c.after.has_new_format or (complete and c.situation.know_keep)
+    return c.node_list.has_new_format or not c.after.has_new_format or complete
 
 
 #: For which kinds of change, what must hold, and the refusal if it does not. The first refusal is given.
@@ -223,9 +222,9 @@ RULES: tuple[tuple[tuple[str, ...], Callable[[_Case], object], str], ...] = (
      "the word names node {node}: first run vsync view set without it"),
     (("key_store",), lambda c: c.node_list.settings is not None, NOT_AGREED),
     (("key_store", *NODE_KINDS), _all_can_read,
-     "a cluster is adopted only while all nodes are members, and upgraded: vsync status shows both"),
+     "a cluster is adopted only while all nodes are members: vsync status shows who is absent"),
     (("configure",), _all_can_read,
-     "timing.keep_ms begins only while all nodes are members, and upgraded: vsync status shows both"),
+     "timing.keep_ms begins only while all nodes are members: vsync status shows who is absent"),
     (("configure",), _keeps_policy,
      "the [quorum] settings change only while all nodes are members: vsync status shows who is absent"),
     (("remove",), lambda c: len(c.node_list.peers) > 1,

@@ -45,8 +45,8 @@ class MemberFlags(IntFlag):
     UNSURE = 8  #: the stored view is the cluster's first one, and may never have been installed
     NO_STATE = 16  #: policy manual: a service still waits for its state from other members
     VETOED = 64  #: the member's corosync has no quorum, or cannot be asked: the view is not primary
-    #: The member begins with an empty state if the quorum is overridden. Releases up to 0.2.0 do not, and neither
-    #: does a member that only carries an override on through a change of the nodes.
+    #: The member begins with an empty state if the quorum is overridden. A member that only carries an override
+    #: on through a change of the nodes does not.
     BEGINS_ANEW = 128
 
 

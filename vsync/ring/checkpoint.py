@@ -41,18 +41,12 @@ _CLASSES: dict[str, type] = {
 }
 #: By class: attributes that older recordings lack, with the values that change nothing.
 _ADDED: dict[type, dict[str, Any]] = {
-    Engine: {
-        "left_out": frozenset(), "parting": None, "counts_passed_aru": False, "timers_adapt": False,
-        "agreement": engine_state.Agreement(), "waits_since": 0, "usual_wait": 0, "repeated_at": 0,
-        "late_since": 0, "lossy_node": 0, "heavy_loss": False,
-    },
-    engine_state.Gathering: {"former": set()},
-    window.RingWindow: {"asked_up_to": 0, "receipts": {}, "receipts_owed": {}, "received_by_all": 0},
     node_list.NodeList: {"word": None, "key_store": b""},
     timing.Timing: {"keep": 0},
     types.ClusterConfig: {"former_keep": 0, "stored_peers": False},
 }  # fmt: skip
-_REMOVED: dict[type, set[str]] = {paths.Paths: {"understood_by"}}  #: by class: attributes of older recordings
+#: By class: attributes that the recordings of the last release have, and that no longer exist.
+_REMOVED: dict[type, set[str]] = {Engine: {"counts_passed_aru", "timers_adapt"}, engine_state.Gathering: {"former"}}
 _PLAIN = frozenset({type(None), bool, int, float, str, bytes})
 
 
@@ -170,7 +164,7 @@ def decode(raw: Any) -> Any:
 
 def decode_state(raw: Any) -> dict[str, Any]:
     """Return a recorded checkpoint as ``capture`` would give it today."""
-    return dict(sorted((_ADDED[Engine] | decode(raw)).items()))
+    return {name: value for name, value in sorted(decode(raw).items()) if name not in _REMOVED[Engine]}
 
 
 def _object(cls: Any, items: list[Any]) -> Any:

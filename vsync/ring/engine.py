@@ -263,7 +263,7 @@ class Engine(EngineState):
         token_visit.wake(self, now)
 
     def ask_receipts(self, now: int) -> None:
-        """Ask all members whether they have what was delivered here. All of them must speak wire version 4."""
+        """Ask all members whether they have what was delivered here."""
         receipts.ask(self)
 
     def next_deadline(self) -> int | None:
@@ -340,7 +340,11 @@ class Engine(EngineState):
             elif kind is RECEIPT:
                 receipts.on_receipt(self, sender, decode_receipt(frame))
             elif kind is FrameType.COMMIT:
-                commit.on_commit(self, sender, decode_commit(frame), now)
+                token = decode_commit(frame)
+                if refused := admission.refused_members(self, token):
+                    gather.on_refused_members(self, token.ring, refused, now)
+                else:
+                    commit.on_commit(self, sender, token, now)
             elif kind is FrameType.HOLD_CANCEL:
                 token_visit.on_hold_cancel(self, sender, decode_hold_cancel(frame), now)
             elif kind is FrameType.JOIN:
@@ -404,11 +408,9 @@ class Engine(EngineState):
         if forming is not None and forming.commit_frame is not None:
             self.send(forming.ring.successor.node, forming.commit_frame)
             self.timers[RETRANSMIT_TIMER] = now + self.timing.join
-        elif self.timers_adapt and self.state is OPERATIONAL:
+        elif self.state is OPERATIONAL:
             lost_token.ask_all(self, self.ring, now)
         elif ring is not None and ring.sent_token is not None:
             self.counters["token_retransmit"] += 1
             self.send(ring.successor.node, ring.sent_token)
-            fast = self.state is RECOVERY
-            interval = self.timing.join if fast else self.timing.token_retransmit
-            self.timers[RETRANSMIT_TIMER] = now + interval
+            self.timers[RETRANSMIT_TIMER] = now + self.timing.join

@@ -20,8 +20,9 @@ from vsync.ring.outputs import LogEvent, Output, Persist, Send, UpdatePeers
 from vsync.ring.state_record import StateRecord
 from vsync.ring.states import TIMERS, TRANSITIONS, Reason, State, Timer
 from vsync.types import NO_RING, ClusterConfig, Member, RingId
-from vsync.wire.frames import LEAST_VERSION, SPOKEN_VERSION, FrameType, Packet, cluster_tag, encode_header
+from vsync.wire.frames import FrameType, Packet, cluster_tag, encode_header
 from vsync.wire.membership_frames import CommitEntry, NodeInfo, Row
+from vsync.wire.versions import KEPT_LOCKS, LEAST_VERSION, SPOKEN_VERSION
 
 __all__ = ["DELIVERIES", "ComposePayload", "DecodePayload", "EngineState", "Forming", "Gathering"]
 
@@ -51,7 +52,6 @@ class Gathering:
     rejected_by: dict[Member, int] = field(default_factory=dict)
     rows: dict[Member, Row] = field(default_factory=dict)  #: who receives from whom: the newest row of each member
     early_rows: dict[Member, Row] = field(default_factory=dict)  #: the same, halfway to the consensus timeout
-    former: set[Member] = field(default_factory=set)  #: members whose JOINs show release 0.2.0
     intervals: int = 0  #: join intervals since this node's sets last changed
     informed: dict[int, int] = field(default_factory=dict)  #: by node: when one outside the ring was last answered
 
@@ -115,7 +115,7 @@ class EngineState:
         if self.record.pending_lease > config.timing.lease:
             self.config = replace(config, former_lease=max(config.former_lease, self.record.pending_lease))
         self.peers = Peers(own, config.peers, self.record)
-        versions = SPOKEN_VERSION if self.record.has_new_format else LEAST_VERSION, SPOKEN_VERSION
+        versions = LEAST_VERSION, SPOKEN_VERSION
         self.info = NodeInfo(config.cluster, own.addresses[0], *versions, rules, self.record.cluster)
         self.recovered: list[Forming] = []  #: pending views whose recovery this member completed (``interrupted``)
         self.not_recovered: tuple[RingId, ...] = ()  #: pending views whose recovery it did not complete
@@ -124,8 +124,6 @@ class EngineState:
         self.highest_ring_seq = self.ring_seq  #: the highest that any node has named
         self.timers: dict[Timer, int] = {}  #: deadlines of those that run
         self.queue: deque[tuple[int, bytes]] = deque()  #: flags (SAFE or none) and message
-        self.counts_passed_aru = True  #: for ``RingWindow.stable``; false to behave as 0.2.0, as in its recordings
-        self.timers_adapt = True  #: for ``lap_time`` and ``lost_token``; likewise
         self.agreement = Agreement()
         self.waits_since = 0  #: for the token of a working ring; 0: this member does not need it now
         self.late_since = 0  #: when it began to search for that token; 0: it does not
@@ -190,10 +188,10 @@ class EngineState:
     def introduce(self) -> None:
         """Tell other nodes in JOIN and MERGE_DETECT which node list this node has."""
         known = self.node_list
-        least = SPOKEN_VERSION if known.has_new_format else 2 if known.settings else 1
+        least = KEPT_LOCKS if known.has_new_format else 0
         self.info = replace(
             self.info,
-            # Only a replayed node of 0.2.0 demands less than 2, and only until it has agreed settings.
+            # This changes it only in a replayed or simulated node of 0.2.0, which begins with a lower one.
             wire_min=max(self.info.wire_min, least),
             last_primary=self.record.last_primary,
             node_list=known.version,
@@ -237,8 +235,6 @@ class EngineState:
 
     def agree_on(self, members: Iterable[Member]) -> None:
         """Note a consensus: this node has seen it itself, or a commit token proves it."""
-        if not self.timers_adapt:
-            return
         last, agreed = self.agreement, frozenset(members)
         if agreed != last.members:
             self.agreement = Agreement(agreed, 1, self.change.attempts)

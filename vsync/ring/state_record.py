@@ -15,7 +15,7 @@ from vsync.wire.frames import MAX_RING_SEQ, pack
 
 __all__ = ["PendingView", "StateRecord", "stored_lease"]
 
-VERSION = 7  #: node lists may have a keep time or a key store. Other records are written as 6, which 0.2.0 reads
+VERSION = 7  #: node lists may have a keep time or a key store. Other records are written as 6
 READABLE = (5, 6, VERSION)  #: in 5, node lists have no settings
 _PLACE = either(int, None)  #: of a node list
 _VIEW = (PAIR, COUNT, [PAIR], bool, _PLACE)
@@ -65,7 +65,7 @@ class StateRecord:
 
     @property
     def has_new_format(self) -> bool:
-        """True if release 0.2.0 cannot read one of its node lists."""
+        """True if one of its node lists has a keep time or a key store."""
         node_lists = self.node_list, *(view.node_list for view in self.pending_views)
         return any(each and each.has_new_format for each in node_lists)
 

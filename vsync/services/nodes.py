@@ -21,7 +21,7 @@ import msgpack
 
 from vsync.errors import ConfigError, RequestFailed
 from vsync.node_list import NodeList, differences
-from vsync.quorum.counted_node_list import all_know_keep, assign_votes, file_settings, policy_is_due
+from vsync.quorum.counted_node_list import assign_votes, file_settings, policy_is_due
 from vsync.quorum.node_changes import KINDS, Change, Situation, changed
 from vsync.quorum.policy import REMOVED, MemberFlags, evaluate, voter_set_of
 from vsync.service import Host, Service
@@ -179,7 +179,6 @@ class NodesService(Service):
             stays=(lambda after: True) if overridden else partial(_stays, view),
             excludes=quorum.policy not in ("two_node", "none"),
             lone=quorum.auto_tie_breaker,
-            know_keep=all_know_keep(view.entries),
             manual_files=all(
                 file and file.quorum.policy == "manual" for file in file_settings(view.entries).values()
             ),

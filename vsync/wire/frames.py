@@ -29,16 +29,14 @@ from vsync.node_list import MAX_NODE
 from vsync.types import Member, RingId
 
 __all__ = [
-    "DATA", "HEADER_SIZE", "LEAST_VERSION", "RECEIPT", "SAFE", "SPOKEN_VERSION", "TOKEN", "WIRE_VERSION",
+    "DATA", "HEADER_SIZE", "RECEIPT", "SAFE", "TOKEN", "WIRE_VERSION",
     "FrameType", "Packet", "PacketFlag", "Receipt", "Token", "bad", "claimed_sender", "cluster_tag", "decode_data",
     "decode_header", "decode_hold_cancel", "decode_messages", "decode_packet", "decode_receipt", "decode_token",
     "encode_data", "encode_header", "encode_hold_cancel", "encode_packet", "encode_receipt", "encode_token", "pack",
     "read_ring", "unpack",
 ]  # fmt: skip
 
-WIRE_VERSION = 1  #: in the header of each frame
-LEAST_VERSION = 3  #: what nodes demand in JOIN frames: node lists with settings, and PATHS frames
-SPOKEN_VERSION = 4  #: what they offer: kept locks and receipts. They demand it once they have had a keep time
+WIRE_VERSION = 1  #: in the header of each frame; ``vsync.wire.versions`` has those that nodes negotiate
 MAGIC = b"VS"
 MAX_REQUESTS = 64  #: retransmission requests one token carries
 MAX_RING_SEQ = (1 << 31) - 1  #: fencing tokens have 31 bits for it

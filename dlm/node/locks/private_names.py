@@ -145,10 +145,8 @@ class PrivateNames:
             self.unused.add(key)
         if entry.fences.is_low and not entry.fences.refill_requested:
             entry.fences.refill_requested = True
-            if replica.table.small_blocks:  # either message may be overtaken: it changes no lock
-                replica.send(Kind.REFILL_SOME, bodies.RefillSome(key, entry.epoch, entry.fences.next_block))
-            else:
-                replica.send(Kind.REFILL, bodies.Ownership(key, entry.epoch))
+            # This message may be overtaken, because it changes no lock.
+            replica.send(Kind.REFILL_SOME, bodies.RefillSome(key, entry.epoch, entry.fences.next_block))
         lately = replica.table.recently_used
         if lately.last != key:
             lately.used(key)  # last, as it packs names

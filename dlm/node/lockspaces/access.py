@@ -24,7 +24,6 @@ from dlm.node.locks.orphan_permissions import administers
 from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.lockspaces.owners import creation
-from dlm.replication.present_rules import all_know_rules
 from dlm.replication.replica import Replica
 from dlm.table import bodies
 from dlm.table.budget import ITEM_COST
@@ -101,7 +100,7 @@ class LockspaceAccess:
         self.repeats: deque[tuple[int, Pending]] = deque()  #: forced releases that wait for kept locks, with a time
         self._ticket = 0
         self.leaving = False  #: this node's locks have no handles any more, but they last until its goodbye
-        self._view: RingId | None = None  #: the last primary view, unless it has an older member
+        self._view: RingId | None = None  #: the last primary view
 
     # -- looked at by every request
 
@@ -409,7 +408,7 @@ class LockspaceAccess:
 
     def entered(self, view: View) -> None:
         """The table is in this primary view."""
-        self._view = view.id if all_know_rules(view) else None
+        self._view = view.id
 
     def begin_anew(self) -> None:
         """What is on its way will be asked again, but for what must not happen twice."""

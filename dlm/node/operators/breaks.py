@@ -24,7 +24,7 @@ from dlm.node.locks.taken_locks import TakenLocks
 from dlm.replication.replica import Replica, State
 from dlm.table import bodies
 from dlm.table.grants.lock import Key
-from dlm.table.messages import TAG, Kind, Message, split_key
+from dlm.table.messages import Kind, Message, split_key
 from dlm.table.names.directory import Placement
 from dlm.table.names.history import Held
 from dlm.types.names import name_text
@@ -32,9 +32,8 @@ from vsync.helpers.text import as_word
 from vsync.service import Credentials, Host
 from vsync.types import Member, View
 
-__all__ = ["BREAKS_ASIDE", "Breaks", "caller_text"]
+__all__ = ["Breaks", "caller_text"]
 
-BREAKS_ASIDE = 0x200 | TAG  #: in the commit token: this member answers a BREAK. Release 0.2.0 looks for it
 
 DENIED = "another user holds it: that user may break it, the lockspace's owner, root, or the daemon's user"
 

@@ -18,7 +18,7 @@ __all__ = [
 ]  # fmt: skip
 
 REQUESTERS_CACHED = 1024
-_FIELDS = 17  #: of an encoded lock that is not kept; release 0.2.0 knows no more
+_FIELDS = 17  #: of an encoded lock that is not kept; snapshot format 2 has no more
 _FORMER = 32  #: bits of a lock's flags; above them: which of these bits ``granted_flags`` has otherwise
 
 Key = tuple[int, int, int]  #: node, session at that node, handle number in that session

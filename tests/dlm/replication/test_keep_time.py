@@ -89,20 +89,3 @@ def test_a_cluster_of_one_node_keeps_nothing() -> None:
     stage = KeepStage(nodes=1)
     _, held = stage.holder()
     assert not held.kept
-
-
-def test_a_node_of_release_0_2_0_does_not_join_a_cluster_with_a_keep_time() -> None:
-    stage = KeepStage()
-    _, held = stage.holder()
-    waiter = stage.waiter()
-    stage.stop(2)
-    stage.cluster[2].former = True
-    stage.cluster[2].lose_disk()  # it could not read its record
-    stage.cluster.restart(2)
-    stage.outlives(held, waiter, at=1)
-    assert stage.cluster[1].view.nodes == (1, 3)
-    assert not stage.cluster[2].view.primary
-    stage.crash(2)
-    stage.cluster[2].former = False
-    stage.start(2)
-    assert len(stage.kept(2)) == 1

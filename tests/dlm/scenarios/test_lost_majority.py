@@ -23,7 +23,7 @@ from vsync.testing.violation import Violation
 
 
 class KeepsItsTable(Core):
-    """Writes its entry as release 0.2.0 does."""
+    """Writes its entry like a member that carries an override on through a change of the nodes."""
 
     def _member_flags(self):
         return super()._member_flags() & ~MemberFlags.BEGINS_ANEW
@@ -112,7 +112,7 @@ def test_removed_nodes_behind_a_cut_act_until_they_are_told(monkeypatch: pytest.
 
 
 @pytest.mark.parametrize(("older", "answer"), [((), None), ((5,), "again")])
-def test_an_override_keeps_the_table_at_all_members_if_one_runs_an_older_release(older, answer) -> None:
+def test_an_override_keeps_the_table_at_all_members_if_one_of_them_keeps_it(older, answer) -> None:
     desk = Desk(5, "majority", core_factory=lambda c, *more: (KeepsItsTable if c.node in older else Core)(c, *more))
     desk.lock(5)
     desk.crash(1, 2, 3)

@@ -97,7 +97,7 @@ REFUSED = [
     (AGREED, configure("timing.lease_ms", 2000), Situation(), "it is so already"),
     (AGREED, configure("timing.lease_ms", 20), Situation(), "lease"),
     (AGREED, configure("timing.keep_ms", 10000), Situation(present=(1,)), "all nodes are members"),
-    (AGREED, configure("timing.keep_ms", 10000), Situation(present=(1, 2), know_keep=False), "and upgraded"),
+    (AGREED, configure("timing.keep_ms", 10000), Situation(present=(1,)), "all nodes are members"),
     (AGREED, change("key_store", 0, key_store=ADOPTING, stored_at=(1,)), Situation((1,)), "is adopted only while"),
     (AGREED, configure("quorum.policy", "none"), Situation(present=(1, 2)), "go with STONITH agents"),
     (

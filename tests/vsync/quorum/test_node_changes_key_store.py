@@ -53,10 +53,9 @@ def test_each_member_must_have_stored_it(change: Change) -> None:
 
 
 @each_change
-@pytest.mark.parametrize("situation", [Situation((1, 2)), Situation(ALL, know_keep=False)])
-def test_adoption_needs_all_nodes_with_this_release(change: Change, situation: Situation) -> None:
+def test_adoption_needs_all_nodes(change: Change) -> None:
     with pytest.raises(RequestFailed, match="adopted only while all nodes are members"):
-        changed(BY_FILES, naming(change, ADOPTING), situation)
+        changed(BY_FILES, naming(change, ADOPTING), Situation((1, 2)))
 
 
 def test_adoption_has_two_steps() -> None:

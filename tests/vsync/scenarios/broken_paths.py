@@ -5,14 +5,15 @@ from __future__ import annotations
 from random import Random
 
 from vsync.ring import State
+from vsync.testing.frame_faults import TYPE_AT
 from vsync.testing.simulator.cluster import SimCluster
+from vsync.wire.frames import FrameType
 
 
-def broken(nodes, *paths, seed=1, former=False):
+def broken(nodes, *paths, seed=1):
     """A cluster that has had its first pause."""
     cluster = SimCluster(nodes, seed)
     for node in cluster:
-        node.former = former
         node.start()
     cluster.settle()
     cluster.advance(Random(seed).random())
@@ -20,6 +21,15 @@ def broken(nodes, *paths, seed=1, former=False):
         cluster.network.cut(*path)
     cluster.advance(3)
     return cluster
+
+
+def lose_the_next_packet(cluster):
+    def drop(source, target, frame):
+        if frame[TYPE_AT] == FrameType.DATA:
+            cluster.network.drop = None
+        return cluster.network.drop is None
+
+    cluster.network.drop = drop
 
 
 def both(a, b):

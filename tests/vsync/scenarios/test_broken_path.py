@@ -51,19 +51,6 @@ def test_the_node_comes_back_when_the_other_end_dies(nodes):
     assert primary(cluster) == list(range(2, nodes + 1))
 
 
-def test_the_former_release_forms_a_larger_ring_although_a_member_has_to_go():
-    cluster = broken(5, *both(1, 5), *both(1, 4), *both(4, 5), former=True)
-    cluster.advance(5)
-    assert primary(cluster) == [1, 2, 3]
-    assert pauses(cluster, 5) == 0
-    cluster.heal()
-    for path in (*both(1, 5), *both(1, 4)):
-        cluster.network.cut(*path)
-    cluster.run_until(lambda: primary(cluster) == [2, 3, 4, 5], within=5)
-    cluster.advance(2)
-    assert pauses(cluster, 10) == 0
-
-
 def test_another_node_joins_meanwhile():
     cluster = broken(5, *both(1, 5))
     cluster.crash(3)

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from tests.vsync.scenarios.broken_paths import lose_the_next_packet
 from vsync.quorum.policy import REMOVED
 from vsync.ring.state_record import StateRecord
 from vsync.services.nodes import NodesService
@@ -454,7 +455,7 @@ class TestBroken:
     def test_a_removal_that_only_who_is_removed_knows_of(self) -> None:
         """Found here (seed 48): the other one still counts its vote, so it must learn from it that it need not."""
         c = Cluster(2)
-        c.core(1).engine.counts_passed_aru = False  # as in 0.2.0: it applies the change last
+        lose_the_next_packet(c.sim)  # so that its sender applies the change last
         rid = c.ask(1, "remove", 2)
         c.until(lambda: c.core(2).node_list.version == 2)
         assert c.core(1).node_list.version == 1

@@ -6,7 +6,6 @@ from random import Random
 import pytest
 
 from tests.vsync.scenarios.broken_paths import both, named, pauses, primary
-from vsync.ring import checkpoint
 from vsync.testing.simulator.cluster import SimCluster
 
 STEP_S = 0.01
@@ -91,35 +90,6 @@ def test_a_member_that_restarts_before_it_is_missed_pushes_no_other_out(unheard)
         cluster.advance(0.3)
         cluster.restart(1)
         keep_their_ring(cluster, [2, 3], 4)
-
-
-def test_the_former_release_changes_no_attribute_that_its_recordings_lack():
-    """Else a replay would differ from a checkpoint that was made during a view change."""
-    cluster = SimCluster(3, 1)
-    for node in cluster:
-        node.former = True
-    with cluster:
-        cluster.settle()
-        heal_but(cluster, *both(1, 2))
-        for _ in range(3000):
-            cluster.advance(0.001)
-            engine = cluster[3].core.engine
-            for part in engine, engine.gathering, engine.ring:
-                added = checkpoint._ADDED[type(part)]
-                assert {name: getattr(part, name) for name in added} == added
-        assert len(primary(cluster)) == 2
-
-
-@pytest.mark.parametrize("former", [2, 3])
-def test_beside_a_member_of_the_former_release_all_choose_as_it_does(former):
-    """Two members that chose differently could fail each other."""
-    cluster = SimCluster(3, 1)
-    cluster[former].former = True
-    with cluster:
-        without(cluster, 1)
-        heal_but(cluster, *both(1, 2))
-        keep_their_ring(cluster, [3], 3)
-        assert primary(cluster) == [1, 3]
 
 
 @pytest.mark.long

@@ -5,11 +5,13 @@ from __future__ import annotations
 from vsync.errors import FrameError
 from vsync.ring.engine_state import EngineState
 from vsync.ring.membership import node_lists, outdated
+from vsync.settings import FILE_KEEP, FILE_SETTINGS
 from vsync.types import Member
-from vsync.wire.frames import LEAST_VERSION, MAX_RING_SEQ
-from vsync.wire.membership_frames import NodeInfo
+from vsync.wire.frames import MAX_RING_SEQ
+from vsync.wire.membership_frames import Commit, NodeInfo
+from vsync.wire.versions import AGREED_SETTINGS, KEPT_LOCKS
 
-__all__ = ["HIGHEST_LEAP", "RING_MARGIN", "acceptable", "check_ring_seq"]
+__all__ = ["HIGHEST_LEAP", "RING_MARGIN", "acceptable", "check_ring_seq", "refused_members"]
 
 RESERVE = 1 << 24  #: the last ring numbers; no frame makes a node leap into them
 STEP = 1 << 10  #: by which another node may be ahead there
@@ -22,6 +24,30 @@ def check_ring_seq(e: EngineState, sender: Member, ring_seq: int) -> None:
     """Raise ``FrameError`` for a ring number that would leave too few. All members would store it for good."""
     if ring_seq >= MAX_RING_SEQ or ring_seq > max(MAX_RING_SEQ - RESERVE, e.ring_seq + STEP):
         raise FrameError(f"node {sender.node} is at ring sequence {ring_seq}: too high to go on from")
+
+
+def refused_members(e: EngineState, token: Commit) -> set[Member]:
+    """Return the members whose entries in the commit token show that they are too old for this node.
+
+    Refusing their JOINs is not enough: a node of the last release accepts both sides, and can propose such a ring.
+    """
+    if e.info.wire_min < KEPT_LOCKS:
+        return set()
+    entries = zip(token.members, token.entries, strict=True)
+    announced = {member: e.decode_payload(entry.payload)[1] for member, entry in entries if entry is not None}
+    return {member for member, keys in announced.items() if FILE_SETTINGS in keys and FILE_KEEP not in keys}
+
+
+def _too_old(wire_max: int) -> str:
+    """Return the cause and the remedy for a node that speaks no newer wire version than this."""
+    if wire_max < AGREED_SETTINGS:
+        release, steps = "release 0.1.0", "each of the two builds of 0.2.0"
+    else:
+        release, steps = "the first build of 0.2.0 (without vsync init)", "the second build of 0.2.0"
+    return (
+        f"runs {release}, which forms no ring with this release: install this release on that node; "
+        f"if such nodes have the quorum, first upgrade them to {steps} (see the changelog)"
+    )
 
 
 def acceptable(e: EngineState, sender: Member, info: NodeInfo, ring_seq: int) -> bool:
@@ -52,16 +78,8 @@ def acceptable(e: EngineState, sender: Member, info: NodeInfo, ring_seq: int) ->
             f"node id {sender.node} is used twice: {info.address} claims it, "
             f"but it is configured at {peer.addresses[0]}; stop the wrong one, or correct id or address"
         )
-    if info.wire_max < LEAST_VERSION:
-        raise FrameError(
-            f"node {sender.node} at {info.address} runs release 0.1.0, which forms no ring with this release: run "
-            "0.2.0 on all nodes first, also on those that are upgraded already; or stop all nodes for the upgrade"
-        )
     if info.wire_max < e.info.wire_min:
-        raise FrameError(
-            f"node {sender.node} at {info.address} runs release 0.2.0, which cannot be a member once the cluster "
-            "has a [timing] keep_ms or is managed: upgrade it"
-        )
+        raise FrameError(f"node {sender.node} at {info.address} {_too_old(info.wire_max)}")
     if e.info.wire_max < info.wire_min:
         raise FrameError(
             f"node {sender.node} at {info.address} speaks wire versions {info.wire_min}..{info.wire_max}, "

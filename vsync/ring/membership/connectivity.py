@@ -14,12 +14,12 @@ The members of a primary ring hold locks. So the first clique can be one that ha
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Set
+from collections.abc import Iterable, Mapping, Set
 
 from vsync.types import Member
 from vsync.wire.membership_frames import Row
 
-__all__ = ["clique", "largest_clique", "misfits", "unreachable", "worth_merging"]
+__all__ = ["clique", "largest_clique", "misfits", "unreachable"]
 
 EXACT = 20  #: candidates up to which the largest clique is searched for exactly
 
@@ -53,19 +53,6 @@ def clique(
 def misfits(ring: Set[Member], outside: Iterable[Member], rows: Rows) -> set[Member]:
     """Return the nodes outside a ring that have a broken path to one of its members."""
     return {other for other in outside if not all(_hears(other, member, rows) for member in ring)}
-
-
-def worth_merging(ring: frozenset[Member], outside: Collection[Member], rows: Rows) -> set[Member]:
-    """Return the nodes with which release 0.2.0 merges: also if only some members would get a larger ring.
-
-    If a larger clique exists, these are all: any of them may be the representative of the nodes that it needs.
-    """
-    left = {*ring, *outside}
-    while len(found := largest_clique(left, rows)) > len(ring):
-        if found & ring:
-            return set(outside)
-        left -= found
-    return set(outside) - misfits(ring, outside, rows)
 
 
 def _hears(a: Member, b: Member, rows: Rows) -> bool:

@@ -19,13 +19,13 @@ from __future__ import annotations
 from vsync.ring.engine_state import EngineState, Gathering
 from vsync.ring.membership import backoff, commit, connectivity, interrupted, lossy_host, node_lists, survey
 from vsync.ring.states import Reason, State, Timer
-from vsync.types import Member
-from vsync.wire.frames import SPOKEN_VERSION, FrameType
+from vsync.types import Member, RingId
+from vsync.wire.frames import FrameType
 from vsync.wire.membership_frames import Join, MergeDetect, encode_join, encode_merge_detect
 
 __all__ = [
     "enter", "on_consensus_timeout", "on_join", "on_join_interval", "on_node_list", "on_peer_gone",
-    "on_stalled", "send_leave",
+    "on_refused_members", "on_stalled", "send_leave",
 ]  # fmt: skip
 
 
@@ -89,6 +89,16 @@ def on_stalled(e: EngineState, member: Member, now: int) -> None:
         _give_up(e, lossy, Reason.LOSSY, now)
     else:
         _give_up(e, member, Reason.STALLED, now)
+
+
+def on_refused_members(e: EngineState, ring: RingId, refused: set[Member], now: int) -> None:
+    """A commit token has members that are too old. It is dropped, as on a broken path to them.
+
+    If this node has accepted the first lap, it also fails them, or all nodes would agree on the same ring again.
+    """
+    if e.forming is not None and e.forming.ring.id == ring:
+        e.gathering.failed |= refused & e.gathering.proc - {e.me}
+        enter(e, Reason.ASKED, now, why="a node runs a release that is too old")
 
 
 def _give_up(e: EngineState, member: Member, reason: Reason, now: int) -> None:
@@ -187,15 +197,11 @@ def _join(e: EngineState, leaving: bool) -> Join:
 
 
 def _clique(e: EngineState, candidates: set[Member]) -> set[Member]:
-    """Return the nodes to go on with. Members of a primary ring that can go on by themselves stay together.
-
-    Release 0.2.0 lacks that rule, and members that choose differently can fail each other. So all must have it.
-    """
+    """Return the nodes to go on with. Members of a primary ring that can go on by themselves stay together."""
     ring, rows = e.ring.member_set, _completed_rows(e)
     members = connectivity.largest_clique(ring & candidates, rows)
-    all_have_the_rule = e.info.wire_max >= SPOKEN_VERSION and not ring & e.gathering.former
     can_go_on = e.have_quorum(members) or (members == ring and e.record.last_primary == e.ring.id)
-    return connectivity.clique(e.me, candidates, rows, members if all_have_the_rule and can_go_on else set())
+    return connectivity.clique(e.me, candidates, rows, members if can_go_on else set())
 
 
 def _completed_rows(e: EngineState) -> connectivity.Rows:
@@ -309,8 +315,6 @@ def _step_back(g: Gathering, others: frozenset[Member], ring_seq: int) -> None:
 
 def _hear(e: EngineState, sender: Member, join: Join) -> None:
     g = e.gathering
-    if join.info.wire_max < SPOKEN_VERSION <= e.info.wire_max:
-        g.former.add(sender)
     g.heard.add(sender)
     for member, row in join.connectivity.items():
         if member not in g.rows or g.rows[member][0] < row[0]:

@@ -17,7 +17,7 @@ from vsync.ring.engine_state import EngineState
 from vsync.ring.membership import connectivity
 from vsync.ring.outputs import Send
 from vsync.types import Member
-from vsync.wire.frames import SPOKEN_VERSION, FrameType
+from vsync.wire.frames import FrameType
 from vsync.wire.membership_frames import PathsFrame, encode_paths
 
 __all__ = ["keeps_out", "on_merge_interval", "on_paths", "ring_installed"]
@@ -88,10 +88,7 @@ def _judge(e: EngineState) -> None:
         paths.welcome, paths.broken = set(), []
         return
     ring, rows = e.ring.member_set, paths.rows(e.now - window)
-    if e.info.wire_max < SPOKEN_VERSION:  # a recording of 0.2.0 is replayed
-        paths.welcome = connectivity.worth_merging(ring, paths.outside, rows)
-    else:
-        paths.welcome = paths.outside.keys() - connectivity.misfits(ring, paths.outside, rows)
+    paths.welcome = paths.outside.keys() - connectivity.misfits(ring, paths.outside, rows)
     before, paths.broken = paths.broken, paths.find_broken(e.now - window, window)
     for source, target in paths.broken:
         if (source, target) not in before:

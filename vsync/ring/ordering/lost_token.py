@@ -27,7 +27,7 @@ def _patience(e: EngineState) -> int:
 
 def expect(e: EngineState, now: int) -> None:
     """This member has passed the token on, and begins to wait for it."""
-    if e.timers_adapt and RETRANSMIT_TIMER in e.timers and not e.late_since:
+    if RETRANSMIT_TIMER in e.timers and not e.late_since:
         e.waits_since = now
         e.timers[RETRANSMIT_TIMER] = min(e.timers[RETRANSMIT_TIMER], now + _patience(e))
 
@@ -44,7 +44,7 @@ def ask_all(e: EngineState, ring: RingWindow, now: int) -> None:
 
 def repeat(e: EngineState, ring: RingWindow, now: int) -> None:
     """A member waits for the token. Send the last one again, unless it has only just left."""
-    if not e.timers_adapt or ring.held is not None or ring.sent_token is None or ring.sent_at is None:
+    if ring.held is not None or ring.sent_token is None or ring.sent_at is None:
         return
     if now - max(ring.sent_at, e.repeated_at) >= min(_patience(e), e.timing.token_retransmit) // 2:
         e.repeated_at = now

@@ -296,7 +296,7 @@ def _update_token(e: EngineState, ring: RingWindow, token: Token) -> None:
         token.fcc = max(0, token.fcc + ring.sent - ring.sent_last_visit)
         ring.sent_last_visit = ring.sent
     ring.last_seq = token.seq
-    if token.aru == token.seq and e.counts_passed_aru:
+    if token.aru == token.seq:
         ring.last_aru = token.aru
 
 

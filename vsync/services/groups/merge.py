@@ -3,9 +3,6 @@
 A LIST is the first message of its node in the ring, and SAFE. So if one node has all lists before the ring breaks,
 all nodes get them. Its *heading* says for which ring it is, and with which nodes its processes have stayed
 together.
-
-A node of release 0.2.0 sends a list without a heading, and none if it never had a process. So in a ring with such a
-node the merge ends with a second round, before which that node has had the token.
 """
 
 from __future__ import annotations
@@ -16,7 +13,6 @@ from typing import Any, NamedTuple
 
 from vsync.helpers.shapes import COUNT, PAIR, fits
 from vsync.services.groups.epochs import Knowledge
-from vsync.services.groups.messages import ASIDE
 from vsync.services.groups.roster import Listed
 from vsync.types import RingId, View
 
@@ -34,7 +30,7 @@ class Part(NamedTuple):
 
 
 class Heading(NamedTuple):
-    """What a node says with its list. It stands where other messages have their group, which 0.2.0 passes over."""
+    """What a node says with its list. It stands where other messages have their group."""
 
     ring: str
     part: Part
@@ -65,8 +61,7 @@ class Merge:
     def __init__(self, view: View) -> None:
         self.view = view
         self.ended: View | None = None  #: the transitional view behind it, if the ring has broken already
-        self.former = {node for node, entry in view.entries.items() if ASIDE not in entry.announcements}
-        self.missing = set(view.nodes) - self.former  #: nodes whose list is to come
+        self.missing = set(view.nodes)  #: nodes whose list is to come
         self.listed: dict[int, dict[str, list[Listed]]] = {}  #: by node and group
         self.headings: dict[int, Heading] = {}
         self.records: dict[int, list[Any]] = {}  #: by node: the rows of its ``Epochs``
@@ -75,9 +70,4 @@ class Merge:
     def parts(self) -> list[Part]:
         """Return the parts that come together, by their lowest nodes."""
         parts = {heading.part.nodes: heading.part for _, heading in sorted(self.headings.items())}
-        others: dict[RingId, list[int]] = {}
-        for node in sorted(self.former.difference(*parts)):
-            others.setdefault(self.view.entries[node].old_ring, []).append(node)
-        for ring, nodes in others.items():
-            parts[tuple(nodes)] = Part(str(ring) if ring.seq else "", False, tuple(nodes))
         return [part for _, part in sorted(parts.items())]

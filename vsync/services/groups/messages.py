@@ -1,8 +1,7 @@
 """The ordered messages of process groups: the tag, then msgpack of (kind, group, session, more).
 
 The data and the permissions of members travel in DATA and ACCESS messages just before the JOIN or LIST that they
-belong to. RECORDS, CLAIM, GOODBYE and DIRECT are sent only if a group replicates a state (``epochs``); a node of
-release 0.2.0 skips them.
+belong to. RECORDS, CLAIM, GOODBYE and DIRECT are sent only if a group replicates a state (``epochs``).
 
 A SEND without a group is for no process: its node wants to know when it is delivered.
 """
@@ -18,7 +17,7 @@ import msgpack
 from vsync.helpers.shapes import COUNT, fits
 
 TAG = 2
-ASIDE = 0x100 | TAG  #: in the commit token: this member sends a LIST with a heading at every merge
+ASIDE = 0x100 | TAG  #: in the commit token, for members of release 0.2.0: this one sends a LIST at every merge
 JOIN, LEAVE, SEND, DOWN, LIST, BATCH, DATA, ACCESS, RECORDS, CLAIM, GOODBYE, DIRECT = range(12)
 HEAD = 16  #: the most bytes of a message besides its rows
 

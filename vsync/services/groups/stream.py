@@ -38,7 +38,6 @@ from vsync.services.groups.messages import (
     LIST,
     RECORDS,
     SEND,
-    encode,
 )
 from vsync.services.groups.roster import Listed, Roster
 from vsync.services.groups.table import Table
@@ -87,8 +86,6 @@ class Stream:
         waits = self._clients.sends.pop(number, None) if number and origin == self._host.me else None
         if self.merge is None:
             self._hand_out((origin.node, session), push, body, size, waits, now)
-        elif not group and body.get("data") == self._ordered_in.encode() and not self.merge.missing:
-            self._end_merge(self.merge, now)  # its second round
         else:
             self._do(origin, partial(self._hand_out, (origin.node, session), push, body, size, waits), now)
 
@@ -103,8 +100,7 @@ class Stream:
         self._backlog.add(body["group"], partial(self._table.hand_out, key, push, body, size, answer), now, size)
 
     def _answer(self, send: WaitingSend) -> Callable[[], None]:
-        """A SAFE message is confirmed unless it is delivered in a minority that its sender has not reckoned with.
-        """
+        """A SAFE message is confirmed unless it is delivered in a minority that its sender did not expect."""
         if send.safe and not self.ring["primary"] and (send.primary or self.ring["transitional"]):
             return partial(self._host.refuse, send.session, send.rid, "not_safe", _NOT_SAFE)
         return partial(self._host.reply, send.session, send.rid, {})
@@ -134,7 +130,7 @@ class Stream:
         elif kind == GOODBYE:
             self._do(origin, lambda _: self.epochs.node_ends(origin.node), now)
         elif kind == LIST:
-            self._list(origin.node, position, Heading.decode(group), more, now)
+            self._list(origin.node, Heading.decode(group), more, now)
         elif kind != RECORDS:
             roster.announce(kind, more)
         elif self.merge is not None and group == self._ordered_in and origin.node in self.merge.missing:
@@ -227,14 +223,12 @@ class Stream:
             "id": str(view.id), "primary": view.primary, "transitional": False, "place": str(view.id),
             "parts": [{"ring": part.ring, "primary": part.primary, "nodes": list(part.nodes)} for part in parts],
         }  # fmt: skip
-        self._replace(self.ring, frozenset(nodes), listed, True, now)
+        self._replace(self.ring, frozenset(nodes), listed, now)
 
-    def _replace(
-        self, ring: Ring, nodes: frozenset[int], listed: Mapping[int, Any], always: bool, now: int
-    ) -> None:
+    def _replace(self, ring: Ring, nodes: frozenset[int], listed: Mapping[int, Any], now: int) -> None:
         def job(group: str) -> Iterator[int]:
             processes = [each.process(group) for of_node in listed.values() for each in of_node.pop(group, ())]
-            return self._table.replace(ring, nodes, processes, always, group)
+            return self._table.replace(ring, nodes, processes, group)
 
         self._backlog.sweep(self._groups(*listed.values()), job, now)
 
@@ -247,28 +241,21 @@ class Stream:
     # ------------------------------------------------------------ merges
 
     def _begin_merge(self, view: View, part: Part) -> None:
-        merge = self.merge = Merge(view)
-        merge.listed = {node: roster.by_group() for node, roster in self._rosters.items() if node in merge.former}
+        self.merge = Merge(view)
         heading = Heading(self._ordered_in, part, self.epochs.knowledge)
         self._clients.send_list(heading.ring, heading.encode(), self.epochs.rows(self._host.me.node))
 
-    def _list(self, node: int, position: int, heading: Heading | None, rows: Iterable[Any], now: int) -> None:
+    def _list(self, node: int, heading: Heading | None, rows: Iterable[Any], now: int) -> None:
         merge, roster = self.merge, self._rosters[node]
-        if heading is not None and (merge is None or heading.ring != self._ordered_in):
+        if merge is None or heading is None or heading.ring != self._ordered_in:
             return  # it is not for this merge
         roster.replace(rows)
-        if merge is None:  # of an older release, and late
-            if node in self._together:
-                self._replace(self._at(position), frozenset({node}), {node: roster.by_group()}, False, now)
-            return
         merge.listed[node] = roster.by_group()
-        if heading is not None and node in merge.missing:
+        if node in merge.missing:
             merge.headings[node] = heading
             merge.missing.remove(node)
-            if not merge.missing and not merge.former:
+            if not merge.missing:
                 self._end_merge(merge, now)
-            elif not merge.missing and merge.ended is None:
-                self._clients.send_first(encode(SEND, "", 0, (0, self._ordered_in.encode())), safe=True)
 
     def _end_merge(self, merge: Merge, now: int) -> None:
         said = {node: (heading.knowledge, merge.records.get(node, ())) for node, heading in merge.headings.items()}

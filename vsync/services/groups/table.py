@@ -97,10 +97,8 @@ class Table:
             yield from self._remove(ring, group, list(lost), "nodedown")
             yield len(group.members) // ROWS_PER_UNIT
 
-    def replace(
-        self, ring: Ring, nodes: Container[int], processes: Iterable[Process], always: bool, name: str
-    ) -> Iterator[int]:
-        """These nodes have these processes, as their lists say. ``always``: give a view even if nothing changes."""
+    def replace(self, ring: Ring, nodes: Container[int], processes: Iterable[Process], name: str) -> Iterator[int]:
+        """These nodes have these processes, as their lists say. The group gets a view even if nothing changes."""
         group = self.groups[name] = self.get(name)
         there = {process[:2]: process for process in processes}
         gone = [
@@ -110,11 +108,9 @@ class Table:
         new = sorted(process for key, process in there.items() if key not in group.members)
         for process in new:
             group.add(process)
-        if always:
-            group.lost.clear()
+        group.lost.clear()
         yield from self._enforce(ring, group)
-        if always or gone or new:
-            yield from self._push_view(ring, group, "nodeup", new, gone, left_by="procdown")
+        yield from self._push_view(ring, group, "nodeup", new, gone, left_by="procdown")
         self._tidy(group)
         yield len(there) + len(group.members) // ROWS_PER_UNIT
 

@@ -134,7 +134,7 @@ class ReplicaPlugin(SessionsPlugin):
         programs = [program for program in self._programs.values() if program.group.name == name]
         if len(programs) < self._most and rng.random() < (0.5 if programs else 1):
             node = self.cluster.nodes[rng.choice(sorted(self.cluster.nodes))]
-            if node.up and not node.leaving and not node.former_runs:
+            if node.up and not node.leaving:
                 self._start(node, name)
         elif programs:
             program = rng.choice(programs)

@@ -183,13 +183,12 @@ class GroupRules:
 
     # -- the end
 
-    def finish(self, living: Iterable[Process], unjudged: Iterable[Process] = ()) -> None:
-        """All is calm, and the ``living`` have read everything. ``unjudged``: others that live, without a stream.
-        """
+    def finish(self, living: Iterable[Process]) -> None:
+        """All is calm, and the ``living`` have read everything."""
         self._check_safe()
         self._check_primary()
         readers = [self._readers[member] for member in living]
-        expected = {reader.me for reader in readers}.union(unjudged)
+        expected = {reader.me for reader in readers}
         for reader in readers:
             view = reader.views[-1]
             if set(view.members) != expected or view.transitional:

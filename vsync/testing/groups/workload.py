@@ -1,5 +1,5 @@
 """Programs on every node join, leave and send to process groups with the client library; ``rules`` judges what they
-read. Members at a node of a former release take part, but are not judged.
+read.
 """
 
 from __future__ import annotations
@@ -30,7 +30,6 @@ class _Member(Membership):
     """A membership, and what its program remembers."""
 
     process: Process  #: what it must be in views
-    judged = True
     joined = False
     leaving = False
     sent: list[bytes]
@@ -111,7 +110,6 @@ class GroupPlugin(SessionsPlugin):
         data = None if number % 2 else f"{number} in {name}, {self._joins[number, name]}".encode()
         member = session.groups.new_group(_Member, name)
         member.process, member.sent = Process(node.id, number, f"program {number}", number, "", data), []
-        member.judged = not node.former_runs
         member.arrived.listeners.add(partial(self._read, member))
         verb, args = session.groups.join(member, data, None)
 
@@ -147,7 +145,7 @@ class GroupPlugin(SessionsPlugin):
                 member.send_and_wait(data, order, self._awaited(member, "send", answered))
             else:
                 member.send_buffer.put(data, order)
-        if self._seed % 10 == 9 and member.judged and rng.random() < 0.3:  # as a node does before it stops
+        if self._seed % 10 == 9 and rng.random() < 0.3:  # as a node does before it stops
             member.ask("flush", {}, self._awaited(member, "flush", self._flushed))
 
     def _flushed(self, error: Exception | None) -> None:
@@ -171,9 +169,8 @@ class GroupPlugin(SessionsPlugin):
         while isinstance(event := member.take(0), View | Message):
             if member.me != member.process:
                 raise Violation("CPG-G1", f"{member.process} takes itself for {member.me}")
-            if member.judged:
-                rules.read(rules.reader(member.me), event)
-                self._count(member, event)
+            rules.read(rules.reader(member.me), event)
+            self._count(member, event)
 
     def _count(self, member: _Member, event: View | Message) -> None:
         assert member.view is not None
@@ -186,14 +183,14 @@ class GroupPlugin(SessionsPlugin):
     def _answered(self, member: _Member, data: bytes, in_primary: bool, error: Exception | None) -> None:
         rules, code = self.rules[member.name], getattr(error, "code", "")
         self.met["sends that are not safe"] += code == "not_safe"
-        if error is None and member.judged:
+        if error is None:
             rules.confirmed(rules.reader(member.me), data, in_primary)
         elif error is not None and code != "not_safe":
             member.sent.remove(data)
 
     def _check_own(self, member: _Member) -> None:
         delivered = self.rules[member.name].reader(member.me).delivered
-        if member.judged and (missing := [data for data in member.sent if data not in delivered]):
+        if missing := [data for data in member.sent if data not in delivered]:
             raise Violation("CPG-G2", f"group {member.name}: {member.me} never gets its own {missing[0]!r}")
 
     # -- the end
@@ -214,12 +211,12 @@ class GroupPlugin(SessionsPlugin):
             self._check_own(member)
         for name, rules in self.rules.items():
             living = [member for member in members if member.name == name]
-            rules.finish([each.me for each in living if each.judged], [each.me for each in living])
+            rules.finish([each.me for each in living])
         expected = sorted((member.name, member.me.node, member.me.session) for member in members)
         for node in cluster.nodes.values():
             listed = node.core.status()["services"]["group"]
             found = sorted((name, row["node"], row["session"]) for name in NAMES for row in listed.get(name, ()))
-            if found != expected and not node.former_runs:
+            if found != expected:
                 raise Violation("CPG-G3", f"node {node.id} lists the members {found}, not {expected}")
 
 

@@ -1,18 +1,19 @@
-"""A node of release 0.2.0, as far as the others notice it.
+"""A node of the last release, as far as the others notice it.
 
-It lists its processes without a heading, and only if it has had any; its own members get today's views. It knows
-that its packets are stable one rotation later, and speaks no wire version 4.
+It offers that release's wire versions, and writes only that release's keys into the commit token. So a newer
+feature stays switched off while such a node is a member. The bugs of that release are not modelled.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from vsync.core.core import Core
-from vsync.services.groups.messages import LIST, encode_rows
-from vsync.services.groups.stream import Stream
-from vsync.wire.frames import LEAST_VERSION
+from vsync.types import View
+from vsync.wire.versions import KEPT_LOCKS, PATH_SURVEY
 
 __all__ = ["FormerCore"]
 
@@ -20,31 +21,17 @@ __all__ = ["FormerCore"]
 class FormerCore(Core):
     """The core of such a node."""
 
+    wire_max = KEPT_LOCKS
+    commit_keys = frozenset({0x101, 0x301, 0x801, 0x901, 0x102, 0x103, 0x203, 0x303})  #: see docs/design/ring.md
+
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
-        self.engine.counts_passed_aru = self.engine.timers_adapt = False
-        self.engine.info = replace(self.engine.info, wire_max=LEAST_VERSION)
-        self.groups.asides = lambda attempts=(): {}  # type: ignore[method-assign]
+        wire_min = KEPT_LOCKS if self.engine.record.has_new_format else PATH_SURVEY
+        self.engine.info = replace(self.engine.info, wire_min=wire_min, wire_max=self.wire_max)
+        for service in self.services:
+            service.asides = partial(self._known_asides, service.asides)  # type: ignore[method-assign]
 
-    def host_loses_packets(self, node: int, heavily: bool, now: int) -> None:
-        """Its transport measures no loss."""
-
-    def start(self, now: int) -> None:
-        """See ``Core.start``."""
-        super().start(now)
-        clients, stream = self.groups.clients, self.groups.stream
-
-        def send_list(ring: str, heading: str, records: object) -> None:
-            assert stream.merge is not None
-            if LIST in clients._kinds and len({entry.old_ring for entry in stream.merge.view.entries.values()}) > 1:
-                every = [each for client in clients.by_session.values() for each in client.memberships.values()]
-                self.submit(encode_rows(LIST, [each.rows[LIST] for each in every if each.listed]), urgent=True)
-                for message in clients._announcements(every):
-                    self.submit(message, urgent=True)
-            stream._end_merge(stream.merge, self.now)  # it waits for no list
-
-        def take_list(node: int, position: int, heading: object, rows: Any, now: int) -> None:
-            Stream._list(stream, node, position, None, rows, now)
-
-        clients.send_list = send_list  # type: ignore[method-assign]
-        stream._list = take_list  # type: ignore[method-assign]
+    def _known_asides(
+        self, asides: Callable[[Sequence[View]], Mapping[int, bytes]], attempts: Sequence[View] = ()
+    ) -> Mapping[int, bytes]:
+        return {key: value for key, value in asides(attempts).items() if key in self.commit_keys}

@@ -93,11 +93,6 @@ class SimNode:
         return engine.state.value if engine is not None else ""
 
     @property
-    def former_runs(self) -> bool:
-        """True if the present process is of a former release."""
-        return isinstance(self.core, FormerCore)
-
-    @property
     def may_be_primary(self) -> bool:
         """True if this node has been in a primary view, or may have been in one."""
         stored = StateRecord.decode(self.disk) if self.disk is not None else StateRecord(0)
@@ -152,7 +147,8 @@ class SimNode:
                 plugin.started(self)
 
     def _check_confirmed(self, position: int) -> None:
-        check_confirmed(self.core.engine, position, [node.core.engine for node in self.cluster if node.up])
+        running = [node.core.engine for node in self.cluster.nodes.values() if node.up]
+        check_confirmed(self.core.engine, position, running)
 
     def _former_lease(self, lease: int) -> int:
         """Do what a state directory does when the lease is this one from now on."""

@@ -4,7 +4,7 @@ A switch port or a tunnel may have a smaller MTU than the hosts, and say nothing
 the first large message stops the ring. So a node now and then sends a probe that fills a packet. If that gets no
 answer, it sends a small and a large one each second: a link that only loses packets answers some of both.
 
-Release 0.2.0 answers no probe. It gets no large one, as these follow the first answer.
+A node gets large probes only after it has answered a small one.
 """
 
 from __future__ import annotations

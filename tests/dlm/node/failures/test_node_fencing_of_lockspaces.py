@@ -8,8 +8,6 @@ import pytest
 
 from dlm.modes import EX
 from dlm.node.failures.node_fencing import STARTUP_US
-from dlm.replication.present_rules import RULES_ASIDE
-from dlm.table.messages import Kind
 from tests.dlm.fenced_bus import GRACE_PERIOD, anew
 from tests.dlm.fencing import SECOND, FencedBus, refused
 
@@ -18,12 +16,6 @@ def done(bus: FencedBus, node: int, verb: str, /, **args: Any) -> Any:
     rid = bus.call(node, verb, **args)
     bus.run()
     return bus.result(rid)
-
-
-def pass_for_older(bus: FencedBus, node: int) -> None:
-    service = bus[node].service
-    asides = service.asides
-    service.asides = lambda attempts=(): {k: v for k, v in asides(attempts).items() if k != RULES_ASIDE}
 
 
 @pytest.mark.parametrize("view_between", [False, True])
@@ -46,37 +38,6 @@ def test_fencing_by_command_waits_for_absent_nodes(space: str, view_between: boo
     bus.advance(STARTUP_US + SECOND)
     assert [run.target for run in bus.runs] == ["n3"]
     assert bus.granted(rid)
-    bus.check_at_rest()
-
-
-def test_an_older_member_gets_only_messages_that_it_knows() -> None:
-    bus = FencedBus()
-    pass_for_older(bus, 3)
-    bus.view([1, 2, 3])
-    done(bus, 2, "space_create", space="web")
-    bus.call(2, "space_set", space="web", fencing=True)
-    bus.call(2, "space_release", space="web")
-    bus.settle()
-    assert bus.kinds(2) == [Kind.SPACE_SET, Kind.SPACE_RELEASE]
-
-
-def test_a_message_in_flight_changes_nothing_when_an_older_node_has_joined() -> None:
-    """The older node passes over it. So the others do, and the sender repeats it in the older form."""
-    bus = FencedBus(5, section={"lockspace": {}})
-    for node in range(1, 6):
-        bus.kill(node)
-    for node in (1, 2, 3):
-        bus.boot(node)
-    bus.view([1, 2, 3])
-    bus.run()
-    rid = bus.call(2, "space_set", space="default", fencing=True)
-    assert bus.kinds(2) == [Kind.SPACE_SET_IN_VIEW]
-    bus.boot(4)
-    pass_for_older(bus, 4)
-    bus.view([1, 2, 3, 4])
-    bus.run()
-    assert bus.result(rid)["fencing"]
-    assert bus[1].table.failures.all == []
     bus.check_at_rest()
 
 

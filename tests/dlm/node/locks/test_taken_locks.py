@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.table.messages import Kind
 from tests.dlm.bus import CLIENT, LEASE, MS, Bus
 
 
@@ -145,17 +144,6 @@ def test_a_node_that_joins_after_a_forced_release_waits_for_its_holders(bus, hel
     rid, _ = bus.lock(3, b"x", space="jobs")
     bus.advance(100 * MS)
     assert bus.granted(rid) != held
-    bus.advance(LEASE)
-    assert bus.granted(rid)
-
-
-def test_older_members_get_no_word_about_holders(bus):
-    asides = bus[3].service.asides
-    bus[3].service.asides = lambda attempts: {key: value for key, value in asides(attempts).items() if key < 0x800}
-    bus.view([1, 2, 3])
-    rid = taken(bus, force)
-    confirm(bus)
-    assert Kind.NO_HOLDERS not in bus.kinds(1)
     bus.advance(LEASE)
     assert bus.granted(rid)
 

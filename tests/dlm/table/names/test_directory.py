@@ -24,6 +24,7 @@ def used(bus):
 
 
 def let_older_in(bus):
+    """No live ring has such a view, but the table must replay those in recordings."""
     asides = bus[3].service.asides
     bus[3].service.asides = lambda attempts=(): {k: v for k, v in asides(attempts).items() if k != RULES_ASIDE}
     bus.view([1, 2, 3])
@@ -77,6 +78,4 @@ def test_a_request_for_a_small_block_counts_nowhere_after_such_a_node_has_joined
     bus.run()
     bus.advance(LEASE // 10)
     assert used(bus) == 0
-    fences += use(bus, b"R", 30)
-    assert used(bus) == protocol.FENCE_BLOCK
     assert fences == sorted(set(fences))

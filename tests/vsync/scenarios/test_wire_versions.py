@@ -1,0 +1,93 @@
+"""Nodes of different releases: which of them form a ring, and what the others are told."""
+
+import pkgutil
+import re
+from dataclasses import replace
+from itertools import permutations
+from pathlib import Path
+
+import pytest
+
+from tests.dlm.keeping import KeepStage
+from tests.vsync.scenarios.broken_paths import pauses, primary
+from vsync.core.core import Core
+from vsync.ring import engine_state
+from vsync.testing import SimCluster, quiet
+from vsync.testing.simulator.former_release import FormerCore
+from vsync.timing import Timing
+from vsync.wire.versions import PATH_SURVEY, SPOKEN_VERSION
+
+
+class TooOld(FormerCore):
+    """The first build of release 0.2.0."""
+
+    wire_max = PATH_SURVEY
+    commit_keys = frozenset({0x101, 0x301, 0x103, 0x203})
+
+
+def cluster_of(cores, keep=0):
+    """``cores`` gives the class of each node, and may change before a restart."""
+    options = quiet(1, len(cores), replace(Timing(), keep=keep))
+    return SimCluster(options=options, core_factory=lambda config, *more: cores[config.node](config, *more))
+
+
+def refusals(node):
+    return " ".join(row["why"] for row in node.core.engine.status()["refused"])
+
+
+@pytest.mark.parametrize("keep", [0, 10_000_000])
+def test_a_rolling_upgrade_works_after_the_spoken_version_has_risen(keep, monkeypatch):
+    monkeypatch.setattr(engine_state, "SPOKEN_VERSION", SPOKEN_VERSION + 1)
+    cores = dict.fromkeys((1, 2, 3), FormerCore)
+    with cluster_of(cores, keep) as cluster:
+        cluster.settle()
+        for node in cores:
+            cores[node] = Core
+            cluster.crash(node)
+            cluster.restart(node)
+            cluster.settle()
+            assert primary(cluster) == [1, 2, 3]
+            assert cluster[node].core.engine.info.wire_max == SPOKEN_VERSION + 1
+
+
+def test_a_node_that_is_too_old_is_refused_with_advice_even_without_a_keep_time():
+    cores = dict.fromkeys((1, 2, 3), Core)
+    with cluster_of(cores) as cluster:
+        cluster.settle()
+        cores[3] = TooOld
+        cluster.crash(3)
+        cluster.restart(3)
+        cluster.advance(5)
+        assert primary(cluster) == [1, 2]
+        assert "runs the first build of 0.2.0" in refusals(cluster[1])
+        assert pauses(cluster, 5) == 0
+
+
+@pytest.mark.parametrize("simultaneously", [False, True])
+@pytest.mark.parametrize(
+    ("size", "old", "new"), [*((3, *pair) for pair in permutations((1, 2, 3), 2)), (5, 2, 4), (5, 4, 2), (5, 1, 5)]
+)
+def test_nodes_of_the_last_release_do_not_bring_a_refused_node_into_the_ring(size, old, new, simultaneously):
+    """They accept both nodes, and pass on the JOINs that the two refuse from each other."""
+    cores = dict.fromkeys(range(1, size + 1), FormerCore) | {old: TooOld}
+    with cluster_of(cores) as cluster:
+        cluster.settle()
+        cores[new] = Core
+        for node in cores if simultaneously else [new]:
+            cluster.crash(node)
+            cluster.restart(node)
+        cluster.advance(10)
+        assert not [view for view in cluster[new].recorder.views if old in view.nodes]
+        assert len(primary(cluster)) == size - 1
+        assert simultaneously or old in primary(cluster)
+        assert pauses(cluster, 5) == 0
+        assert "runs the first build of 0.2.0" in refusals(cluster[new])
+
+
+def test_the_design_page_lists_the_keys_of_the_commit_token():
+    page = (Path(__file__).parents[3] / "docs/design/ring.md").read_text()
+    listed = {int(key, 16): name for key, name in re.findall(r"(?m)^\| `(0x\w+)` \| `(\S+)`", page)}
+    assert [pkgutil.resolve_name(name) for name in listed.values()] == list(listed)
+    assert FormerCore.commit_keys <= listed.keys()
+    sent = {key for key in KeepStage().cluster[1].view.entries[1].announcements if key > 0xFF}
+    assert {0x801, 0x102, 0x303} <= sent <= listed.keys()
