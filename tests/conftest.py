@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import gc
+import os
 import re
 import signal
 import zlib
+from collections import Counter
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.effort import THOROUGH, commit_seed
+from tests.effort import THOROUGH, source_seed
 
 # Every run tries the same examples, so a failure repeats. ``--hypothesis-profile=search`` draws new ones.
 # Hypothesis judges no times, as they depend on the load of the machine.
@@ -20,12 +22,13 @@ settings.register_profile("repeat", settings.get_profile("search"), derandomize=
 settings.load_profile("repeat")
 
 SEEDS = "seeds"  #: the property of a test's report that says which seeds it ran (``tests/seeds.py``)
+LARGE_MATRIX = 10  #: a test function with fewer cases always runs all of them
 ALL_LONG = re.compile(r"^pytestmark = (\[[^]]*)?pytest\.mark\.long\b", re.MULTILINE)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Add the options of the suite."""
-    parser.addoption("--rotate", action="store_true", help="leave out the rotating cases of other commits")
+    parser.addoption("--rotate", action="store_true", help="run a sample of large matrices and of benchmarks")
     parser.addoption("--rewrite", action="store_true", help="write the transcripts anew; read the diff")
 
 
@@ -64,36 +67,55 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if (sampled := item.get_closest_marker("sampled")) and zlib.crc32(item.name.encode()) % sampled.args[0]:
             item.add_marker(pytest.mark.long)
     if config.option.rotate and not THOROUGH:
-        resting = of_other_commits(items, commit_seed())
+        resting = not_drawn(items, source_seed())
         config.hook.pytest_deselected(items=list(resting))
         items[:] = [item for item in items if item not in resting]
 
 
-def of_other_commits(items: list[pytest.Item], commit: int) -> set[pytest.Item]:
-    """Return the ``rotating`` items that have no turn at this commit. Of those that take turns, one always runs."""
-    rounds: dict[tuple[str, int], dict[str, list[pytest.Item]]] = {}
+def not_drawn(items: list[pytest.Item], seed: int) -> set[pytest.Item]:
+    """Return the items that this seed leaves out: cases of large ``rotating`` matrices, and some benchmarks."""
+    groups: dict[tuple[str, int], list[pytest.Item]] = {}
+    cases = Counter(item.nodeid.partition("[")[0] for item in items)
     for item in items:
-        if (rotating := item.get_closest_marker("rotating")) and item.get_closest_marker("long"):
-            test, file = item.nodeid.partition("[")[0], item.nodeid.partition("::")[0]
-            folder = file.rpartition("/")[0]
-            units = {"cases": (test, item.nodeid), "tests": (file, item.nodeid), "files": (folder, file)}
-            units["suite"] = "", test
-            among, unit = units[rotating.kwargs.get("of", "cases")]
-            rounds.setdefault((among, rotating.args[0]), {}).setdefault(unit, []).append(item)
+        function = item.nodeid.partition("[")[0]
+        rotating = item.get_closest_marker("long") and item.get_closest_marker("rotating")
+        if bench := item.get_closest_marker("bench"):
+            groups.setdefault((str(item.path), bench.args[0]), []).append(item)
+        elif rotating and cases[function] >= LARGE_MATRIX:
+            groups.setdefault((function, rotating.args[0]), []).append(item)
     return {
         item
-        for (_, every), turns in rounds.items()
-        for number, turn in enumerate(turns.values())
-        if (number + commit) % min(every, len(turns))
-        for item in turn
+        for (_, stride), group in groups.items()
+        for number, item in enumerate(group)
+        if (number + seed) % min(stride, len(group))
     }
 
 
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport():
+    return failed_if_skipped((yield))
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_make_collect_report():
+    return failed_if_skipped((yield))
+
+
+def failed_if_skipped(report):
+    """With ``FAIL_ON_SKIP=1`` a skipped test or file fails, unless its reason matches ``$EXPECTED_SKIPS``."""
+    if os.environ.get("FAIL_ON_SKIP") and report.skipped and not hasattr(report, "wasxfail"):
+        reason, expected = report.longrepr[2].removeprefix("Skipped: "), os.environ.get("EXPECTED_SKIPS")
+        if not (expected and re.search(expected, reason)):
+            report.outcome, report.longrepr = "failed", f"unexpected skip: {reason}"
+    return report
+
+
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Which seeds were simulated, also when all went well: whoever reads a log can run them again."""
+    """Print the seeds, even if all tests passed, so that a run can be repeated from its log."""
     reports = [r for kind in ("passed", "failed") for r in terminalreporter.stats.get(kind, ())]
     lines = [str(value) for r in reports if r.when == "call" for name, value in r.user_properties if name == SEEDS]
     if lines:
         terminalreporter.section("simulated")
         for line in lines:
             terminalreporter.line(line)
+    terminalreporter.line(f"TEST_SEED={source_seed()}")

@@ -1,13 +1,16 @@
-"""How long the slowest tests search. ``THOROUGH=1 .ci/run`` is for a release."""
+"""How long the slowest tests search, and from which seed. ``THOROUGH=1 .ci/run`` is for a release."""
 
 from __future__ import annotations
 
+import hashlib
 import os
-import subprocess
+from functools import cache
 from pathlib import Path
 from typing import TypeVar
 
-__all__ = ["THOROUGH", "commit_seed", "effort"]
+import pytest
+
+__all__ = ["THOROUGH", "effort", "hash_of_source", "source_seed"]
 
 ROOT = Path(__file__).parents[1]
 THOROUGH = bool(os.environ.get("THOROUGH"))
@@ -20,10 +23,19 @@ def effort(usual: Size, thorough: Size) -> Size:
     return thorough if THOROUGH else usual
 
 
-def commit_seed() -> int:
-    """Another start for every commit, the same for everybody who tests it; 0 outside a git checkout."""
-    try:
-        done = subprocess.run(["git", "rev-parse", "HEAD"], cwd=ROOT, capture_output=True, text=True, check=True)
-    except (OSError, subprocess.CalledProcessError):
-        return 0
-    return int(done.stdout[:7], 16)
+def source_seed() -> int:
+    """Return the number from which seeds and samples derive: ``$TEST_SEED``, or else a hash of the source."""
+    chosen = os.environ.get("TEST_SEED", "").strip()
+    if chosen and not chosen.isdecimal():
+        raise pytest.UsageError(f"TEST_SEED must be a whole number, not {chosen!r}")
+    return int(chosen) if chosen else hash_of_source(ROOT)
+
+
+@cache
+def hash_of_source(root: Path) -> int:
+    """Hash the product's Python files. So a change of the documentation or of a test draws no other seeds."""
+    digest = hashlib.sha256()
+    for package in ("vsync", "dlm", "pytest_dlm"):
+        for path in sorted((root / package).rglob("[!.]*.py")):
+            digest.update(path.read_bytes())
+    return int(digest.hexdigest()[:7], 16)

@@ -1,4 +1,4 @@
-"""Seeds of the simulators for as long as a test may take: half of them always the same, half of the commit.
+"""Seeds of the simulators for as long as a test may take: half of them always the same, half from the source tree.
 
 Which ones were run stands at the end of pytest's output (``tests/conftest.py``), also when all went well. A failure
 is a bug, never run again for luck; its message is the command that replays it.
@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
-from tests.effort import commit_seed, effort
+from tests.effort import effort, source_seed
 from vsync.testing import draw, run
 from vsync.testing.tools.seeds import STUCK, Plugins, Sum, hunt
 from vsync.testing.tools.timeline import story
@@ -38,7 +38,7 @@ def hunt_for(
 
     ``nodes``: how many, by seed. ``record``: pytest's ``record_property``. Fails at the first broken property.
     """
-    fresh = 1_000 + commit_seed()
+    fresh = 1_000 + source_seed()
     seeds = [seed for pair in zip(range(1, 1 + most), range(fresh, fresh + most), strict=True) for seed in pair]
     began = time.monotonic()
     total = hunt(seeds, nodes, plugins, jobs=min(jobs, os.cpu_count() or 1), until=began + budget, least=LEAST)
@@ -46,7 +46,7 @@ def hunt_for(
     record(
         SEEDS,
         f"{prog}: {total.seeds} seeds in {time.monotonic() - began:.0f} s, "
-        f"1 to {total.seeds - half} and, of this commit, {fresh} to {fresh + half - 1}; {_verdict(total)}",
+        f"1 to {total.seeds - half} and, for this source tree, {fresh} to {fresh + half - 1}; {_verdict(total)}",
     )
     for seed in total.failed:
         _fail(seed, nodes[seed % len(nodes)], prog, plugins, total)

@@ -33,7 +33,6 @@ class TestStorm:
         yield arena
         arena.finish()
 
-    @pytest.mark.rotating(3)
     @pytest.mark.parametrize("fault", ["minority", "alone", *COROSYNC_FAULTS, "kill"])
     def test_never_two_holders(self, arena, fault):
         arena.strike(fault)

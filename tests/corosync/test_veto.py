@@ -75,7 +75,6 @@ class Vetoes(Plugin):
                 node.veto(node.id in vetoed)
 
 
-@pytest.mark.rotating(4)
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(1, 9))
 def test_locks_under_vetoes_and_all_other_faults(seed):

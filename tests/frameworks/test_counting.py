@@ -18,7 +18,7 @@ from tests.frameworks.pages import lines, needs
 from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster
 
-pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timeout(600), pytest.mark.rotating(3, of="tests")]
+pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timeout(600)]
 
 TOTAL = effort(1_500, 10_000)
 PERIOD_S = 5
@@ -86,7 +86,6 @@ def let_count(due, total):
     until(lambda: counted() >= total or time.monotonic() > due, "the next round")
 
 
-@pytest.mark.rotating(2)
 @pytest.mark.parametrize(
     ("kind", "nodes", "total"),
     [*((kind, 1, TOTAL) for kind in ("threads", "prefork", "celery", "asyncio")), ("prefork", 3, 1_000)],

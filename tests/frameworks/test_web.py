@@ -11,7 +11,7 @@ from tests.frameworks.pages import PATIENCE_S, Page, needs, restart
 from tests.waiting import until
 from vsync.testing.local_cluster import free_ports
 
-pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.rotating(3, of="tests")]
+pytestmark = [pytest.mark.long, pytest.mark.live]
 
 SERVERS = {
     "gunicorn": ("gunicorn", ["gunicorn", "flask", "gevent"]),

@@ -16,7 +16,6 @@ pytestmark = [
     pytest.mark.long,
     pytest.mark.skipif(bool(MISSING), reason=f"network namespaces: {MISSING}"),
     pytest.mark.parametrize("transport", TRANSPORTS),
-    pytest.mark.rotating(2),
 ]
 
 

@@ -17,7 +17,7 @@ from vsync.bench.ordering.bare_hop import ONE_BY_ONE
 from vsync.bench.report.rows import Row
 from vsync.cli import run as vsync_main
 
-pytestmark = [pytest.mark.long, pytest.mark.rotating(4, of="tests")]
+pytestmark = [pytest.mark.long, pytest.mark.bench(4)]
 
 KEYS = [field.name for field in fields(Row)]
 SMALL = ("bench", "-n", "1", "-t", "udp", "--json")

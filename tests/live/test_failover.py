@@ -135,7 +135,6 @@ def test_who_locks_private_names_does_not_notice_that_another_node_is_killed(clu
 
 
 @pytest.mark.alone  # it compares a pause with a time of about a second
-@pytest.mark.rotating(2)
 @pytest.mark.parametrize("transport", ["udp", pytest.param("zmq", marks=pytest.mark.long)])
 def test_nobody_waits_for_a_newcomer_that_does_not_hear_anybody_yet(transport: str) -> None:
     """It is heard long before it hears: as if its former connections had yet to be made anew, only longer."""

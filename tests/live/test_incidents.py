@@ -25,7 +25,7 @@ from tests.waiting import until
 from vsync.testing.network_namespaces import missing
 from vsync.transport.cluster_key import create_key_file
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.rotating(3, of="tests")]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 LISTENER = "import signal, socket; s = socket.create_server(('{}', 7400)); print(1, flush=True); signal.pause()"
 CLOCK_AHEAD = """

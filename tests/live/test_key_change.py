@@ -43,7 +43,6 @@ def wait_until_all_know_the_keys(cluster):
     until(lambda: len(known()) == 1, "all nodes know the keys of all")
 
 
-@pytest.mark.rotating(2)
 @pytest.mark.parametrize("kind", ["zmq", "udp"])
 def test_the_key_is_changed_without_a_view_change_or_a_lost_lock(kind, capsys):
     with LocalCluster(3, settings={"transport": kind}, timing=CALM) as cluster, contextlib.ExitStack() as opened:

@@ -13,7 +13,6 @@ from vsync.transport.cluster_key import create_key_file
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
 
-@pytest.mark.rotating(4)
 @pytest.mark.parametrize("theirs", ["other", "none"])
 @pytest.mark.parametrize("kind", ["zmq", "udp"])
 def test_a_node_with_another_key_stays_outside_until_it_has_the_right_one(kind: str, theirs: str) -> None:
@@ -44,7 +43,6 @@ def test_a_node_with_another_key_stays_outside_until_it_has_the_right_one(kind: 
         works(cluster)
 
 
-@pytest.mark.rotating(4)
 @pytest.mark.parametrize("kind", ["zmq", "udp"])
 @pytest.mark.parametrize("key", [True, False])
 def test_a_dead_process_is_known_by_its_connection(kind: str, key: bool) -> None:

@@ -25,7 +25,6 @@ def cluster() -> Iterator[LocalCluster]:
         yield cluster
 
 
-@pytest.mark.rotating(3, of="suite")
 def test_a_daemon_with_a_longer_lease_stands_still(cluster: LocalCluster) -> None:
     """Its client's lock has ended by the time that somebody else gets it; and people are told what differs."""
     differs = "[timing] lease_ms differs: 2000 at a, b; 30000 at c. The shortest counts for all; make them alike"

@@ -23,7 +23,6 @@ from vsync.types import Timing
 
 MISSING = missing()
 pytestmark = [
-    pytest.mark.rotating(2, of="tests"),
     pytest.mark.live,
     pytest.mark.long,
     pytest.mark.skipif(bool(MISSING), reason=f"network namespaces: {MISSING}"),
@@ -63,7 +62,6 @@ def told_after(net: NetnsCluster, watchers: str, wanted: str, act: Callable[[], 
             session.close()
 
 
-@pytest.mark.rotating(3)
 @pytest.mark.parametrize("victim", ["c", "a"], ids=["a member", "the representative"])
 @pytest.mark.parametrize("way", ["cut", "unplug"])
 def test_who_is_cut_off_leaves_a_primary_pair(net: NetnsCluster, victim: str, way: str) -> None:

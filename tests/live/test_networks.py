@@ -27,7 +27,6 @@ def links_are(cluster, name, *states):
     until(lambda: tuple(row["state"] for row in status(cluster, name)["transport"]["links"]) == states, name)
 
 
-@pytest.mark.rotating(2)
 @both
 def test_a_second_network_is_added_while_a_lock_is_held(kind):
     with (
@@ -70,7 +69,6 @@ def test_udp_refuses_an_ipv6_node_before_it_is_ordered():
         assert status(cluster, "a")["services"]["nodes"]["version"] == 1
 
 
-@pytest.mark.rotating(2)
 @both
 def test_the_own_address_comes_late_and_an_added_link_carries_the_ring(kind):
     if why := missing():

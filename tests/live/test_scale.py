@@ -8,7 +8,7 @@ import pytest
 
 from dlm.bench import scale
 
-pytestmark = [pytest.mark.long, pytest.mark.rotating(2, of="tests")]
+pytestmark = [pytest.mark.long, pytest.mark.bench(2)]
 
 
 @pytest.fixture(autouse=True)

@@ -79,7 +79,6 @@ def test_a_simulated_split_in_halves_and_a_merge() -> None:
 @pytest.mark.long
 @pytest.mark.alone
 @pytest.mark.timeout(400)
-@pytest.mark.rotating(2, of="suite")
 def test_daemons_roll_split_and_merge() -> None:
     """Eight, as two processors cannot run more of them in time. The split is the only one that real daemons of one
     host can have: a half stands still (SIGSTOP).

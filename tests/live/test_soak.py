@@ -21,7 +21,6 @@ SMALL = SoakPlan(nodes=1, clients=2, pace=0.02, namespaces=False)
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.rotating(3, of="suite")
 def test_a_short_soak(tmp_path, capsys):
     """Without root it has neither cuts nor a full disk. Growth is judged only in the thorough run, which is long
     enough.

@@ -35,7 +35,6 @@ def test_all_is_in_order_after(arena: Arena, fault: str) -> None:
 
 @needs_network
 @pytest.mark.alone  # beside other tests five nodes miss these timers, and lose the token without a fault
-@pytest.mark.rotating(2, of="suite")
 def test_faults_at_random_with_stable_answers(tmp_path: Path) -> None:
     """Five nodes; short timers, so that there is more trouble in less time."""
     with Storm(Plan(seed=23, nodes=5, fast=True, stable=True), short(tmp_path)) as storm:
@@ -45,7 +44,6 @@ def test_faults_at_random_with_stable_answers(tmp_path: Path) -> None:
     assert sum(storm.counts.values()) > effort(3, 5)
 
 
-@pytest.mark.rotating(3)
 @pytest.mark.parametrize("nodes", [1, 2, 3])
 def test_faults_on_top_of_each_other(tmp_path: Path, nodes: int) -> None:
     """On the loopback; with fewer than three nodes every fault stops the whole cluster."""

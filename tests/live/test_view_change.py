@@ -35,23 +35,19 @@ def median(measured: Measured, fault: str) -> float:
     return statistics.median(measured.times_ms[fault])
 
 
-@pytest.mark.rotating(2)
 def test_every_fault_is_measured(measured: Measured) -> None:
     """So whoever was gone has been taken in again each time: without that there is no figure."""
     assert {fault: len(times) for fault, times in measured.times_ms.items()} == dict.fromkeys(FAULTS, 3)
 
 
-@pytest.mark.rotating(2)
 def test_a_dead_process_is_noticed_long_before_its_token_is_missed(measured: Measured) -> None:
     assert median(measured, "kill") < median(measured, "stop") / 2
 
 
-@pytest.mark.rotating(2)
 def test_a_leave_needs_no_timer(measured: Measured) -> None:
     assert median(measured, "terminate") < median(measured, "stop") / 2
 
 
-@pytest.mark.rotating(2)
 def test_a_silent_host_is_missed_by_its_token(measured: Measured) -> None:
     assert min(measured.times_ms["stop"]) > 0.5 * TOKEN_MS
 
@@ -60,7 +56,6 @@ NO_NAMESPACES = netns.missing()
 in_namespaces = pytest.mark.skipif(bool(NO_NAMESPACES), reason=f"network namespaces: {NO_NAMESPACES}")
 
 
-@pytest.mark.rotating(2)
 @in_namespaces
 @pytest.mark.parametrize("transport", TRANSPORTS)
 def test_a_cut_cable_is_a_silent_host(transport: str) -> None:
@@ -74,7 +69,6 @@ def test_a_cut_cable_is_a_silent_host(transport: str) -> None:
 @pytest.mark.parametrize("transport", TRANSPORTS)
 @pytest.mark.parametrize("way", [cables.relays, pytest.param(cables.namespaces, marks=in_namespaces)])
 @pytest.mark.alone
-@pytest.mark.rotating(2)
 def test_one_of_two_links_is_cut_and_no_message_is_missing(transport: str, way: Callable[[str], Way]) -> None:
     with way(transport) as (cluster, links):
         cut = watch_a_cut(cluster, links)

@@ -13,7 +13,7 @@ import vsync
 from tests.managed.hosts import Hosts
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.rotating(3, of="tests")]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 
 @pytest.fixture

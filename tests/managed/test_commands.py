@@ -1,5 +1,4 @@
-"""What ``init``, ``join``, ``invite``, ``keys rotate``, ``clients`` and ``adopt`` do and refuse, on real daemons.
-"""
+"""What ``init``, ``join``, ``invite``, ``keys rotate``, ``clients`` and ``adopt`` do and refuse, on real daemons."""
 
 import base64
 import io
@@ -21,7 +20,7 @@ from tests.waiting import until
 from vsync.keystore.folder import Folder
 from vsync.keystore.invitation import Invitation
 
-pytestmark = [pytest.mark.live, pytest.mark.rotating(4, of="tests"), pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 
 @pytest.fixture

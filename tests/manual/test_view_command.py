@@ -17,7 +17,6 @@ from vsync.testing.tools.replay import rerun
 
 
 @pytest.mark.long
-@pytest.mark.rotating(3, of="suite")
 def test_an_operator_leads_three_daemons_through_failures(capsys):
     cluster = LocalCluster(3)
     for node in cluster.nodes:

@@ -149,7 +149,6 @@ def search(views, crashes):
 
 @pytest.mark.long
 @pytest.mark.parametrize(("views", "crashes"), [(3, 1), (100, 0)])
-@pytest.mark.rotating(3, of="suite")
 def test_no_history_does_harm(views, crashes):
     """Without crashes the search runs out of new states, so it covers histories of any length."""
     what, trace, states = search(views, crashes)
@@ -165,7 +164,10 @@ WEAKER = {
     "one node that is off is enough": (manual.judge, "not absent <= off", "not off", "two primary views"),
     "the table always goes on after off": (manual.judge, "margin == 0 or not voters", "True", "an old lock table"),
     "nobody with the table has to stay": (
-        manual_proposals.objection, "not keepers & named", "False", "the lock table is",
+        manual_proposals.objection,
+        "not keepers & named",
+        "False",
+        "the lock table is",
     ),
 }
 

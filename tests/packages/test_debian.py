@@ -19,7 +19,7 @@ from tests.packages.support import (
     run_init_and_join,
 )
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600), pytest.mark.rotating(2, of="files")]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 LIBRARY = "usr/lib/python3/dist-packages"
 CLUSTER = """

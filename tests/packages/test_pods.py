@@ -14,7 +14,7 @@ from tests.packages.support import MANIFEST, TOOLS, commands_of, run
 from tests.waiting import until
 from vsync.testing.network_namespaces import Network, missing
 
-pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timeout(600), pytest.mark.rotating(2, of="files")]
+pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")

@@ -67,7 +67,6 @@ def test_the_wheel_alone_runs_the_demo(sdist, offline, tmp_path):
 
 @pytest.mark.long
 @pytest.mark.live
-@pytest.mark.rotating(3, of="suite")
 def test_a_git_url_runs_the_demo(source, offline, tool, tmp_path):
     repository = shutil.copytree(source, tmp_path / "repository", ignore=shutil.ignore_patterns("PKG-INFO"))
     for words in ("init -q", "add .", "-c user.name=test -c user.email=test@example.org commit -qm all"):

@@ -16,7 +16,6 @@ MISSING, NO_LOAD = corosync.missing(), corosync_load.missing()
 pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(MISSING), reason=f"corosync: {MISSING}")]
 
 
-@pytest.mark.rotating(3, of="suite")
 def test_three_daemons_a_kill_a_restart_and_a_cut_cable() -> None:
     with CorosyncSubject() as subject, subject.watch(["1", "2"]) as watch:
         before = watch.until(subject.names, 30)

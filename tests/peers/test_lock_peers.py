@@ -14,7 +14,6 @@ from dlm.bench.peers import ALL_PEERS, Server, missing
 from dlm.bench.redlock import Redlock
 
 
-@pytest.mark.rotating(5)
 @pytest.mark.long
 @pytest.mark.parametrize("peer", sorted(ALL_PEERS))
 def test_its_servers_start_and_a_pair_works(peer: str) -> None:

@@ -31,7 +31,6 @@ with dlm.connect(sys.argv[1]) as locks:
 """
 
 
-@pytest.mark.rotating(3)
 @pytest.mark.parametrize(
     ("client", "node", "rival"), [("old", *"bc"), ("today", *"ab"), ("old", *"ab"), ("today", *"ba")]
 )

@@ -19,7 +19,6 @@ def test_never_two_holders(tmp_path):
     assert verdict.lost
 
 
-@pytest.mark.rotating(3)
 @pytest.mark.parametrize("fault", ["leave", "kill", "minority"])
 def test_kept_locks_move_and_have_one_holder(tmp_path, fault):
     with RemoteStorm(Plan(seed=20, clients=4, fast=True, pace=0.02, keep_leases=5), short(tmp_path)) as storm:

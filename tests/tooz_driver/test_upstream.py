@@ -10,7 +10,6 @@ import pytest
 
 MISSING = [name for name in ("tooz", "testtools", "fixtures", "sysv_ipc") if not importlib.util.find_spec(name)]
 pytestmark = [
-    pytest.mark.rotating(2, of="tests"),
     pytest.mark.long,
     pytest.mark.live,
     pytest.mark.skipif(bool(MISSING), reason=f"{MISSING} not installed: pip install -e '.[tooz-tests]'"),

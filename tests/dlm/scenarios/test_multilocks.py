@@ -20,7 +20,6 @@ from vsync.testing.violation import Violation
 pytestmark = pytest.mark.long
 
 
-@pytest.mark.rotating(3, of="suite")
 def test_much_contention_and_many_faults() -> None:
     """Every rule, MULTI among them, with clients that mostly ask for several names."""
     met: Counter[str] = Counter()

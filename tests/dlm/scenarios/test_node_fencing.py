@@ -127,7 +127,6 @@ def test_no_two_holders_whatever_clocks_do() -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
-@pytest.mark.rotating(3, of="suite")
 def test_no_two_holders_in_many_runs() -> None:
     assert chaos(range(100, effort(110, 150))) > effort(1, 10)
 

@@ -184,7 +184,6 @@ class TestNobodyWaits:
         stage.end()
 
 
-@pytest.mark.rotating(4)
 @pytest.mark.parametrize("space", [Options(True), Options(True, 20), Options(fencing=True), Options(recovery=True)])
 def test_seeds_with_options(space: Options) -> None:
     """A few seeds of the usual chaos for each of them."""

@@ -21,7 +21,7 @@ from dlm.testing.swarm.budgets import TINY, shrunk
 from dlm.testing.swarm.command import PROG, main
 from dlm.testing.swarm.mutants import MUTANTS
 from dlm.testing.swarm.run import Outcome, run_seed
-from tests.effort import commit_seed, effort
+from tests.effort import effort, source_seed
 from tests.seeds import SEEDS
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.tools.spread import spread
@@ -131,14 +131,13 @@ def test_mutants_fit_the_source_and_leave_it_whole() -> None:
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_seeds_of_this_commit_break_no_rule(record_property: Callable[[str, object], None]) -> None:
-    seeds = range(1_000 + commit_seed(), 1_000 + effort(40, 100) + commit_seed())
-    record_property(SEEDS, f"dlm.testing.swarm: of this commit, {seeds[0]} to {seeds[-1]}")
+    seeds = range(1_000 + source_seed(), 1_000 + effort(40, 100) + source_seed())
+    record_property(SEEDS, f"dlm.testing.swarm: for this source tree, {seeds[0]} to {seeds[-1]}")
     assert not broken(list(spread(run_seed, seeds, 2)))
 
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
-@pytest.mark.rotating(3, of="suite")
 def test_300_seeds_reach_nearly_all_statements() -> None:
     left, count = coverage.unreached(range(1, 301), jobs=2, enough=coverage.GOAL)
     assert len(left) <= (1 - coverage.GOAL) * count, "python -m dlm.testing.swarm.coverage prints what is left"

@@ -42,7 +42,6 @@ def adoptions_to_expect(seed: int) -> float:
 
 
 @pytest.mark.long
-@pytest.mark.rotating(3, of="suite")
 def test_what_is_rare_is_met() -> None:
     """A rule that no run comes near is not checked. The programs have a test of their own."""
     missing = {"altmode", "valnotvalid", "orphan", "timeout", "deadlock", "advice", "together", "broken"}

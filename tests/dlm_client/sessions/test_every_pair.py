@@ -15,7 +15,7 @@ import dlm
 from tests.dlm_client.fakes import InThread
 from tests.dlm_client.sessions.calls import CALLS, CLASSES, COVERED, LEFT_OUT, Stage
 from tests.dlm_client.sessions.hosts import Embedded
-from tests.effort import commit_seed, effort
+from tests.effort import effort, source_seed
 
 #: The files with state that threads share. Between two of their lines it does not matter where a thread stands.
 SHARED = {
@@ -128,6 +128,6 @@ def test_a_conversion_does_not_reach_the_next_use_of_its_cached_lock(stages, mon
 def test_any_two_calls_leave_handles_and_node_in_agreement(stages, first):
     places = places_of(stages, first)
     assert places
-    turns = enumerate(CALLS, commit_seed())
+    turns = enumerate(CALLS, source_seed())
     trials = [(second, place) for turn, second in turns for place in places[turn % STRIDE :: STRIDE]]
     assert [fault for trial in trials for fault in faults_of(stages, first, *trial)] == []

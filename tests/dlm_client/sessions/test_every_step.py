@@ -8,7 +8,7 @@ import pytest
 import dlm
 from tests.dlm_client.sessions.hosts import LONG_S
 from tests.dlm_client.sessions.steps import Stepper
-from tests.effort import commit_seed, effort
+from tests.effort import effort, source_seed
 from tests.waiting import until
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # struck before its first step
@@ -22,7 +22,7 @@ FINE = effort(7, 1)  #: the stride of the second selection
 
 def steps(stride):
     """Each commit tries other ones of the fine steps."""
-    return range(1 + (commit_seed() % stride if stride == FINE else 0), MOST_STEPS, stride)
+    return range(1 + (source_seed() % stride if stride == FINE else 0), MOST_STEPS, stride)
 
 
 def block(locks, kept):

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.effort import commit_seed, effort
+from tests.effort import effort, source_seed
 from vsync.node_list import DIGEST_BYTES
 from vsync.services.status import MANAGEMENT_VERBS
 from vsync.testing.faults.key_stores import KeyStores
@@ -116,7 +116,7 @@ def test_wait_for_all_does_not_wait_for_a_host_whose_join_has_failed(nodes: int)
 def test_a_new_host_that_fails_at_any_instant_costs_no_quorum(new: int, fault: str, policy: str) -> None:
     """The later joins have hundreds of events. Each commit takes others of them."""
     stride = 1 if new == 2 else effort(13, 3)
-    steps = commit_seed() % stride
+    steps = source_seed() % stride
     while joiner_fails(new, policy, fault, steps):
         steps += stride
     assert steps > 8

@@ -128,7 +128,6 @@ def test_the_first_seeds_break_no_rule(capsys):
 
 
 @pytest.mark.long
-@pytest.mark.rotating(3, of="suite")
 def test_further_seeds_break_no_rule_and_meet_all_that_matters():
     met = Counter()
     for outcome in map(run_seed, range(5, effort(35, 65))):

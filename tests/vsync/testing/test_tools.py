@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from tests.effort import commit_seed
+from tests.effort import source_seed
 from tests.seeds import hunt_for
 from vsync.testing import Options, Plugin, SimCluster, Violation, draw, run
 from vsync.testing.bounds import check_buffers, check_installed
@@ -108,12 +108,12 @@ class TestHunt:
 class TestSelection:
     """What the suite runs of the seeds, as ``tests/seeds.py`` has it."""
 
-    def test_half_are_fixed_and_half_are_of_the_commit(self) -> None:
+    def test_half_are_fixed_and_half_come_from_the_source_tree(self) -> None:
         told: dict[str, object] = {}
         hunt_for(60, "vsync.testing", no_plugins, (2,), told.__setitem__, most=5)
-        fresh = 1_000 + commit_seed()
+        fresh = 1_000 + source_seed()
         assert "10 seeds in" in str(told["seeds"])
-        assert f"1 to 5 and, of this commit, {fresh} to {fresh + 4}; no violation" in str(told["seeds"])
+        assert f"1 to 5 and, for this source tree, {fresh} to {fresh + 4}; no violation" in str(told["seeds"])
 
     def test_a_failure_says_how_to_see_it_again(self) -> None:
         told: dict[str, object] = {}

@@ -289,7 +289,6 @@ def trials(first: int, wanted: int) -> Iterator[Trial]:
         yield trial
 
 
-@pytest.mark.rotating(3)
 @pytest.mark.parametrize("first", [1, 1_001, 2_001])
 def test_no_false_and_no_missed_victim(first: int) -> None:
     """Together 1,500 graphs."""

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.effort import commit_seed, effort
+from tests.effort import effort, source_seed
 from tests.seeds import SEEDS
 from vsync.services.status import MANAGEMENT_VERBS
 from vsync.testing import draw, run
@@ -56,7 +56,7 @@ def test_each_change_comes_into_force_and_each_management_verb_is_refused(monkey
 
 @pytest.mark.long
 def test_seeds_of_this_commit_break_no_rule(record_property: Callable[[str, object], None]) -> None:
-    seeds = range(1_000 + commit_seed(), 1_000 + effort(15, 60) + commit_seed())
-    record_property(SEEDS, f"managed clusters: of this commit, {seeds[0]} to {seeds[-1]}")
+    seeds = range(1_000 + source_seed(), 1_000 + effort(15, 60) + source_seed())
+    record_property(SEEDS, f"managed clusters: for this source tree, {seeds[0]} to {seeds[-1]}")
     for seed in seeds:
         check(seed)

@@ -9,7 +9,6 @@ from collections import Counter
 
 import pytest
 
-from tests.effort import THOROUGH
 from vsync.testing import Options, SimCluster, Violation, run
 from vsync.testing.frame_faults import ACTIONS, CELLS, NEVER_SENT, POINTLESS, SIDES, STATES, TYPES, Cell, check_sent
 from vsync.testing.simulator.options import LinkOptions, scaled
@@ -50,7 +49,6 @@ def met(seeds: range) -> Counter[Cell]:
     return fired
 
 
-@pytest.mark.skipif(not THOROUGH, reason="takes a minute: THOROUGH=1 runs it")
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_every_step_that_can_occur_is_met() -> None:
