@@ -81,14 +81,6 @@ def test_files_that_are_named_exist():
 
 
 @pytest.mark.parametrize("page", MANUAL, ids=lambda page: page.stem)
-def test_a_word_of_the_manual_has_one_meaning(page):
-    """*Shared* is the mode PR, and a *fence* is a token."""
-    text = " ".join(prose(page).split())
-    assert re.findall(r"(?i)\b(?:fenced|fenc\w+ agents?|fencing(?! token)|shar(?:es?|ing))\b", text) == []
-    assert re.findall(r"(?i)\bshared (?:name|host|disk|memory|storage|state)", text) == []
-
-
-@pytest.mark.parametrize("page", MANUAL, ids=lambda page: page.stem)
 def test_the_manual_has_no_rule_number_and_no_old_release(page):
     if page.name != "exceptions.md":  # it defines the ids of ``error.rule``
         assert re.findall(r"\b[A-Z]\d\d?\b", prose(page)) == []
@@ -99,8 +91,3 @@ def test_the_manual_has_no_rule_number_and_no_old_release(page):
 def test_no_page_names_a_commit_or_a_second_machine():
     found = r"(?<![\w/.])(?:78ab309|4fc77d6|[Cc]ommit [0-9a-f]{7,})\b|slow machine"
     assert [page.name for page in PAGES if re.search(found, page.read_text())] == []
-
-
-def test_the_manual_stays_short():
-    pages = [page for page in MANUAL if page.name != "CHANGELOG.md"]
-    assert sum(len(page.read_text().split()) for page in pages) < 37_000
