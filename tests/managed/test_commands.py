@@ -1,4 +1,4 @@
-"""What ``init``, ``join``, ``invite``, ``keys rotate``, ``clients`` and ``adopt`` do and refuse, on real daemons."""
+"""What ``init``, ``join``, ``invite``, ``keys rotate``, ``clients`` and ``adopt`` do and refuse."""
 
 import base64
 import io

@@ -11,8 +11,7 @@ import pytest
 from tests.effort import ROOT, hash_of_source
 
 MATRICES = """
-import pytest
-pytestmark = [pytest.mark.long, pytest.mark.rotating(50)]
+import pytest; pytestmark = [pytest.mark.long, pytest.mark.rotating(50)]
 
 @pytest.mark.parametrize("case", range(20))
 def test_large(case): ...
@@ -48,7 +47,7 @@ def project(tmp_path):
 
 
 def test_only_the_source_decides_the_seed(tmp_path):
-    files = "README.md", "docs/page.md", "docs/tools/conf.py", "tests/test_it.py", "vsync/a.py", "dlm/b/c.py"
+    files = "README.md", "docs/locks.md", "docs/tools/conf.py", "tests/test_it.py", "vsync/a.py", "dlm/b/c.py"
     hashes = [hash_of_source.__wrapped__(tmp_path)]
     for name in files:
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)

@@ -1,0 +1,85 @@
+# shellcheck shell=bash
+# Installs what the steps of .ci/run need. Any failure stops the run.
+
+# The README names Debian, so its Python goes first. It is also an optimised build, which saves minutes.
+if /usr/bin/python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2> /dev/null; then
+  PATH=/usr/bin:$PATH
+fi
+
+fail() {
+  echo ".ci/run: $1" >&2
+  exit 1
+}
+
+declare -A installed
+need() {  # runs install_NAME once for each name
+  local name
+  for name; do
+    if [ -z "${installed[$name]:-}" ]; then
+      "install_$name"
+      installed[$name]=1
+    fi
+  done
+}
+
+apt_install() (  # Debian packages; only the missing ones need root
+  missing=()
+  for package; do
+    [ "$(dpkg-query -W -f '${db:Status-Status}' "$package" 2> /dev/null)" = installed ] || missing+=("$package")
+  done
+  [ ${#missing[@]} -gt 0 ] || exit 0
+  [ "$(id -u)" = 0 ] || fail "run this as root, or install these Debian packages first: ${missing[*]}"
+  # The installation must not start any of them as a service of this machine. Debian asks this program first.
+  policy=/usr/sbin/policy-rc.d
+  if [ ! -e $policy ]; then
+    trap 'rm -f $policy' EXIT
+    printf '#!/bin/sh\nexit 101\n' > $policy
+    chmod 755 $policy
+  fi
+  options=(-qq -y --no-install-recommends -o Acquire::Retries=2 -o DPkg::Lock::Timeout=60)
+  timeout 300 apt-get "${options[@]}" update
+  DEBIAN_FRONTEND=noninteractive timeout 900 apt-get "${options[@]}" install "${missing[@]}"
+)
+
+conda_install() {  # a directory in .venv, then packages of conda-forge
+  command -v micromamba > /dev/null || fail "micromamba is needed for ${*:2}: install it, and put it on PATH"
+  rm -rf ".venv/$1"
+  timeout 300 micromamba create -q -y -p "$PWD/.venv/$1" -c conda-forge "${@:2}"
+}
+
+install_venv() {
+  python3 -c 'import ensurepip, venv' 2> /dev/null || apt_install python3-venv
+  python3 -m venv .venv
+}
+
+install_linters() {
+  need venv
+  .venv/bin/pip install -q --no-compile -e '.[test,lint]'
+}
+
+install_extras() {
+  need venv
+  .venv/bin/pip install -q --no-compile -e '.[test,lint,packages,peers,frameworks,fuzz,tooz-tests]'
+  .venv/bin/pip install -q --upgrade --target .venv/eventlet 'eventlet==0.41.*'  # apart: once imported it warns of forks
+}
+
+install_kubernetes() {
+  need venv
+  conda_install kubernetes kubernetes-{server,client}=1.34
+}
+
+install_programs() {
+  local packages=(
+    iproute2 nftables util-linux bubblewrap bindfs               # networks, containers and disks that fail
+    corosync libcpg4 redis-server etcd-server zookeeper          # peers
+    systemd cron man-db logrotate zsh fish prometheus jq ctdb    # programs that work with ours
+    fence-agents chromium chromium-driver
+    build-essential debhelper pybuild-plugin-pyproject lintian   # tests/packages
+    buildah dnsmasq-base curl git openssl procps python3-{hatchling,click,cryptography,msgpack,rich,structlog,zmq}
+  )
+  command -v node > /dev/null || packages+=(nodejs)
+  command -v java > /dev/null || packages+=(default-jre-headless)
+  python3 -c 'import test.lock_tests' 2> /dev/null ||  # for tests/frameworks/test_cpython.py
+    packages+=("$(python3 -c 'import sys; print("libpython%d.%d-testsuite" % sys.version_info[:2])')")
+  apt_install "${packages[@]}"
+}

@@ -1,0 +1,25 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  ci:
+    runs-on: ubuntu-latest
+    timeout-minutes: 80
+    container:
+      image: buildpack-deps:bookworm # Debian 12 with git
+      options: --privileged --init # the tests make network namespaces, mounts and containers
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the format check compares with an earlier commit
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+      - run: .ci/run
