@@ -10,7 +10,7 @@ import pytest
 
 from tests.packages.image import build
 from tests.packages.pods import PLACES, Cluster, Pod
-from tests.packages.support import MANIFEST, TOOLS, commands_of, run
+from tests.packages.support import IMPORT_EVERY_MODULE, MANIFEST, PACKAGES, TOOLS, commands_of, run
 from tests.waiting import until
 from vsync.testing.network_namespaces import Network, missing
 
@@ -72,6 +72,12 @@ def fence(pod):
 
 def free_place(cluster):
     return min(set(PLACES) - {pod.place for pod in cluster.pods.values()})
+
+
+def test_every_module_imports_in_the_image(cluster):
+    done = cluster.pods[0].main.exec("python3", "-c", IMPORT_EVERY_MODULE, *PACKAGES)
+    assert done.returncode == 0, done.stderr
+    assert "vsync.metrics.server" in done.stdout.split()
 
 
 def test_the_exporter_has_neither_the_key_nor_the_rights_of_the_daemon(cluster):
