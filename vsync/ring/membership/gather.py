@@ -38,6 +38,7 @@ MAY_RING_ALONE = {
 }  # fmt: skip
 
 SILENT_JOINS = 4  #: join intervals after which a node that no other receives from is failed
+GATHERING_JOINS = 3  #: in half a consensus timeout; they show that a node has not been in Commit meanwhile
 
 
 def enter(e: EngineState, reason: Reason, now: int, **details: object) -> None:
@@ -170,7 +171,7 @@ def on_consensus_timeout(e: EngineState, now: int) -> None:
             unheard = sorted(m.node for m in candidates - present)
             e.log("cell", excluded=sorted(m.node for m in failed), unheard=unheard)
     if not failed:
-        failed = candidates - g.agreed
+        failed = candidates - g.agreed - (_in_commit(e) & g.heard)
     g.failed |= failed
     g.heard = set()
     enter(e, Reason.NO_CONSENSUS, now, failed=sorted(m.node for m in failed))
@@ -207,16 +208,31 @@ def _clique(e: EngineState, candidates: set[Member]) -> set[Member]:
 def _completed_rows(e: EngineState) -> connectivity.Rows:
     """Return who has heard whom during this consensus timeout.
 
-    A node whose own timeout has just passed begins a new row, so its earlier one counts, too. A node whose JOINs
-    have stopped counts as hearing all: it has accepted a commit token, perhaps before its row was complete.
+    A node whose own timeout has just passed begins a new row, so its earlier one counts, too. A node that may be in
+    Commit counts as hearing all, because its row may be incomplete. Any other whose JOINs have stopped hears none.
     """
-    g = e.gathering
+    g, in_commit = e.gathering, _in_commit(e)
     rows = dict(g.rows)
     for member, (early, heard) in g.early_rows.items():
         if member != e.me and member in rows:
             tick, since = rows[member]
-            rows[member] = tick, frozenset(g.proc) if tick == early else heard | since
+            rows[member] = (
+                tick,
+                heard | since if tick != early else frozenset(g.proc if member in in_commit else ()),
+            )
     return rows
+
+
+def _in_commit(e: EngineState) -> set[Member]:
+    """Return the nodes whose JOINs have stopped, perhaps because they have accepted a commit token.
+
+    There is no such token while the representative keeps sending JOINs.
+    """
+    g = e.gathering
+    sent = {member: g.rows[member][0] - early for member, (early, _) in g.early_rows.items() if member in g.rows}
+    if sent.get(min(g.candidates()), 0) >= GATHERING_JOINS:
+        return set()
+    return {member for member, joins in sent.items() if not joins}
 
 
 def _note_row(e: EngineState) -> None:
