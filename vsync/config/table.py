@@ -137,5 +137,7 @@ class Section:
         value = self.values[key]
         # bool is an int to Python, but `votes = true` is a mistake.
         if not isinstance(value, kind) or isinstance(value, bool):
-            self.fail(key, f"must be {wanted}, not {value!r}")
+            # The contents of a list or a table are not quoted, because they may include a key or a password.
+            found = {list: "a list", dict: "a table"}.get(type(value)) or repr(value)
+            self.fail(key, f"must be {wanted}, not {found}")
         return value

@@ -66,6 +66,13 @@ def test_the_configuration(key, setting, tmp_path, capsys):
     assert_advice_without(key, "".join(capsys.readouterr()))
 
 
+@pytest.mark.parametrize("value", ['["SECRET"]', '{text = "SECRET"}'])
+def test_a_list_or_a_table_in_place_of_a_path_is_not_quoted(value, tmp_path, capsys):
+    (tmp_path / "vsyncd.toml").write_text(f"{CONFIG}key = {value}\n")
+    assert vsync.daemon.main(["-c", str(tmp_path / "vsyncd.toml"), "-n", "a", "--check-config"])
+    assert re.search(r"cluster.key: must be a string in quotes, not a (list|table)$", capsys.readouterr().err)
+
+
 def test_load_key(key):
     with pytest.raises(vsync.ConfigError) as raised:
         vsync.load_key(key)
