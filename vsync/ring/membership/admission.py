@@ -39,14 +39,18 @@ def refused_members(e: EngineState, token: Commit) -> set[Member]:
 
 
 def _too_old(wire_max: int) -> str:
-    """Return the cause and the remedy for a node that speaks no newer wire version than this."""
+    """Return the cause and the remedy for a node that speaks no newer wire version than this.
+
+    A node that was upgraded too early has no lock table. If it got the quorum, the others would lose their locks.
+    """
     if wire_max < AGREED_SETTINGS:
-        release, steps = "release 0.1.0", "each of the two builds of 0.2.0"
+        release, following = "release 0.1.0", "the first build of 0.2.0"
     else:
-        release, steps = "the first build of 0.2.0 (without vsync init)", "the second build of 0.2.0"
+        release, following = "the first build of 0.2.0 (without vsync init)", "the second build of 0.2.0"
     return (
-        f"runs {release}, which forms no ring with this release: install this release on that node; "
-        f"if such nodes have the quorum, first upgrade them to {steps} (see the changelog)"
+        f"runs {release}, which forms no ring with this release: install this release on that node, before any "
+        f"other restart, if this node has the quorum; otherwise install {following} on this node first, and then "
+        "on the old nodes, one at a time (see the changelog)"
     )
 
 
