@@ -21,7 +21,7 @@ from dlm.idle_page import SLOTS
 from dlm.modes import COMPATIBLE
 from dlm.session import replies
 from dlm.session.any_handle import AnyHandle, Released, Unlock
-from dlm.session.conversion import WRITERS, Conversion, both, certain_mode
+from dlm.session.conversion import WRITERS, Conversion, certain_mode
 from dlm.session.deadline import Deadline, Timeout
 from dlm.session.keeping.kept import PASSING, Kept
 from dlm.types.locks import NO_FLAGS, Flag, Mode, Outcome
@@ -150,11 +150,6 @@ class LockHandle(AnyHandle):
     def kept(self) -> bool:
         """True if the lock would outlive its session now: a restart of the daemon, or the end of the connection."""
         return bool(self.kept_until()) and not self._released and self.loss_now() is None
-
-    def is_covered_by(self, granted: Mode) -> bool:
-        """True if a lock in the mode ``granted`` allows everything that the mode of this handle promises."""
-        promised = self._mode
-        return both(promised, granted) is promised
 
     def kept_until(self) -> int:
         """Return until when it is valid without a further lease, in µs of boot time; 0 if it is not kept."""

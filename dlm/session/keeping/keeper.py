@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from dlm.errors import NotConnected
+from dlm.modes import is_down
 from dlm.session import replies
 from dlm.session.deadline import Deadline
 from dlm.session.keeping.kept import PASSING, Kept, Place
@@ -309,7 +310,7 @@ class Keeper:
         note, former = kept.note, kept.place.session
         if reply.error is None:
             kept.doubt()  # the reply counts only while the lock is valid (M8)
-            if (held := note()) is not None and not held.is_covered_by(Mode(reply.result["mode"])):
+            if (held := note()) is not None and not _includes(reply.result["mode"], held.mode):
                 kept.lose("diverged")  # the table lacks a confirmed conversion, so others may hold the name (M10)
             kept.resumed, kept.hang_ups = reply.result, kept.hang_ups[-1:]
             place = Place(session, int(reply.result["generation"]), kept.place.until)
@@ -357,6 +358,11 @@ def _at_exit() -> None:
             keeper.at_exit()
     if _keepers and (tunnel := sys.modules.get("vsync.ipc.remote.tunnel")):  # only remote clients load it
         tunnel.flush()
+
+
+def _includes(granted: int, promised: int) -> bool:
+    """True if the granted mode allows everything that the promised one does."""
+    return granted == promised or is_down(granted, promised)
 
 
 def _oldest(session: Session, count: int) -> list[Registration]:
