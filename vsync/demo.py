@@ -51,7 +51,6 @@ class Stage:
 
 
 Act = Callable[[Stage], None]
-KEEP_TIME = {"keep_ms": 10_000}  #: as after ``vsync init``, so that a restart can be tried
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -59,7 +58,7 @@ def main(arguments: Sequence[str]) -> int:
     options = _parse(arguments)
     try:
         with _ended_by_signals():
-            cluster = LocalCluster(options.nodes, name="demo", timing=KEEP_TIME if options.keep else None)
+            cluster = LocalCluster(options.nodes, name="demo")
             try:
                 if options.keep:
                     _keep(cluster, options.json)

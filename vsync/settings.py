@@ -15,7 +15,7 @@ import msgpack
 
 from vsync.timing import Timing, limits_ms
 
-__all__ = ["FILE_KEEP", "FILE_SETTINGS", "POLICIES", "QuorumConfig", "Settings"]
+__all__ = ["FILE_KEEP", "FILE_SETTINGS", "INIT_SETTINGS", "POLICIES", "QuorumConfig", "Settings"]
 
 POLICIES = ("majority", "last_man_standing", "two_node", "none", "manual")
 FILE_SETTINGS = 0x103  #: the key of a member's report among its announcements; tags of services are below 0x100
@@ -127,3 +127,7 @@ def _kind(key: str, value: Any) -> tuple[tuple[type, ...], str]:
     if key.endswith("_ms"):
         return (int, float), "a number of milliseconds"
     return ((bool,), "true or false") if type(value) is bool else ((str,), "a word")
+
+
+#: What ``vsync init`` gives a new cluster. Test rigs, benchmarks and the demo use them too.
+INIT_SETTINGS = Settings(Timing(keep=10_000_000), QuorumConfig())

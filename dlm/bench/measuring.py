@@ -47,7 +47,7 @@ class Bench:
 
     def cluster(self, stack: ExitStack, nodes: int = 3) -> Daemons:
         """Start a cluster and connect to each node; ``stack`` ends both."""
-        cluster = stack.enter_context(LocalCluster(nodes, settings={"transport": self.transport}, key=False))
+        cluster = stack.enter_context(LocalCluster(nodes, settings={"transport": self.transport}))
         return Daemons(cluster.nodes, [stack.enter_context(dlm.connect(node.url)) for node in cluster.nodes])
 
     def contest(

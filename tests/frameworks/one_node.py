@@ -12,7 +12,7 @@ BIN = Path(sys.executable).parent
 
 def three_nodes():
     """They keep locks, as new clusters do."""
-    return LocalCluster(3, timing={"keep_ms": 10_000})
+    return LocalCluster(3)
 
 
 def holder(node, name):

@@ -116,7 +116,7 @@ def test_other_cluster(stage):
 
 
 def test_other_timers(stage):
-    wrong_file(stage, ("[daemon]", "[timing]\ntoken_ms = 1500\n[daemon]"))
+    wrong_file(stage, ("[timing]", "[timing]\ntoken_ms = 1500"))
 
 
 def test_other_transport(stage):
@@ -231,7 +231,10 @@ def test_no_quorum(stage):
 def patient(stage, more=""):
     """Give the nodes timers with which a busy machine costs nobody a lock."""
     for node in stage.nodes:
-        node.config.write_text(f"{node.config.read_text()}\n[timing]\ntoken_ms = 3000\nlease_ms = 4000\n{more}")
+        text = node.config.read_text().replace(
+            "keep_ms = 10000", "keep_ms = 20000\ntoken_ms = 3000\nlease_ms = 4000"
+        )
+        node.config.write_text(f"{text}\n{more}")
     return stage
 
 
@@ -282,10 +285,9 @@ def test_files_that_say_what_is_not_in_force(stage):
     def named(host, line, *words):
         eventually(lambda: stage.output(host, line), lambda text: says(text, "…".join(words)))
 
-    more = (
-        '[quorum]\npolicy = "last_man_standing"\n[timing]\ntoken_ms = 1500\n[dlm.lockspace.default]\nfencing = true'
-    )
-    stage.restart_with("c", f"{stage['c'].config.read_text()}\n{more}\n")
+    more = '[quorum]\npolicy = "last_man_standing"\n[dlm.lockspace.default]\nfencing = true'
+    text = stage["c"].config.read_text().replace("[timing]", "[timing]\ntoken_ms = 1500")
+    stage.restart_with("c", f"{text}\n{more}\n")
     stage.wait_view("abc")
     for host in "ac":
         named(host, "vsync check", "WARNING", "the file of c says quorum.policy = last_man_standing")

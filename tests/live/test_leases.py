@@ -19,7 +19,7 @@ def cluster() -> Iterator[LocalCluster]:
     """The lease of c is much longer than the others'."""
     cluster = LocalCluster()
     config = cluster["c"].config
-    config.write_text(config.read_text() + "\n[timing]\nlease_ms = 30000\n")
+    config.write_text(config.read_text().replace("[timing]", "[timing]\nlease_ms = 30000"))
     with cluster:
         cluster.wait_view(["a", "b", "c"])
         yield cluster

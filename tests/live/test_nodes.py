@@ -104,7 +104,7 @@ def test_what_a_file_says_otherwise_is_told(cluster: LocalCluster) -> None:
     exported = vsync(cluster, "b", "nodes", "export").stdout
     file = cluster["b"].config
     text = file.read_text()
-    start, end = text.index("[[nodes]]"), text.index("[daemon]")
+    start, end = text.index("[[nodes]]"), text.index("[timing]")
     file.write_text(f"{text[:start]}{exported}\n{text[end:]}")
     assert cluster.leave("b") == 0
     cluster.restart("b")

@@ -42,8 +42,7 @@ class Range(LocalCluster):
     def __init__(
         self, agent: str, nodes: int = 3, policy: str = "majority", fenced: str = "abc", **more: Any
     ) -> None:
-        timing = {"token_ms": 500, "token_retransmit_ms": 110, "hold_ms": 90, "lease_ms": 1500}
-        super().__init__(nodes, timing=timing)
+        super().__init__(nodes)
         program = self.folder / "fence_here"
         program.write_text(agent)
         program.chmod(0o755)

@@ -15,10 +15,12 @@ import pytest
 
 import dlm
 import vsync
+from dlm.testing.clusters import MemoryCluster
 from tests.managed.hosts import Hosts
 from tests.waiting import until
 from vsync.keystore.folder import Folder
 from vsync.keystore.invitation import Invitation
+from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -27,6 +29,18 @@ pytestmark = [pytest.mark.live, pytest.mark.long]
 def hosts():
     with Hosts() as hosts:
         yield hosts
+
+
+def test_the_test_clusters_have_the_settings_of_init(hosts):
+    def settings(url):
+        with vsync.connect(url) as session, dlm.connect(url) as locks, locks.lock("ready", timeout=60):
+            (space,) = locks.spaces()
+            return session.settings()["settings"] | {"answer": space.answer}
+
+    hosts.init()
+    with LocalCluster(1) as daemons, MemoryCluster(1, init_settings=True) as memory:
+        assert settings(daemons["a"].url) == settings(hosts.url("a"))
+        assert settings(memory.url()) == settings(hosts.url("a")) | {"timing.linger_ms": 0}
 
 
 def test_one_host_becomes_two_and_keeps_its_quorum_alone(hosts):

@@ -254,3 +254,31 @@ def test_a_long_temporary_folder_is_avoided(tmp_path, monkeypatch):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / ("x" * 100)))
     with MemoryCluster(1) as cluster:
         assert cluster.connect().try_lock("x")
+
+
+@pytest.mark.parametrize("init_settings", [False, True])
+@pytest.mark.parametrize("kind", [MemoryCluster, pytest.param(DaemonCluster, marks=[long, pytest.mark.live])])
+def test_a_lock_survives_a_graceful_restart_only_with_the_settings_of_init(kind, init_settings):
+    with kind(init_settings=init_settings) as cluster:
+        held = cluster.connect("a").acquire("job")
+        cluster.stop("a")
+        cluster.restart("a")
+        cluster.settle()
+        if kind is MemoryCluster:
+            cluster.advance(30)
+        assert held.valid == init_settings
+        assert (cluster.connect("b").try_lock("job") is None) == init_settings
+
+
+@pytest.mark.parametrize(
+    ("config", "lease_ms", "keep_ms"),
+    [
+        ("history = 5", 2000, 10_000),
+        (" [ timing ]  # slow\r\nlease_ms = 2500\r\n[quorum]", 2500, 10_000),
+        ("[timing]\nkeep_ms = 0", 2000, 0),
+    ],
+)
+def test_the_config_takes_precedence_over_the_settings_of_init(config, lease_ms, keep_ms):
+    with MemoryCluster(1, config=config, init_settings=True), vsync.connect() as session:
+        settings = session.settings()["settings"]
+        assert (settings["timing.lease_ms"], settings["timing.keep_ms"]) == (lease_ms, keep_ms)

@@ -5,7 +5,6 @@ import contextlib
 import pytest
 
 import dlm
-from dlm.testing.storm.run import FAST_MS
 from tests.waiting import until
 from vsync.ipc.remote import dial
 from vsync.ipc.remote.key_list import read_key_list
@@ -40,7 +39,7 @@ class Site(RemoteAccess):
 
 @pytest.fixture(scope="module")
 def running():
-    site = Site(LocalCluster(timing={**FAST_MS, "token_ms": 1000, "lease_ms": 2000}))
+    site = Site(LocalCluster())
     with site.cluster:
         yield site
 

@@ -31,6 +31,7 @@ join_ms = 20
 consensus_ms = 120
 merge_ms = 60
 lease_ms = 800
+keep_ms = 4000
 """
 
 

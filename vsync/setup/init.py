@@ -11,18 +11,16 @@ from vsync.errors import ConfigError
 from vsync.keystore.folder import REJOIN, StoredNode
 from vsync.management.adoption import first_store
 from vsync.node_list import NodeList, Peer, parse_address
-from vsync.settings import QuorumConfig, Settings
+from vsync.settings import INIT_SETTINGS
 from vsync.setup import addresses, readiness
 from vsync.setup.former import check_unchanged, node_of_file
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon
-from vsync.timing import Timing
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
 
 __all__ = ["Wishes", "init"]
 
-KEEP_US = 10_000_000
 NODES = 3  #: the smallest cluster that goes on when one fails
 VALID_S = 3600
 _CALL_S = 60.0
@@ -40,8 +38,7 @@ class Wishes(NamedTuple):
 def init(
     place: Place, wishes: Wishes, seconds: float, tell: Callable[[str], None]
 ) -> tuple[Mapping[str, Any], list[dict[str, Any]]]:
-    """Return the status of the ready node, and an invitation for each host that is missing. Raises ``VsyncError``.
-    """
+    """Return the status of the ready node, and an invitation for each missing host. Raises ``VsyncError``."""
     stored = place.stored()
     if stored is None:
         _check_new(place)
@@ -83,6 +80,6 @@ def _first_node(wishes: Wishes, tell: Callable[[str], None]) -> StoredNode:
     choice = addresses.choose(wishes.addresses)
     if choice.why:
         tell(f"This host takes {parse_address(choice.addresses[0])[0]}: {choice.why}. --address names another.")
-    settings = Settings(Timing(keep=KEEP_US), QuorumConfig())
-    node_list = replace(NodeList.of_file([Peer(1, name, choice.addresses, 1)]), settings=settings, files=settings)
+    node_list = NodeList.of_file([Peer(1, name, choice.addresses, 1)])
+    node_list = replace(node_list, settings=INIT_SETTINGS, files=INIT_SETTINGS)
     return StoredNode(cluster, 1, node_list, b"", first_store(Keys(ClusterKey.generate())))

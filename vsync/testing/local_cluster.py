@@ -23,16 +23,26 @@ from typing import Any
 
 from vsync.client import client
 from vsync.errors import NotConnected, RequestFailed
+from vsync.settings import INIT_SETTINGS
 from vsync.testing.ports import ClusterError, free_ports
 from vsync.transport.cluster_key import create_key_file
 
-__all__ = ["ClusterError", "LocalCluster", "LocalNode", "die_with_parent", "free_ports", "start_child"]
+__all__ = [
+    "KEEP_LEASES",
+    "ClusterError",
+    "LocalCluster",
+    "LocalNode",
+    "die_with_parent",
+    "free_ports",
+    "start_child",
+]
 
 READY_S = 90.0  #: a busy machine starts programs slowly
 LEAVE_S = 30.0
 CLOSE_S = 2.0
 POLL_S = 0.02
 KEY_FILE = "cluster.key"
+KEEP_LEASES = INIT_SETTINGS.timing.keep // INIT_SETTINGS.timing.lease  #: the keep time of ``vsync init``
 _PR_SET_PDEATHSIG = 1
 
 
@@ -86,6 +96,8 @@ class LocalCluster:
     it. ``timing`` are keys of the configuration's ``[timing]`` table, in milliseconds; ``settings`` more keys
     of its ``[cluster]`` table, with texts for values. The nodes share a cluster key made for them, unless ``key``
     is false, and have ``links`` addresses each: 127.0.0.1, 127.0.0.2, …. ``ports`` are free ones by default.
+
+    The settings are those of ``vsync init``. With another lease the keep time is scaled, unless it is given too.
     """
 
     def __init__(
@@ -110,6 +122,9 @@ class LocalCluster:
             create_key_file(self.folder / KEY_FILE)
             self.settings.setdefault("key", KEY_FILE)
         self._timing = dict(timing or {})
+        lease_ms = self._timing.get("lease_ms", INIT_SETTINGS.timing.lease / 1000)
+        if not self._timing.setdefault("keep_ms", KEEP_LEASES * lease_ms):
+            del self._timing["keep_ms"]
         for node in self.nodes:
             self._configure(node)
 
@@ -269,10 +284,10 @@ class LocalCluster:
         for node in self.nodes:
             addresses = f"addresses = {json.dumps(node.addresses)}"
             lines += ["[[nodes]]", f"id = {node.id}", f'name = "{node.name}"', addresses, ""]
-        state, sock = self.folder / own.name, own.socket
-        lines += ["[daemon]", f'socket = "{sock}"', f'state_dir = "{state}"', 'log_format = "text"', ""]
         if self._timing:
             lines += ["[timing]", *(f"{key} = {value:g}" for key, value in sorted(self._timing.items())), ""]
+        state, sock = self.folder / own.name, own.socket
+        lines += ["[daemon]", f'socket = "{sock}"', f'state_dir = "{state}"', 'log_format = "text"', ""]
         own.config.write_text("\n".join(lines))
 
     def _command(self, node: LocalNode) -> list[str]:

@@ -47,7 +47,7 @@ class Ours(Opened):
         self._answer = answer
 
     def _open(self, stack: contextlib.ExitStack) -> None:
-        self._cluster = LocalCluster(len(NODES), settings={"transport": self._transport}, key=False)
+        self._cluster = LocalCluster(len(NODES), settings={"transport": self._transport})
         lockspace = f'\n[dlm.lockspace.default]\nanswer = "{self._answer}"\n'
         for node in self._cluster.nodes:
             node.config.write_text(node.config.read_text() + lockspace)

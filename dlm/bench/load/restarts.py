@@ -13,6 +13,7 @@ from dlm.bench.lockers import WAIT_S, Holder, until
 from dlm.bench.measuring import Bench
 from vsync.bench.worker_processes import cpu_s
 from vsync.errors import VsyncError
+from vsync.settings import INIT_SETTINGS
 from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.remote_access import RemoteAccess
 
@@ -20,7 +21,7 @@ __all__ = ["many_remote_clients", "restart"]
 
 LOCKS = (10_000, 100_000, 300_000)
 KEPT = 1000  #: of the node that restarts
-KEEP_MS = 10_000
+KEEP_MS = INIT_SETTINGS.timing.keep // 1000
 CLIENTS = (100, 1000)
 IDLE_S = 10.0  #: with the most clients
 

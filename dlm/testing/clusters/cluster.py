@@ -5,8 +5,10 @@ from __future__ import annotations
 import contextlib
 import math
 import os
+import re
 import tempfile
 import time
+import tomllib
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -16,12 +18,14 @@ from typing import Any, Self, TypeVar
 import dlm
 from vsync.config.file import load
 from vsync.config.plugins import load_services
+from vsync.settings import INIT_SETTINGS
 from vsync.testing.local_cluster import ClusterError, LocalCluster
 
-__all__ = ["LOG_LINES", "Cluster"]
+__all__ = ["LOG_LINES", "NO_TIMING", "Cluster"]
 
 MAX_NODES = 16
 LOG_LINES = 10  #: of each node in a report
+NO_TIMING = {"keep_ms": 0}  #: so that the files have no [timing] before ``config`` is added
 WAIT_S = 30.0
 SETTLE_S = 90.0  #: by the cluster's clock, and some leases more
 STEP_S = 0.05
@@ -35,17 +39,19 @@ _T = TypeVar("_T")
 class Cluster(ABC):
     """``nodes`` nodes named a, b, c, …. ``config`` is TOML that is added to the configuration file of each.
 
+    ``init_settings``: use the settings of ``vsync init`` where ``config`` has none. They include a keep time.
+
     ``with`` starts them, and points ``$VSYNC_URL`` at node a. A fault returns at once; ``settle`` waits for its
     consequences. One thread at a time may cause faults; any may use the clients.
     """
 
-    def __init__(self, nodes: int = 3, *, config: str = "") -> None:
+    def __init__(self, nodes: int = 3, *, config: str = "", init_settings: bool = False) -> None:
         if type(nodes) is not int or not 1 <= nodes <= MAX_NODES:
             raise ValueError(f"nodes is a number from 1 to {MAX_NODES}, not {nodes!r}")
         if not isinstance(config, str):
             raise TypeError(f"config is the text of TOML tables, not {type(config).__name__}")
         self.nodes = tuple(chr(ord("a") + index) for index in range(nodes))  #: their names
-        self._config = config
+        self._config = _with_init_settings(config) if init_settings else config
         self._sides = [set(self.nodes)]
         self._paused: set[str] = set()
         self._clients: list[tuple[str, dlm.Client]] = []
@@ -336,3 +342,13 @@ class Cluster(ABC):
 
     @abstractmethod
     def _log(self, node: str) -> list[str]: ...
+
+
+def _with_init_settings(config: str) -> str:
+    """Return the TOML with the keep time of ``vsync init``, unless it has one of its own."""
+    with contextlib.suppress(tomllib.TOMLDecodeError, KeyError, TypeError):  # errors are reported when it is loaded
+        if "keep_ms" in tomllib.loads(config)["timing"]:
+            return config
+    keep = f"keep_ms = {INIT_SETTINGS.timing.keep // 1000}"
+    merged, found = re.subn(r"""(?m)^\s*\[\s*["']?timing["']?\s*\].*""", rf"\g<0>\n{keep}", config, count=1)
+    return merged if found else f"{config}\n[timing]\n{keep}"

@@ -17,7 +17,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from dlm.testing.clusters.cluster import LOG_LINES, STEP_S, Cluster
+from dlm.testing.clusters.cluster import LOG_LINES, NO_TIMING, STEP_S, Cluster
 from dlm.testing.clusters.served_node import ServedNode
 from vsync.config.plugins import load_services
 from vsync.core.core import Core
@@ -37,6 +37,7 @@ __all__ = ["MemoryCluster"]
 HOP_US = 50  #: from node to node. What is due so soon happens at once, also while the clock is frozen
 BURST = 200  #: such events between two looks at the sockets
 TURNS = 100  #: in which a verb reads what clients have sent before it; they may never cease
+RESUME_S = 3.0  #: after a restart, clients get this much real time to resume their kept locks
 SECOND = 1_000_000
 
 
@@ -44,6 +45,7 @@ class MemoryCluster(Cluster):
     """A ``Cluster`` of production cores in this process, with a simulated network, disk and clock."""
 
     _failure: Exception | None = None
+    _resume_until = 0.0
 
     @property
     def now(self) -> float:
@@ -63,7 +65,7 @@ class MemoryCluster(Cluster):
 
     def _files(self, folder: Path) -> LocalCluster:
         ports = range(1, len(self.nodes) + 1)  # never opened
-        return LocalCluster(len(self.nodes), folder=folder, name="test", ports=ports)
+        return LocalCluster(len(self.nodes), folder=folder, name="test", timing=NO_TIMING, ports=ports)
 
     def _start(self, stack: contextlib.ExitStack) -> None:
         self._sockets = _Sockets(self._local)
@@ -156,9 +158,18 @@ class MemoryCluster(Cluster):
         with self._control():
             until = self.now + seconds
             while self.now + STEP_S < until:
-                self._sim.advance(STEP_S)
+                self._skip(STEP_S)
                 self._turn()
-            self._sim.advance(max(0, until - self.now))
+            self._skip(max(0, until - self.now))
+
+    def _skip(self, seconds: float) -> None:
+        """Clients keep and resume their locks in real time, so the clock must not run ahead of them meanwhile."""
+        cores = [host.core for host in self._hosts.values() if host.up and host.config.timing.keep]
+        keeping = any(self._sim[core.me.node].leaving and not core.is_prepared() for core in cores)
+        resuming = self.now < self._resume_until and any(core.by_name["dlm"].status()["kept"] for core in cores)
+        if keeping or resuming:
+            time.sleep(seconds)
+        self._sim.advance(seconds)
 
     def _cut(self) -> None:
         with self._control():
@@ -181,6 +192,7 @@ class MemoryCluster(Cluster):
     def _restart(self, node: str) -> None:
         with self._control():
             self._hosts[node].start()
+            self._resume_until = self.now + RESUME_S
 
     def _pause(self, node: str) -> None:
         with self._control():

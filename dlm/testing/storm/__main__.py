@@ -27,10 +27,10 @@ from dlm.testing.storm.space_faults import SPACE_FAULTS
 from vsync.errors import VsyncError
 from vsync.helpers.option_types import MAX_COUNT, SEED, duration, number, whole
 from vsync.testing import corosync_cluster
+from vsync.testing.local_cluster import KEEP_LEASES
 from vsync.testing.network_namespaces import missing
 
 CHOICES = FAULTS | SPACE_FAULTS
-KEEP_LEASES = 5
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -38,7 +38,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     more = argparse.ArgumentParser(add_help=False)
     more.add_argument("--remote", action="store_true", help="clients on hosts of their own, whose cables are cut")
     more.add_argument("--spaces", action="store_true", help="with lockspaces, and operations on them as faults")
-    more.add_argument("--kept", action="store_true", help=f"with kept locks, for {KEEP_LEASES} leases")
+    more.add_argument(
+        "--kept", action=argparse.BooleanOptionalAction, default=True, help="with the keep time of vsync init"
+    )
     return run(parse(argv, "python -m dlm.testing.storm", [more]))
 
 
@@ -50,7 +52,7 @@ def run(args: argparse.Namespace) -> int:
         seed=args.seed, nodes=args.nodes, clients=args.clients, hot=args.names, fast=args.fast, rough=args.rough,
         namespaces=not why, pace=args.pace, stable=args.stable, transport=args.transport,
         spaces=getattr(args, "spaces", False) or any(name in SPACE_FAULTS for name in args.fault),
-        keep_leases=KEEP_LEASES * getattr(args, "kept", False),
+        keep_leases=KEEP_LEASES * getattr(args, "kept", True),
     )  # fmt: skip
     remote = getattr(args, "remote", False)
     if why and (remote or any(CHOICES[name].network for name in args.fault)):

@@ -32,7 +32,7 @@ from dlm.testing.storm.space_faults import SPACE_FAULTS
 from vsync.errors import VsyncError
 from vsync.helpers.clock import boot_us
 from vsync.testing.corosync_cluster import CorosyncCluster
-from vsync.testing.local_cluster import LocalCluster, LocalNode, start_child
+from vsync.testing.local_cluster import KEEP_LEASES, LocalCluster, LocalNode, start_child
 from vsync.testing.network_namespaces import NetnsCluster
 from vsync.timing import Timing
 
@@ -91,7 +91,7 @@ class Plan:
     stable: bool = False
     transport: str = "zmq"
     spaces: bool = False
-    keep_leases: int = 0
+    keep_leases: int = KEEP_LEASES
 
     @property
     def on_corosync(self) -> bool:
@@ -399,8 +399,7 @@ class Storm:
     def _cluster(self) -> LocalCluster:
         plan = self.plan
         timing = dict(FAST_MS) if plan.fast else {}
-        if plan.keep_leases:
-            timing["keep_ms"] = round(1000 * plan.lease_s * plan.keep_leases)
+        timing["keep_ms"] = round(1000 * plan.lease_s * plan.keep_leases)
         if plan.namespaces:
             prefix = f"v{os.getpid()}{chr(97 + next(_networks) % 26)}"  # several storms may run at once
             make = CorosyncCluster if plan.on_corosync else partial(NetnsCluster, transport=plan.transport)

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 import pytest
 
 import dlm
-from tests.dlm_client.live_settings import INSTALLED, LONG_S, TIMING
+from tests.dlm_client.live_settings import INSTALLED, LONG_S
 from tests.in_loop import in_loop, soon
 from vsync.testing.local_cluster import LocalCluster
 
@@ -24,7 +24,7 @@ pytestmark = [
 
 @pytest.fixture(scope="module")
 def shared_cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(3, timing={f"{key}_ms": value for key, value in TIMING.items()}) as cluster:
+    with LocalCluster(3) as cluster:
         yield cluster
 
 

@@ -21,7 +21,7 @@ PARENT = ("sh", "-c", '"$@" & read line', "sh")
 
 @pytest.fixture(scope="module")
 def cluster():
-    with LocalCluster(3, timing={"keep_ms": 10_000}) as cluster:
+    with LocalCluster(3) as cluster:
         yield cluster
 
 
@@ -111,7 +111,7 @@ def test_no_quorum_is_contention_with_a_cause(space, start):
 
 
 def test_sigterm_leaves_no_parked_lock_of_a_remote_helper(start, name):
-    remote = RemoteAccess(far := LocalCluster(2, timing={"keep_ms": 10_000}))
+    remote = RemoteAccess(far := LocalCluster(2))
     with far, dlm.connect(far["b"].url) as locks:
         locks.acquire("ready", timeout=PATIENCE_S).release()
         helper, answer = start("--url", f"vsync://127.0.0.1:{remote.ports['a']}?key={remote.key}")

@@ -17,7 +17,7 @@ import dlm
 import vsync
 from dlm import Mode
 from tests.dlm_client.guards import alive, guard_of
-from tests.dlm_client.live_settings import INSTALLED, LONG_S, TIMING
+from tests.dlm_client.live_settings import INSTALLED, LONG_S
 from vsync.testing.local_cluster import LocalCluster, free_ports
 from vsync.types import ClusterConfig, Peer
 
@@ -30,8 +30,7 @@ pytestmark = [
 
 @pytest.fixture(scope="module")
 def shared_cluster() -> Iterator[LocalCluster]:
-    timing = {f"{key}_ms": value for key, value in TIMING.items()}
-    with LocalCluster(3, timing=timing) as cluster:
+    with LocalCluster(3) as cluster:
         yield cluster
 
 

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from vsync.runtime.node import Node
 from vsync.service import Service
+from vsync.settings import INIT_SETTINGS
 from vsync.transport.config import TransportConfig
 from vsync.types import ClusterConfig, Peer
 
@@ -16,7 +17,7 @@ __all__ = ["configs", "joined"]
 def configs(ports: Iterable[int]) -> list[ClusterConfig]:
     """Return the configuration of each node of such a ring: one node for each port."""
     peers = tuple(Peer(n, f"n{n}", (f"127.0.0.1:{port}",)) for n, port in enumerate(ports, 1))
-    return [ClusterConfig("bench", peer.node, peers) for peer in peers]
+    return [ClusterConfig("bench", peer.node, peers, INIT_SETTINGS.timing) for peer in peers]
 
 
 @contextlib.contextmanager

@@ -52,7 +52,7 @@ def _members(transport: str, via: str) -> Iterator[Workers]:
         if via == "embedded":
             workers = Workers((as_node, (each, TransportConfig(transport))) for each in configs(free_ports(NODES)))
         else:
-            cluster = stack.enter_context(LocalCluster(NODES, settings={"transport": transport}, key=False))
+            cluster = stack.enter_context(LocalCluster(NODES, settings={"transport": transport}))
             workers = Workers((as_client, (node.url,)) for node in cluster.nodes)
         yield stack.enter_context(workers)
 

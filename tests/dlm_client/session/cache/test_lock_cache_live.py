@@ -18,7 +18,6 @@ import dlm
 from dlm import Mode
 from vsync.testing.local_cluster import LocalCluster
 
-TIMING = {"token": 600, "token_retransmit": 150, "hold": 100, "join": 40, "consensus": 250, "lease": 1000}
 INSTALLED = any(point.value == "dlm.plugin:service" for point in entry_points(group="vsync.services"))
 LONG_S = 30.0
 #: Uses a lock until it is cached, and waits for the end of its input.
@@ -41,7 +40,7 @@ pytestmark = [
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(3, timing={f"{key}_ms": value for key, value in TIMING.items()}) as cluster:
+    with LocalCluster(3) as cluster:
         yield cluster
 
 
