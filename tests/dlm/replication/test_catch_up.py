@@ -7,10 +7,13 @@ import random
 import pytest
 
 from dlm.modes import EX, NL
+from dlm.node.service import DlmService
 from dlm.replication.catch_up import PIECE, CatchUpReceiver, CatchUpSender, ReplayLog
 from dlm.replication.surviving_state import StateSummary, decide_view
 from dlm.table.messages import TAG, Kind, Message, decode
 from tests.dlm.bus import LEASE, Bus
+from tests.mutation import fails_with, reverted
+from vsync.errors import Backpressure
 from vsync.types import Entry, Member, QuorumResult, RingId, View
 
 R = b"\0R"
@@ -360,3 +363,32 @@ def test_any_split_of_a_history(seed: int) -> None:
     bus.advance(2 * LEASE)
     bus.check_at_rest()
     assert [bus[node].service.replies.lost for node in (1, 2, 3)] == [0, 0, 0]
+
+
+@fails_with(reverted(DlmService.next_deadline, " and replica.catch_up_sender is None", ""))
+def test_a_donor_does_not_spin_while_its_catch_up_waits_for_room(monkeypatch) -> None:
+    """Node 2 serves both a lagging and a new member. The table has to wait, so it must not keep a timer due."""
+    bus = Bus()
+    keepers = shared(bus)
+    bus.call(2, "convert", h=keepers[2], mode=EX)
+    bus.sequence()
+    bus.deliver(2)
+    for node in (1, 2, 3):
+        bus.view([node])
+    bus.kill(3)
+    bus.boot(3)
+    service = bus[2].service
+
+    def full(payload, safe=False):
+        raise Backpressure("the send queue is full")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(service.host, "submit", full)
+        bus.view([1, 2, 3])
+        service.fire(bus.now)
+        assert service.replica.donor is not None
+        assert service.replica.catch_up_sender is not None
+        deadline = service.next_deadline()
+        assert deadline is None or deadline > bus.now
+    bus.advance(2 * LEASE)
+    bus.check_at_rest()

@@ -11,7 +11,9 @@ import dlm
 from dlm.modes import EX, PR
 from dlm.table.snapshot import StateCopy
 from dlm.table.table import Table
+from dlm.testing.swarm.mutants import MUTANTS
 from tests.dlm.bus import Bus
+from tests.mutation import fails_with, named
 
 
 def ask(bus, rid):
@@ -23,6 +25,7 @@ def ask(bus, rid):
     return bus.result(rid)
 
 
+@fails_with(named(MUTANTS, "a private name is used without its deferred changes"))
 @pytest.mark.parametrize("how", [{}, {"cache": "private"}, {"valblk": True}, "together"], ids=str)
 @pytest.mark.parametrize("force", [0, 2])
 def test_a_lock_in_a_lockspace_that_was_made_again_excludes_others(monkeypatch, force, how):
@@ -52,6 +55,7 @@ def test_only_the_table_reads_its_entries_without_deferred_changes():
     assert [file.name for file in files if raw.search(file.read_text())] == []
 
 
+@fails_with(named(MUTANTS, "a refused multi-lock reviews a name that has gone"), raises=KeyError)
 def test_a_refused_multilock_may_name_the_eldest_vacant_name(monkeypatch):
     monkeypatch.setattr("dlm.table.protocol.VACANT_KEPT", 1)
     bus = Bus()

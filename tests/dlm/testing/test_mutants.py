@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dlm.testing.mutants import MUTANTS, main
+from tests.mutation import case_id
 from vsync.testing.mutants import Mutant, hunt
 
 pytestmark = pytest.mark.long
@@ -12,7 +13,7 @@ pytestmark = pytest.mark.long
 OTHERS = 100  #: seeds to look at if the known one does not catch it any more
 
 
-@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda m: m.name.replace(" ", "-"))
+@pytest.mark.parametrize("mutant", MUTANTS, ids=case_id)
 def test_caught(mutant: Mutant) -> None:
     """At the seed that has caught it before; else, as other changes make other runs of it, at one of many.
 
@@ -26,15 +27,6 @@ def test_there_are_enough() -> None:
     """A dozen at least. ``tests/repo/test_regressions.py`` demands one for each rule."""
     assert len(MUTANTS) >= 12
     assert len({m.name for m in MUTANTS}) == len(MUTANTS)
-
-
-def test_the_lock_manager_is_whole_again() -> None:
-    """A mutant lives in its context only."""
-    for mutant in MUTANTS:
-        before = [function.__code__ for function, _, _ in mutant.changes]
-        with mutant.alive():
-            assert not {function.__code__ for function, _, _ in mutant.changes} & {*before}
-        assert [function.__code__ for function, _, _ in mutant.changes] == before
 
 
 def test_the_command(capsys: pytest.CaptureFixture[str]) -> None:

@@ -14,6 +14,7 @@ from dlm.modes import PR
 from dlm.testing.mutants import KEPT
 from dlm.testing.programs.beliefs import would_be_valid
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
+from tests.mutation import case_id
 from vsync.testing.violation import Violation
 
 pytestmark = pytest.mark.sampled(3)
@@ -254,7 +255,11 @@ def test_a_story_ends_well(story: Story) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("story", "name", "rule"), CAUGHT)
+@pytest.mark.parametrize(
+    ("story", "name", "rule"),
+    CAUGHT,
+    ids=[f"{story.__name__}-{case_id(MUTANTS[name])}" for story, name, _ in CAUGHT],
+)
 def test_a_mutant_is_caught(story: Story, name: str, rule: str) -> None:
     with MUTANTS[name].alive(), pytest.raises(Violation) as caught:
         story(KeepStage())
@@ -264,11 +269,3 @@ def test_a_mutant_is_caught(story: Story, name: str, rule: str) -> None:
 def test_every_rule_has_a_mutant_and_every_mutant_a_story() -> None:
     assert {mutant.origin for mutant in KEPT} == {f"M{number}" for number in range(1, 12)}
     assert {name for _, name, _ in CAUGHT} == set(MUTANTS)
-
-
-def test_the_lock_manager_is_whole_again() -> None:
-    for mutant in KEPT:
-        before = [function.__code__ for function, _, _ in mutant.changes]
-        with mutant.alive():
-            assert not {function.__code__ for function, _, _ in mutant.changes} & {*before}
-        assert [function.__code__ for function, _, _ in mutant.changes] == before

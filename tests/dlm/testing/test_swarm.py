@@ -19,7 +19,6 @@ from dlm.testing.programs.plugin import Programs
 from dlm.testing.swarm import coverage
 from dlm.testing.swarm.budgets import TINY, shrunk
 from dlm.testing.swarm.command import PROG, main
-from dlm.testing.swarm.mutants import MUTANTS
 from dlm.testing.swarm.run import Outcome, run_seed
 from tests.effort import effort, source_seed
 from tests.seeds import SEEDS
@@ -40,14 +39,6 @@ def first_seeds() -> list[Outcome]:
 def test_the_first_seeds_break_no_rule(first_seeds: list[Outcome]) -> None:
     assert not broken(first_seeds)
     assert sum(each.granted for each in first_seeds) > 10 * len(first_seeds)
-
-
-def test_a_conversion_beside_a_resume_in_the_same_session_goes_on() -> None:
-    assert not broken([run_seed(2441, kept=True)])
-
-
-def test_a_conversion_ends_whose_refusal_comes_after_the_loss_of_its_kept_lock() -> None:
-    assert not broken([run_seed(9729, kept=True)])
 
 
 def never_sent(sent: Counter[str]) -> list[str]:
@@ -118,14 +109,6 @@ def test_the_command_shows_the_plan_of_one_seed(capsys: pytest.CaptureFixture[st
     lines = capsys.readouterr().out.splitlines()
     assert lines[0] == "seed = 5"
     assert lines[-1].endswith("no violation")
-
-
-def test_mutants_fit_the_source_and_leave_it_whole() -> None:
-    for mutant in MUTANTS:
-        before = [function.__code__ for function, _, _ in mutant.changes]
-        with mutant.alive():
-            assert not {function.__code__ for function, _, _ in mutant.changes} & {*before}
-        assert [function.__code__ for function, _, _ in mutant.changes] == before
 
 
 @pytest.mark.long

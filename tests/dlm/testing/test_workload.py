@@ -74,28 +74,10 @@ def test_locks_are_granted_in_these_runs() -> None:
     assert sum(plugin.granted for plugin in plugins) > 20
 
 
-def test_a_client_that_answers_at_once_is_heard_behind_what_its_node_has_decided() -> None:
-    """Seed 5919: it was heard in the middle of a list of outputs, and a view came before the messages before it."""
-    assert run(replace(draw(5919, 3), leases=(), settings_interval=0), [LockPlugin(5919)]).violation is None
-
-
-@pytest.mark.long
-def test_a_view_of_two_clusters_has_no_newest_node_list() -> None:
-    """A false alarm: a foreign disk named a higher view than that of the changed settings."""
-    assert run(draw(197, 3), [LockPlugin(197)]).violation is None
-
-
 @pytest.mark.long
 def test_a_seed_replays_exactly() -> None:
     first, second = (run(draw(5, 4), [LockPlugin(5)]) for _ in range(2))
     assert first.trace.hash == second.trace.hash
-
-
-def test_who_lends_and_has_no_room_does_not_want_to_donate_at_once() -> None:
-    """Found here: without room for what it lends a node never came to its chunks, and asked to be called for them
-    again at once, for ever.
-    """
-    assert run(replace(draw(30007, 5), leases=(), settings_interval=0), [LockPlugin(30007)]).violation is None
 
 
 def test_the_command_line(capsys: pytest.CaptureFixture[str]) -> None:

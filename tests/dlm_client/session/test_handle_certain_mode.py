@@ -7,6 +7,8 @@ import pytest
 
 import dlm
 from dlm import Flag, Lockspace, Mode, Outcome
+from dlm.testing.swarm.mutants import MUTANTS
+from tests.mutation import fails_with, named
 from vsync.errors import RequestFailed
 
 CASES = pytest.mark.parametrize(
@@ -44,6 +46,11 @@ def test_a_status_block_has_the_mode_that_all_results_allow(channel, locks, old,
         assert lksb.mode is certain
         channel.answer(lkid, RequestFailed("canceled", "withdrawn"))
         assert lksb.mode is old
+
+
+@fails_with(named(MUTANTS, "a converting handle forgets that it may get another mode"))
+def test_a_forgotten_alternative_mode_is_noticed(channel, locks):
+    test_a_status_block_has_the_mode_that_all_results_allow(channel, locks, Mode.PW, Flag.ALTPR, Mode.PR)
 
 
 def test_a_task_does_not_claim_to_write_beside_a_reader(three):

@@ -13,6 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.mutation import fails_with, named
 from vsync.errors import RequestFailed
 from vsync.node_list import ADOPTING, NodeList, differences, own_addresses
 from vsync.quorum.counted_node_list import assign_votes, node_list_of
@@ -20,6 +21,7 @@ from vsync.quorum.node_changes import RULES, Change, Situation, changed, overlap
 from vsync.quorum.policy import REMOVED, MemberFlags, evaluate
 from vsync.ring.state_record import PendingView, StateRecord
 from vsync.settings import QuorumConfig, Settings
+from vsync.testing.mutants import MUTANTS
 from vsync.timing import Timing
 from vsync.types import NO_RING, Entry, Member, Peer, RingId
 
@@ -402,6 +404,7 @@ class TestCounting:
         entries = assign_votes({1: entry(1, THREE), 2: entry(2, FOUR)}, {THREE.digest: THREE})
         assert evaluate(entries).why == "node 2 counts by a node list that no member has sent"
 
+    @fails_with(named(MUTANTS, "what a ring that never came to be would count by counts"))
     def test_a_guess_that_is_older_than_what_was_in_force(self) -> None:
         """Found here (seed 404): 1 crashed in its first lap around a ring that nobody ever came to be in."""
         guess = (RingId(9, 1), THREE.digest), (RingId(4, 1), THREE.digest)

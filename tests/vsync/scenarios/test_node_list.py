@@ -11,10 +11,14 @@ from typing import Any
 
 import pytest
 
+from tests.mutation import fails_with, named, reverted
 from tests.vsync.scenarios.broken_paths import lose_the_next_packet
 from vsync.quorum.policy import REMOVED
+from vsync.ring.membership import node_lists
+from vsync.ring.membership.peers import Peers
 from vsync.ring.state_record import StateRecord
 from vsync.services.nodes import NodesService
+from vsync.testing.mutants import MUTANTS
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SESSION, SimNode
 from vsync.testing.simulator.options import LinkOptions, quiet, scaled
@@ -452,6 +456,7 @@ class TestBroken:
         assert (good, data["code"]) == (False, "lost")
         c.does(1, "set", 1, votes=2)
 
+    @fails_with(reverted(Peers.update, "*voting.peers, *self.newest.peers", "self.newest.peers"))
     def test_a_removal_that_only_who_is_removed_knows_of(self) -> None:
         """Found here (seed 48): the other one still counts its vote, so it must learn from it that it need not."""
         c = Cluster(2)
@@ -624,6 +629,7 @@ class TestOverride:
         assert c.why(3) == "1 of 1 votes"
 
 
+@fails_with(named(MUTANTS, "the nodes change while a view is installed"))
 def test_a_change_that_comes_while_a_view_is_installed_is_told_by_the_next_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -641,3 +647,46 @@ def test_a_change_that_comes_while_a_view_is_installed_is_told_by_the_next_one(
     c.does(1, "add", 4)
     c.until(lambda: 4 in c.node_list(2))
     assert seen == [True]
+
+
+def wiped_representative() -> Cluster:
+    """Node 4 was added while 3 was down. Now only 1 and 2 run, and 1 has an empty disk and the original file."""
+    c = Cluster()
+    c.host(4, 1, 2, 3)
+    c.stop(3)
+    c.together(1, 2)
+    c.does(1, "add", 4, votes=0)
+    c.together(1, 2, 4)
+    c.stop(4)
+    c.stop(1)
+    c.sim[1].disk = None
+    c.sim[1].start()
+    assert not c.together(1, 2).primary
+    assert 4 in known_nodes(c, 1)
+    return c
+
+
+def known_nodes(c: Cluster, node: int) -> list[int]:
+    return [each.node for each in c.core(node).engine.peers.known]
+
+
+@fails_with(reverted(node_lists.send, "e.peers.newest_frame.cluster_id", "e.record.cluster_id"))
+def test_a_representative_with_an_empty_disk_sends_the_node_list_to_absent_nodes() -> None:
+    """Only the representative looks for absent nodes, so it must pass on a list that it has not stored."""
+    c = wiped_representative()
+    for other in (1, 2):
+        c.sim.network.cut(3, other)  # as if it had only their old addresses
+    c.sim[3].start()
+    c.until(lambda: 4 in known_nodes(c, 3), seconds=5)
+
+
+@fails_with(reverted(node_lists.learn_from_entries, "e.peers.forget(e.record)", "pass"))
+def test_nodes_with_empty_disks_forget_a_node_list_that_none_of_them_has_stored() -> None:
+    """Otherwise node 1 would keep inviting node 4, which the others refuse."""
+    c = wiped_representative()
+    c.stop(2)
+    c.together(1)
+    c.sim[2].disk = None
+    c.sim[2].start()
+    c.together(1, 2)
+    assert known_nodes(c, 1) == known_nodes(c, 2) == [1, 2, 3]

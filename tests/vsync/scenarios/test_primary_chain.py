@@ -12,7 +12,9 @@ from typing import Any
 
 import pytest
 
+from tests.mutation import fails_with, reverted
 from vsync.quorum.policy import MemberFlags, newest_primary
+from vsync.ring.membership import interrupted
 from vsync.ring.state_record import StateRecord
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.options import LinkOptions, quiet, scaled
@@ -201,6 +203,7 @@ class TestC3:
         assert view.entries[2].last_primary == view.entries[3].last_primary < attempt
         chain.end()
 
+    @fails_with(reverted(interrupted.resolve, "*learnt", ""))
     def test_who_has_learned_that_it_is_void_remembers_that(self) -> None:
         """Found here (seed 336 with changes of the set of nodes): 3, who missed it, tells 2 and then dies."""
         chain = Chain()
@@ -437,7 +440,6 @@ class TestC5:
         assert view.entries[installed].last_primary.seq == 0
         chain.end()
 
-
     def test_a_ring_sequence_that_leaves_no_room_is_refused(self) -> None:
         """A disk from nowhere: the others go on, and name it."""
         chain = Chain()
@@ -523,7 +525,6 @@ class TestC7:
         chain.cluster.crash(3)
         chain.cluster[3].disk = None
         chain.end()
-
 
     def test_who_only_knows_its_cluster_from_an_attempt_refuses_others_too(self) -> None:
         """Found here (seed 195 with 3 nodes): 3 has an empty disk, commits to a ring of all, and crashes."""

@@ -8,8 +8,10 @@ import pytest
 
 from dlm.modes import EX
 from dlm.node.failures.node_fencing import STARTUP_US
+from dlm.testing.swarm.mutants import MUTANTS
 from tests.dlm.fenced_bus import GRACE_PERIOD, anew
 from tests.dlm.fencing import SECOND, FencedBus, refused
+from tests.mutation import fails_with, named
 
 
 def done(bus: FencedBus, node: int, verb: str, /, **args: Any) -> Any:
@@ -18,6 +20,7 @@ def done(bus: FencedBus, node: int, verb: str, /, **args: Any) -> Any:
     return bus.result(rid)
 
 
+@fails_with(named(MUTANTS, "a command that turns fencing on leaves absent nodes alone"))
 @pytest.mark.parametrize("view_between", [False, True])
 @pytest.mark.parametrize("space", ["default", "web"])
 def test_fencing_by_command_waits_for_absent_nodes(space: str, view_between: bool) -> None:
@@ -73,6 +76,7 @@ def test_a_release_without_force_does_not_cancel_fencing_or_recovery(option: str
     assert bus[1].table.failures.all == []
 
 
+@fails_with(named(MUTANTS, "a failure without names clears an earlier one"))
 @pytest.mark.parametrize("options", [{"recovery": True}, {"lock_delay_ms": 60_000}])
 def test_a_second_failure_without_locks_does_not_end_the_wait_for_the_first(options: dict[str, Any]) -> None:
     bus = FencedBus(section={"lockspace": {"default": options}})

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from dlm.testing.swarm.mutants import MUTANTS
 from tests.dlm.bus import CLIENT, LEASE, MS, Bus
+from tests.mutation import fails_with, named
 
 
 def done(bus, rid):
@@ -71,6 +73,11 @@ def test_a_holder_that_reads_nothing_keeps_the_lock_for_its_lease_and_gets_no_ot
     assert not has_lease(bus)
 
 
+@fails_with(named(MUTANTS, "a holder that has not confirmed a forced release keeps its lease"))
+def test_a_lease_that_outlives_a_forced_release_is_noticed(bus):
+    test_a_holder_that_reads_nothing_keeps_the_lock_for_its_lease_and_gets_no_other(bus, force)
+
+
 @WAYS
 @pytest.mark.parametrize("word", [confirm, lambda bus: bus.call(1, "unlock", h=1), lambda bus: bus.close(1)],
                          ids=["confirms", "releases", "ends"])  # fmt: skip
@@ -97,6 +104,7 @@ def test_a_purge_is_answered_when_its_locks_are_released(bus):
     assert bus.result(rid) == {"purged": 1}
 
 
+@fails_with(named(MUTANTS, "a forced release waits for no holder"))
 def test_a_node_that_falls_silent_before_a_forced_release_is_waited_for(bus):
     bus.kill(1)
     force(bus)
@@ -146,6 +154,11 @@ def test_a_node_that_joins_after_a_forced_release_waits_for_its_holders(bus, hel
     assert bus.granted(rid) != held
     bus.advance(LEASE)
     assert bus.granted(rid)
+
+
+@fails_with(named(MUTANTS, "a node that has missed a forced release waits for no holder"))
+def test_a_joining_node_that_does_not_wait_is_noticed(bus):
+    test_a_node_that_joins_after_a_forced_release_waits_for_its_holders(bus, held=True)
 
 
 def test_many_grants_that_wait_for_former_holders_do_not_keep_the_node_busy(bus):

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from dlm.testing.swarm.mutants import MUTANTS
 from tests.dlm.bus import LEASE, MS, Bus
+from tests.mutation import fails_with, named
 
 
 def done(bus, rid):
@@ -19,6 +21,7 @@ def opened(**options):
     return bus
 
 
+@fails_with(named(MUTANTS, "stricter options shorten a grace period"))
 @pytest.mark.parametrize("stricter", [{"answer": "stable"}, {"lock_delay_ms": 30_000}, {"recovery": True}], ids=str)
 @pytest.mark.parametrize("force", [None, 0, 2], ids=["set", "made again", "forced and made again"])
 def test_a_stricter_option_does_not_shorten_the_grace_period(stricter, force):
@@ -45,6 +48,7 @@ def test_options_that_are_set_to_what_they_were_lengthen_no_wait():
     done(bus, bus.lock(1, b"x", space="jobs")[0])
 
 
+@fails_with(named(MUTANTS, "a grant goes by options that only its node has"))
 @pytest.mark.parametrize("steps", [["space_set"], ["space_release", "space_create"]], ids=str)
 def test_a_node_does_not_grant_by_options_that_only_it_has(steps):
     bus = opened(answer="stable")

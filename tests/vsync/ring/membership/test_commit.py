@@ -6,6 +6,7 @@ from collections import defaultdict
 
 import pytest
 
+from tests.mutation import fails_with, named
 from tests.vsync.ring.harness import Story
 from vsync.ring import Deliver, State
 from vsync.ring.outputs import Output
@@ -59,9 +60,8 @@ def test_both_survivors_deliver_the_same(state: State) -> None:
     assert (b"late" in story.orders[1]) == (state is State.GATHER)  # then the entry of node 1 says that it has it
 
 
+@fails_with(named(MUTANTS, "the old ring's window stays open while committed"))
 @pytest.mark.parametrize("state", [State.COMMIT, State.RECOVERY])
 def test_they_would_not_if_the_window_stayed_open(state: State) -> None:
-    mutant = next(each for each in MUTANTS if each.name == "the old ring's window stays open while committed")
-    with mutant.alive():
-        story = Late(state)
-    assert story.orders[1] != story.orders[2]
+    story = Late(state)
+    assert story.orders[1] == story.orders[2]

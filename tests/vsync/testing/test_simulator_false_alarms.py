@@ -1,0 +1,143 @@
+"""Bugs of the simulator itself: each of them made a run fail although the product was correct."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from tests.mutation import fails_with, reverted
+from vsync.node_list import NodeList
+from vsync.ring.state_record import StateRecord
+from vsync.testing import SimCluster
+from vsync.testing.faults.nemesis import Traffic
+from vsync.testing.faults.node_changes import NodeChanges
+from vsync.testing.faults.setting_changes import SettingChanges
+from vsync.testing.mutants import FIRST
+from vsync.testing.quorum_rules import QuorumRules
+from vsync.testing.simulator.host import SESSION, SimNode
+from vsync.testing.simulator.options import SECOND, scaled
+from vsync.testing.simulator.plugin import Plugin
+from vsync.testing.trace import Started, Viewed
+from vsync.testing.violation import Violation
+from vsync.types import NO_RING, Entry, Member, Peer, QuorumConfig, QuorumResult, RingId, View
+
+NEVER = 10**15  #: an interval for an operator who draws no command
+PEERS = tuple(Peer(node, f"n{node}", (f"127.0.0.1:{7000 + node}",)) for node in (1, 2, 3))
+OLD, NEW = (replace(NodeList.of_file(PEERS), version=version) for version in (1, 3))
+
+
+def entry(node, node_list, last_primary, incarnation=1):
+    """The entry of a member that has stored this node list with the primary view number ``last_primary``."""
+    ring = RingId(last_primary, 1)
+    stored = {"last_primary": ring, "cluster_id": 1, "names": ((ring, node_list.digest),)}
+    return Entry(Member(node, incarnation), NO_RING, 1, {}, node_list=node_list, **stored)
+
+
+def install(rules, number, entries, primary=True):
+    """Show a view to the checker. Return the numbers of all primary views so far."""
+    members, by_node = tuple(each.member for each in entries), {each.member.node: each for each in entries}
+    view = View(RingId(number, 1), members, members, (), QuorumResult(primary), False, "test", by_node)
+    rules.on_viewed(Viewed(members[0], view))
+    return [ring.seq for ring in rules.chain]
+
+
+@fails_with(reverted(QuorumRules._node_list, "len(_clusters(view)) > 1", "False"))
+def test_a_view_of_two_clusters_has_no_newest_node_list():
+    """A disk of another cluster names a higher view, but the views of two clusters have no order."""
+    own, higher = entry(1, NEW, 10), replace(entry(2, OLD, 50), node_list=NEW)
+    assert install(QuorumRules(PEERS), 60, [own, replace(higher, cluster_id=2)], primary=False) == []
+    with pytest.raises(Violation, match="newest node list"):
+        install(QuorumRules(PEERS), 60, [own, higher])
+
+
+@fails_with(reverted(QuorumRules._via_new_beginning, "return all(", "return False and all("))
+def test_an_older_node_list_counts_after_all_disks_with_the_newer_one_are_lost():
+    """All nodes store view 30 and crash before they install it, so the checker never sees the new beginning."""
+
+    def play(lost_disks):
+        rules = QuorumRules(PEERS)
+        install(rules, 20, [entry(node, NEW, 10) for node in (1, 2)])
+        for node in (1, 2, 3):
+            rules.on_started(Started(Member(node, 2), kept=node not in lost_disks))
+        return install(rules, 40, [entry(node, OLD, 30, incarnation=3) for node in (1, 2, 3)])
+
+    assert play(lost_disks={1, 2}) == [20, 40]
+    with pytest.raises(Violation, match="the node list goes from"):
+        play(lost_disks={1})
+
+
+@fails_with(reverted(QuorumRules.found_on_disk, FIRST, "return"))
+def test_the_rules_know_a_node_list_that_was_stored_just_before_a_crash():
+    """No view has reported that list, and the next view replaces its settings with those of an edited file."""
+    with SimCluster(n=1) as cluster:
+        cluster.settle()
+        node = cluster[1]
+        node.crash()
+        record = StateRecord.decode(node.disk)
+        node.disk = replace(record, node_list=replace(record.node_list, version=2)).encode()
+        lease = 2 * node.config.timing.lease
+        node.config = replace(node.config, timing=replace(node.config.timing, lease=lease))
+        node.start()
+        cluster.settle()
+        assert cluster.checkers.quorum.node_list.settings.timing.lease == lease
+
+
+@fails_with(reverted(SimNode._input, "self._carrying", "False"))
+def test_a_client_that_answers_immediately_does_not_overtake_the_outputs_of_its_node():
+    """Its request was handled in the middle of a list of outputs, so the checkers saw events out of order."""
+    order = []
+
+    class Eager(Plugin):
+        def reply(self, node, session, rid, ok, data):
+            if rid == 100:
+                node.request(SESSION, 101, "sim", "send", {})
+            order.append(rid)
+
+    with SimCluster(n=1, plugins=[Eager()]) as cluster:
+        cluster.settle()
+        cluster[1].request(SESSION, 100, "sim", "send", {})
+        assert order == [100, 101]
+
+
+@fails_with(reverted(Traffic.stop, "node.recorder.hush()", "pass"))
+def test_conversations_end_with_the_traffic():
+    """On a slow ring, sixty messages that each wait for the previous one take longer than EVS-E26 allows."""
+    with SimCluster(n=3) as cluster:
+        cluster.settle()
+        cluster[1].send(chat=60)
+        cluster.run_until(lambda: len(cluster[1].delivered) >= 3, 1)
+        Traffic(cluster).stop()
+        sent = cluster[1].recorder.number
+        cluster.settle()
+        assert cluster[1].recorder.number == sent < 60
+
+
+@fails_with(reverted(NodeChanges._replace, "self._disks_lost |=", "_ ="))
+def test_the_operator_writes_the_files_after_replacing_the_last_disk():
+    """All three machines are replaced, and their files differ. No view is primary until the files are equal."""
+    operator = NodeChanges(1, NEVER)
+    with SimCluster(n=3, timing=scaled(0.1), plugins=[operator]) as cluster:
+        cluster.settle()
+        node_list = operator.node_list()
+        for node in (1, 2, 3):
+            operator._replace(node, node_list)
+        cluster[1].config = replace(cluster[1].config, peers=(*PEERS[:2], replace(PEERS[2], votes=2)))
+        cluster.advance(1)
+        assert operator.disorder() == "no view is primary"
+        operator.settle(cluster)
+        cluster.run_until(lambda: not operator.disorder(), 4 * cluster.patience / SECOND, "a primary view")
+
+
+@fails_with(reverted(SettingChanges.settle, "not agreed or ", ""))
+def test_the_operator_makes_the_files_equal_while_no_settings_are_agreed():
+    """The files count then, and no view is primary while their ``[quorum]`` sections differ."""
+    operator = SettingChanges(1, NEVER)
+    cluster = SimCluster(n=3, timing=scaled(0.1), plugins=[operator])
+    cluster[2].config = replace(cluster[2].config, quorum=QuorumConfig("last_man_standing"))
+    with cluster:
+        cluster.advance(1)
+        assert not cluster[1].view.primary
+        operator.settle(cluster)
+        cluster.settle()
+        assert cluster[1].view.primary
