@@ -3,7 +3,8 @@
     python -m dlm.testing.swarm.mutants --seeds 1..300 --jobs 2     all of them; 1 if one is not found
     python -m dlm.testing.swarm.mutants deferred                    those whose name contains a word
 
-No seed is picked for a mutant. A seed counts only if it breaks no rule without the mutant.
+A seed counts only if it breaks no rule without the mutant. The tests try the ``seed`` of a mutant first; this
+command ignores it, so that its rates are unbiased.
 """
 
 from __future__ import annotations
@@ -29,26 +30,27 @@ __all__ = ["MUTANTS", "broken_rule", "main"]
 
 MUTANTS = (
     Mutant("a private name is used without its deferred changes", "GRANT-Q2",
-        (TableState.own, "entry if entry.change_number == self.change_number else self.find(key)", "entry")),
+        (TableState.own, "entry if entry.change_number == self.change_number else self.find(key)", "entry"),
+        seed=59),
     Mutant("stricter options shorten a grace period", "GRANT-Q2",
-        (deferred_replies.known_here, " and table.spaces.changed_at(key) <= lease.agreed_position", "")),
+        (deferred_replies.known_here, " and table.spaces.changed_at(key) <= lease.agreed_position", ""), seed=106),
     Mutant("a forced release waits for no holder", "GRANT-Q2",
-        (FormerHolders.released, FIRST, "return")),
+        (FormerHolders.released, FIRST, "return"), seed=36),
     Mutant("a holder that has not confirmed a forced release keeps its lease", "GRANT-Q2",
-        (TakenLocks.give_notice, "self._hold_lease(session)", "pass")),
+        (TakenLocks.give_notice, "self._hold_lease(session)", "pass"), seed=7),
     Mutant("a node that has missed a forced release waits for no holder", "GRANT-Q2",
-        (FormerHolders.installed, "if witnesses:", "if False:")),
+        (FormerHolders.installed, "if witnesses:", "if False:"), seed=55),
     Mutant("a refused multi-lock reviews a name that has gone", "EVS-E28",
-        (Table.after_operation, "self.names.get(key)", "self.names[key]")),
+        (Table.after_operation, "self.names.get(key)", "self.names[key]"), seed=6),
     Mutant("a grant goes by options that only its node has", "GRANT-Q2",
         (deferred_replies.stable_after, "table.spaces.changed_at(handle.key)", "0"),
-        (Replies._nothing_waits, "table.spaces.last_change > replica.replay_log.stable", "False")),
+        (Replies._nothing_waits, "table.spaces.last_change > replica.replay_log.stable", "False"), seed=118),
     Mutant("a converting handle forgets that it may get another mode", "GRANT-Q2",
-        (conversion.certain_mode, FIRST, "flags &= ~(Flag.ALTPR | Flag.ALTCW)")),
+        (conversion.certain_mode, FIRST, "flags &= ~(Flag.ALTPR | Flag.ALTCW)"), seed=43),
     Mutant("a command that turns fencing on leaves absent nodes alone", "FAILURE",
-        (LockspaceAccess.set_options, "self._view if PLAIN.changed(changes).fencing else None", "None")),
+        (LockspaceAccess.set_options, "self._view if PLAIN.changed(changes).fencing else None", "None"), seed=2),
     Mutant("a failure without names clears an earlier one", "FAILURE",
-        (FailureRecovery._needed_before, FIRST, "return 0")),
+        (FailureRecovery._needed_before, FIRST, "return 0"), seed=166),
 )  # fmt: skip
 
 

@@ -6,20 +6,19 @@ import pytest
 
 from dlm.testing.mutants import MUTANTS, main
 from tests.mutation import case_id
-from vsync.testing.mutants import Mutant, hunt
+from vsync.testing.mutants import LIMIT, Mutant, hunt
 
 pytestmark = pytest.mark.long
 
-OTHERS = 100  #: seeds to look at if the known one does not catch it any more
 
-
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("mutant", MUTANTS, ids=case_id)
 def test_caught(mutant: Mutant) -> None:
     """At the seed that has caught it before; else, as other changes make other runs of it, at one of many.
 
     A seed that fails without the mutant, too, is a bug, and ``hunt`` says so.
     """
-    seeds = [mutant.seed, *range(1, OTHERS + 1)]
+    seeds = [mutant.seed, *range(1, LIMIT + 1)]
     assert hunt(mutant, seeds) is not None, f"survives: {mutant.name}; see python -m dlm.testing.mutants"
 
 

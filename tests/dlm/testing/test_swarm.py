@@ -19,8 +19,10 @@ from dlm.testing.programs.plugin import Programs
 from dlm.testing.swarm import coverage
 from dlm.testing.swarm.budgets import TINY, shrunk
 from dlm.testing.swarm.command import PROG, main
+from dlm.testing.swarm.mutants import MUTANTS, broken_rule
 from dlm.testing.swarm.run import Outcome, run_seed
 from tests.effort import effort, source_seed
+from tests.mutation import case_id
 from tests.seeds import SEEDS
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.tools.spread import spread
@@ -129,3 +131,11 @@ def test_300_seeds_reach_nearly_all_statements() -> None:
 def test_coverage_counts_each_file_of_its_packages() -> None:
     files = {Path(file).name for file, _ in coverage.statements()}
     assert {"table.py", "resource.py", "replies.py", "lease.py"} <= files
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("index", range(len(MUTANTS)), ids=[case_id(mutant) for mutant in MUTANTS])
+def test_a_mutant_is_found(index: int) -> None:
+    """The known seed comes first. The search behind it is long, because only one seed in 200 finds the rarest."""
+    assert any(broken_rule(index, seed) for seed in (MUTANTS[index].seed, *range(1, 1001)))

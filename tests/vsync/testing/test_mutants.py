@@ -6,7 +6,7 @@ import pytest
 
 from tests.mutation import case_id
 from vsync.ring.ordering import token_visit
-from vsync.testing.mutants import MUTANTS, Mutant, hunt, main
+from vsync.testing.mutants import LIMIT, MUTANTS, Mutant, hunt, main
 
 pytestmark = pytest.mark.long
 
@@ -20,10 +20,11 @@ RARE = {
 }
 
 
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("mutant", [m for m in MUTANTS if m.name not in RARE], ids=case_id)
 def test_caught(mutant: Mutant) -> None:
     """At the seed that has caught it before; else, as options are drawn anew now and then, at one of many."""
-    seeds = [mutant.seed, *range(1, 101)]
+    seeds = [mutant.seed, *range(1, LIMIT + 1)]
     assert hunt(mutant, seeds) is not None, f"survives: {mutant.name}; see python -m vsync.testing.mutants"
 
 
