@@ -9,6 +9,7 @@ import shutil
 import signal
 import struct
 import subprocess
+import sys
 import tempfile
 import tomllib
 import zlib
@@ -26,19 +27,28 @@ NAMES = "abc"
 LIMIT_S = 40.0
 CONFIGS = ("cluster.toml", "remote.toml")
 PORT = re.compile(r'(?<=:)\d+(?=")')
-RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/cluster.toml"))
-FIRST = Path(__file__).with_name("78ab309")
-LAST = Path(__file__).with_name("4fc77d6")
-#: For tests of what only the folder of the first release has.
-first_release = pytest.mark.parametrize("release", [FIRST], indirect=True, ids=lambda path: path.name)
-#: For tests of mixed rings: only the last release forms one with today's.
-last_release = pytest.mark.parametrize("release", [LAST], indirect=True, ids=lambda path: path.name)
-#: For tests of what came after the first one.
-later_releases = pytest.mark.parametrize(
-    "release", [path for path in RELEASES if path != FIRST], indirect=True, ids=lambda path: path.name
-)
+#: Oldest first. The second and the third both call themselves 0.2.0.
+RELEASES = [Path(__file__).with_name(commit) for commit in ("78ab309", "4fc77d6", "68a3f4d")]
+FIRST, SECOND, LAST = RELEASES[0], RELEASES[1], RELEASES[-1]
 SLOT, SECTOR = 64 * 1024, 512  #: of the file ``record``
 SLOT_HEAD = struct.Struct(">8sQII")  #: magic, number, length of the body, its CRC-32; then the CRC-32 of this
+
+
+def for_releases(*releases: Path) -> pytest.MarkDecorator:
+    """Return a mark that runs a test for these releases only."""
+    return pytest.mark.parametrize("release", releases, indirect=True, ids=lambda path: path.name)
+
+
+first_release = for_releases(FIRST)  #: for tests of what only its directory has
+later_releases = for_releases(*RELEASES[1:])  #: for tests of features that the first release lacks
+managed_releases = for_releases(*RELEASES[2:])  #: those with ``vsync init`` and kept locks
+last_release = for_releases(LAST)  #: for tests of mixed rings: no other release forms one with the current code
+
+
+def version_of(release: Path) -> str:
+    """Return the version of a release's wheel."""
+    (wheel,) = release.glob("*.whl")
+    return wheel.name.split("-")[1]
 
 
 class Package(NamedTuple):
@@ -51,6 +61,14 @@ class Package(NamedTuple):
     def env(self) -> dict[str, str]:
         env = {key: value for key, value in os.environ.items() if not key.startswith(("PYTHONPATH", "VSYNC_"))}
         return env if self.modules is None else env | {"PYTHONPATH": str(self.modules)}
+
+    @classmethod
+    def install(cls, release: Path, directory: Path) -> Package:
+        """Install the wheel of a release in a directory of its own."""
+        (wheel,) = release.glob("*.whl")
+        pip = [sys.executable, "-m", "pip", "install", "-q", "--disable-pip-version-check", "--no-index"]
+        subprocess.run([*pip, "--no-deps", "--target", directory, wheel], check=True, timeout=100)
+        return cls(directory / "bin", directory)
 
     def run(self, program: str, *words: str | Path) -> subprocess.CompletedProcess[str]:
         """Run ``vsync``, ``dlm`` or ``vsyncd`` to its end."""
@@ -79,9 +97,10 @@ class Cluster:
         for key in (*release.glob("*.key"), *release.glob("*.keys")):
             shutil.copyfile(key, self.folder / key.name)
             (self.folder / key.name).chmod(0o600)  # git does not keep that
+        moves = {f":{stored}": f":{port}" for stored, port in ports.items()}
         for state in source.glob("*.state") if states else ():
             record = shutil.copytree(state, self.folder / state.name) / "record"
-            record.write_bytes(with_ports(record.read_bytes(), ports))
+            record.write_bytes(with_addresses(record.read_bytes(), moves))
 
     def remote_url(self, key: str = "live.key") -> str:
         """What a remote client connects to, at the node that was started with ``remote.toml``."""
@@ -154,10 +173,10 @@ class Cluster:
         shutil.rmtree(self.folder)
 
 
-def with_ports(record: bytes, ports: Mapping[str, str]) -> bytes:
-    """The file ``record`` as it would be had the nodes other ports: what it says goes before the configuration.
+def with_addresses(record: bytes, moves: Mapping[str, str]) -> bytes:
+    """Return the file ``record`` with parts of its addresses replaced, because it overrides the configuration.
 
-    All ports have five digits, so only the checksums change.
+    Each replacement has the length of the original, so only the checksums change.
     """
     slots = []
     for start in (0, SLOT):
@@ -166,9 +185,9 @@ def with_ports(record: bytes, ports: Mapping[str, str]) -> bytes:
         if number:
             assert magic == b"vsync-2\n"
             body, rest = slot[SECTOR : SECTOR + length], slot[SECTOR + length :]
-            for former, port in ports.items():
-                assert len(former) == len(port)
-                body = body.replace(f":{former}".encode(), f":{port}".encode())
+            for before, after in moves.items():
+                assert len(before) == len(after)
+                body = body.replace(before.encode(), after.encode())
             head = SLOT_HEAD.pack(magic, number, length, zlib.crc32(body))
             head += struct.pack(">I", zlib.crc32(head))
             slot = head + slot[len(head) : SECTOR] + body + rest

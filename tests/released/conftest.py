@@ -1,7 +1,7 @@
 """What former releases promised, kept by every later one: stored data opens, programs run, clusters are upgraded.
 
-Each release has a folder here, named by its commit; a test runs once for each, unless it is marked
-``first_release``, ``later_releases`` or ``last_release``. All keys are throw-away test data. A folder holds::
+Each release has a folder here, named by its commit; a test runs once for each, unless a mark from
+``cluster.py`` selects some of them. All keys are throw-away test data. A folder holds::
 
     *.whl                       the release itself, by ``pip wheel --no-deps .``
     cluster.toml, cluster.key   three nodes a, b and c, with relative paths
@@ -12,10 +12,10 @@ Each release has a folder here, named by its commit; a test runs once for each, 
     facts.json                  what the release reads in the state directories, by ``tests/released/facts.py``
     surface.json                what programs and scripts can name, by ``tests/released/surface.py``
     every-key.toml              a configuration with every key that the release knows
+    examples/                   the Python blocks of README.md and docs/, with the output that is shown for them
 
 That of the first release also has::
 
-    examples/                   of README.md and docs/*.md the code blocks with Python or commands
     tests/                      tests of the release that use public names, as they were, and what they need
 
 Those of later ones also have::
@@ -25,15 +25,21 @@ Those of later ones also have::
     limits.record.xz            a lock recording that reaches the table's limits, by ``tests/released/limits.py``
     api.json                    entry points, metrics, keys of the configuration, bases of errors, fields of tuples
 
-A further release is added by making such a folder with its own programs. What is in one is never changed: users
-have it on their disks.
+Since 68a3f4d they also have::
+
+    managed/p, q, r             nodes made by ``vsync init`` and ``join``, after a key rotation; paths are relative
+    managed/*.key               client keys; r was down when ``revoked.key`` was revoked, so its key store is older
+    managed/*.invitation        an open invitation and a revoked one
+
+To add a release, make such a folder with that release's own programs, and append it to ``RELEASES`` in
+``cluster.py``. Existing files never change, because users have the same data on their disks.
 """
 
 from __future__ import annotations
 
-import subprocess
+import functools
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -56,13 +62,15 @@ def today() -> Package:
 
 
 @pytest.fixture(scope="session")
-def old(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Package:
+def installed(tmp_path_factory: pytest.TempPathFactory) -> Callable[[Path], Package]:
+    """A function that returns the package of any release. Each is installed only once."""
+    return functools.cache(lambda release: Package.install(release, tmp_path_factory.mktemp(release.name)))
+
+
+@pytest.fixture(scope="session")
+def old(release: Path, installed: Callable[[Path], Package]) -> Package:
     """The release, installed in a folder of its own."""
-    folder = tmp_path_factory.mktemp(release.name)
-    (wheel,) = release.glob("*.whl")
-    pip = [sys.executable, "-m", "pip", "install", "-q", "--disable-pip-version-check", "--no-index", "--no-deps"]
-    subprocess.run([*pip, "--target", folder, wheel], check=True, timeout=100)
-    return Package(folder / "bin", folder)
+    return installed(release)
 
 
 @pytest.fixture

@@ -20,6 +20,7 @@ from tests.released.cluster import LIMIT_S, NAMES, Cluster, Package
 
 NAMES_AT_ONCE = 100
 VACATED = 1100  #: more shared names than a table remembers without locks
+GRANTS = 3000  #: more than the smaller blocks of fencing tokens contain
 ROUNDS = 12  #: more than make a shared name private again
 
 
@@ -30,6 +31,14 @@ def make_private_again(here: dlm.Client, there: dlm.Client) -> None:
         for _ in range(ROUNDS):
             here.acquire("demoted").release(wait=True)
         there.acquire("demoted").release(wait=True)
+
+
+def reserve_fences(locks: dlm.Client) -> None:
+    """Use a private name until it gets the largest block of fencing tokens, and then in an ordered operation."""
+    with locks.lock("busy", dlm.Mode.NL):
+        for _ in range(GRANTS):
+            locks.acquire("busy").release(wait=True)
+        locks.acquire_all("busy", "unused").release()
 
 
 def vacate_names(here: dlm.Client, there: dlm.Client) -> None:
@@ -61,6 +70,7 @@ def main(release: Path) -> None:
                 print(recorder.stderr.readline(), end="")
                 with dlm.connect(cluster.url("a")) as here, dlm.connect(cluster.url("b")) as there:
                     make_private_again(here, there)
+                    reserve_fences(here)
                     vacate_names(here, there)
                     with dlm.connect(cluster.remote_url()) as user:
                         create_spaces(user, "user")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 import pkgutil
 import tomllib
@@ -60,3 +61,13 @@ def test_every_metric_is_there(api: dict[str, Any], mixed: Cluster) -> None:
     with exporter(mixed.url("b")) as port:
         becomes(lambda: get(port, "/readyz"), (200, "ok\n"))
         becomes(lambda: missing(get(port, "/metrics")[1]), [])  # a link has no round trip before its first ping
+
+
+def test_every_function_is_there_and_is_awaited_as_before(api: dict[str, Any]) -> None:
+    """This includes special methods, and classes such as ``Service`` that are outside the main modules."""
+    for name, known in api["names"].items():
+        if known["kind"] in ("function", "async"):
+            parent, _, attribute = name.rpartition(".")  # a module may have the same name as the function
+            function = getattr(pkgutil.resolve_name(parent), attribute)
+            assert callable(function), name
+            assert inspect.iscoroutinefunction(function) == (known["kind"] == "async"), name

@@ -22,9 +22,10 @@ def test_members_hear_each_other_and_no_write_is_lost(fresh, old, today):
     fresh.together()
     clients = {name: vsync.connect(fresh.url(name)) for name in NAMES}
     groups = {name: client.join("g", name) for name, client in clients.items()}
-    with pytest.raises(vsync.VsyncError, match="upgrade it"), vsync.ReplicatedDict(clients["a"], "d") as refused:
-        refused.get("k", timeout=LIMIT_S)
-    shared = {}
+    shared = {name: vsync.ReplicatedDict(client, "d") for name, client in clients.items()}
+    shared["a"].set("before", True, timeout=LIMIT_S)
+    written = {"before": True}
+    assert all(each.copy(timeout=LIMIT_S) == written for each in shared.values())
     for name in NAMES:
         fresh.leave(name)
         fresh.start(name, today)
@@ -39,7 +40,8 @@ def test_members_hear_each_other_and_no_write_is_lost(fresh, old, today):
             assert [member.data.decode() for member in group.view.members] == list(NAMES)
         shared[name] = vsync.ReplicatedDict(clients[name], "d")
         shared[name].set(name, True, timeout=LIMIT_S)
-        assert all(each.copy(timeout=LIMIT_S).keys() == shared.keys() for each in shared.values())
+        written[name] = True
+        assert all(each.copy(timeout=LIMIT_S) == written for each in shared.values())
     for client in clients.values():
         client.close()
 

@@ -9,9 +9,7 @@ import pytest
 
 from dlm.replication.recording import Replay, read
 from dlm.table import protocol
-from tests.released.cluster import later_releases
-
-pytestmark = later_releases
+from tests.released.cluster import RELEASES, SECOND, later_releases
 
 
 def replayed(release: Path) -> Replay:
@@ -22,9 +20,17 @@ def replayed(release: Path) -> Replay:
     return replay
 
 
-UNRELEASED = {"FIRST_BLOCK", "OPERATION_BLOCK"}  #: no recording of a release depends on them
+SMALL_BLOCKS = {"FIRST_BLOCK", "OPERATION_BLOCK"}  #: the second release did not have these constants
+FIXED_BLOCKS = {"FENCE_BLOCK"}  #: later releases send the size of a block in the message that asks for it
+CONSTANTS = [
+    pytest.param(release, name, id=f"{release.name}-{name}")
+    for release in RELEASES[1:]
+    for name in protocol.__all__
+    if name not in (SMALL_BLOCKS if release == SECOND else FIXED_BLOCKS)
+]
 
 
+@later_releases
 def test_the_table_decides_at_its_limits_as_the_release_did(release: Path) -> None:
     replay = replayed(release)
     assert replay.problems == []
@@ -34,7 +40,7 @@ def test_the_table_decides_at_its_limits_as_the_release_did(release: Path) -> No
 
 @pytest.mark.long
 @pytest.mark.parametrize("factor", [0.5, 2])
-@pytest.mark.parametrize("name", sorted({*protocol.__all__} - UNRELEASED))
+@pytest.mark.parametrize(("release", "name"), CONSTANTS, indirect=["release"])
 def test_another_value_of_a_shared_constant_fails_the_replay(
     release: Path, monkeypatch: pytest.MonkeyPatch, name: str, factor: float
 ) -> None:

@@ -13,11 +13,23 @@ TABLE = {
     "DEMOTE_AFTER": 8, "VACANT_KEPT": 1024, "FENCE_BLOCK": 4096, "MARK_EVERY": 1024, "MAX_SPACES": 1000,
     "MAX_PER_USER": 100, "FIRST_BLOCK": 24, "OPERATION_BLOCK": 2,
 }  # fmt: skip
+TOKEN_KEY = "other members look for this key in the commit token"
 #: Those that belong to other layers: the value, and what depends on it.
 OTHERS = {
     "dlm.arguments:PERMISSIONS": (0o660, "every member makes lockspaces with it"),
     "dlm.arguments:VALUE_LIMIT": (1024, "every member makes the lockspace default with it"),
     "dlm.replication.lease:DRIFT": ((101, 99), "every member waits so much longer than a lost node's lease"),
+    "dlm.arguments:MAX_NAME": (300, "the tooz driver shortens long names to this length on every host"),
+    "dlm.node.locks.kept_locks:SECRET": (16, "any node must recognize the secret that resumes a kept lock"),
+    "dlm.replication.keep_time:KEEP_ASIDE": (0x901, TOKEN_KEY),
+    "dlm.replication.lease:ASIDE": (0x101, TOKEN_KEY),
+    "dlm.replication.present_rules:RULES_ASIDE": (0x801, TOKEN_KEY),
+    "dlm.replication.remote_holders:REMOTE_ASIDE": (0x301, TOKEN_KEY),
+    "dlm.table.grants.kept_locks:SEALED": (1 << 32, "every member stores it in a kept lock that is being broken"),
+    "vsync.keystore.contents:MAX_BYTES": (2 << 20, "every node must accept the largest key store of the others"),
+    "vsync.management.messages:MAX_REQUEST": (8192, "a join port refuses a longer request"),
+    "vsync.management.messages:VERSION": (1, "nodes fetch the key store from each other with this protocol"),
+    "vsync.node_list:DIGEST_BYTES": (16, "a node recognizes a managed cluster by a digest of this length"),
     "vsync.node_list:MAX_BYTES": (8192, "every member decides by it whether a change of the nodes is made"),
     "vsync.node_list:MAX_LINKS": (8, "a node refuses a node list with more addresses"),
     "vsync.node_list:MAX_VOTES": (1000, "a node refuses a node list with more votes"),
@@ -26,6 +38,11 @@ OTHERS = {
     "vsync.ring.membership.interrupted:MAX_NOT_RECOVERED": (16, "the quorum relies on what others remember"),
     "vsync.ring.membership.interrupted:MAX_PENDING": (16, "the quorum relies on what others remember"),
     "vsync.ring.ordering.token_visit:MAX_OUTSTANDING": (2048, "a node drops packets that are much further ahead"),
+    "vsync.replication.copy:EPOCHS_KEPT": (256, "a replica judges by it whether another has forgotten epochs"),
+    "vsync.services.groups.epochs:VOIDS": (16, "all members must remember the same void rings"),
+    "vsync.services.groups.messages:ASIDE": (0x102, TOKEN_KEY),
+    "vsync.settings:FILE_KEEP": (0x303, TOKEN_KEY),
+    "vsync.settings:FILE_SETTINGS": (0x103, TOKEN_KEY),
     "vsync.types:INDEX_BITS": (16, "every member computes the position of a message with it"),
     "vsync.types:MAX_MESSAGE": (1 << 20, "every member must take the largest message of the others"),
 }

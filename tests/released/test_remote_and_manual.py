@@ -14,7 +14,9 @@ from tests.waiting import until
 
 pytestmark = [pytest.mark.live, pytest.mark.long, later_releases]
 
-STORED_FENCE = 404448381545492486  #: the last one that the stored cluster gave
+#: The last fencing token that each stored cluster issued, and its keep time.
+STORED_FENCE = {"4fc77d6": 404448381545492486, "68a3f4d": 405058524599549953}
+STORED_KEEP_MS = {"4fc77d6": 0, "68a3f4d": 12000}
 
 
 @pytest.mark.parametrize("daemons", ["old", "today"])
@@ -27,8 +29,10 @@ def test_stored_keys_serve_clients_of_both_releases(
             cluster.start(name, old if daemons == "old" else today, config)
         assert [status["votes"] for status in cluster.together("ab")] == [3, 3]
         with vsync.connect(cluster.url("b")) as session:
-            assert session.settings()["settings"]["timing.lease_ms"] == 3000
-        fences = [STORED_FENCE]
+            settings = session.settings()["settings"]
+        assert settings["timing.lease_ms"] == 3000
+        assert settings.get("timing.keep_ms", 0) == STORED_KEEP_MS[release.name]
+        fences = [STORED_FENCE[release.name]]
         for client in (old, today):
             for url in (cluster.remote_url(), cluster.url("b")):
                 done = client.run("dlm", "run", "-u", url, "-w", "30", "x", "--", "sh", "-c", "echo $DLM_FENCE")

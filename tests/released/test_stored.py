@@ -13,9 +13,12 @@ import pytest
 
 import dlm
 import vsync
-from tests.released.cluster import LAST, NAMES, Cluster, Package
+from tests.released.cluster import LAST, LIMIT_S, NAMES, Cluster, Package, version_of
 from tests.released.facts import facts
 from tests.released.surface import answers
+
+#: The position that ``locks.table`` shows, if the table is empty at the end. Two kept locks are parked there.
+TABLE_AT = {"68a3f4d": "29"}
 
 
 def test_every_field_of_the_state_record_is_read(release: Path) -> None:
@@ -50,7 +53,7 @@ def test_a_cluster_goes_on_from_its_state_directories(release: Path, running: Cl
         assert Path(session.record()["path"]).is_file()
     fences = []
     for name in NAMES:
-        with dlm.connect(running.url(name)) as locks, locks.lock("inode/7", timeout=20) as held:
+        with dlm.connect(running.url(name)) as locks, locks.lock("inode/7", timeout=LIMIT_S) as held:
             fences.append(held.fence)
     assert fences == sorted(set(fences))
 
@@ -69,6 +72,8 @@ def test_a_recorded_lock_table_is_replayed(
     release: Path, today: Package, options: tuple[str, ...], said: str
 ) -> None:
     """As the release itself did it: every row that it printed, with every cell."""
+    if options and release.name in TABLE_AT:
+        options += ("--until", TABLE_AT[release.name])
     done = today.run("dlm", "replay", release / "locks.record", *options)
     assert done.returncode == 0, done.stderr
     assert "as it was" in done.stderr
@@ -87,8 +92,8 @@ def test_a_flight_recording_is_replayed_or_its_release_is_named(release: Path) -
         assert "VIEW" in done.stdout
         assert "every output as it was live; no rule is broken" in done.stdout
     else:
-        (wheel,) = release.glob("*.whl")
-        assert wheel.name.split("-")[1] in done.stdout + done.stderr
+        assert "Traceback" not in done.stderr
+        assert version_of(release) in done.stdout + done.stderr
 
 
 def cells(table: str) -> list[dict[str, str]]:
