@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
@@ -14,20 +15,25 @@ from typing import Any
 import pytest
 
 import dlm
+import vsync
 from dlm import Flag, Mode
-from tests.released.cluster import NAMES, Cluster, Package, first_release, last_release
+from tests.live.programs import python
+from tests.managed.hosts import Hosts
+from tests.released.cluster import LAST, NAMES, Cluster, Package, last_release, version_of
+from tests.repo.pages import ROOT
 from tests.waiting import until
 from vsync.testing.local_cluster import die_with_parent
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
 TURNS = 6  #: that every worker makes in each mixture of releases
+MAX_KEPT = 1000  #: locks that the last release keeps for one session
 
 
 class Worker:
     """A client at a node, with the package of either release."""
 
-    def __init__(self, cluster: Cluster, node: str, kind: str, package: Package) -> None:
+    def __init__(self, cluster: Cluster | Hosts, node: str, kind: str, package: Package) -> None:
         self.node = node
         self.name = f"{kind}-{node}"
         self._log = cluster.folder / f"{self.name}.worker"
@@ -53,7 +59,7 @@ class Worker:
 
 
 @contextmanager
-def at_work(cluster: Cluster, packages: dict[str, Package]) -> Iterator[list[Worker]]:
+def at_work(cluster: Cluster | Hosts, packages: dict[str, Package]) -> Iterator[list[Worker]]:
     """A worker of each release at each node."""
     workers: list[Worker] = []
     try:
@@ -73,6 +79,15 @@ def all_take_turns(workers: list[Worker]) -> None:
             lambda worker=worker: len(worker.said("turn")) >= before[worker.name] + TURNS,
             f"{TURNS} more turns of {worker.name}, which lost {worker.said('loses')}",
         )
+
+
+def check_turns(turns: list[Any]) -> None:
+    """The workers never held a lock simultaneously, and its fencing tokens rose."""
+    for name in ("one", "two"):
+        times = sorted((since, end, fence) for lock, fence, since, end in turns if lock == name)
+        for (_, end, fence), (since, _, next_fence) in pairwise(times):
+            assert end < since, "two holders at the same time"
+            assert fence < next_fence
 
 
 def leave_an_orphan(cluster: Cluster, node: str) -> None:
@@ -106,7 +121,7 @@ def operate_across_releases(cluster: Cluster, upgraded: str, old: Package, today
 @last_release
 @pytest.mark.alone  # a disk that others keep busy may delay a view change beyond the lease
 @pytest.mark.timeout(400)
-def test_a_rolling_upgrade_costs_only_the_clients_of_the_node_that_restarts(
+def test_without_a_keep_time_an_upgrade_costs_only_the_clients_of_the_node_that_restarts(
     fresh: Cluster, old: Package, today: Package
 ) -> None:
     for node in NAMES:
@@ -143,55 +158,122 @@ def test_a_rolling_upgrade_costs_only_the_clients_of_the_node_that_restarts(
         turns = [turn for worker in workers for turn in worker.said("turn")]
     for log in fresh.folder.glob("*.log"):
         assert not any(word in log.read_text() for word in ("Traceback", "diverged")), fresh.logs()
-    for name in ("one", "two"):
-        times = sorted((since, end, fence) for lock, fence, since, end in turns if lock == name)
-        for (_, end, fence), (since, _, next_fence) in pairwise(times):
-            assert end < since, "two holders at the same time"
-            assert fence < next_fence
+    check_turns(turns)
     with dlm.connect(fresh.url("c")) as locks:
         locks.acquire("orphan/c", flags=Flag.ORPHAN, timeout=20).release(wait=True)
 
 
-@first_release
-def test_a_ring_with_the_first_release_is_refused_with_advice(fresh: Cluster, old: Package, today: Package) -> None:
-    """The old nodes go on undisturbed, and all form one ring once they have been stopped and upgraded."""
-    for node in NAMES:
-        fresh.start(node, old)
-    fresh.together()
-    with dlm.connect(fresh.url("a")) as locks, locks.lock("plan", timeout=20) as held:
-        fresh.leave("c")
-        fresh.start("c", today)
-        advice = "runs release 0.1.0, which forms no ring with this release: run 0.2.0 on all nodes first"
-        until(lambda: advice in (fresh.folder / "c.log").read_text(), "the advice in the log")
-        until(lambda: advice in str(fresh.status("c")), "the advice in the status")
-        found = json.loads(today.run("vsync", "check", "--json", "--url", fresh.url("c")).stdout)["findings"]
-        assert any(row["remedy"].startswith("run 0.2.0 on all nodes first") for row in found), found
-        assert not until(lambda: fresh.status("c")["view"], "a view")["primary"]
-        assert held.wait_valid(20)
-    for node in "ab":
-        fresh.leave(node)
-    for node in "ab":
-        fresh.start(node, today)
-    fresh.together()
-    with dlm.connect(fresh.url("c")) as locks, locks.lock("plan", timeout=20) as after:
-        assert after.fence > held.fence
+@pytest.fixture
+def managed(old: Package, today: Package) -> Iterator[Hosts]:
+    """Three nodes made by the release's ``vsync init`` and ``join``. A node that is restarted is upgraded."""
+    with Hosts() as hosts:
+        hosts.env = old.env
+        hosts.three()
+        hosts.together(NAMES)
+        until(lambda: hosts.votes("a") == dict.fromkeys(NAMES, 1), "a vote for each node")
+        hosts.env = today.env
+        yield hosts
+        print(hosts.logs())
+        for log in hosts.folder.glob("*/vsyncd.log"):
+            assert not any(word in log.read_text() for word in ("Traceback", "diverged"))
+
+
+@contextmanager
+def holding(hosts: Hosts, package: Package, sessions: list[tuple[str, int, str]]) -> Iterator[Callable[[], None]]:
+    """Run ``holder.py`` for each node, number of locks and kind. Yield a function that checks all their locks."""
+
+    def table(node: str) -> dict[str, list[tuple[int, bool]]]:
+        with dlm.connect(hosts.url(node)) as locks:
+            rows = locks.ls(f"held/{node}/", limit=None)
+        return {row.name.decode(): [(each.fence, each.parked) for each in row.holders] for row in rows}
+
+    def all_valid(program: subprocess.Popen[str]) -> bool:
+        print(file=program.stdin, flush=True)
+        report = json.loads(program.stdout.readline())
+        assert not report["lost"]
+        return report["valid"]
+
+    def check() -> None:
+        for program in programs:
+            until(lambda program=program: all_valid(program), "valid locks")
+        for node in NAMES:
+            until(lambda node=node: table(node) == granted[node], f"all locks resumed at {node}, with their tokens")
+
+    programs, granted = [], {node: {} for node in NAMES}
+    with ExitStack() as stack:
+        for number, (node, count, kind) in enumerate(sessions):
+            words = (
+                Path(__file__).with_name("holder.py"),
+                hosts.url(node),
+                f"held/{node}/{number}",
+                str(count),
+                kind,
+            )
+            programs.append(stack.enter_context(python(*words, env=package.env, stdin=subprocess.PIPE)))
+            fences = json.loads(programs[-1].stdout.readline())
+            assert len(fences) == count
+            granted[node] |= {name: [(fence, False)] for name, fence in fences.items()}
+        check()
+        yield check
+        for program in programs:
+            program.communicate(timeout=90)
+            assert program.returncode == 0
+
+
+def upgrade(hosts: Hosts, node: str) -> None:
+    hosts.stop(node)
+    hosts.start(node)
+    hosts.together(NAMES)
+
+
+def check_pending_upgrade(hosts: Hosts, at: str, pending: str) -> None:
+    """``vsync status`` and ``vsync check`` name exactly the nodes in ``pending``."""
+    versions = [version_of(LAST) if node in pending else vsync.__version__ for node in NAMES]
+    until(lambda: [row.get("version") for row in hosts.status(at)["facts"]] == versions, f"the versions {versions}")
+    advice = [f"{', '.join(pending)} to {vsync.__version__}"] if pending else []
+    assert re.findall(r"Upgrade (.*\S)", hosts(at, "status")) == advice
+    findings = json.loads(hosts.attempt(at, "check", "--json").stdout)["findings"]
+    remedies = [row["remedy"] for row in findings if row["check"] == "versions"]
+    assert remedies == [f"upgrade {each}, one node at a time" for each in advice]
 
 
 @last_release
-def test_a_cluster_is_not_adopted_beside_the_last_release(fresh: Cluster, old: Package, today: Package) -> None:
-    """That node could not read the node list any more, whether it is a member or away."""
+@pytest.mark.alone  # each restart must fit into the keep time of ``vsync init``
+@pytest.mark.timeout(400)
+def test_a_rolling_upgrade_of_a_managed_cluster_loses_no_lock(managed: Hosts, old: Package, today: Package) -> None:
+    """The settings are those of ``vsync init``.
 
-    def refusal() -> str:
-        done = today.run("vsync", "adopt", "--url", fresh.url("a"))
-        assert done.returncode == 1, done
-        return done.stderr
+    The full sessions use ``keep=True``. Other locks become kept during the stop, and how many of those the old
+    daemon handles within one lease depends on the machine's load. The next test has thousands of them.
+    """
+    sessions = [(node, *locks) for node in NAMES for locks in ((MAX_KEPT, "kept"), (20, "default"))]
+    with holding(managed, old, sessions) as check_locks, at_work(managed, {"old": old, "new": today}) as workers:
+        all_take_turns(workers)
+        for done, node in enumerate(NAMES, 1):
+            upgrade(managed, node)
+            check_locks()
+            all_take_turns(workers)
+            check_pending_upgrade(managed, node, NAMES[done:])
+        for worker in workers:
+            assert (worker.said("loses"), len(worker.said("begins"))) == ([], 1), worker.name
+        check_turns([turn for worker in workers for turn in worker.said("turn")])
 
-    for node in NAMES:
-        fresh.start(node, old if node == "c" else today)
-    fresh.together()
-    assert "only while all nodes are members, and upgraded" in refusal()
-    fresh.leave("c")
-    fresh.together("ab")
-    assert "only while all nodes are members; start c" in refusal()
-    fresh.start("c", old)
-    fresh.together()
+
+@last_release
+@pytest.mark.alone
+@pytest.mark.timeout(400)
+def test_a_busy_node_loses_no_lock_if_the_lease_is_raised_first(managed: Hosts, old: Package) -> None:
+    """The two commands come from the manual."""
+    section = (ROOT / "docs/operating.md").read_text().partition("\n## Upgrade\n")[2].partition("\n## ")[0]
+    raising, lowering = (line.split() for line in re.findall(r"^ +vsync (config set .*)", section, re.MULTILINE))
+    before = json.loads(managed("a", "config", "show", "--json"))["settings"]
+    with holding(managed, old, [("b", MAX_KEPT, "default")] * 10) as check_locks:
+        done = old.run("vsync", *raising, "--url", managed.url("a"))
+        assert done.returncode == 0, done.stderr
+        for node in NAMES:
+            upgrade(managed, node)
+            check_locks()
+        managed("a", *lowering)
+        managed.together(NAMES)
+        assert json.loads(managed("a", "config", "show", "--json"))["settings"] == before
+        check_locks()
