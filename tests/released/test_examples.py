@@ -8,6 +8,8 @@ import gc
 import inspect
 import re
 import shlex
+import signal
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -16,11 +18,35 @@ import pytest
 
 import dlm
 import vsync
+from tests.live.programs import python
 from tests.released import surface
-from tests.released.cluster import first_release
+from tests.released.cluster import (
+    FIRST,
+    LAST,
+    LIMIT_S,
+    NAMES,
+    RELEASES,
+    SECOND,
+    Cluster,
+    Package,
+    first_release,
+    later_releases,
+)
+from tests.repo.pages import blocks
 from vsync.testing.local_cluster import free_ports
 
-PAGES = sorted(Path(__file__).parent.glob("*/examples/*.md"))
+ALL_PAGES = [
+    page for release in RELEASES for page in sorted(release.glob("examples/*.md")) if page.stem != "pytest"
+]
+#: Pages whose examples build on each other. Since the third release, only the pages for developers do that.
+PAGES = [page for page in ALL_PAGES if page.parents[1] in (FIRST, SECOND) or page.stem in ("services", "testing")]
+#: On the other pages each example is a whole program, and some have their output below them.
+WHOLE = {
+    f"{page.parts[-3]}-{page.stem}-{number}": (program, output)
+    for page in ALL_PAGES
+    for number, (program, output) in enumerate(blocks(page, "python"), 1)
+    if page not in PAGES and not program.startswith("#!")
+}
 #: A node alone, which need not wait long for locks of a former life.
 CONFIG = """
 [cluster]
@@ -44,7 +70,7 @@ ALONE = ("vsync bench", "vsync demo", "vsync keygen", "dlm bench", "dlm replay",
 
 
 def programs(page: Path) -> list[str]:
-    """Its Python. Scripts with a ``#!`` are programs of others, and use nothing of ours."""
+    """Its Python. Scripts with a ``#!`` are fence agents, or belong to ``test_framework_examples.py``."""
     return re.findall(r"^```python\n((?!#!).*?)^```", page.read_text(), re.DOTALL | re.MULTILINE)
 
 
@@ -100,6 +126,53 @@ def test_the_programs_of_a_page_run(page: Path, node: vsync.Node) -> None:
             pass
     names.clear()
     gc.collect()
+
+
+@pytest.fixture(scope="module")
+def terminal(today: Package) -> Iterator[dict[str, str]]:
+    """The environment of a program at one of three nodes with a keep time, which the manual assumes."""
+    with Cluster(LAST, states=False) as cluster:
+        for name in NAMES:
+            cluster.start(name, today)
+        cluster.together()
+        with dlm.connect(cluster.url("a")) as locks:
+            locks.acquire("ready", timeout=LIMIT_S).release(wait=True)
+        today.run("vsync", "config", "set", "timing.keep_ms=10s", "--url", cluster.url("a")).check_returncode()
+        cluster.together()
+        yield today.env | {"VSYNC_URL": cluster.url("a"), "PYTHONUNBUFFERED": "1"}
+
+
+@pytest.mark.live
+@pytest.mark.long
+@pytest.mark.parametrize("name", WHOLE)
+def test_a_whole_program_runs(name: str, terminal: dict[str, str], tmp_path: Path) -> None:
+    program, output = WHOLE[name]
+    # The same example of the current manual may be running on this port.
+    program = program.replace("127.0.0.1:7420", f"127.0.0.1:{free_ports(1)[0]}")
+    with python("-c", program, env=terminal, cwd=tmp_path, stderr=subprocess.PIPE) as process:
+        if "runs until Ctrl-C" in program:
+            assert re.search(r"\d{15}$", process.stdout.readline())
+            process.send_signal(signal.SIGINT)
+            assert process.wait(90) == -signal.SIGINT
+        else:
+            printed, errors = process.communicate(timeout=90)
+            assert (process.returncode, errors) == (0, "")
+            assert not re.search(r"not free|stopped|interrupted|another host", printed)
+            assert output in (None, printed)
+
+
+@later_releases
+@pytest.mark.live
+@pytest.mark.long
+def test_the_examples_of_the_pytest_plugin_pass(release: Path, today: Package, tmp_path: Path) -> None:
+    text = "\n".join(programs(release / "examples/pytest.md"))
+    (tmp_path / "test_mine.py").write_text(text)
+    env = today.env | {"VSYNC_URL": str(tmp_path / "nobody.sock")}
+    options = "-q", "--strict-markers", "-Werror", "-pno:hypothesispytest"
+    with python("-m", "pytest", *options, env=env, cwd=tmp_path) as process:
+        printed = process.communicate(timeout=200)[0]
+    assert process.returncode == 0, printed
+    assert f"{text.count('def test_')} passed" in printed
 
 
 @first_release
