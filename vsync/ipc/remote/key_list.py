@@ -20,6 +20,8 @@ from vsync.ipc.remote.tls import node_context, pem_parts, reason
 __all__ = ["MAX_ID", "ClientKey", "KeyList", "read_key_list"]
 
 MAX_ID = (1 << 31) - 1  #: of a user or a group
+#: Never reword this, not even its comment. The fingerprint covers all of ``KeyList.text``, and nodes compare their
+#: fingerprints: during a rolling upgrade, any change makes ``vsync check`` report that equal lists differ.
 _HEAD = "# Written by vsync clients. Keep it secret, and the same on all nodes.\nversion = 1\n"
 
 
