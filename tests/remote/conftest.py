@@ -38,8 +38,9 @@ class Site(RemoteAccess):
 
 
 @pytest.fixture(scope="module")
-def running():
-    site = Site(LocalCluster())
+def running(request):
+    """A module that is about other settings names them in ``TIMING``."""
+    site = Site(LocalCluster(timing=getattr(request.module, "TIMING", None)))
     with site.cluster:
         yield site
 

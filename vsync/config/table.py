@@ -138,6 +138,6 @@ class Section:
         # bool is an int to Python, but `votes = true` is a mistake.
         if not isinstance(value, kind) or isinstance(value, bool):
             # The contents of a list or a table are not quoted, because they may include a key or a password.
-            found = {list: "a list", dict: "a table"}.get(type(value)) or repr(value)
+            found = "a list" if isinstance(value, list) else "a table" if isinstance(value, dict) else repr(value)
             self.fail(key, f"must be {wanted}, not {found}")
         return value

@@ -167,7 +167,7 @@ def _is_refused(locks: dlm.Client) -> bool:
 
 def test_a_leaving_node_ends_its_handles_first(cluster: LocalCluster) -> None:
     with dlm.connect(cluster["a"].url) as at_a, dlm.connect(cluster["b"].url) as at_b:
-        held = at_a.acquire("leaves", timeout=LONG_S)
+        held = at_a.acquire("leaves", timeout=LONG_S, keep=False)
         assert cluster.leave("a") == 0
         assert held.lost.reason == "leaving"
         with at_b.lock("leaves", timeout=LONG_S) as new:
