@@ -22,6 +22,7 @@ from tests.packages.support import (
     run_demo,
     run_init_and_join,
 )
+from tests.released.cluster import LAST
 
 PIP = (sys.executable, "-m", "pip", "-q")
 
@@ -54,11 +55,23 @@ def test_the_containerfile_copies_each_package():
     assert set(re.findall(r"(?m)^COPY (\w+) \1$", (ROOT / CONTAINERFILE).read_text())) == set(PACKAGES)
 
 
+@pytest.fixture(scope="module")
+def wheel(sdist, offline):
+    run(*PIP, "wheel", "--no-deps", "--no-cache-dir", "-w", sdist.parent, sdist, env=PLAIN | offline)
+    return sdist.with_name(f"vsync-{VERSION}-py3-none-any.whl")
+
+
 @pytest.mark.long
 @pytest.mark.live
-def test_the_wheel_alone_runs_the_demo(sdist, offline, tmp_path):
-    run(*PIP, "wheel", "--no-deps", "--no-cache-dir", "-w", tmp_path, sdist, env=PLAIN | offline)
-    program = installed(tmp_path / f"vsync-{VERSION}-py3-none-any.whl", tmp_path / "venv", offline)
+def test_pip_upgrades_the_last_release_and_the_demo_runs(wheel, offline, tmp_path):
+    (released,) = LAST.glob("*.whl")
+    run_demo(installed(wheel, tmp_path / "venv", offline, over=released))
+
+
+@pytest.mark.long
+@pytest.mark.live
+def test_the_wheel_alone_runs_the_demo(wheel, offline, tmp_path):
+    program = installed(wheel, tmp_path / "venv", offline)
     run_demo(program)
     run_init_and_join(program)
     run(program, "install", "--root", tmp_path / "root")  # this imports every command
