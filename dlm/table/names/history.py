@@ -17,6 +17,8 @@ Other nodes know of a private name only that it is private, until its locks are 
 
 ``dlm.table.grants.resource`` and ``dlm.table.table`` record each change once, at the cost of two tuples and an
 append.
+
+The words of the events are part of the table's checksum. Do not reword them, or an upgraded node diverges.
 """
 
 from __future__ import annotations
