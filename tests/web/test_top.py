@@ -74,7 +74,7 @@ def test_keys_a_new_size_and_a_restart_of_the_daemon(cluster):
 def test_every_wait_can_be_reached_on_a_small_screen(cluster):
     def press(keys, first):
         os.write(terminal.outer, keys)
-        screen = terminal.wait(lambda screen: f"(waits {first}-" in screen)
+        screen = terminal.wait(lambda screen: re.search(rf"\(waits {first}-\d+ of 30:", screen))
         assert screen.count("\n") == 23
         assert "WAITS FOR" in screen
         return screen, int(re.search(r"waits \d+-(\d+) of 30: scroll with arrows", screen)[1]) - first + 1
