@@ -41,8 +41,13 @@ def until(condition: Callable[[], object], failure: str, poll_s: float = POLL_S)
 
 
 def connect_all(stack: contextlib.ExitStack, cluster: LocalCluster) -> dict[str, dlm.Client]:
-    """Return a client of each node, when all nodes grant locks at once."""
-    clients = {node.name: stack.enter_context(dlm.connect(node.url, name="bench")) for node in cluster.nodes}
+    """Return a client of each node, when all nodes grant locks immediately.
+
+    Their locks are not kept, because the benchmarks measure how soon a lock passes to the next client.
+    """
+    clients = {
+        node.name: stack.enter_context(dlm.connect(node.url, name="bench", keep=False)) for node in cluster.nodes
+    }
     for client in clients.values():
         client.acquire("bench/ready", timeout=WAIT_S).release(wait=True)
     return clients

@@ -29,7 +29,8 @@ class TestStorm:
     @pytest.fixture(scope="class")
     @classmethod
     def arena(cls, tmp_path_factory):
-        arena = Arena(Plan(seed=20, clients=3, pace=0.03, transport="corosync"), tmp_path_factory)
+        """Without a keep time the checker demands progress much sooner."""
+        arena = Arena(Plan(seed=20, clients=3, pace=0.03, transport="corosync", keep_leases=0), tmp_path_factory)
         yield arena
         arena.finish()
 

@@ -9,12 +9,15 @@ import pytest
 
 from dlm.testing.linear import Verdict
 from dlm.testing.storm.run import Plan, Storm
+from vsync.testing.local_cluster import KEEP_LEASES
 from vsync.testing.network_namespaces import missing
 
 __all__ = ["Arena", "needs_network", "short"]
 
 MISSING = missing()
 needs_network = pytest.mark.skipif(bool(MISSING), reason=f"network namespaces: {MISSING}")
+#: The keep time of ``vsync init``, and none: without parked locks the checker demands progress much sooner.
+KEEP_TIMES = [pytest.param(KEEP_LEASES, id="init"), pytest.param(0, id="not_kept")]
 
 
 class Arena:

@@ -121,6 +121,8 @@ def test_deaths_and_joins(capsys: pytest.CaptureFixture[str]) -> None:
     by_case = {(row["what"], row["case"]): row for row in found}
     kill = FIGURES["kill"]
     assert by_case[kill.what, kill.case]["ratio"] >= 0.95  # nobody is granted before the lease is over
+    leave = FIGURES["leave"]
+    assert by_case[leave.what, leave.case]["value"] < by_case[kill.what, kill.case]["value"]
     assert by_case["recovery", "10000 locks, after the horizon"]["peer"] == "2 locks"
 
 

@@ -114,7 +114,7 @@ def test_with_stable_answers_only_what_the_dead_node_had_waits_for_its_lease(sta
 
 def test_the_heir_of_a_node_that_leaves_waits_for_nothing(cluster: LocalCluster) -> None:
     with dlm.connect(cluster["a"].url) as locks:
-        held = locks.acquire("x", timeout=20)
+        held = locks.acquire("x", timeout=20, keep=False)
         heir = Heir(cluster, "b", "x")
         began = boot_us()
         cluster.leave("a")

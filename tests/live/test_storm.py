@@ -24,7 +24,8 @@ pytestmark = [pytest.mark.live, pytest.mark.timeout(180), pytest.mark.long]
 
 @pytest.fixture(scope="module")
 def arena(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Arena]:
-    arena = Arena(Plan(seed=11, clients=3, fast=True), tmp_path_factory)
+    """Short timers and no keep time. ``test_storm_long.py`` has the settings of ``vsync init``."""
+    arena = Arena(Plan(seed=11, clients=3, fast=True, keep_leases=0), tmp_path_factory)
     yield arena
     arena.finish()
 

@@ -14,14 +14,14 @@ from dlm.testing.storm.faults import FAULTS
 from dlm.testing.storm.run import Plan, Storm
 from dlm.testing.storm.space_faults import SPACE_FAULTS
 from tests.effort import effort
-from tests.live.arena import Arena, needs_network, short
+from tests.live.arena import KEEP_TIMES, Arena, needs_network, short
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(400)]
 
 
-@pytest.fixture(scope="module", params=[5], ids=["five"])
+@pytest.fixture(scope="module", params=KEEP_TIMES)
 def arena(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Arena]:
-    arena = Arena(Plan(seed=request.param, nodes=request.param), tmp_path_factory)
+    arena = Arena(Plan(seed=5, nodes=5, keep_leases=request.param), tmp_path_factory)
     yield arena
     arena.finish()
 
@@ -35,9 +35,10 @@ def test_all_is_in_order_after(arena: Arena, fault: str) -> None:
 
 @needs_network
 @pytest.mark.alone  # beside other tests five nodes miss these timers, and lose the token without a fault
-def test_faults_at_random_with_stable_answers(tmp_path: Path) -> None:
+@pytest.mark.parametrize("keep", KEEP_TIMES)
+def test_faults_at_random_with_stable_answers(tmp_path: Path, keep: int) -> None:
     """Five nodes; short timers, so that there is more trouble in less time."""
-    with Storm(Plan(seed=23, nodes=5, fast=True, stable=True), short(tmp_path)) as storm:
+    with Storm(Plan(seed=23, nodes=5, fast=True, stable=True, keep_leases=keep), short(tmp_path)) as storm:
         storm.blow(effort(35, 60))
         verdict = storm.finish()
     assert verdict.good, f"{verdict.report()}\nevidence: {tmp_path}"
@@ -45,17 +46,20 @@ def test_faults_at_random_with_stable_answers(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("nodes", [1, 2, 3])
-def test_faults_on_top_of_each_other(tmp_path: Path, nodes: int) -> None:
+@pytest.mark.parametrize("keep", KEEP_TIMES)
+def test_faults_on_top_of_each_other(tmp_path: Path, keep: int, nodes: int) -> None:
     """On the loopback; with fewer than three nodes every fault stops the whole cluster."""
-    with Storm(Plan(seed=3, nodes=nodes, fast=True, rough=True, namespaces=False), short(tmp_path)) as storm:
+    plan = Plan(seed=3, nodes=nodes, fast=True, rough=True, namespaces=False, keep_leases=keep)
+    with Storm(plan, short(tmp_path)) as storm:
         storm.blow(rounds=300)
         verdict = storm.finish()
     assert verdict.good, f"{verdict.report()}\nevidence: {tmp_path}"
     assert verdict.grants >= 300
 
 
-def test_operations_on_lockspaces_never_give_two_holders(tmp_path: Path) -> None:
-    with Storm(Plan(seed=5, fast=True, namespaces=False, spaces=True), short(tmp_path)) as storm:
+@pytest.mark.parametrize("keep", KEEP_TIMES)
+def test_operations_on_lockspaces_never_give_two_holders(tmp_path: Path, keep: int) -> None:
+    with Storm(Plan(seed=5, fast=True, namespaces=False, spaces=True, keep_leases=keep), short(tmp_path)) as storm:
         for fault in SPACE_FAULTS:
             storm.strike(fault)
         verdict = storm.finish()
