@@ -58,7 +58,7 @@ class Operations:
             self.timeouts.add(first)
 
     def resume(self, handle: Handle) -> None:
-        """A new handle for a kept lock. The node does not know the keep time of that, so it takes the longest."""
+        """A new handle for a kept lock. Its keep time here is a guess; a break also reads that of the table."""
         self._sessions[handle.session].kept[handle.h] = max(self._replica.keep.longest, 1)
         self.lock(handle)
         if handle.h not in self._sessions[handle.session].handles:

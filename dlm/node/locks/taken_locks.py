@@ -114,8 +114,15 @@ class TakenLocks:
         replica, keep = self._replica, self._sessions.keep_time(handle)
         if not keep:
             return until
+        keep = max(keep, self._keep_time_in_table(handle))
         replica.send(Kind.KEEP, (handle.key, handle.session, handle.h, 0, 0, SEAL), (handle.key,))
         return replica.lease.all_over(replica.now) + stretched(keep)
+
+    def _keep_time_in_table(self, handle: Handle) -> int:
+        """Return it in µs. The session has only a guess for a resumed lock, and otherwise the latest request."""
+        entry, who = self._replica.table.find(handle.key), (self._replica.me, handle.session, handle.h)
+        lock = entry.resource.locks.get(who) if entry is not None and entry.resource is not None else None
+        return 1000 * lock.kept.keep_ms if lock is not None and lock.kept is not None else 0
 
     def _mark(self, session: int, h: int) -> bool:
         """Mark a lock in the idle page. False if its client would not look, or another mark has the slot."""
