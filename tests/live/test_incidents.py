@@ -231,6 +231,7 @@ def test_no_quorum(stage):
 def patient(stage, more=""):
     """Give the nodes timers with which a busy machine costs nobody a lock."""
     for node in stage.nodes:
+        assert "keep_ms = 10000" in node.config.read_text()
         text = node.config.read_text().replace(
             "keep_ms = 10000", "keep_ms = 20000\ntoken_ms = 3000\nlease_ms = 4000"
         )

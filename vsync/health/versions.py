@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from vsync.health.finding import Finding, fresh_facts, names, warning
+from vsync.health.finding import Finding, fresh_facts, warning
 from vsync.status.node import Status
 
 __all__ = ["check", "pending_upgrade"]
@@ -17,7 +17,7 @@ _VERSION = re.compile(r"(\d{1,9}(?:\.\d{1,9})*)(?:\.?(dev|a|b|rc|post)(\d{1,9}))
 def check(status: Status) -> Iterator[Finding]:
     """Return a finding while the nodes run different versions."""
     if pending := pending_upgrade(status):
-        each = (f"{version} at {names(status, nodes)}" for version, nodes in _by_version(status))
+        each = (f"{version} at {', '.join(nodes)}" for version, nodes in _by_version(status))
         yield warning("versions", f"versions differ: {'; '.join(each)}", f"upgrade {pending}, one node at a time")
 
 
@@ -25,14 +25,14 @@ def pending_upgrade(status: Status) -> str:
     """Return the nodes that are older than the newest one, as in ``b, c to 0.3.0``; empty if there are none."""
     versions = _by_version(status)
     older = [node for _, nodes in versions[:-1] for node in nodes]
-    return f"{names(status, older)} to {versions[-1][0]}" if older else ""
+    return f"{', '.join(older)} to {versions[-1][0]}" if older else ""
 
 
-def _by_version(status: Status) -> list[tuple[str, list[int]]]:
-    """Return each version with the nodes that run it, oldest first."""
-    nodes: dict[str, list[int]] = {}
+def _by_version(status: Status) -> list[tuple[str, list[str]]]:
+    """Return each version with the names of the nodes that run it, oldest first."""
+    nodes: dict[str, list[str]] = {}
     for row in fresh_facts(status):
-        nodes.setdefault(row["version"], []).append(row["id"])
+        nodes.setdefault(row["version"], []).append(row["name"])
     return [(version, nodes[version]) for version in sorted(sorted(nodes), key=_order)]
 
 
