@@ -2,7 +2,10 @@
 
 import pytest
 
+from tests.mutation import fails_with, reverted
+from vsync.ring.membership import gather
 from vsync.testing import SimCluster
+from vsync.timing import Timing
 
 #: Seconds after the view change has begun: around the first JOINs, and around their repetition.
 MOMENTS = [*(step * 0.0001 for step in range(15)), *(0.05 + step * 0.0007 for step in range(15))]
@@ -14,8 +17,8 @@ CASES = [
 ]
 
 
-def others_stay_together(size, starter, victim, moment, seed):
-    with SimCluster(size, seed) as cluster:
+def others_stay_together(size, starter, victim, moment, seed, timing=None):
+    with SimCluster(size, seed, timing=timing) as cluster:
         cluster.settle()
         cluster.advance(0.3)
         others = {node.id for node in cluster} - {victim}
@@ -36,3 +39,25 @@ def test_a_node_that_is_cut_off_during_a_view_change_does_not_split_the_others(s
     assert [
         moment for seed, moment in moments if not others_stay_together(size, starter, victim, moment, seed)
     ] == []
+
+
+@fails_with(reverted(gather._in_commit, "min(GATHERING_JOINS, possible)", "GATHERING_JOINS"))
+def test_the_same_with_a_longer_join_interval():
+    timing = Timing(join=100_000)
+    for seed, moment in enumerate(MOMENTS, 1):
+        assert others_stay_together(3, 2, 2, moment, seed, timing)
+
+
+@fails_with(reverted(gather.on_consensus_timeout, "not g.failed or", "True or"))
+def test_a_representative_that_fails_as_the_second_node_costs_only_one_consensus_timeout():
+    """Any further wait would let the leases of the healthy nodes expire."""
+    with SimCluster(5, 1) as cluster:
+        cluster.settle()
+        cluster[5].pause()
+        cluster.run_until(lambda: cluster[1].state == "gather", 3)
+        cluster.advance(0.1)
+        cluster[1].pause()
+        cluster.run_until(lambda: cluster[2].core.engine.gathering.failed, 1)
+        timing = cluster[2].config.timing
+        cluster.advance((timing.consensus + timing.join) / 1e6)
+        assert cluster[2].view.nodes == (2, 3, 4)

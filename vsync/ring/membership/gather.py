@@ -171,7 +171,10 @@ def on_consensus_timeout(e: EngineState, now: int) -> None:
             unheard = sorted(m.node for m in candidates - present)
             e.log("cell", excluded=sorted(m.node for m in failed), unheard=unheard)
     if not failed:
-        failed = candidates - g.agreed - (_in_commit(e) & g.heard)
+        # A node in Commit has agreed. This one can have missed that only if it did not count the first JOIN of the
+        # view change, which named no failure, or if it has asked again after a consensus.
+        may_have_missed_agreement = not g.failed or e.agreement.members == candidates
+        failed = candidates - g.agreed - (_in_commit(e) & g.heard if may_have_missed_agreement else set())
     g.failed |= failed
     g.heard = set()
     enter(e, Reason.NO_CONSENSUS, now, failed=sorted(m.node for m in failed))
@@ -230,7 +233,8 @@ def _in_commit(e: EngineState) -> set[Member]:
     """
     g = e.gathering
     sent = {member: g.rows[member][0] - early for member, (early, _) in g.early_rows.items() if member in g.rows}
-    if sent.get(min(g.candidates()), 0) >= GATHERING_JOINS:
+    possible = e.timing.consensus // 2 // (e.timing.join + e.timing.join // 5)  # with the longest jitter
+    if sent.get(min(g.candidates()), 0) >= max(1, min(GATHERING_JOINS, possible)):
         return set()
     return {member for member, joins in sent.items() if not joins}
 
