@@ -80,6 +80,18 @@ def test_every_module_imports_in_the_image(cluster):
     assert "vsync.metrics.server" in done.stdout.split()
 
 
+def test_init_and_join_work_in_the_image(cluster):
+    script = """
+        mkdir /run/vsync/trial && cd /run/vsync/trial
+        trap 'for node in a b; do kill -9 $(cat $node/state/lock); done' EXIT
+        vsync init --dir a --name a --address 127.0.0.1:7500 > invitations
+        tail -n 1 invitations | vsync join --dir b --name b --address 127.0.0.1:7510
+    """
+    done = cluster.pods[0].main.exec("sh", "-ec", script)
+    assert done.returncode == 0, done.stderr
+    assert "one of 2 members" in done.stderr
+
+
 def test_the_exporter_has_neither_the_key_nor_the_rights_of_the_daemon(cluster):
     pod = cluster.pods[0]
     assert cluster.image.config["User"] == "{runAsUser}:{runAsGroup}".format(**pod.spec["securityContext"])
