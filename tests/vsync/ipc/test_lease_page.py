@@ -113,6 +113,7 @@ def test_a_page_that_somebody_made_shorter_is_written_again(tmp_path):
     """The kernel kills a process that touches mapped memory behind the end of a file (SIGBUS)."""
     page = LeasePage(tmp_path / "p")
     reader = LeasePageReader(tmp_path / "p")
+    (tmp_path / "p").chmod(0o600)  # the page is read-only, which only root may ignore
     os.truncate(tmp_path / "p", 0)
     page.write(3, 99)
     assert reader.read() == (3, 99)
