@@ -68,15 +68,21 @@ async def _ask(self: LockClient[Any], name: bytes, holder: Holder) -> bool:
 
 
 async def _until_released(self: LockClient[Any], name: bytes, broken: list[Holder]) -> None:
-    """A kept lock may move before its break has reached the table. Then it is broken again."""
-    locks, pause = set(map(_lock_of, broken)), FIRST_PAUSE_S
-    fences = {one.fence for one in broken}
-    while locks and (
-        left := [one for one in await _holders(self, name) if _lock_of(one) in locks or one.fence in fences]
-    ):
-        for moved in [one for one in left if _lock_of(one) not in locks]:
-            locks.add(_lock_of(moved))
-            await _ask(self, name, moved)
+    """A kept lock may move before its break has reached the table, so the break is repeated until it is gone.
+
+    A restarted node uses its session numbers again. So only the fencing token identifies a grant.
+    """
+    by_lock, fences, pause = {_lock_of(one): one for one in broken}, {one.fence for one in broken}, FIRST_PAUSE_S
+    while broken:
+        is_held = False
+        for holder in await _holders(self, name):
+            if holder.fence in fences:
+                by_lock[_lock_of(holder)], is_held = holder, True
+                await _ask(self, name, holder)
+            elif (before := by_lock.get(_lock_of(holder))) is not None:  # converted since, or another lock
+                is_held |= await _ask(self, name, before)
+        if not is_held:
+            return
         await self.connection.driver().wait(lambda: False, pause)
         pause = min(2 * pause, RETRY_S)
 
