@@ -90,14 +90,24 @@ class Drain:
             yield from self._withdraw_requests()
             yield from self._cached.of_lockspace()
             more = yield from self._find_holders(self._sessions.get(session), rows)
+        keep_us = yield from self._shortest_keep_time()
         host = self._replica.host
         after = evaluate_without(host.view, host.me.node) if host.view is not None and host.view.primary else None
         quorum = after and {"primary": after.primary, "why": after.why}
         report = {"draining": self.status(), "held": rows, "more": more, "without_node": quorum}
         kept = sum(len(each.kept) for each in self._sessions.values())
         table = self._replica.table
-        sizes = {"kept": kept, "names": len(table.names), "keep_us": self._replica.keep.setting}
+        sizes = {"kept": kept, "names": len(table.names), "keep_us": keep_us}
         host.reply(session, rid, report | sizes)
+
+    def _shortest_keep_time(self) -> Generator[int, None, int]:
+        """Return how long a restart may take, in µs. A lock can have less than the cluster's keep time."""
+        shortest = self._replica.keep.setting
+        for lock in list(self._replica.table.waits.kept):
+            if lock.key[0] == self._replica.me and lock.kept is not None:
+                shortest = min(shortest, 1000 * lock.kept.keep_ms)
+            yield 1
+        return shortest
 
     def _withdraw_requests(self) -> Iterator[int]:
         """Else a waiting request could be granted after the last holder has gone."""
