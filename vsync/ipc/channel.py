@@ -49,6 +49,8 @@ class Channel(ABC):
 
     def __init__(self) -> None:
         self.welcome: Mapping[str, Any] = {}  #: session, node, cluster, page, lease_us, services
+        #: By generation: the latest deadline that was noted. A kept lock counts from it after the session's end.
+        self.last_deadlines: dict[int, int] = {}
         self._rids = itertools.count(1)
         self._pending: dict[int, tuple[OnReply, bool]] = {}  # each with whether it is quick
         self._push_handlers: dict[str, tuple[Callable[[str, Any], None], bool]] = {}
@@ -103,6 +105,14 @@ class Channel(ABC):
     @abstractmethod
     def lease_deadline(self) -> tuple[int, int]:
         """Return (generation, deadline in µs of CLOCK_BOOTTIME); (0, 0) after the end and in a forked child."""
+
+    def note_lease(self, generation: int, deadline: int) -> None:
+        """Remember a lease in ``last_deadlines``."""
+        if deadline:
+            self.last_deadlines[generation] = deadline
+
+    def catch_up(self) -> None:  # noqa: B027 - a local lease is always current
+        """Handle the frames that have arrived while the program was stalled, because they may renew the lease."""
 
     def hang_up_watch(self) -> Callable[[], bool]:
         """Return a function that says whether the node has found this end closed; also after the session's end."""

@@ -72,6 +72,7 @@ class SocketBase(Channel):
         self._path = parse(url).path
         self._page: LeasePageReader | None = None
         self._decoder = Decoder()
+        self._bytes_read = 0  #: since the welcome
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         super().__init__()
 
@@ -132,6 +133,7 @@ class SocketBase(Channel):
             self._end(f"the connection to {self.url} broke: {e.strerror}")
             return
         if data:
+            self._bytes_read += len(data)
             self._decoder.feed(data)
         else:
             self._end(f"the daemon at {self.url} closed the connection")

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any
 
 from vsync.ipc.aio import SocketLoopChannel
 from vsync.ipc.remote.channel import RemoteBase
@@ -14,6 +16,8 @@ __all__ = ["RemoteLoopChannel"]
 
 class RemoteLoopChannel(RemoteBase, SocketLoopChannel):
     """Made by ``vsync.ipc.aio.connect``."""
+
+    _is_handling = False
 
     async def open(self, name: str | None) -> None:
         pool = ThreadPoolExecutor(1, "vsync-dial")  # that of the loop may be full
@@ -27,6 +31,21 @@ class RemoteLoopChannel(RemoteBase, SocketLoopChannel):
             raise
         self._socket.setblocking(False)
         self._begin_reading()
+
+    def _handle_all(self, next_frame: Callable[[], Any]) -> None:
+        try:
+            self._is_handling = True
+            super()._handle_all(next_frame)
+            self._bytes_handled = self._bytes_read
+        finally:
+            self._is_handling = False
+
+    def _can_catch_up(self) -> bool:
+        return not self._is_handling and asyncio._get_running_loop() is self.loop
+
+    def _let_frames_in(self) -> None:
+        super()._let_frames_in()
+        self._readable()
 
 
 def _discard(dialing: Future[Line]) -> None:

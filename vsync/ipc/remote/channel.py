@@ -5,16 +5,22 @@ The channel reads the lease in its place among the pushes. So it has handled a l
 
 from __future__ import annotations
 
+import threading
+import time
+from abc import abstractmethod
 from typing import Any
 
 from vsync.errors import ProtocolError
+from vsync.helpers.clock import boot_us
 from vsync.helpers.url import host_text
 from vsync.ipc.remote.dial import Line, dial, try_last
 from vsync.ipc.remote.lease import Answer
-from vsync.ipc.remote.tunnel import Tunnel
+from vsync.ipc.remote.tunnel import ASKS_PER_LEASE, Tunnel
 from vsync.ipc.socket_channel import SocketBase, SocketChannel
 
 __all__ = ["RemoteBase", "RemoteChannel"]
+
+CATCH_UP_POLL_S = 0.001
 
 
 class RemoteBase(SocketBase):
@@ -22,11 +28,33 @@ class RemoteBase(SocketBase):
 
     remote = True
     _said_why = False  #: the node has sent the reason for the end
+    _bytes_handled = 0  #: all whole frames in this many bytes have been handled
+    _next_catch_up = 0  #: a program may check thousands of locks, and waits only for the first one
 
     def lease_deadline(self) -> tuple[int, int]:
         if self._closed is not None or self._forked or self._tunnel.over:
             return 0, 0
         return self._lease
+
+    def catch_up(self) -> None:
+        patience = self._tunnel.answer.lease // ASKS_PER_LEASE
+        if boot_us() < self._next_catch_up or self._forked or not self._can_catch_up():
+            return
+        limit = boot_us() + patience
+        while self._closed is None and self._is_behind() and boot_us() < limit:
+            self._let_frames_in()
+        self._next_catch_up = boot_us() + patience
+
+    def _is_behind(self) -> bool:
+        """The checks follow the path of a frame, so one that moves meanwhile is not missed."""
+        return self._tunnel.is_behind() or self._bytes_handled < self._tunnel.bytes_received
+
+    @abstractmethod
+    def _can_catch_up(self) -> bool:
+        """False if the caller is itself handling a frame, or cannot have frames handled."""
+
+    def _let_frames_in(self) -> None:
+        time.sleep(CATCH_UP_POLL_S)
 
     def _use(self, line: Line) -> None:
         self._has_choice = line.has_choice
@@ -47,6 +75,7 @@ class RemoteBase(SocketBase):
 
     def _renew(self, answer: Answer) -> None:
         self._lease = answer.generation, answer.deadline
+        self.note_lease(*self._lease)
         self._tunnel.answer = answer
         if answer.span or not answer.generation:
             self._had_lease = answer.asked
@@ -72,6 +101,13 @@ class RemoteChannel(RemoteBase, SocketChannel):
         except BaseException:
             self._socket.close()
             raise
+
+    def _can_catch_up(self) -> bool:
+        return threading.get_ident() != self._reader.ident
+
+    def _receive(self) -> None:
+        self._bytes_handled = self._bytes_read
+        super()._receive()
 
     def _release(self) -> None:
         super()._release()

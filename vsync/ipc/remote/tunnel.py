@@ -25,7 +25,7 @@ from vsync.ipc.remote.tls import reason
 from vsync.ipc.socket_channel import RECEIVE
 from vsync.ipc.socket_writer import hang_up
 
-__all__ = ["Tunnel", "flush"]
+__all__ = ["ASKS_PER_LEASE", "Tunnel", "flush"]
 
 ASKS_PER_LEASE = 8  #: of a session with locks
 LONGEST_WAIT_MS = 500  #: the lease may have become shorter meanwhile
@@ -52,6 +52,8 @@ class Tunnel:
         self._far.setblocking(False)
         self._partial, self._up, self._down = bytearray(), bytearray(), bytearray()
         self._heard = self._asked = boot_us()
+        self._stall_ended = 0  #: when this thread last ran again after a stall
+        self.bytes_received = 0
         self._idle = False
         self._thread = threading.Thread(target=self._run, name="vsync-tunnel", daemon=True)
         close_in_child(self._close)
@@ -69,6 +71,16 @@ class Tunnel:
             poll.register(self._near, select.POLLIN)
         return self in _running and (bool(poll.poll(0)) or not self._idle)
 
+    def is_behind(self) -> bool:
+        """True if this thread has ended, is stalled, or has just been stalled and awaits a new lease."""
+        now, answer = boot_us(), self.answer
+        if self.over or self._is_stalled(now):
+            return True
+        return answer.asked < self._stall_ended and now - self._stall_ended < answer.lease // ASKS_PER_LEASE
+
+    def _is_stalled(self, now: int) -> bool:
+        return now - self._asked > self.answer.lease * 3 // 4  # longer than any regular pause
+
     def _run(self) -> None:
         try:
             while self._step():
@@ -81,6 +93,8 @@ class Tunnel:
             try_last(self._address)
         finally:
             self.over = True
+            with contextlib.suppress(OSError):
+                _send(self._near, self._down)
             hang_up(self._near)
             self._close()
 
@@ -91,6 +105,11 @@ class Tunnel:
         ask_at = usual if self.needs_lease() else self._asked + answer.idle_pause
         ready = self._wait(ask_at - before)
         now = boot_us()
+        if self._is_stalled(now):
+            self._stall_ended = now
+            # Read before writing: the node may have closed the connection, and a write would then reset it.
+            while len(self._down) < _BUFFER and self._from_node(now, False):
+                pass
         if ready.get(self._near.fileno(), 0) & ~select.POLLOUT and not self._from_channel():
             return False
         silent = now - self._heard > self.answer.timeout
@@ -127,17 +146,20 @@ class Tunnel:
             del partial[:size]
         return bool(data)
 
-    def _from_node(self, now: int, silent: bool) -> None:
+    def _from_node(self, now: int, silent: bool) -> bool:
+        """Return True if something has arrived."""
         try:
             data = self._far.recv(RECEIVE)
         except _NOT_NOW:
             if silent:
                 raise TimeoutError(f"nothing has come for {self.answer.timeout / 1e6:g} s") from None
-            return
+            return False
         if not data:
             raise ConnectionError("it was closed")
         self._heard = now
         self._down += data
+        self.bytes_received += len(data)
+        return True
 
     def _say_bye(self) -> None:
         """Then read until the node closes: to close first could reset the connection, and drop the last frames."""
