@@ -18,7 +18,7 @@ from vsync.helpers.arguments import Arguments
 from vsync.types import ClusterConfig, Member, View
 
 __all__ = [
-    "SHARED_WORDS", "Credentials", "Host", "Kill", "Service", "SharedMemory", "Spawn", "complete", "overriding",
+    "PREPARE_LIMIT_US", "SHARED_WORDS", "Credentials", "Host", "Kill", "Service", "SharedMemory", "Spawn", "complete", "overriding",
 ]  # fmt: skip
 
 SHARED_WORDS = 2048
@@ -40,6 +40,10 @@ class SharedMemory:
         return self.words[other]
 
 
+#: How long ``prepare_to_leave`` may take. The stop timeouts of the shipped unit and manifest allow for it.
+PREPARE_LIMIT_US = 45_000_000
+
+
 @dataclass(frozen=True, slots=True)
 class Credentials:
     """The program at the other end of a local session, as the kernel reports it."""
@@ -50,6 +54,8 @@ class Credentials:
     name: str = ""
     shared: SharedMemory | None = field(default=None, compare=False, repr=False)  #: the lock service uses it
     strict: bool = False  #: it wants its requests checked against ``Service.verb_arguments``
+    #: For a remote session: returns when its last frame arrived, in µs, or ``None`` if the connection has closed.
+    last_heard: Callable[[], int | None] | None = field(default=None, compare=False, repr=False)
 
 
 class Host(Protocol):
@@ -162,6 +168,8 @@ class Service:
     own_leases: Container[int] = ()
     #: Verbs that give something back. They are taken even from a user who has too many waiting requests.
     releasing: frozenset[str] = frozenset()
+    #: Listed in the welcome of remote sessions, so that a client can use them in its first request.
+    remote_features: frozenset[str] = frozenset()
     #: What each verb takes. Other requests of a strict session are refused; a verb that is missing is not checked.
     verb_arguments: Mapping[str, Arguments] = {}
     #: Inputs that it has taken and will handle soon. While there are any, each user may add only a few requests.

@@ -78,7 +78,7 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: vsync}
     spec:
-      terminationGracePeriodSeconds: 90  # for the drain, and then for the node to leave
+      terminationGracePeriodSeconds: 120  # for the drain, and then for the node to leave
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:

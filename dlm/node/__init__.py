@@ -31,6 +31,7 @@ Each part imports only those above it:
 ``lockspaces/``     who may use which lockspace
 ``inspection/``     lists, questions to other nodes, recordings
 ``operators/``      breaks and drains
+``restarts/``       the wait of a graceful stop, and the locks of stalled remote programs
 ``notices``         what an operator should correct
 ``node``            owns all these parts, and gives them the effects of the table
 ``ordered_inputs``  views and messages that wait while the table is busy

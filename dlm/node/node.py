@@ -32,6 +32,8 @@ from dlm.node.lockspaces.access import LockspaceAccess
 from dlm.node.notices import notices
 from dlm.node.operators.breaks import Breaks
 from dlm.node.operators.drain import Drain
+from dlm.node.restarts.graceful_stop import GracefulStop
+from dlm.node.restarts.stalled_holders import StalledHolders
 from dlm.replication.backlog import Delivered, Installed
 from dlm.replication.catch_up import MissedMessages
 from dlm.replication.forecast import Forecast
@@ -116,12 +118,14 @@ class LockNode:
             self.replica, self.sessions, self.operations, self.cached, self.lease_ends, self.ahead
         )
         self.replies.before_grant = self.taken.before_grant
-        self.kept = KeptLocks(self.replica, self.sessions, self.operations, self.taken)
+        self.kept = KeptLocks(self.replica, self.sessions, self.operations, self.taken, self.cached.uses)
+        self.graceful_stop = GracefulStop(self.replica, self.sessions, self.replies)
         self.parked = ParkedLocks(self.replica)
         self.lockspaces = LockspaceAccess(
             self.replica, self.sessions, self.replies, self.operations, self.cached, self.taken, self.jobs,
             self.configured,
         )  # fmt: skip
+        self.stalled = StalledHolders(self.replica, self.sessions, self.kept, self.taken, self.lockspaces)
         self.purges = Purges(self.replica, self.sessions, self.operations, self.cached, self.taken, self.jobs)
         self.replica.in_background = self._free_table
         self.recovery = FailureRecovery(self.replica)

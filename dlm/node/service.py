@@ -31,13 +31,13 @@ from dlm.node.requests.inspection_requests import status
 from dlm.node.requests.known_arguments import DLM
 from dlm.replication.backlog import Delivered
 from dlm.replication.lease import ASIDE
-from dlm.replication.present_rules import RULES_ASIDE
+from dlm.replication.present_rules import RULES_ASIDE, TOKENS_ASIDE
 from dlm.replication.remote_holders import report
 from dlm.replication.surviving_state import NOTHING, StateSummary, summary_if_installed
 from dlm.table import budget
 from dlm.table.messages import ANSWER_START, ANSWER_TO, TAG, Kind, answers, decode, is_forced_release
 from vsync.errors import MessageTooLarge, RequestFailed
-from vsync.service import Credentials, Host, Service
+from vsync.service import PREPARE_LIMIT_US, Credentials, Host, Service
 from vsync.types import NO_RING, ClusterConfig, Member, View
 
 __all__ = ["DlmService"]
@@ -64,8 +64,10 @@ class DlmService(LockNode, Service):
     debug_events = frozenset({"dlm.view"})
     alarms = frozenset({"dlm.diverged"})
     common_lease = True
+    remote_features = frozenset({"auto_keep"})
     releasing = frozenset({
         "unlock", "unlock_all", "convert", "cancel", "in_use", "space_close", "confirm_break", "keep", "resume",
+        "unkeep", "ready", "move_turn", "farewell",
     })  # fmt: skip
 
     def __init__(self, config: ClusterConfig) -> None:
@@ -116,7 +118,7 @@ class DlmService(LockNode, Service):
         remote = report(self.replica.lease, self.replica.now) if "remote" in self.config.sections else {}
         lease = self.replica.lease.report(attempts, self.replica.now).encode()
         keep = self.replica.keep.report(attempts, self.replica.now)
-        return {ASIDE: lease, RULES_ASIDE: b"", **remote, **keep}
+        return {ASIDE: lease, RULES_ASIDE: b"", TOKENS_ASIDE: b"", **remote, **keep}
 
     # -- the ordered sequence --------------------------------------------------------------------------------
 
@@ -158,6 +160,8 @@ class DlmService(LockNode, Service):
         if self.replica.on_token():
             self.replies.retry_stable()
         self.retry(now)
+        if self.kept.stopping:
+            self.graceful_stop.run()
         if self.questions.unsent:
             self.questions.flush()
 
@@ -186,6 +190,9 @@ class DlmService(LockNode, Service):
     def _close(self, session: int) -> None:
         self.recorders.close(session)
         self.kept.close(session)
+        self.graceful_stop.close(session)
+        self.stalled.seeds.pop(session, None)
+        self.replies.grant_watchers.pop(session, None)
         self.questions.close(session)
         self.replica.backlog.start(self.taken.close(session))
         self.replica.backlog.then(partial(self._close_handles, session))
@@ -283,6 +290,8 @@ class DlmService(LockNode, Service):
                 self.taken.run(now)
             if self.parked.timers or replica.table.waits.parked:
                 self.parked.run(now)
+            if self.stalled.grants:
+                self.stalled.run(now)
             if self.lockspaces.repeats:
                 self.lockspaces.run(now)
             if (keep := replica.keep).longest > keep.setting and now >= keep.review_at:
@@ -324,6 +333,8 @@ class DlmService(LockNode, Service):
                 timed += (self.taken,)
             if table.waits.parked:
                 timed += (self.parked,)
+            if self.stalled.grants:
+                timed += (self.stalled,)
             if self.lockspaces.repeats:
                 timed += (self.lockspaces,)
             if table.failures.all:
@@ -348,20 +359,21 @@ class DlmService(LockNode, Service):
     def prepare_to_leave(self, now: int) -> int:
         """Let the clients have their locks kept, if there is a keep time. Return until when that may take."""
         self._at(now)
-        if self.replica.keep.setting and not self.kept.stops_by:
-            self.kept.stops_by = now + self.host.config.timing.lease
+        if self.replica.keep.setting and not self.graceful_stop.deadline:
+            self.graceful_stop.begin(now + max(PREPARE_LIMIT_US, self.host.config.timing.lease))
             self.replica.backlog.add_input(self._begin_stop)
-        return self.kept.stops_by
+        return self.graceful_stop.deadline
 
     def _begin_stop(self) -> None:
-        self.kept.begin_stop()
+        self.cached.forbid_uses(b"")  # first: a client that is ready must not take a cached lock again
+        self.graceful_stop.wait_for(self.kept.watching)
+        self.kept.stopping = True
+        self.kept.tell(True)
         self.replica.backlog.start(self.drain.stop())
 
     def is_prepared(self) -> bool:
-        """True if the clients are ready, and have the replies that wait only for other members."""
-        deferred = self.replies.deferred
-        quiet = not (deferred.writes or deferred.unstable or any(each.ending for each in self.sessions.busy()))
-        return not self.kept.stops_by or not self.replica.open or (self.kept.all_ready() and quiet)
+        """True if the node need not wait any longer for its clients."""
+        return self.graceful_stop.is_prepared()
 
     def leaving(self, now: int) -> None:
         """End all handles, then say goodbye in the ordered stream.

@@ -10,11 +10,17 @@ from __future__ import annotations
 from dlm.table.messages import TAG
 from vsync.types import View
 
-__all__ = ["RULES_ASIDE", "all_know_rules"]
+__all__ = ["RULES_ASIDE", "TOKENS_ASIDE", "all_know_rules", "all_read_tokens"]
 
 RULES_ASIDE = 0x800 | TAG  #: in the commit token: this member knows the kinds from SPACE_SET_IN_VIEW on
+TOKENS_ASIDE = 0xC00 | TAG  #: in the commit token: this member applies the fencing token that a KEEP carries
 
 
 def all_know_rules(view: View) -> bool:
     """True if every member of this regular view speaks wire version 4."""
     return all(RULES_ASIDE in entry.announcements for entry in view.entries.values())
+
+
+def all_read_tokens(view: View) -> bool:
+    """True if a KEEP may carry a fencing token in this view. Members of release 0.2.0 would ignore it."""
+    return all(TOKENS_ASIDE in entry.announcements for entry in view.entries.values())

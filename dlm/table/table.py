@@ -203,6 +203,8 @@ class Table(TableState):
         elif op.kind == Kind.IN_USE:
             mark_in_use(self, resource, key, out)
         elif op.kind == Kind.KEEP:
+            if op.xid and op.owner == self.ring.seq:  # a later view may have members that ignore the token
+                kept_locks.raise_token(resource, key, op.xid)
             kept_locks.keep(resource, op, self.spaces.options(resource.name).keeps, out)
         elif op.kind == Kind.RESUME:
             kept_locks.resume(resource, op, out)

@@ -15,7 +15,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from dlm.node.locks.kept_locks import ticket_of
+from dlm.keep_secrets import ticket_of
 from dlm.recipes.notifier import group_of
 from dlm.tooz_driver import layout
 from tests.released.cluster import LAST

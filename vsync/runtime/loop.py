@@ -428,6 +428,10 @@ class Loop:
         """False if a new remote client should prefer another node."""
         return all(service.wants_clients() for service in self._core.by_name.values())
 
+    def remote_features(self) -> list[str]:
+        """Return what the services offer to remote clients."""
+        return sorted(feature for service in self._core.by_name.values() for feature in service.remote_features)
+
     def flush_later(self, session: int) -> None:
         """Flush a session at the end of this turn."""
         if session in self._sessions:

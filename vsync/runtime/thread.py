@@ -37,6 +37,7 @@ from vsync.types import ClusterConfig
 
 if TYPE_CHECKING:
     from vsync.ipc.aio import LoopChannel
+from vsync.service import PREPARE_LIMIT_US
 
 __all__ = ["LEAVE_S", "STOP_S", "LaunchSettings", "NodeThread", "leave_limit_s"]
 
@@ -47,9 +48,10 @@ STOP_S = 3.0
 def leave_limit_s(config: ClusterConfig) -> float:
     """Return how long a graceful leave may take.
 
-    It may wait a lease for remote holders, one for local ones, and before both one for locks to be kept.
+    It may wait a lease for remote holders, and one for local ones. Before both, it waits for locks to be kept.
     """
-    return LEAVE_S + (3 if config.timing.keep else 2) * config.timing.lease / 1e6
+    keeping = max(PREPARE_LIMIT_US, config.timing.lease) if config.timing.keep else 0
+    return LEAVE_S + (keeping + 2 * config.timing.lease) / 1e6
 
 
 _log = get_logger("vsync.node")

@@ -38,7 +38,7 @@ __all__ = [
 ]
 
 READY_S = 90.0  #: a busy machine starts programs slowly
-LEAVE_S = 30.0
+LEAVE_S = 60.0
 CLOSE_S = 2.0
 POLL_S = 0.02
 KEY_FILE = "cluster.key"

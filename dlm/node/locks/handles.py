@@ -26,10 +26,11 @@ from dlm.table.state import TableState
 from vsync.service import Credentials
 
 __all__ = [
-    "LOCKS_PER_NAME", "Handle", "HandleCounts", "Handles", "MultiLock", "Request", "Session", "Sessions",
+    "BY_NODE", "LOCKS_PER_NAME", "Handle", "HandleCounts", "Handles", "MultiLock", "Request", "Session", "Sessions",
 ]  # fmt: skip
 
 LOCKS_PER_NAME = 2000  #: of one node, waiting ones included: all of them must fit into one PUBLISH message
+BY_NODE = -1  #: as ``keep_rid``: the node has sent the KEEP by itself, so the client gets a push
 OPEN = 64  #: handles of a session that are objects, if nothing is under way about them
 AT_ONCE = 2  #: packed at a time, so that no request takes longer because there are many
 IN_ORDER = 1024  #: up to so many handles end in the order of their numbers
@@ -81,6 +82,7 @@ class Handle:
     unlock_rid: int = 0
     cancel_rid: int = 0
     keep_rid: int = 0
+    may_keep: bool = True  #: false if its request has said that the node must not keep it by itself
     blocking: int = NONE  #: a mode that it blocks, of which the client has still to hear: at most one
     multilock: MultiLock | None = None  #: the multi-lock it is a part of, until that has its reply
 

@@ -7,12 +7,12 @@ if this node's membership ends, the request can be made again in the next one, a
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, Protocol
 
 from dlm.modes import DEMOTED, NAMES, NONE, NOTIFY, VALNOTVALID
 from dlm.node.locks.blocking_callbacks import BlockingCallbacks
 from dlm.node.locks.deferred_replies import LEASE, STABLE, DeferredReplies, Waiting, stable_after, why_deferred
-from dlm.node.locks.handles import Handle, MultiLock, Sessions
+from dlm.node.locks.handles import BY_NODE, Handle, MultiLock, Sessions
 from dlm.node.locks.lockspace_visibility import hidden_wait, may_see
 from dlm.replication.replica import Replica
 from dlm.table.budget import ITEM_COST
@@ -42,6 +42,11 @@ _TEXTS = {
 }
 
 
+class _GrantWatcher(Protocol):
+    def granted(self, handle: Handle) -> None: ...
+    def forget(self, handle: Handle) -> None: ...
+
+
 class Replies:
     """Turns what the table has decided about locks of this node into replies and pushes."""
 
@@ -52,6 +57,8 @@ class Replies:
         self._ahead = ahead
         self.before_grant: Callable[[int], None] = lambda session: None  #: for a session with a lease of its own
         self.chosen: list[tuple[int, int]] = []  #: session and ``one_of`` of grants whose other requests are to end
+        self.grant_watchers: dict[int, _GrantWatcher] = {}  #: by session: who hears of its new and ended locks
+        self.keeps = 0  #: locks that the table has kept for this node
         self.callbacks = BlockingCallbacks(replica.host)
         self.deferred = DeferredReplies()
         self.lost = 0  #: locks that have ended although their clients did not release them
@@ -96,12 +103,17 @@ class Replies:
 
     def _keep_done(self, handle: Handle, done: bool) -> None:
         """The client may rely on a KEEP when all members have it (M1)."""
-        replica, rid, handle.keep_rid = self._replica, handle.keep_rid, 0
         if not done:
-            self._host.refuse(handle.session, rid, "not_supported", "this lock cannot be kept")
+            self._refuse_keep(handle, "not_supported", "this lock cannot be kept")
             self._sessions[handle.session].kept.pop(handle.h, None)
-        elif rid:
+            return
+        self.keeps += 1
+        replica, rid, handle.keep_rid = self._replica, handle.keep_rid, 0
+        is_withdrawn = rid == BY_NODE and not self._sessions.keep_time(handle)
+        if rid and not is_withdrawn:
             result = {"keep_us": self._sessions.keep_time(handle), "generation": self._generation(handle)}
+            if rid == BY_NODE:
+                result["h"] = handle.h
             self.deferred.wrote(replica.table.applied, handle.session, rid, replica.now, result)
             self._host.ask_receipts()
             self._send_writes()
@@ -179,7 +191,10 @@ class Replies:
         if effect.what is GRANTED:
             if handle.blocking != NONE and not request.flags & NOTIFY and not request.move:
                 self.callbacks.forget(handle)  # from its place in the order on it wants no callbacks
-            self._host.reply(handle.session, request.rid, self._granted(handle, effect))
+            reply = self._granted(handle, effect)
+            if request.move and (delay_ms := self._replica.table.spaces.options(handle.key).lock_delay_ms):
+                reply["lock_delay_us"] = 1000 * delay_ms  # for a client that gets this reply too late (M8)
+            self._host.reply(handle.session, request.rid, reply)
             return
         if handle.mode == NONE:
             self.forget(handle)
@@ -249,6 +264,8 @@ class Replies:
         if handle.session in self._ahead:
             self.before_grant(handle.session)
             generation += self._ahead[handle.session]
+        if handle.session in self.grant_watchers and handle.mode == NONE:
+            self.grant_watchers[handle.session].granted(handle)
         handle.mode, handle.fence = effect.mode, effect.fence
         self.grants += 1
         reply: dict[str, Any] = {
@@ -344,12 +361,14 @@ class Replies:
                 self.deferred.forget(each)
             if each.keep_rid:
                 self._refuse_keep(each)
+            if each.session in self.grant_watchers:
+                self.grant_watchers[each.session].forget(each)
             self._sessions.remove(each)
 
-    def _refuse_keep(self, handle: Handle) -> None:
+    def _refuse_keep(self, handle: Handle, code: str = "lost", text: str = "the handle has ended") -> None:
         rid, handle.keep_rid = handle.keep_rid, 0
-        if rid:
-            self._host.refuse(handle.session, rid, "lost", "the handle has ended")
+        if rid and rid != BY_NODE:
+            self._host.refuse(handle.session, rid, code, text)
 
     def answer_cancel(self, handle: Handle, done: bool) -> None:
         """Reply to a cancel of the handle's request, if there is one: True if it withdrew something."""
@@ -380,7 +399,10 @@ class Replies:
     def _send_writes(self) -> None:
         if self._replica.may_reply:
             for session, rid, result in self.deferred.take_writes(self._replica.replay_log.stable):
-                self._host.reply(session, rid, result)
+                if rid == BY_NODE:
+                    self._host.push(session, "dlm", "kept", result)
+                else:
+                    self._host.reply(session, rid, result)
 
     def _retry(self, waiting: Sequence[Handle]) -> None:
         if waiting or self.callbacks.waiting:
@@ -404,7 +426,8 @@ class Replies:
     def drop_all(self) -> None:
         """This node's membership has ended: nothing that was decided in it will be told."""
         for session, rid, _ in self.deferred.take_writes(None):
-            self._unwritten(session, rid)
+            if rid != BY_NODE:
+                self._unwritten(session, rid)
         self.deferred.take_all()
         self.callbacks.clear()
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dlm import arguments
 from dlm.arguments import BadArgument
+from dlm.keep_secrets import checked_secret, secret_from, ticket_of
 from dlm.modes import NL, NONE
-from dlm.node.locks.handles import Handle, Request
-from dlm.node.locks.kept_locks import ticket_of
+from dlm.node.locks.handles import BY_NODE, Handle, Request
 from dlm.node.locks.lock_shares import lock_size
 from dlm.node.node import LockNode
 from dlm.node.requests.lock_requests import Args, Verb, entered_space, handle_of, session_of, take_number
@@ -24,15 +24,32 @@ def _keep(service: LockNode, session: int, rid: int, args: Args) -> None:
         raise BadArgument("no such lock", code="unknown")
     if service.lockspaces.is_being_forced(found.key):
         raise BadArgument("its lockspace is being released", code="closing")
-    service.kept.keep(found, rid, ticket, at_most)
+    service.stalled.forget(found)
+    node_was_first = found.keep_rid == BY_NODE and service.sessions.keep_time(found)
+    if node_was_first and args["secret"] == secret_from(service.stalled.seeds[session], found.h):
+        found.keep_rid = rid
+    else:
+        service.kept.keep(found, rid, ticket, at_most)
+
+
+def _auto_keep(service: LockNode, session: int, rid: int, args: Args) -> None:
+    seed = checked_secret(args.get("secret"))
+    if session_of(service, session).who.last_heard is None:
+        raise BadArgument("the node keeps locks by itself only for remote sessions", code="not_supported")
+    if session in service.stalled.seeds:
+        raise BadArgument("this session has a seed already", code="exists")
+    service.stalled.seeds[session] = seed
+    service.replies.grant_watchers[session] = service.stalled
+    service.host.reply(session, rid, {})
 
 
 def _unkeep(service: LockNode, session: int, rid: int, args: Args) -> None:
     found = handle_of(service, session, args)
     if found is None or found.mode == NONE:
         raise BadArgument("no such lock", code="unknown")
-    if found.keep_rid:
+    if found.keep_rid not in (0, BY_NODE):
         raise BadArgument("the lock is about to be kept", code="busy")
+    service.stalled.forget(found)
     service.kept.step_back(found)
     service.host.reply(session, rid, {})
 
@@ -44,7 +61,7 @@ def _resume(service: LockNode, session: int, rid: int, args: Args) -> None:
     key, ticket = space.prefix + arguments.name(args), ticket_of(args.get("secret"))
     if move >= SEALED:
         raise BadArgument(f"move must be below {SEALED}")
-    if service.leaving_now or service.kept.stops_by:
+    if service.leaving_now or service.kept.stopping:
         raise BadArgument("this node is leaving", code="lost")
     if h in caller.handles or (session, h) in service.taken.unreleased:
         raise BadArgument(f"handle {h} is in use", code="exists")
@@ -66,12 +83,18 @@ def _watch_keeping(service: LockNode, session: int, rid: int, args: Args) -> Non
 
 
 def _ready(service: LockNode, session: int, rid: int, args: Args) -> None:
-    service.kept.ready(session)
+    service.graceful_stop.ready(session)
     service.host.reply(session, rid, {})
+
+
+def _move_turn(service: LockNode, session: int, rid: int, args: Args) -> None:
+    service.graceful_stop.queue_move(session, rid)
 
 
 VERBS: dict[str, Verb] = {
     "keep": _keep,
+    "auto_keep": _auto_keep,
+    "move_turn": _move_turn,
     "unkeep": _unkeep,
     "resume": _resume,
     "farewell": _farewell,

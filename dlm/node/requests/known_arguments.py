@@ -14,9 +14,12 @@ _OPTIONS = "space answer lock_delay_ms fencing recovery"
 
 DLM = {
     "lock": Arguments(
-        f"{_NEW_LOCK} name mode value fences one_of", _FLAGS, words={"cache": ["private"]}, grants=True
+        f"{_NEW_LOCK} name mode value fences one_of",
+        f"{_FLAGS} no_auto_keep",
+        words={"cache": ["private"]},
+        grants=True,
     ),
-    "lock_all": Arguments(f"{_NEW_LOCK} locks", _FLAGS, grants=True),
+    "lock_all": Arguments(f"{_NEW_LOCK} locks", f"{_FLAGS} no_auto_keep", grants=True),
     "convert": Arguments("h mode value timeout_us parent range", _FLAGS, grants=True),
     "unlock": Arguments("h value", f"{_FLAGS} keep"),
     # Not ``cancel``: the handler would release the lock.
@@ -24,8 +27,9 @@ DLM = {
     **dict.fromkeys(("cancel", "in_use", "unkeep", "confirm_break"), Arguments("h")),
     "purge": Arguments("node pid"),
     "keep": Arguments("h secret keep_us"),
+    "auto_keep": Arguments("secret"),
     "resume": Arguments("h space name secret move", grants=True),
-    **dict.fromkeys(("farewell", "watch_keeping", "ready"), Arguments()),
+    **dict.fromkeys(("farewell", "watch_keeping", "ready", "move_turn"), Arguments()),
     "space_create": Arguments(f"{_OPTIONS} permissions value_limit no_quorum", "exclusive"),
     "space_open": Arguments("space no_quorum"),
     "space_set": Arguments(_OPTIONS),

@@ -113,7 +113,9 @@ def _any_lock(service: LockNode, session: int, rid: int, args: Args) -> None:
     cached = bool(flags & CACHE) and _caches(service, session, h, key, request, cache != "private")
     if _adopts(service, session, rid, flags, key):
         stays = bool(flags & (PERSISTENT | ORPHAN))
-        service.operations.lock(Handle(session, h, key, request, *owner, stays, cached, uid=uid, size=size))
+        handle = Handle(session, h, key, request, *owner, stays, cached, uid=uid, size=size)
+        handle.may_keep = not args.get("no_auto_keep")
+        service.operations.lock(handle)
 
 
 def take_number(service: LockNode, session: int, h: int) -> None:
@@ -178,6 +180,7 @@ def _lock_all(service: LockNode, session: int, rid: int, args: Args) -> None:
         service.cached.make_way(key, mode)
         request = Request(LOCK, 0 if index else rid, mode, flags, None, fails, 0 if index else deadline)
         handles.append(Handle(session, h + index, key, request, *owner, weight=weight, uid=uid, size=size))
+        handles[-1].may_keep = not args.get("no_auto_keep")
     service.operations.lock(*MultiLock(handles).handles)
 
 
@@ -219,6 +222,8 @@ def _unlock(service: LockNode, session: int, rid: int, args: Args) -> None:
     if flags:
         arguments.check_unlock(flags)
     if service.taken.used and not flags & CANCEL:
+        if flags & VALBLK:
+            _require_unsealed(service, session, arguments.number(args, "h", 1))
         service.taken.released(session, arguments.number(args, "h", 1))
     found = handle_of(service, session, args)
     value = _value(service, found, args) if "value" in args else None
@@ -230,6 +235,16 @@ def _unlock(service: LockNode, session: int, rid: int, args: Args) -> None:
         service.operations.closings.leave_orphan(found, rid)
     else:
         service.operations.unlock(found, rid, flags & (VALBLK | IVVALBLK), value)
+
+
+def _require_unsealed(service: LockNode, session: int, h: int) -> None:
+    """Refuse a release that would write the value block of a broken kept lock, and leave the lock sealed (M9).
+
+    The client may miss both the break and this refusal. If its RESUME then found no lock, it would conclude that
+    its release has succeeded, and report the value as written.
+    """
+    if (session, h) in service.taken.unreleased and h in session_of(service, session).kept:
+        raise BadArgument("the lock was taken away", "E21", "unknown")
 
 
 def _stays(found: Handle, args: Args) -> bool:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from dlm.table.grants.resource import Resource
     from dlm.table.messages import Op
 
-__all__ = ["SEAL", "SEALED", "expire", "keep", "park", "resume"]
+__all__ = ["SEAL", "SEALED", "expire", "keep", "park", "raise_token", "resume"]
 
 SEAL = b""  #: in KEEP, in place of a ticket: the lock is being broken, so its holder may not escape by a move
 SEALED = 1 << 32  #: the move number of such a lock, which no RESUME can exceed
@@ -51,6 +51,12 @@ def keep(resource: Resource, op: Op, allowed: bool, out: LockEffects) -> None:
             history.asked(resource, lock, "ordinary")
 
 
+def raise_token(resource: Resource, key: Key, fence: int) -> None:
+    """Give a cached lock the fencing token of its current use, because its node is about to forget that."""
+    if (lock := resource.locks.get(key)) is not None:
+        lock.fence = max(lock.fence, fence)
+
+
 def park(resource: Resource, lock: Lock, why: str) -> None:
     """Take a kept lock from its session. Its new key names this one parking (M3). The caller scans the queues."""
     assert lock.kept is not None
@@ -60,7 +66,9 @@ def park(resource: Resource, lock: Lock, why: str) -> None:
 def resume(resource: Resource, op: Op, out: LockEffects) -> None:
     """RESUME. Its move number must rise, as an attempt that the client has given up may be ordered late (M5)."""
     key = op.node, op.session, op.h
-    old = next((each for each in resource.locks.values() if each.kept and each.kept.ticket == op.value), None)
+    # Concurrent KEEPs can give two locks one ticket. All members must choose alike, in any order of ``locks``.
+    matches = [each for each in resource.locks.values() if each.kept and each.kept.ticket == op.value]
+    old = min(matches, key=lambda each: (each.fence, each.key), default=None)
     if old is None or old.kept is None:
         out.append(Effect(EffectKind.REFUSED, key, "unknown"))
     elif op.flags <= old.kept.move or key in resource.locks:

@@ -47,6 +47,9 @@ class RemoteHost(SessionHost, Protocol):
     def wants_clients(self) -> bool:
         """False if a new client should prefer another node."""
 
+    def remote_features(self) -> list[str]:
+        """Return what the services offer to remote clients."""
+
     def flush_later(self, session: int) -> None:
         """Flush the session at the end of this turn, after its lease is published."""
 
@@ -69,10 +72,15 @@ class RemoteSession(SocketSession):
         self._remote = server
 
     def greeted(self, page: Path, name: str, shared: bool) -> Credentials:
-        return Credentials(*self.credentials, f"{self.key.name}@{self.source}/{name}"[:64], strict=self.strict)
+        name = f"{self.key.name}@{self.source}/{name}"[:64]
+        return Credentials(*self.credentials, name, strict=self.strict, last_heard=self._last_heard)
+
+    def _last_heard(self) -> int | None:
+        return None if self.ending else self.heard
 
     def welcome(self, body: Mapping[str, Any]) -> None:
-        super().welcome({**body, "wanted": self._remote.host.wants_clients()})
+        host = self._remote.host
+        super().welcome({**body, "wanted": host.wants_clients(), "features": host.remote_features()})
 
     def lease(self, generation: int, deadline: int) -> None:
         (before, until), self._lease = self._lease, (generation, deadline)
