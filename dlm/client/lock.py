@@ -52,7 +52,7 @@ class LockAllBase(LockObject[G]):
         async def request(session: Session) -> G:
             held = self.handle_class(session, self._client.handle_class, self.names)
             for part in held:
-                part._keep = self._keep
+                part._choose_keep(self._keep)
             await held._request(claims, deadline, self._no_quorum, self._xid)
             if self._on_lost is not None:
                 session.watch.add(held, self._on_lost)

@@ -111,7 +111,7 @@ class BarrierBase:
         self, claims: Claims, session: Session, name: bytes, mode: Mode, deadline: Deadline, flags: Flag = NO_FLAGS
     ) -> LockRequest[LockHandle]:
         held = self._client.handle_class(session, name, mode)
-        held._keep = False  # a party counts by its place in a process group, which does not move
+        held._choose_keep(False)  # a party counts by its place in a process group, which does not move
         return LockRequest(claims, held, deadline, flags)
 
     def _state(self, gate: LockHandle) -> tuple[bool, int]:

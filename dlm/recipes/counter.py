@@ -61,7 +61,10 @@ class CounterBase:
     async def _pair(self, claims: Claims, session: Session, deadline: Deadline) -> list[LockHandle]:
         """Take the NL locks. That of the number comes first, so an id never outlives its number."""
         keeper = await self._request(claims, session, Mode.NL, deadline)
-        return [keeper, await self._request(claims, session, Mode.NL, deadline, self._life_key)]
+        pair = [keeper, await self._request(claims, session, Mode.NL, deadline, self._life_key)]
+        if keeper._wants_keeping():
+            await session.keeper.keep_now(pair, deadline)
+        return pair
 
     def _keep(self, pair: list[LockHandle]) -> None:
         self._keepers += pair
@@ -98,7 +101,7 @@ class CounterBase:
             if self._keepers:  # else it was closed meanwhile
                 self._keep(pair)
                 claims[:] = [claim for claim in claims if claim not in pair]
-            for each in (former[::-1] if self._keepers else pair):
+            for each in former[::-1] if self._keepers else pair:
                 if not each._session.foreign:
                     each.abandon()
             for each in former:  # one by one, as other threads change the list

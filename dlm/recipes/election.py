@@ -194,7 +194,7 @@ class ElectionBase(Generic[T]):
     async def _win(self, claims: Claims, session: Session, deadline: Deadline, resigned: int) -> T:
         notifier = await Notifier.open(claims, session, "election", self.name, deadline)
         wanted = self._client.handle_class(session, self._key, Mode.EX)
-        wanted._keep = self._keep
+        wanted._choose_keep(self._keep)
         asked = LockRequest(claims, wanted, deadline)
         await session.driver.wait(
             lambda: asked.reply.settled or resigned != self._resigned, deadline.rest(), asked.reply, self._resigning

@@ -92,7 +92,11 @@ class SemaphoreBase(Generic[T]):
     permit_class: type[T]
 
     def __init__(
-        self, client: LockClient[Any], name: str | bytes, permits: int, timeout: Timeout = None,
+        self,
+        client: LockClient[Any],
+        name: str | bytes,
+        permits: int,
+        timeout: Timeout = None,
         keep: Keep = None,
     ) -> None:
         """``timeout`` is how long ``with`` waits, in seconds. Raises ``InvalidRequest``, ``ValueError``."""
@@ -143,7 +147,9 @@ class SemaphoreBase(Generic[T]):
             raise self._too_late(deadline)
         if gate.mode is Mode.EX:
             gate = await self._leave_gate(claims, gate, deadline.patient())
-        gate._keep = self._keep
+        gate._choose_keep(self._keep)
+        if gate._wants_keeping() and not gate.loss_now():  # its value block has the number of permits
+            await session.keeper.keep_now([gate], deadline)
         if slot.loss_now():  # while it left the gate
             await slot._wait_for_lease(deadline)
         number = self._last = self._slots.index(slot.name)
@@ -169,7 +175,7 @@ class SemaphoreBase(Generic[T]):
         slot = None
         if deadline.timeout != 0:
             gate = LockHandle(session, self._gate, Mode.EX)
-            gate._keep = False  # the gate of a dead waiter must be free soon
+            gate._choose_keep(False)  # the gate of a dead waiter must be free soon
             asked = LockRequest(claims, gate, deadline)
             slot = await self._past_stopped_waiter(claims, asked, deadline)
             if slot is None and await asked.if_free() is not None:
@@ -253,11 +259,16 @@ class SemaphoreBase(Generic[T]):
         return None
 
     def _ask(
-        self, claims: Claims, session: Session, number: int, deadline: Deadline, flags: Flag = NO_FLAGS,
+        self,
+        claims: Claims,
+        session: Session,
+        number: int,
+        deadline: Deadline,
+        flags: Flag = NO_FLAGS,
         one_of: int = 0,
     ) -> LockRequest[LockHandle]:
         slot = self._client.handle_class(session, self._slots[number], Mode.EX)
-        slot._keep = self._keep
+        slot._choose_keep(self._keep)
         return LockRequest(claims, slot, deadline, flags, apart=True, one_of=one_of)
 
     async def _taken(self, session: Session, numbers: Sequence[int]) -> set[int]:

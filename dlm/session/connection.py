@@ -123,9 +123,9 @@ class Connection:
     def _reset(self) -> None:
         """Forget what belongs to another process or event loop."""
         self.former: set[Session] = set()  #: sessions that have ended while the program relied on their locks
-        self.keeper = Keeper(self)
         self.serials = itertools.count(1)  #: the numbers of handles
         self.changed = Signal()  #: a handle has ended or moved, or a lease may have changed
+        self.keeper = Keeper(self)
         self._watches: list[HandleWatch] = []
         self._unused: _Unused | None = None
         self._back_by = 0  #: a daemon that has stopped in order is expected until then
@@ -134,7 +134,8 @@ class Connection:
         self._next_look = 0
         self._cause = "", 0  #: of the last attempts, and how many of them have failed for it
         self._dialing = threading.Lock()  #: only ``_dial`` takes it, where nothing interrupts
-        self._dialed = Signal()
+        self.dialed = Signal()  #: an attempt to connect has ended
+        self.failed_dials = 0
         self._attempts = 0
         self._failure: Exception | None = None
 
@@ -212,7 +213,7 @@ class Connection:
         """Wait for the end of an attempt, this one or one that is under way. Return ``False`` at the deadline."""
         driver, attempts = self.watch.driver, self._attempts
         driver.spawn(dial)
-        return await driver.wait(lambda: self._attempts != attempts, deadline.patient().rest(), self._dialed)
+        return await driver.wait(lambda: self._attempts != attempts, deadline.patient().rest(), self.dialed)
 
     def _tried(self) -> str:
         return f" Tried: {self.url.partition('?')[0]}" if self.url else ""
@@ -282,11 +283,12 @@ class Connection:
                 await self.close()
         except Exception as error:  # noqa: BLE001 - raised in the callers
             self._failure = error
+            self.failed_dials += 1
             self._note_setback(error)
         finally:
             self._dialing.release()
             self._attempts += 1
-            self._dialed.notify()
+            self.dialed.notify()
         if self._failure is None:
             self.notice()
 
@@ -341,11 +343,17 @@ class Connection:
 
     async def close(self) -> None:
         """End all handles, then the channel. For the daemon its end means that the client is dead."""
+        try:
+            await self.keeper.settle()
+        finally:
+            await self._close_now()
+
+    async def _close_now(self) -> None:
         self.closed = True
         session = self.session
         if session is not None and not session.foreign:
             try:
-                farewell = bool(self.keeper.locks)
+                farewell = bool(self.keeper.locks or session.seed)
                 self.keeper.end_all("session_closed")
                 session.end_all("session_closed")
                 if farewell:

@@ -66,7 +66,7 @@ class Conversion(Reply):
             error = NotConnected("the lock was on its way to a session")
         if held is not None and error is not None and (kept := held._kept) and self._goes_on(kept, error):
             self._cut_off = error
-            kept.keeper.wake()
+            kept.keeper.attend(kept)
             if kept.lost or kept.unlock is not None:  # the keeper may have forgotten the lock already
                 self.follow(held, kept)
         else:

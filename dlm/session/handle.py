@@ -156,13 +156,29 @@ class LockHandle(AnyHandle):
         kept = self._kept
         return kept.place.until if kept is not None and kept.keep_us else 0
 
+    def _is_held(self) -> bool:
+        """True from the grant until the release, or until a loss has been noticed."""
+        return self._granted and not (self._released or self.lost_reason)
+
+    def _is_in_transit(self) -> bool:
+        """True while its request has no result, or its release has not been sent."""
+        return (self._released or not self._granted) and self._at_node and not self.lost_reason
+
+    def _matters(self) -> bool:
+        """False for an NL lock that a recipe can simply take again."""
+        return self._mode is not Mode.NL or self._keeps_block
+
     # -- is it still held?
 
     def loss_now(self) -> str | None:
         """Return why the lock is not valid at this moment; ``None`` if it is, or if it was released before."""
         if self.lost_reason is not None or self._released or not self._granted:
             return self.lost_reason
-        return self._doubt()
+        reason = self._doubt()
+        if reason == "lease" and self._session.channel.remote:
+            self._session.channel.catch_up()  # after a stall, the news that the lock is safe may be unread
+            return self.lost_reason or self._doubt()
+        return reason
 
     def _doubt(self) -> str | None:
         """Return what the session and its lease say against the lock. The push about a loss may not be read yet."""
@@ -260,6 +276,9 @@ class LockHandle(AnyHandle):
         replies.check_friendly(flags)
         self._require_unreleased("E8")
         self._raise_if_lost()
+        is_kept_by_default = self._keep is None and session.connection.keep is None
+        if flags & Flag.PERSISTENT and (is_kept_by_default or self._keep is False) and not self.converting:
+            await session.keeper.make_ordinary(self, deadline)
         args = {"h": self.serial, "mode": int(new), "blocking": self.tells, **flags.args()}
         args["noqueue"] = deadline.timeout == 0 or bool(flags & Flag.NOQUEUE)
         conversion = Conversion(self, new)
@@ -307,6 +326,8 @@ class LockHandle(AnyHandle):
     def _release(self, wait: bool, invalidate: bool) -> Released:
         session = self._session
         self._invalidate = self._invalidate or invalidate
+        if session.channel.remote and session.clock_us() >= session.lease()[1]:
+            session.channel.catch_up()  # before the handle ends, because the node may have kept the lock (M12)
         ended, self._released = self._released, True  # in one step: one of two threads releases
         if ended or not self._granted:
             session.check_process()
@@ -331,8 +352,8 @@ class LockHandle(AnyHandle):
     def _unlock(self, wait: bool) -> Sequence[Unlock]:
         """End the handle, then the lock. The node also ends its request or its conversion."""
         args = self.begin_release(False)
-        if self._kept is not None:  # read after the end of the handle; see ``begin_keeping``
-            return self._unlock_kept(self._kept, args, wait)
+        if (kept := self._kept) is not None:  # read after the end of the handle; see ``begin_keeping``
+            return self._unlock_kept(kept, args, wait)
         session = self._session
         if (entry := self.entry) is not None:  # a later use may have the lock
             due = session.cache.locks.drop(entry, self.user) and (self._at_node or self._granted)
@@ -365,10 +386,6 @@ class LockHandle(AnyHandle):
             return {"h": self.serial, "valblk": True, "value": self._value}
         return {"h": self.serial}
 
-    def may_be_kept(self) -> bool:
-        """True if nothing has happened to the lock, and its release has nothing to write."""
-        return self._granted and self.lost_reason is None and self._conversion is None and not self._value_dirty
-
     def end_use(self, over: bool = True) -> None:
         """Mark the handle as released, without a message; with ``over=False`` undo that."""
         self._released = over
@@ -380,6 +397,29 @@ class LockHandle(AnyHandle):
         self._kept = kept  # first: either the release reads this, or this finds the release
         entry = self.entry
         return (entry is None or self._session.cache.locks.drop(entry, self.user)) and not self._released
+
+    def _end_keeping(self, kept: Kept) -> None:
+        """Depend on the lease alone from now on."""
+        if self._kept is kept:
+            self._kept = None
+
+    def _choose_keep(self, choice: bool | float | None) -> None:
+        """Set the argument ``keep`` for this lock; ``None`` stands for that of the client."""
+        self._keep, kept = choice, self._kept
+        if note := kept.note if kept is not None else self._session.registered.get(self.serial):
+            note.keep = self._session.connection.keep if choice is None else choice
+
+    def _wants_keeping(self) -> bool:
+        """True if the program has asked for this lock to be kept from its grant on."""
+        return bool(self._session.connection.keep if self._keep is None else self._keep)
+
+    def _move_to(self, session: Session, generation: int) -> None:
+        """The kept lock has been resumed in another session."""
+        self._session, self.generation = session, generation
+
+    def _after_move(self) -> None:
+        if self._on_moved is not None:
+            self._on_moved()
 
     def follow(self, kept: Kept) -> None:
         """Take in what the keeper has found: a loss, or a new session for a conversion."""
@@ -407,7 +447,7 @@ class LockHandle(AnyHandle):
 
     def mark_lost(self, reason: str) -> None:
         """Note that the lock is lost in its session. A kept lock may outlive that."""
-        if self._kept is None or not self._kept.outlives(reason):
+        if (kept := self._kept) is None or not kept.outlives(reason):
             self._lose(reason)
 
     def _lose(self, reason: str | None) -> None:

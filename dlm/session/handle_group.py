@@ -44,6 +44,8 @@ class LockHandles(AnyHandle, Sequence[H]):
         claims.append(self)
         args = request_args(session, deadline, no_quorum, xid)
         args |= {"h": ordered[0].serial, "locks": [(part.name, int(part.mode)) for part in ordered]}
+        if ordered[0]._keep is not None and session.seed:
+            args["no_auto_keep"] = True
         for part in ordered:
             part._at_node = True
         result = await session.outcome(session.request("lock_all", args), text_of(self._by_name), deadline)
@@ -57,7 +59,7 @@ class LockHandles(AnyHandle, Sequence[H]):
         for part in ordered:
             if part.loss_now():
                 await part._wait_for_lease(deadline)
-        if ordered[0]._keep or (ordered[0]._keep is None and session.connection.keep):
+        if ordered[0]._wants_keeping():
             await session.connection.keeper.keep_now(ordered, deadline)
 
     @property

@@ -284,7 +284,7 @@ class LockClient(Generic[H]):
             held = self.handle_class(session, key, wanted)
             held.tells = on_blocking is not None
             if choice is not None:
-                held._keep = choice
+                held._choose_keep(choice)
             return LockRequest(claims, held, deadline, flags, no_quorum=no_quorum, xid=xid, cache=cache).granted(
                 True
             )

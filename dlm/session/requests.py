@@ -70,6 +70,8 @@ class LockRequest(Generic[H]):
             held._adopting = Flag.ORPHAN in flags
         if held.tells:
             args["blocking"] = True
+        if held._keep is not None and session.seed:
+            args["no_auto_keep"] = True
         if apart:
             args |= {"xid": 0, "owner": APART + held.serial}
         if one_of:
@@ -97,7 +99,7 @@ class LockRequest(Generic[H]):
             session.cache.granted(held)
         if held._adopting:
             held._adopting = False
-        if relied_on and (held._keep or (held._keep is None and session.connection.keep)):
+        if relied_on and held._wants_keeping():
             await session.connection.keeper.keep_now([held], self._deadline)
         return held
 

@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import copy
 import logging
+import os
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Self
 
 from dlm.arguments import VALUE_LIMIT
 from dlm.errors import ForkedProcess, InvalidRequest, NotConnected
+from dlm.keep_secrets import SECRET_BYTES
 from dlm.session import replies
 from dlm.session.cache.lock_cache import LockCache
 from dlm.session.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Timeout
@@ -41,7 +43,7 @@ _log = logging.getLogger("dlm")
 class Registration(Note):
     """A handle that has not been released. The reference is weak, so that a dropped handle is noticed."""
 
-    __slots__ = ("holder", "name", "relied_on", "serial", "session", "space", "told")
+    __slots__ = ("holder", "keep", "name", "relied_on", "serial", "session", "space", "told")
 
     session: Session
     serial: int
@@ -50,6 +52,12 @@ class Registration(Note):
     relied_on: bool  #: the program has the handle
     told: bool  #: the last that the program has learnt is that the lock is not valid
     holder: tuple[int, int] | None  #: the transaction and the owner in its ``with`` block; else anybody
+    keep: bool | float | None  #: the argument ``keep`` of the lock or of its client; it outlives the handle
+
+    def is_needed(self) -> bool:
+        """True if the program would miss this lock."""
+        held = self()
+        return self.relied_on if held is None else held._is_held() and (self.relied_on or held._matters())
 
     def sweep(self) -> None:
         """The program has dropped the handle. It may mean to keep the lock until it ends."""
@@ -97,6 +105,10 @@ class Session:
         self.marks = self.cache.locks.page.words  #: the node marks broken locks there (``dlm.idle_page``)
         self.shared: dict[str, Any] = {}  #: what recipes have once for each session
         self.farewell = ""  #: why the channel has ended, in the daemon's words if it had any
+        node_keeps = (
+            connection.moves and connection.keep is None and "auto_keep" in channel.welcome.get("features", ())
+        )
+        self.seed = os.urandom(SECRET_BYTES) if node_keeps else b""  #: with it the node keeps locks by itself (M12)
         self._closed: str | None = None
         close_in_child(self._forked)
         channel.on_push(SERVICE, self._on_push)
@@ -109,6 +121,8 @@ class Session:
         if connection.moves:
             channel.may_leave = lambda: self.keeper.may_leave(self)
             self.post("watch_keeping", {})
+        if self.seed:
+            self.post("auto_keep", {"secret": self.seed})
 
     def within(self, space: str, value_limit: int = VALUE_LIMIT) -> Self:
         """Return a view of this session for the names of another lockspace."""
@@ -222,7 +236,7 @@ class Session:
     def register(self, handle: LockHandle) -> Registration:
         """Add a handle. That happens before its request is sent, so that no loss can be missed."""
         note = Registration(handle, self.driver.later)
-        note.relied_on, note.told, note.holder = False, False, None
+        note.relied_on, note.told, note.holder, note.keep = False, False, None, self.connection.keep
         note.serial, note.name, note.space, note.session = handle.serial, handle.name, handle.space, self
         self.registered[handle.serial] = note
         if self.keeper.listens:
@@ -250,6 +264,8 @@ class Session:
         elif kind == "keeping":
             self.keep_us, self.phase = int(data["keep_us"]), str(data["phase"])
             self.keeper.news(self)
+        elif kind == "kept":
+            self.keeper.keeps.kept_by_node(self, data)
         elif kind == "recover":
             self.recoveries[data["space"]].append(data)
         self.changed.notify()

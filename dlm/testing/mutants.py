@@ -326,10 +326,10 @@ KEPT = (
     Mutant("RESUME is answered before all members have it", "M6",
         (Replies.outcome, "handle.after = self.", "handle.after = 0 if handle.resuming else self.")),
     Mutant("leases count from a place that has the lock no longer", "M7",
-        (Kept.doubt, "not place.over and not self.lost and generation == place.generation", "not self.lost")),
+        (Kept.doubt, "leases_count and last_lease", "self.keep_us and not self.lost and (last_lease := deadline)")),
     Mutant("a kept handle outlives the socket that its client has closed", "M7",
         (Kept.doubt, "in self.hang_ups", "in ()")),
-    Mutant("a handle whose time has run out is resumed", "M8", (Kept.doubt, "(late or ", "(")),
+    Mutant("a handle whose time has run out is resumed", "M8", (Kept.doubt, "= late or ", "= ")),
     Mutant("a break waits for no keep time", "M9", (TakenLocks._seal, "stretched(keep)", "0")),
     Mutant("the end of the session ends a break", "M9",
         (TakenLocks.close, "self._forget(which)", "self._release(which)")),
@@ -344,7 +344,7 @@ KEPT = (
         (Replies.outcome, "handle.after = self.", "handle.after = 0 if not handle.resuming else self.")),
     Mutant("a conversion without a reply has failed", "M10",
         (conversion.Conversion._goes_on, FIRST, "return False")),
-    Mutant("the table steps back before the handle", "M11", (Keeper._see_to, "self._forget(kept)", "pass")),
+    Mutant("the table steps back before the handle", "M11", (Keeper._step_back, "self.forget(kept)", "pass")),
 )  # fmt: skip
 
 

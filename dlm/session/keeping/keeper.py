@@ -1,27 +1,28 @@
 """The keeper: the one worker of a client that has its locks kept, and resumes them in the next session.
 
-By default a remote lock is kept when it has been held for a moment, so that short locks cost nothing. A local one
-is kept from when its node drains or stops until it is resumed. So the locks of a dead host still move after one
-lease.
+A client may have thousands of kept locks. So each poll advances only those to which something has happened. All of
+them are reviewed when the session has news, and otherwise at intervals that grow with their number.
 """
 
 from __future__ import annotations
 
 import atexit
 import contextlib
-import itertools
 import sys
 import weakref
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from dlm.errors import NotConnected
-from dlm.modes import is_down
+from dlm.restart_limits import MAX_KEPT_PER_SESSION
 from dlm.session import replies
-from dlm.session.deadline import Deadline
-from dlm.session.keeping.kept import PASSING, Kept, Place
-from dlm.types.locks import Mode
-from vsync.ipc.reply import Reply
+from dlm.session.deadline import FOREVER, Deadline
+from dlm.session.flows import run
+from dlm.session.keeping.keeps import REFUSALS, Keeps, oldest
+from dlm.session.keeping.kept import PASSING, STOPPING, Kept, State
+from dlm.session.keeping.moves import Moves
+from vsync.ipc.channel import ThreadChannel
 
 if TYPE_CHECKING:
     from dlm.session.connection import Connection
@@ -30,14 +31,11 @@ if TYPE_CHECKING:
 
 __all__ = ["STOPPING", "Keeper"]
 
-STOPPING = "stopping"  #: a phase of a node; the other one is ``draining``
-MOST = 1000  #: the oldest locks of a session are kept, as the node keeps no more
-LOOKS_PER_LEASE = 8
-IDLE_LOOKS = 8  #: without a lock, before the worker sleeps: to wake it costs a thread
-LONGEST_PAUSE_S = 0.5  #: between attempts to connect
-#: KEEP has changed nothing.
-_REFUSED = frozenset({"not_supported", "too_many", "closing", "unknown", "unknown_verb"})
-_GONE = frozenset({"unknown", "broken", "no_space", "permission"})  #: no further RESUME can succeed
+TICKS_PER_LEASE = 8
+IDLE_TICKS = 8  #: without a lock, before the worker sleeps: waking it costs a thread
+REVIEWS_PER_TICK = 250  #: locks, on average
+HURRY = 16  #: a tick is this much shorter while a stopping node waits for a call of the program
+SETTLE_S = 2.0  #: how long the end of a client waits for its locks to reach a node
 
 
 class Keeper:
@@ -46,60 +44,92 @@ class Keeper:
     def __init__(self, connection: Connection) -> None:
         self.locks: dict[int, Kept] = {}  #: by the number of the handle, which a move does not change
         self.releasing: dict[Kept, None] = {}
+        self.changed: dict[Kept, None] = {}  #: the locks that the next poll advances
         self.listens = False  #: the worker sleeps, and a new handle has to wake it
         self.before_resume: Callable[[Session], object] = bool
-        #: Called after each look: before the node may stop, and before the table forgets a keep time.
+        #: Called in each poll: before the node may stop, and before the table forgets a keep time.
         self.after_look: Callable[[], object] = bool
+        self.keeps = Keeps(self, connection.changed)
+        self.moves = Moves(self, connection)
         self._connection = connection
         self._workers: list[Callable[[], None]] = []
-        self._seen: dict[int, int] = {}  #: by number: when a lock was first seen held
-        self._refused: set[int] = set()
-        self._spaces: dict[str, tuple[Session, Reply]] = {}  #: the last request to open each lockspace
-        self._idle_looks = 0
+        self._has_news = False
         self._exits = False
-        self._next_try = 0  #: of a RESUME that has failed, or of a new session
+        # Only the worker uses the rest.
+        self._generation = 0  #: of the lease, at the last review
+        self._tick_at = self._review_at = 0
+        self._idle_ticks = 0
+        self._stepping_back: dict[Kept, None] = {}
+        self._all_queued_in: Session | None = None  #: a stopping session whose locks are all kept or queued
+        self._ready_in: Session | None = None  #: a stopping session for which nothing is left to do
 
-    def wake(self) -> None:
-        """Look soon."""
+    def poll_soon(self) -> None:
+        """Let the worker run."""
         self.listens = False
         if not self._workers:
             _keepers[id(self)] = self
-            self._workers.append(self._connection.watch.driver.worker("dlm-keeper", self._look))
+            self._workers.append(self._connection.watch.driver.worker("dlm-keeper", self._poll))
         self._workers[0]()
+
+    def attend(self, kept: Kept) -> None:
+        """Let the worker advance one lock."""
+        self.changed[kept] = None
+        self.poll_soon()
+
+    def wake(self) -> None:
+        """Let the worker review all locks."""
+        self._has_news = True
+        self.poll_soon()
 
     def news(self, session: Session) -> None:
         """A session has begun or ended, or its node has told its keep time or its phase."""
-        self._refused, self._next_try = set(), 0
-        if self.locks or self.releasing or (session.keep_us and (session.phase or session.channel.remote)):
+        self.keeps.refused, self.moves.next_try = set(), 0
+        has_wishes = True in [bool(note.keep) for note in oldest(session, MAX_KEPT_PER_SESSION)]
+        if self.locks or self.releasing or has_wishes or _keeps_by_default(session):
             self.wake()
+
+    def forget(self, kept: Kept) -> None:
+        """The handle is an ordinary one from now on."""
+        if (held := kept.note()) is not None:
+            held._end_keeping(kept)
+        self.locks.pop(kept.note.serial, None)
 
     # -- for the program's calls
 
     async def keep_now(self, parts: Sequence[LockHandle], deadline: Deadline) -> None:
         """Wait until these new locks are kept, or cannot be."""
         session = parts[0]._session
+        notes = [note for part in parts if (note := session.registered.get(part.serial))]
+        for note in notes[:1]:
+            self.keeps.warn_if_shortened(note.keep, session.root.keep_us)
         if not session.root.keep_us:  # the node has told it before the grant
             return
-        asked = [self._keep(note) for part in parts if (note := session.registered.get(part.serial))]
-        for reply in [reply for reply in asked if reply is not None]:
+        for reply in [reply for note in notes if (reply := self.keeps.keep(note)) is not None]:
             if not await session.driver.wait(reply.done, deadline.patient().rest(), reply):
                 raise replies.too_late(parts[0].name, deadline.timeout)
-            if reply.error is not None and getattr(reply.error, "code", "") not in _REFUSED:
+            if reply.error is not None and getattr(reply.error, "code", "") not in REFUSALS:
                 raise NotConnected(f"the lock was granted, but not kept: {reply.error}")
-
-        def taken_in() -> bool:  # a reply is settled before its listeners run
-            return all(part._kept is None or (part._kept.asking or False) not in asked for part in parts)
-
-        await session.driver.wait(taken_in, deadline.patient().rest(), session.changed)
         for part in parts:
             await part._wait_for_lease(deadline)
 
     async def keep_for_restart(self, held: LockHandle, deadline: Deadline) -> bool:
         """Keep an ordinary lock now if its node is stopping, ahead of the keeper. Return True if it is kept."""
-        if held._session.root.phase != STOPPING or self._choice(held) is False or not self._connection.moves:
+        if held._session.root.phase != STOPPING or not self._connection.moves:
             return False
         await self.keep_now([held], deadline)
         return bool(held.kept_until())
+
+    async def make_ordinary(self, held: LockHandle, deadline: Deadline) -> None:
+        """Stop keeping a lock that the program has not asked to keep, because it is about to become persistent."""
+        session = held._session
+        held._choose_keep(False)  # first: either ``Keeps._attach`` reads this, or this finds the lock
+        if (kept := self.locks.get(held.serial)) is not None:
+            self.attend(kept)
+            rest = deadline.patient().rest()
+            if not await session.driver.wait(lambda: held.serial not in self.locks, rest, session.changed):
+                raise replies.too_late(held.name, deadline.timeout)
+        if self._connection.moves:  # the node may have kept it by itself, or the keeper may not have told it yet
+            held._session.post("unkeep", {"h": held.serial})
 
     def has_moved_releases(self) -> bool:
         """True if no release waits for a move. A new request for its name would wait for its own caller."""
@@ -112,13 +142,10 @@ class Keeper:
 
     def may_leave(self, session: Session) -> bool:
         """True if the end of this session would cost the program no lock."""
-        for note in _oldest(session, MOST + 1):
-            held = note()
-            needed = note.relied_on if held is None else held._granted and not (held.released or held.lost_reason)
-            matters = note.relied_on or held is None or held.mode is not Mode.NL or held._keeps_block
-            if needed and matters and not self.still_holds(note):
+        for note in oldest(session, MAX_KEPT_PER_SESSION + 1):
+            if note.is_needed() and not self.still_holds(note):
                 return False
-        return len(session.registered) <= MOST
+        return len(session.registered) <= MAX_KEPT_PER_SESSION
 
     def end_all(self, reason: str, space: str | None = None) -> None:
         """The program has ended its handles, all or those of one lockspace."""
@@ -128,224 +155,182 @@ class Keeper:
         if self.locks or self.releasing:
             self.wake()
 
+    async def settle(self) -> None:
+        """Before the client ends: let moves and releases finish, so that no lock stays parked until it expires."""
+        connection, session = self._connection, self._connection.session
+        if session is None or session.foreign or connection.closed:
+            return
+        if session.registered or self.releasing:
+            session.channel.catch_up()
+        failures = connection.failed_dials
+
+        def is_settled() -> bool:
+            locks = [*self.locks.copy().values(), *self.releasing.copy()]
+            return connection.failed_dials != failures or True not in [kept.is_in_transit() for kept in locks]
+
+        await session.driver.wait(is_settled, SETTLE_S, connection.changed, connection.dialed)
+
     def at_exit(self) -> None:
         """Step back: a remote program that ends must not be waited for. Its last handlers still have the locks."""
         self._exits = True
+        if (session := self._connection.session) is not None and isinstance(session.channel, ThreadChannel):
+            run(self.settle())
         for kept in self.locks.copy().values():
             session = kept.place.session
-            at_rest = kept.doubt() is None and not (kept.asking or kept.unlock or kept.place.over)
-            if at_rest and session.channel.remote:
-                self._forget(kept)
+            if kept.doubt() is None and kept.state is State.HELD and session.channel.remote:
+                self.forget(kept)
                 with contextlib.suppress(RuntimeError):  # its event loop has ended
                     session.post("unkeep", {"h": kept.note.serial})
 
     # -- the worker
 
-    def _look(self) -> float | None:
+    def _poll(self) -> float | None:
+        has_news, self._has_news = self._has_news, False  # first: later news cause another poll
         connection, session = self._connection, self._connection.session
         if session is None or session.foreign:
             return None
-        now, tick = connection.clock_us(), session.channel.welcome.get("lease_us", 0) // LOOKS_PER_LEASE or 1000
-        phase = session.phase  # first: the node is ready only for what was done in this phase
-        all_asked = session.closed or self._exits or self._keep_due(session, now, tick)
-        every = dict.fromkeys(self.locks.copy().values()) | self.releasing
-        back = [kept for kept in every if self._see_to(kept, now)]
-        ready = all_asked and not [kept for kept in self.locks.copy().values() if kept.asking]
+        now, tick = connection.clock_us(), session.channel.welcome.get("lease_us", 0) // TICKS_PER_LEASE or 1000
+        generation, deadline = session.lease()
+        session.channel.note_lease(generation, deadline)
+        if has_news or generation != self._generation or now >= self._review_at:
+            self._generation, self._review_at = generation, now + tick * (1 + len(self.locks) // REVIEWS_PER_TICK)
+            self.changed.update(dict.fromkeys(self.locks.copy().values()))
+        if has_news or now >= self._tick_at:
+            self._tick(session, now, tick)
+        for kept in self.changed.copy():
+            del self.changed[kept]
+            self._advance(kept, now)
+        self.moves.send_batch(session, now)
+        if not self._exits:
+            self.keeps.send_batch(session)
+        ordinary, is_ready = self._step_back(now), self._is_ready(session)
         self.after_look()
-        for kept in back:
+        for kept in ordinary:
             kept.place.session.post("unkeep", {"h": kept.note.serial})
-        if ready and phase == STOPPING:
-            session.post("ready", {})
-        return self._rest_s(session, now, tick)
+        if ordinary:
+            connection.changed.notify()
+        if is_ready:
+            self._let_node_stop(session)
+        return self._rest_s(session, now)
 
-    def _rest_s(self, session: Session, now: int, tick: int) -> float | None:
-        """Return the time until the next look; ``None`` if something else has to wake the worker."""
-        if session.phase == STOPPING and not session.closed:
-            tick //= 16
+    def _tick(self, session: Session, now: int, tick: int) -> None:
+        is_stopping = session.phase == STOPPING and not session.closed  # first: all locks are due only after this
+        self.changed.update(self.releasing.copy())
+        is_complete = session.closed or self._exits or self.keeps.queue_due(session, now, tick)
+        self._all_queued_in = session if is_stopping and is_complete else None
+        hurries = is_stopping and not is_complete and len(self.keeps.batches.queue) < REVIEWS_PER_TICK
+        self._tick_at = now + (tick // HURRY if hurries else tick)
+        self._idle_ticks = 0 if session.registered else self._idle_ticks + 1
+
+    def _rest_s(self, session: Session, now: int) -> float | None:
+        """Return the time until the next poll; ``None`` if something else has to wake the worker."""
+        due = min(self._tick_at, self.moves.next_try) if self.moves.next_try > now else self._tick_at
+        rest_s = max((due - now) / 1e6, 0.001)
         if self.locks or self.releasing:
-            return (min(tick, self._next_try - now) if self._next_try > now else tick) / 1e6
-        if session.closed or not session.keep_us or not (session.phase or session.channel.remote):
+            return rest_s
+        if session.closed or not _keeps_by_default(session):
             return None
-        self._idle_looks = 0 if session.registered else self._idle_looks + 1
-        # First: either ``register`` reads this, or this finds the lock.
-        self.listens = self._idle_looks > IDLE_LOOKS
-        return None if self.listens and not session.registered else tick / 1e6
+        self.listens = (
+            self._idle_ticks > IDLE_TICKS
+        )  # first: either ``register`` reads this, or this finds the lock
+        return None if self.listens and not session.registered else rest_s
 
-    # -- keeping
+    # -- one lock
 
-    def _choice(self, held: LockHandle | None) -> bool | float | None:
-        return self._connection.keep if held is None or held._keep is None else held._keep
-
-    def _keep_due(self, session: Session, now: int, tick: int) -> bool:
-        """Have those locks kept whose time has come. Return False if a request has still to end."""
-        before, self._seen, all_asked = self._seen, {}, True
-        for note in _oldest(session, MOST) if session.keep_us else ():
-            held = note()
-            if note.serial in self.locks or note.serial in self._refused or self._choice(held) is False:
-                continue
-            if held is not None and (held.released or not held._granted):
-                all_asked = all_asked and bool(held.lost_reason or not held._at_node)
-            elif held is not None or note.relied_on:
-                since = self._seen[note.serial] = before.get(note.serial, now)
-                if session.phase or (now - since >= tick and (session.channel.remote or self._choice(held))):
-                    self._keep(note)
-        self._refused = {serial for serial in self._refused.copy() if serial in session.registered}
-        return all_asked
-
-    def _keep(self, note: Registration) -> Reply | None:
-        """Ask the node to keep a lock, unless that was done. Return the reply, if one is due."""
-        held, session, choice = note(), note.session, self._choice(note())
-        if held is not None and held.loss_now() not in (None, "lease"):
-            return None
-        new, reply = Kept(self, note), Reply()
-        new.asking = reply
-        if (kept := self.locks.setdefault(note.serial, new)) is not new:
-            return kept.asking
-        if (held is not None and not held.begin_keeping(kept)) or session.registered.get(note.serial) is not note:
-            self._forget(kept)
-            kept.asking = None
-            reply.settle({}, None)  # another thread may wait for it
-            return None
-        reply.then(lambda: self._kept(kept, reply))
-        at_most = {} if choice is None or isinstance(choice, bool) else {"keep_us": max(int(choice * 1e6), 1000)}
-        return session.request("keep", {"h": note.serial, "secret": kept.secret, **at_most}, reply)
-
-    def _kept(self, kept: Kept, reply: Reply) -> None:
-        if reply.error is None:
-            kept.place.generation, kept.keep_us = int(reply.result["generation"]), int(reply.result["keep_us"])
-            kept.doubt()
-        elif getattr(reply.error, "code", "") in _REFUSED:
-            self._refused.add(kept.note.serial)
-            self._forget(kept)
-        kept.asking = None
-        kept.place.session.changed.notify()
-        self.wake()
-
-    def _forget(self, kept: Kept) -> None:
-        """The handle is an ordinary one from now on."""
-        if (held := kept.note()) is not None and held._kept is kept:
-            held._kept = None
-        self.locks.pop(kept.note.serial, None)
-
-    # -- kept locks
-
-    def _see_to(self, kept: Kept, now: int) -> bool:
-        """Do what is due for one lock. Return True if it has become an ordinary one, which the node has to hear."""
-        held, place = kept.note(), kept.place
+    def _advance(self, kept: Kept, now: int) -> None:
+        """Do what is due for one lock."""
+        if self.locks.get(kept.note.serial) is not kept and kept not in self.releasing:
+            return
         kept.doubt()
-        if held is not None:
-            held.follow(kept)
-        if kept.unlock is not None:
-            self._see_to_release(kept, now)
-        elif kept.lost and not kept.asking:
-            if kept.lost in PASSING and kept.moves and not place.over:  # it was resumed too late (M8)
-                kept.release({"h": kept.note.serial, "ivvalblk": True})
-            self._drop(kept)
-        elif kept.asking or not kept.keep_us:
-            pass
-        elif place.over:
-            self._resume(kept, now)
-        elif self._may_step_back(held, place.session.root, now):
-            self._forget(kept)  # before the table does (M11)
-            return True
-        return False
-
-    def _drop(self, kept: Kept) -> None:
-        """A lock has ended, perhaps only during this look. No later one will end its conversion."""
-        self.locks.pop(kept.note.serial, None)
         if (held := kept.note()) is not None:
             held.follow(kept)
+        match kept.state:
+            case State.RELEASING:
+                self._advance_release(kept, now)
+            case State.LOST:
+                self._advance_lost(kept, now)
+            case State.PARKED:
+                self.moves.batches.add(kept)
+            case State.HELD if self._may_step_back(kept, now):
+                self._stepping_back[kept] = None
+            case State.HELD:
+                self.keeps.queue_if_longer(kept)
 
-    def _may_step_back(self, held: LockHandle | None, session: Session, now: int) -> bool:
-        if self._choice(held) is not None or session.channel.remote or session.phase:
-            return False
-        return now < session.lease()[1] and not (held is not None and held.converting)
-
-    def _see_to_release(self, kept: Kept, now: int) -> None:
-        in_vain = self._connection.closed or (kept.lost is not None and kept.lost not in PASSING)
-        if kept.place.over and (in_vain or now >= max(kept.place.until, kept.parked_until)):
+    def _advance_release(self, kept: Kept, now: int) -> None:
+        place = kept.place
+        is_pointless = self._connection.closed or kept.lost not in (None, *PASSING)
+        has_expired = now >= max(place.until, kept.parked_until)
+        if place.over and (is_pointless or has_expired):
             kept.settle(False)
-        elif kept.place.over and kept.lost and not kept.freed.settled:  # nobody waits for the move
-            kept.freed.settle(None, kept.place.session.gone())
+        elif place.over and kept.lost:
+            kept.end_wait(place.session.gone())
+        elif has_expired and now >= place.session.lease()[1]:
+            kept.end_wait(NotConnected("the node has had no quorum for the keep time"))
         if kept not in self.releasing:
             self._drop(kept)
-        elif kept.place.over and not kept.asking:
-            self._resume(kept, now)
+        elif kept.needs_resume():
+            self.moves.batches.add(kept)
 
-    def _resume(self, kept: Kept, now: int) -> None:
-        """Take the next step of a move: connect, open the lockspace, or send RESUME."""
-        connection, note = self._connection, kept.note
-        root = connection.session
-        if root is None or connection.closed or now < self._next_try:
-            return
-        if root.closed:
-            self._next_try = now + int(min(connection.pause_s(), LONGEST_PAUSE_S) * 1e6)
-            connection.dial_soon()
-        elif root.phase != STOPPING and (session := self._view(root, kept, now)) is not None:
-            self.before_resume(session)
-            kept.hang_ups = [*kept.hang_ups, session.channel.hang_up_watch()]
-            kept.moves, kept.asking = kept.moves + 1, (reply := Reply())
-            session.registered[note.serial] = note  # so that it hears of a loss there
-            reply.then(lambda: self._resumed(kept, session, reply))
-            args = {"space": note.space, "name": note.name, "h": note.serial}
-            session.request("resume", {**args, "secret": kept.secret, "move": kept.moves}, reply)
+    def _advance_lost(self, kept: Kept, now: int) -> None:
+        """A lock that was resumed too late is released like a broken one, as its work may still be running (M8)."""
+        was_resumed_late = kept.lost in PASSING and kept.moves and not kept.place.over
+        if was_resumed_late:
+            kept.release_at = kept.release_at or now + kept.resumed.get("lock_delay_us", 0)
+            if now < kept.release_at or not self._connection.confirms_breaks:
+                return
+            kept.release({"h": kept.note.serial, "ivvalblk": True})
+        self._drop(kept)
 
-    def _view(self, root: Session, kept: Kept, now: int) -> Session | None:
-        """Return the session as a view for the lockspace of a lock, if that is open."""
-        space = kept.note.space
-        if space == "default":
-            return root
-        opened = self._spaces.get(space)  # once: the channel's reader may remove it
-        if opened is None or opened[0] is not root:
-            opened = self._spaces[space] = root, root.request("space_open", {"space": space})
-            opened[1].then(self.wake)
-        reply = opened[1]
-        if reply.settled and reply.error is not None:
-            self._spaces.pop(space, None)
-            self._failed(kept, getattr(reply.error, "code", ""), now)
-        return root.within(space, kept.place.session.value_limit) if reply.settled and not reply.error else None
+    def _drop(self, kept: Kept) -> None:
+        """A lock has ended, perhaps only during this poll. No later one will end its conversion."""
+        self.locks.pop(kept.note.serial, None)
+        self.moves.batches.queue.pop(kept, None)
+        if (held := kept.note()) is not None:
+            held.follow(kept)
+        self._connection.changed.notify()
 
-    def _resumed(self, kept: Kept, session: Session, reply: Reply) -> None:
-        """This runs in the order of the session's frames, so no loss there is missed."""
-        note, former = kept.note, kept.place.session
-        if reply.error is None:
-            kept.doubt()  # the reply counts only while the lock is valid (M8)
-            if (held := note()) is not None and not _includes(reply.result["mode"], held.mode):
-                kept.lose("diverged")  # the table lacks a confirmed conversion, so others may hold the name (M10)
-            kept.resumed, kept.hang_ups = reply.result, kept.hang_ups[-1:]
-            place = Place(session, int(reply.result["generation"]), kept.place.until)
-            if not kept.lost:
-                note.session = session
-                if held is not None:
-                    held._session, held.generation = session, place.generation
-            kept.place = place
-            kept.send_unlock()
-            if kept.lost and kept.unlock is None:
-                kept.release({"h": note.serial, "ivvalblk": True})
+    def _may_step_back(self, kept: Kept, now: int) -> bool:
+        held, session, choice = kept.note(), kept.place.session.root, kept.note.keep
+        is_wanted = (session.channel.remote or session.phase) if choice is None else choice
+        return not is_wanted and now < session.lease()[1] and not (held is not None and held.converting)
+
+    def _step_back(self, now: int) -> list[Kept]:
+        """Make locks ordinary that need not be kept any more, and return them. Moves are more urgent."""
+        if not self._stepping_back or not self.moves.batches.idle:
+            return []
+        candidates, self._stepping_back, ordinary = self._stepping_back, {}, []
+        for kept in candidates:
+            if kept.doubt() is None and kept.state is State.HELD and self._may_step_back(kept, now):
+                self.forget(kept)  # before the table does (M11)
+                ordinary.append(kept)
+                self._all_queued_in = None
+        return ordinary
+
+    # -- a stopping node
+
+    def _is_ready(self, session: Session) -> bool:
+        if self._all_queued_in is not session or self._ready_in is session or not self.keeps.batches.idle:
+            return False
+        return not [kept for kept in self.locks.copy().values() if kept.asking]
+
+    def _let_node_stop(self, session: Session) -> None:
+        self._ready_in = session
+        if session.channel.remote and self.locks and self.may_leave(session):
+            session.driver.spawn(partial(self._move_in_turn, session))
         else:
-            self._spaces.pop(note.space, None)
-            self._failed(kept, getattr(reply.error, "code", ""), session.clock_us())
-        held = note()
-        released = kept.unlock is not None and (held is None or held.released)
-        for each in (former, session):
-            if released or each.root is not note.session.root:
-                each.registered.pop(note.serial, None)
-        kept.asking = None
-        if reply.error is None and not (released or kept.lost) and held is not None and held._on_moved is not None:
-            held._on_moved()
-        session.changed.notify()
-        self.wake()
+            session.post("ready", {})
 
-    def _failed(self, kept: Kept, code: str, now: int) -> None:
-        if code not in _GONE:
-            self._next_try = now + int(self._connection.pause_s() * 1e6)
-            return
-        # While a kept lock is valid, only its own release can have removed it.
-        known = code == "unknown" and kept.unlock_sent and bool(kept.keep_us) and kept.doubt() is None
-        kept.lose("broken" if code == "broken" else kept.place.over or "evicted")
-        kept.parked_until = kept.place.until = 0
-        if kept.unlock is not None:
-            kept.settle(known)
+    async def _move_in_turn(self, session: Session) -> None:
+        """Move to another node when the stopping one says so. Until then it renews the lease."""
+        turn = session.request("move_turn", {})
+        await session.driver.wait(turn.done, None, turn)
+        if turn.error is None:  # a daemon of release 0.2.0 refuses it
+            await self._connection.leave_node(session, FOREVER)
+        session.post("ready", {})
+
+
+def _keeps_by_default(session: Session) -> bool:
+    return bool(session.keep_us and (session.phase or session.channel.remote))
 
 
 _keepers: weakref.WeakValueDictionary[int, Keeper] = weakref.WeakValueDictionary()
@@ -358,16 +343,3 @@ def _at_exit() -> None:
             keeper.at_exit()
     if _keepers and (tunnel := sys.modules.get("vsync.ipc.remote.tunnel")):  # only remote clients load it
         tunnel.flush()
-
-
-def _includes(granted: int, promised: int) -> bool:
-    """True if the granted mode allows everything that the promised one does."""
-    return granted == promised or is_down(granted, promised)
-
-
-def _oldest(session: Session, count: int) -> list[Registration]:
-    """Return the first registrations of a session, in one step: other threads add some.
-
-    ``chain`` begins to iterate only inside ``list``, where no other thread runs.
-    """
-    return list(itertools.islice(itertools.chain(session.registered.values()), count))

@@ -1,7 +1,7 @@
 """One kept lock: how long it is valid, and its release (docs/design/kept-locks.md).
 
 It is valid for its keep time beyond the last lease of its *place*, the session that has it. When that place is
-over, the keeper resumes the lock in another one. If the time runs out first, the lock is lost for good.
+over, the keeper resumes the lock in another one. If the time runs out first, the lock is permanently lost.
 
 The program's threads, the channel's reader and the keeper use this without a mutex (``vsync.ipc.reply`` says why).
 So a move replaces the place in one step, and a late write to the former one does no harm.
@@ -13,10 +13,12 @@ import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
+from enum import Enum, auto
 from typing import TYPE_CHECKING, Any
 
 from dlm.errors import NotConnected
 from dlm.idle_page import SLOTS
+from dlm.keep_secrets import SECRET_BYTES, secret_from
 from dlm.session.deadline import checked_timeout
 from vsync.ipc.reply import Reply
 
@@ -24,10 +26,11 @@ if TYPE_CHECKING:
     from dlm.session.keeping.keeper import Keeper
     from dlm.session.session import Registration, Session
 
-__all__ = ["PASSING", "Keep", "Kept", "Place", "checked_keep"]
+__all__ = ["PASSING", "STOPPING", "Keep", "Kept", "Place", "State", "checked_keep"]
 
 Keep = bool | float | timedelta | None  #: see ``dlm.connect``
 
+STOPPING = "stopping"  #: a phase of a node; the other one is ``draining``
 #: These end a lock in its session, but not a kept lock.
 PASSING = frozenset({"daemon_gone", "leaving", "evicted", "diverged", "moved"})
 
@@ -41,6 +44,16 @@ def checked_keep(keep: Keep) -> bool | float | None:
     except (TypeError, ValueError) as error:
         raise type(error)(f"keep is None, True, False or a number of seconds, not {keep!r}") from None
     return True if seconds is None else seconds or False
+
+
+class State(Enum):
+    """What the keeper has to do for a lock. docs/design/client.md has the transitions."""
+
+    ASKING = auto()  #: KEEP or RESUME is in flight, or the first KEEP has failed together with the session
+    HELD = auto()  #: a session has the lock
+    PARKED = auto()  #: no session has it, and it has to be resumed
+    RELEASING = auto()  #: the program has released it
+    LOST = auto()
 
 
 @dataclass(slots=True, eq=False)
@@ -60,37 +73,70 @@ class Kept:
         session = note.session
         self.keeper = keeper
         self.note = note
-        self.secret = os.urandom(16)
+        self.secret = secret_from(session.seed, note.serial) if session.seed else os.urandom(SECRET_BYTES)
+        self.next_secret: bytes | None = None  #: of a repeated KEEP whose result is not known (M13)
+        self.asked_us = 0  #: the keep time that was last requested in this place
         self.keep_us = 0  #: from the reply to KEEP on (M1); until then the handle is an ordinary one
         self.place = Place(session, session.lease()[0], 0)
         #: Without that reply: until when a release is worth a move, as it spares others the wait for the expiry.
         self.parked_until = session.lease()[1] + session.root.keep_us
         self.moves = 0
         self.resumed: Mapping[str, Any] = {}  #: the reply to the last RESUME that has succeeded
-        self.asking: Reply | None = None  #: KEEP or RESUME is under way
-        self.lost: str | None = None  #: for good
+        self.asking: Reply | None = None  #: KEEP or RESUME is in flight; settled when its reply has been applied
+        self.lost: str | None = None  #: Why the lock was permanently lost. Set once, never cleared.
+        self.release_at = 0  #: when the keeper releases a lock that was resumed too late (M8)
         self.unlock: Mapping[str, Any] | None = None  #: the arguments of its release
         self.unlock_sent = self._release_over = False
         self.freed = Reply()  #: the table has the release, or that cannot be found out
         #: For each session that may have the lock: whether its end has freed it (M2).
         self.hang_ups: list[Callable[[], bool]] = [session.channel.hang_up_watch()]
 
+    @property
+    def state(self) -> State:
+        """It is derived from the fields, because several threads write them."""
+        if self.unlock is not None:
+            return State.RELEASING
+        if self.asking:  # before the place: the reader replaces that first
+            return State.ASKING
+        if self.lost:
+            return State.LOST
+        if not self.keep_us:
+            return State.ASKING
+        return State.PARKED if self.place.over else State.HELD
+
+    def needs_resume(self) -> bool:
+        """True if RESUME should be sent, to hold the lock again or to release it."""
+        self.doubt()
+        is_wanted = not self._release_over if self.unlock is not None else not self.lost
+        return is_wanted and not self.asking and bool(self.place.over)
+
+    def is_in_transit(self) -> bool:
+        """True if the lock might stay parked if the client ended now."""
+        self.doubt()
+        if self.unlock is not None:  # a local daemon frees the locks of a client that hangs up
+            return not self._release_over and bool(self.place.over or self.place.session.channel.remote)
+        return bool(self.place.over and not self.lost)
+
     def doubt(self) -> str | None:
         """Return why the lock is not valid at this moment."""
         place = self.place
         session, serial = place.session, self.note.serial
         generation, deadline = session.lease()  # first, as in ``LockHandle._doubt``
+        noted = session.channel.last_deadlines.get(place.generation, 0)
         if session.foreign:
             return "forked"
         if session.marks[serial % SLOTS] == -serial:
             self.lose("broken")
+        last_lease = max(noted, deadline if generation == place.generation else 0)
+        leases_count = not place.over and not self.lost and self.keep_us  # M1, M7
+        if leases_count and last_lease:
+            place.until = max(place.until, last_lease + self.keep_us)
         place.over = place.over or session.closed or ("evicted" if generation > place.generation else None)
-        if not place.over and not self.lost and generation == place.generation and deadline and self.keep_us:
-            place.until = max(place.until, deadline + self.keep_us)
         late = session.clock_us() >= place.until
         if True in [hung_up() for hung_up in self.hang_ups]:
             self.lose("daemon_gone")
-        if place.over and (late or place.over not in PASSING) and place is self.place:
+        cannot_resume = late or place.over not in (None, *PASSING)
+        if place.over and cannot_resume and place is self.place:
             self.lose(place.over)
         return self.lost or ("lease" if late and place is self.place else None)
 
@@ -103,19 +149,62 @@ class Kept:
         if reason not in PASSING or not self.keep_us:
             self.lose(reason)
         if reason in PASSING:
-            self.place.over = self.place.over or reason
-        self.keeper.wake()
+            place = self.place
+            was_over = place.over
+            self.doubt()  # counts the last lease of this place
+            place.over = was_over or reason
+        self.keeper.attend(self)
         return self.doubt() is None
+
+    # -- replies of the node
+
+    def confirm(self, result: Mapping[str, Any]) -> None:
+        """All members have the KEEP, so the handle may count on the keep time (M1)."""
+        if not self.keep_us:
+            self.place.generation = int(result["generation"])
+        self.keep_us = max(self.keep_us, int(result["keep_us"]))
+        self.doubt()
+
+    def use_next_secret(self) -> None:
+        """The table has applied the latest KEEP."""
+        self.secret, self.next_secret = self.next_secret or self.secret, None
+
+    def arrive(self, place: Place, result: Mapping[str, Any]) -> None:
+        """RESUME has succeeded."""
+        assert self.place.over, "a lock takes leases from one session at a time (M7)"
+        self.resumed, self.hang_ups = result, self.hang_ups[-1:]
+        self.next_secret, self.asked_us = None, 0
+        self.place = place
+        self.send_unlock()
+
+    def vanish(self, code: str) -> None:
+        """RESUME has shown that the table no longer has the lock, or has sealed it."""
+        # While a kept lock is valid, only its own release can have removed it (M9).
+        was_released = code == "unknown" and self.unlock_sent and bool(self.keep_us) and self.doubt() is None
+        self.lose("broken" if code == "broken" else self.place.over or "evicted")
+        self.parked_until = self.place.until = 0
+        if self.unlock is not None:
+            self.settle(was_released)
+
+    def answered(self, error: Exception | None) -> None:
+        """The reply to KEEP or RESUME has been applied."""
+        asking, self.asking = self.asking, None
+        assert asking is not None
+        self.keeper.changed[self] = None
+        asking.settle({}, error)
+
+    # -- the release
 
     def release(self, args: Mapping[str, Any]) -> Reply:
         """Send the unlock, now or after the next move. Return the reply that says whether the table has it."""
-        self.unlock = self.unlock or args
+        may_write = self.lost in (None, *PASSING) and not self.release_at
+        self.unlock = self.unlock or (args if may_write else {"h": self.note.serial, "ivvalblk": True})
         self.keeper.releasing[self] = None
         if self._release_over:  # an earlier one; read after the entry, as ``settle`` may be running
             self.keeper.releasing.pop(self, None)
         if not self.unlock_sent:
             self.send_unlock()
-        self.keeper.wake()
+        self.keeper.attend(self)
         return self.freed
 
     def send_unlock(self) -> None:
@@ -130,16 +219,21 @@ class Kept:
                 self.settle(True)
             else:
                 place.over = place.over or "moved"
-                self.keeper.wake()
+                self.keeper.attend(self)
 
         reply.then(answered)
         place.session.request("unlock", self.unlock, reply)
         self.unlock_sent = True
 
+    def end_wait(self, error: Exception | None) -> None:
+        """Let a call return that waits for the release. The release itself may still be in progress."""
+        if not self.freed.settled:
+            self.freed.settle({}, error)
+
     def settle(self, known: bool) -> None:
         """The release has ended; ``known``: the table has it."""
         self._release_over = True
-        if not self.freed.settled:
-            self.freed.settle({}, None if known else NotConnected("no node has confirmed the release"))
+        self.end_wait(None if known else NotConnected("no node has confirmed the release"))
         self.keeper.releasing.pop(self, None)
+        self.keeper.changed[self] = None
         self.place.session.changed.notify()

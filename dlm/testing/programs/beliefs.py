@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Belief", "would_be_valid"]
 
-_NO_KEEPER: Any = SimpleNamespace(wake=bool)
+_NO_KEEPER: Any = SimpleNamespace(attend=bool)
 
 
 def would_be_valid(held: LockHandle) -> bool:

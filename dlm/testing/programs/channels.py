@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from dlm.node.service import DlmService
 from dlm.testing.programs.door import SILENT_LEASES, Door, LocalEnd, NodeEnd, RemoteEnd
 from dlm.testing.programs.process import Process
 from dlm.testing.programs.wire import END, Frame, Wire
@@ -118,6 +119,7 @@ class RemoteChannel(SimChannel):
         super().__init__(seat, RemoteEnd(door, number))
         lease = door.node.core.config.timing.lease
         self._answer = Answer(0, 0, 0, lease, SILENT_LEASES * lease)
+        self.welcome = {**self.welcome, "features": sorted(DlmService.remote_features)}
         self._heard = self._had_lease = seat.clock()
         self._ask()
 
@@ -150,6 +152,7 @@ class RemoteChannel(SimChannel):
         self._heard = self._seat.clock()
         if frame[0] == "lease":
             self._answer = answer = Answer.of(frame)
+            self.note_lease(answer.generation, answer.deadline)
             if answer.span or not answer.generation:
                 self._had_lease = answer.asked
             elif answer.asked - self._had_lease > answer.timeout and self.may_leave():

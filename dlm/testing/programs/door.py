@@ -8,6 +8,7 @@ the end of a remote session only after its ``bye`` or its last lease.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 from dlm.node.service import DlmService
@@ -41,6 +42,8 @@ class Door:
             end.send(END)
             return
         self.ends[end.number] = self.unsent[end.number] = end
+        if isinstance(end, RemoteEnd):
+            who = replace(who, last_heard=end.last_heard)
         self.node.admit(end.number, who)
 
     def end_turn(self) -> None:
@@ -181,6 +184,10 @@ class RemoteEnd(NodeEnd):
             self.door.end_turn()
         elif not self._ending:
             super().take(frame)
+
+    def last_heard(self) -> int | None:
+        """Return when the last frame arrived, unless the connection has closed."""
+        return None if self._ending else self._heard
 
     def dismiss(self, code: str, text: str) -> None:
         """Send the last frame, and wait for ``bye``."""

@@ -90,7 +90,7 @@ def keep_survives(members, hops):
     stage = stage_with(members)
     stage.holder(remote=False, mode="NL", keep=False, node=1)
     program, held = stage.holder(remote=False, keep=False, node=2)
-    held._keep = True
+    held._choose_keep(True)
 
     def keep():
         return held._session.keeper.keep_now([held], Deadline(None))

@@ -7,7 +7,8 @@ import pytest
 
 import dlm
 from dlm.session.conversion import Conversion
-from dlm.session.keeping.keeper import STOPPING, _oldest
+from dlm.session.keeping.keeper import STOPPING
+from dlm.session.keeping.keeps import oldest
 from tests.dlm.keeping import KeepStage
 
 
@@ -22,7 +23,7 @@ def test_the_program_may_take_a_lock_between_any_two_steps_of_a_look():
     before = sys.gettrace()
     sys.settrace(take_a_lock)
     try:
-        found = _oldest(session, 2)
+        found = oldest(session, 2)
     finally:
         sys.settrace(before)
     assert found == ["oldest", "second"]

@@ -1,0 +1,56 @@
+"""Sends the requests for many kept locks in batches.
+
+Thousands of simultaneous requests would delay the node's other clients, and each reply would wake the keeper.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
+from typing import Generic, TypeVar
+
+from vsync.ipc.reply import Signal
+
+__all__ = ["BATCH", "Batches"]
+
+T = TypeVar("T")
+BATCH = 128  #: requests of one kind that a client has in flight
+
+
+class Batches(Generic[T]):
+    """A queue of locks that wait for a request. Only the keeper adds and takes them; any thread reports replies."""
+
+    def __init__(self, wake: Callable[[], None], changed: Signal) -> None:
+        self.size = BATCH  #: The simulator draws other values.
+        self.queue: OrderedDict[T, None] = OrderedDict()
+        self._in_flight: set[T] = set()
+        self._wake = wake
+        self._changed = changed
+
+    @property
+    def idle(self) -> bool:
+        """True if nothing is queued or in flight."""
+        return not (self.queue or self._in_flight)
+
+    def add(self, item: T) -> None:
+        """Queue an item, unless it is queued already."""
+        self.queue[item] = None
+
+    def next_batch(self) -> Iterator[T]:
+        """Take items from the queue while there is room. The caller reports with ``sent`` what it sends."""
+        for _ in range(len(self.queue) if len(self._in_flight) <= self.size // 2 else 0):
+            if len(self._in_flight) >= self.size:
+                return
+            yield self.queue.popitem(last=False)[0]
+
+    def sent(self, item: T) -> None:
+        """Call this before the request is sent."""
+        self._in_flight.add(item)
+
+    def answered(self, item: T) -> None:
+        """Wake the keeper if it can send the next batch, or if this was the last reply."""
+        self._in_flight.discard(item)
+        if len(self._in_flight) <= (self.size // 2 if self.queue else 0):
+            self._wake()
+        if self.idle:
+            self._changed.notify()

@@ -1,0 +1,170 @@
+"""Decides which locks of a client are kept and when, and sends KEEP for them.
+
+By default a remote lock is kept when it has been held for a moment, so that brief locks cost nothing. A local one
+is kept from when its node drains or stops until it is resumed. So the locks of a dead host are still free after one
+lease.
+"""
+
+from __future__ import annotations
+
+import itertools
+import logging
+import os
+from collections.abc import Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from dlm.keep_secrets import SECRET_BYTES
+from dlm.restart_limits import MAX_KEPT_PER_SESSION
+from dlm.session.keeping.batches import Batches
+from dlm.session.keeping.kept import Kept, State
+from vsync.ipc.reply import Reply, Signal
+
+if TYPE_CHECKING:
+    from dlm.session.keeping.keeper import Keeper
+    from dlm.session.session import Registration, Session
+
+__all__ = ["REFUSALS", "Keeps", "oldest"]
+
+#: After these errors it is certain that KEEP has changed nothing.
+REFUSALS = frozenset({"not_supported", "too_many", "closing", "unknown", "unknown_verb", "exists"})
+
+_log = logging.getLogger("dlm")
+
+
+class Keeps:
+    """The KEEP requests of one keeper. Locks are identified by the numbers of their handles."""
+
+    def __init__(self, keeper: Keeper, changed: Signal) -> None:
+        self._keeper = keeper
+        self.batches: Batches[int] = Batches(keeper.poll_soon, changed)
+        self.refused: set[int] = set()  #: Not asked for again until the node has news.
+        self._held_since: dict[int, int] = {}  #: When ``queue_due`` first found each lock held.
+        self._warned: set[int] = set()  #: The keep times about which there has been a warning.
+
+    # -- in the keeper
+
+    def queue_due(self, session: Session, now: int, tick: int) -> bool:
+        """Queue the locks whose time has come. Return False if a request or a release is still in progress."""
+        before, self._held_since, is_complete = self._held_since, {}, True
+        for note in oldest(session, MAX_KEPT_PER_SESSION) if session.keep_us else ():
+            if note.serial in self._keeper.locks or note.serial in self.refused or note.keep is False:
+                continue
+            held = note()
+            if held is not None and held._is_in_transit():
+                is_complete = False
+            elif note.relied_on if held is None else held._is_held():
+                since = self._held_since[note.serial] = before.get(note.serial, now)
+                is_lasting = now - since >= tick and (session.channel.remote or note.keep)
+                if session.phase or is_lasting or (note.keep and note.is_needed()):
+                    self.batches.add(note.serial)
+        self.refused = {serial for serial in self.refused.copy() if serial in session.registered}
+        return is_complete
+
+    def queue_if_longer(self, kept: Kept) -> None:
+        """Queue a kept lock again if the cluster's keep time has risen."""
+        if _wanted_us(kept) > max(kept.keep_us, kept.asked_us):
+            self.batches.add(kept.note.serial)
+
+    def send_batch(self, session: Session) -> None:
+        """Send the next requests."""
+        for serial in self.batches.next_batch():
+            if (kept := self._keeper.locks.get(serial)) is not None:
+                if kept.state is State.HELD and _wanted_us(kept) > kept.keep_us:
+                    # A new secret, because KEEP resets the move number (M13).
+                    kept.next_secret, kept.asking = os.urandom(SECRET_BYTES), Reply()
+                    self.batches.sent(serial)
+                    self._send(kept, kept.next_secret)
+            elif (note := session.registered.get(serial)) is not None:
+                self.keep(note, in_batch=True)
+
+    # -- in any thread
+
+    def keep(self, note: Registration, *, in_batch: bool = False) -> Reply | None:
+        """Ask the node to keep a lock, unless that was done. Return the reply, if one is due."""
+        if (held := note()) is not None and held.loss_now() not in (None, "lease"):
+            return None
+        new = Kept(self._keeper, note)
+        asking = new.asking = Reply()
+        if (kept := self._keeper.locks.setdefault(note.serial, new)) is not new:
+            return kept.asking
+        if not self._attach(kept):
+            kept.answered(None)  # another thread may wait for it
+            return None
+        if in_batch:
+            self.batches.sent(note.serial)
+        self._send(kept, kept.secret)
+        return asking
+
+    def warn_if_shortened(self, choice: bool | float | None, keep_us: int) -> None:
+        """Warn once if a program asks for more seconds than the cluster allows."""
+        if choice is None or isinstance(choice, bool) or choice <= keep_us / 1e6:
+            return
+        if keep_us not in self._warned:
+            self._warned.add(keep_us)
+            text = (
+                "keep=%g is cut to the cluster's keep time, %g s; to raise it: vsync config set timing.keep_ms=%d"
+            )
+            _log.warning(text, choice, keep_us / 1e6, round(1000 * choice))
+
+    def _attach(self, kept: Kept) -> bool:
+        """Route the release of a handle through ``kept``. Return False if it is too late for that."""
+        note = kept.note
+        held = note()
+        is_held = (held is None or held.begin_keeping(kept)) and note.session.registered.get(note.serial) is note
+        if is_held and note.keep is not False:  # read last; see ``Keeper.make_ordinary``
+            return True
+        self._keeper.forget(kept)
+        return False
+
+    def _send(self, kept: Kept, secret: bytes) -> None:
+        args: dict[str, Any] = {"h": kept.note.serial, "secret": secret}
+        if limit := _limit_us(kept.note.keep):
+            args["keep_us"] = limit
+        kept.asked_us, reply = _wanted_us(kept), Reply()
+        reply.then(partial(self._answered, kept, reply))
+        kept.place.session.request("keep", args, reply)
+
+    # -- in the reader
+
+    def _answered(self, kept: Kept, reply: Reply) -> None:
+        reply.listeners.clear()
+        serial = kept.note.serial
+        if reply.error is None:
+            kept.use_next_secret()
+            kept.confirm(reply.result)
+        elif getattr(reply.error, "code", "") in REFUSALS:
+            kept.next_secret = None
+            if not kept.keep_us:
+                self.refused.add(serial)
+                self._keeper.forget(kept)
+        kept.answered(reply.error)
+        self.batches.answered(serial)
+
+    def kept_by_node(self, session: Session, result: Mapping[str, Any]) -> None:
+        """The node has kept a lock because this program did not ask for that in time (M12)."""
+        note = session.registered.get(result["h"])
+        if note is None:
+            return
+        kept = self._keeper.locks.setdefault(note.serial, Kept(self._keeper, note))
+        if not kept.keep_us and (kept.unlock is not None or self._attach(kept)):
+            kept.confirm(result)
+            self._keeper.attend(kept)
+
+
+def _limit_us(choice: bool | float | None) -> int:
+    """Return the longest keep time that the program wants; 0 if it has set no limit."""
+    return 0 if choice is None or isinstance(choice, bool) else 1000 * max(int(choice * 1000), 1)
+
+
+def _wanted_us(kept: Kept) -> int:
+    allowed = kept.place.session.root.keep_us
+    return min(allowed, _limit_us(kept.note.keep) or allowed)
+
+
+def oldest(session: Session, count: int) -> list[Registration]:
+    """Return the first registrations of a session in one step, because other threads add some.
+
+    ``chain`` begins to iterate only inside ``list``, where no other thread runs.
+    """
+    return list(itertools.islice(itertools.chain(session.registered.values()), count))
