@@ -18,10 +18,13 @@ from vsync.helpers.arguments import Arguments
 from vsync.types import ClusterConfig, Member, View
 
 __all__ = [
-    "PREPARE_LIMIT_US", "SHARED_WORDS", "Credentials", "Host", "Kill", "Service", "SharedMemory", "Spawn", "complete", "overriding",
+    "PREPARE_LIMIT_US", "SHARED_WORDS", "Credentials", "Host", "Kill", "Service", "SharedMemory", "Spawn",
+    "complete", "overriding",
 ]  # fmt: skip
 
 SHARED_WORDS = 2048
+#: How long ``prepare_to_leave`` may take. The stop timeouts of the shipped unit and manifest allow for it.
+PREPARE_LIMIT_US = 45_000_000
 
 
 class SharedMemory:
@@ -38,10 +41,6 @@ class SharedMemory:
         """Write one word, then return another. The other side can see the write before the read happens."""
         self.words[mine] = value
         return self.words[other]
-
-
-#: How long ``prepare_to_leave`` may take. The stop timeouts of the shipped unit and manifest allow for it.
-PREPARE_LIMIT_US = 45_000_000
 
 
 @dataclass(frozen=True, slots=True)
