@@ -1,7 +1,13 @@
 """The sizes up to which a graceful restart loses no lock (docs/restarts.md)."""
 
-__all__ = ["MAX_KEPT_PER_NODE", "MAX_KEPT_PER_SESSION", "MAX_REMOTE_HOLDERS"]
+__all__ = ["MAX_KEPT_PER_NODE", "MAX_KEPT_PER_SESSION", "MAX_REMOTE_HOLDERS", "RESUMED_PER_S", "max_locks_of_node"]
 
 MAX_KEPT_PER_SESSION = 10_000  #: The node refuses to keep more locks for one session.
-MAX_KEPT_PER_NODE = 50_000  #: More locks may not be kept within the stop timeout, or resumed within the keep time.
+MAX_KEPT_PER_NODE = 50_000  #: More locks may not be kept within the stop timeout.
 MAX_REMOTE_HOLDERS = 1_000  #: More remote sessions with locks may not move within the stop timeout.
+RESUMED_PER_S = 2_000  #: Locks per second of keep time, including the start of the daemon.
+
+
+def max_locks_of_node(keep_us: int) -> int:
+    """Return how many locks of its clients a node can take through a restart with this keep time."""
+    return min(MAX_KEPT_PER_NODE, RESUMED_PER_S * keep_us // 1_000_000)
