@@ -100,8 +100,19 @@ def keep_survives(members, hops):
     return confirmed
 
 
+def stable_grant_survives(members, hops):
+    """The survivor must know of the writer, or it would skip recovery and trust the value block."""
+    stage = stage_with(members)
+    first, _ = stage.holder(remote=False, mode="NL", keep=False, node=1)
+    stage.call(first, lambda: first.client.set_space("default", answer="stable"))
+    program, _ = stage.holder(remote=False, mode="NL", keep=False, node=2)
+    if confirmed := confirmed_before_a_crash(stage, program, lambda: program.client.acquire("r", keep=False), hops):
+        assert not stage.result(stage.waiter(node=1)).value_valid
+    return confirmed
+
+
 @pytest.mark.parametrize("members", [2, 3])
-@pytest.mark.parametrize("survives", [conversion_survives, value_survives, keep_survives])
+@pytest.mark.parametrize("survives", [conversion_survives, value_survives, keep_survives, stable_grant_survives])
 def test_a_confirmed_operation_behind_a_safe_message_survives_a_lost_token_and_a_crash(survives, members):
     assert {survives(members, hops) for hops in HOPS} == {False, True}
 

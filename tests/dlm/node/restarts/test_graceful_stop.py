@@ -1,0 +1,88 @@
+"""A stopping node waits while its clients make progress, and lets remote ones move a few at a time."""
+
+import re
+from pathlib import Path
+
+from dlm.node.restarts.graceful_stop import GracefulStop
+from tests.dlm.keeping import FOREVER, LEASE_S, KeepStage
+from tests.mutation import fails_with, reverted
+from vsync.runtime.thread import STOP_S, leave_limit_s
+from vsync.settings import INIT_SETTINGS
+
+ROOT = Path(__file__).parents[4]
+
+
+def acquire(stage, program, name):
+    return stage.call(program, lambda: program.client.acquire(name))
+
+
+@fails_with(reverted(GracefulStop.run, "self._keeps_seen != self._replies.keeps", "False"))
+def test_a_stop_that_needs_several_leases_loses_no_lock():
+    stage = KeepStage()
+    program = stage.program(1)
+    handles = [acquire(stage, program, f"r{number}") for number in range(30)]
+    program.client.connection.keeper.keeps.batches.size = 1
+    program.lag, began = int(LEASE_S / 4 * 1e6), stage.cluster.now
+    stage.stop(1)
+    assert stage.cluster.now - began > 3 * LEASE_S
+    stage.start(1)
+    stage.until(lambda: not stage.kept())
+    assert all(held.valid for held in handles)
+
+
+def test_a_stalled_program_delays_the_stop_by_two_leases_at_most():
+    stage = KeepStage()
+    program, _ = stage.holder(remote=False, keep=None)
+    program.stop(FOREVER)
+    stage.cluster[1].leave()
+    stage.until(lambda: not stage.cluster[1].up, 2.5 * LEASE_S)
+
+
+def remote_holders(stage, goes_to):
+    programs = [stage.program(1, remote=True) for _ in range(12)]
+    handles = [acquire(stage, program, f"r{program.pid}") for program in programs]
+    for program in programs:
+        program.goes_to = goes_to
+    stage.locks.lockers[1].graceful_stop.moving_together = 2
+    return programs, handles
+
+
+@fails_with(reverted(GracefulStop.run, "len(self._moving) < self.moving_together", "True"))
+def test_remote_holders_move_in_turns_even_if_that_takes_longer_than_the_keep_time():
+    stage = KeepStage(keep_s=2 * LEASE_S)
+    programs, handles = remote_holders(stage, goes_to=2)
+    connecting = []
+
+    def slow_down(program, connect):
+        async def slowly():
+            connecting.append(program)
+            await program.process.sleep(int(LEASE_S / 3 * 1e6) * len(connecting) ** 2 // 2)  # an overloaded node
+            connecting.remove(program)
+            return await connect()
+
+        program.client.connection.new_channel = slowly
+
+    for program in programs:
+        slow_down(program, program.client.connection.new_channel)
+    stage.stop(1)
+    stage.cluster.advance(4 * LEASE_S)
+    assert all(held.valid for held in handles)
+    assert {lock.key[0] for lock in stage.kept()} == {2}
+
+
+def test_remote_holders_that_know_no_other_node_wait_for_the_restart():
+    stage = KeepStage()
+    _, handles = remote_holders(stage, goes_to=1)
+    stage.stop(1)
+    stage.start(1)
+    stage.until(lambda: not stage.parked())
+    assert all(held.valid for held in handles)
+
+
+def test_the_shipped_stop_timeouts_cover_the_longest_stop():
+    longest = leave_limit_s(INIT_SETTINGS) + STOP_S
+    unit = (ROOT / "vsync/install/files/vsyncd.service").read_text()
+    manifest = (ROOT / "configs/kubernetes/vsync.yaml").read_text()
+    drain = int(re.search(r'drain, --timeout, "(\d+)"', manifest)[1])
+    assert longest <= int(re.search(r"TimeoutStopSec=(\d+)", unit)[1])
+    assert longest + drain <= int(re.search(r"terminationGracePeriodSeconds: (\d+)", manifest)[1])

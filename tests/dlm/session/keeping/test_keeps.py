@@ -1,0 +1,131 @@
+"""Which locks are kept, and for how long."""
+
+import gc
+
+import pytest
+
+from dlm.node.operators.drain import Drain
+from dlm.recipes.counter import CounterBase
+from dlm.session.flows import Claims
+from dlm.session.keeping.keeper import Keeper
+from dlm.session.keeping.keeps import Keeps
+from dlm.session.keeping.moves import Moves
+from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
+from tests.mutation import fails_with, reverted
+
+
+@fails_with(reverted(Keeps.queue_if_longer, "self.batches.add(kept.note.serial)", "pass"))
+@pytest.mark.parametrize(("remote", "keep"), [(False, True), (True, None), (False, 60)])
+def test_a_raised_keep_time_applies_to_locks_that_are_kept_already(remote, keep):
+    stage = KeepStage()
+    _, held = stage.holder(remote, keep=keep)
+    stage.until(lambda: held.kept)
+    stage.set_keep(3 * KEEP_S)
+    stage.stop(1)
+    stage.cluster.advance(2 * KEEP_S)
+    stage.start(1)
+    stage.outlives(held, stage.waiter(), at=1)
+
+
+def test_keep_true_takes_effect_when_the_cluster_gets_a_keep_time():
+    stage = KeepStage(keep_s=0)
+    _, held = stage.holder(remote=False)
+    stage.set_keep(KEEP_S)
+    stage.until(lambda: held.kept)
+
+
+def raise_without_a_reply(applied):
+    stage = KeepStage()
+    holder, held = stage.holder()
+    stage.set_keep(2 * KEEP_S)
+    stage.until(lambda: held._kept.asking)
+    if applied:
+        stage.until(lambda: stage.kept()[0].kept.keep_ms > 1000 * KEEP_S)
+    else:
+        holder.channel.cut = True
+    holder.reset(goes_to=2)
+    stage.outlives(held, stage.waiter(), at=2)
+    assert stage.kept()[0].kept.keep_ms == 2000 * KEEP_S
+
+
+@fails_with(reverted(Moves._failed, "kept.next_secret is not None", "False"))
+def test_a_lock_is_resumed_if_the_reply_to_its_second_keep_is_lost():
+    raise_without_a_reply(applied=True)
+
+
+def test_a_lock_is_resumed_if_its_second_keep_is_lost():
+    raise_without_a_reply(applied=False)
+
+
+@fails_with(reverted(Drain._shortest_keep_time, "1000 * lock.kept.keep_ms", "shortest"))
+def test_a_drain_promises_only_the_shortest_keep_time():
+    stage = KeepStage()
+    holder, held = stage.holder(keep=KEEP_S / 2)
+    assert stage.call(holder, lambda: held._session.call("drain", {"on": True}))["keep_us"] == KEEP_S / 2 * 1e6
+
+
+def test_a_shortened_keep_time_is_logged_once(caplog):
+    stage = KeepStage()
+    holder, _ = stage.holder(keep=KEEP_S)
+    assert not caplog.messages
+    for name in "st":
+        stage.call(holder, lambda name=name: holder.client.acquire(name, keep=60))
+    (warning,) = caplog.messages
+    assert warning.startswith(f"keep=60 is cut to the cluster's keep time, {KEEP_S:g} s")
+    assert warning.endswith("timing.keep_ms=60000")
+
+
+def dropped_handle(stage, remote, keep):
+    program = stage.program(1, remote)
+
+    async def take():
+        await program.client.acquire("r", keep=keep)
+
+    stage.call(program, take)
+    gc.collect()
+    assert not program.client.session.handles()
+    stage.cluster.advance(LEASE_S)
+
+
+@fails_with(reverted(Keeper._may_step_back, "kept.note.keep", "kept.note() and kept.note.keep"))
+def test_keep_true_outlasts_a_handle_that_the_program_has_not_stored():
+    stage = KeepStage()
+    dropped_handle(stage, remote=False, keep=True)
+    waiter = stage.waiter()
+    stage.crash(1)
+    stage.start(1)
+    stage.cluster.advance(2 * KEEP_S)
+    assert not waiter.ended()
+
+
+def test_so_does_keep_false():
+    stage = KeepStage()
+    dropped_handle(stage, remote=True, keep=False)
+    assert not stage.kept()
+
+
+@fails_with(reverted(CounterBase._pair, "keeper._wants_keeping()", "False"))
+def test_a_counter_of_a_client_with_keep_true_survives_a_crash():
+    stage = KeepStage()
+    program = stage.program(1)
+    program.client.connection.keep = True
+    stage.call(program, program.client.open)
+    stage.cluster.advance(LEASE_S)
+    counter = stage.call(program, lambda: program.client.counter("jobs")._open(Claims()))
+    assert stage.call(program, lambda: counter.add(41)) == 41
+    stage.crash(1)
+    stage.start(1)
+    assert stage.call(program, counter.add) == 42
+
+
+def test_the_keeper_does_a_bounded_amount_of_work_for_each_lock(monkeypatch):
+    stage, advanced, advance = KeepStage(), [], Keeper._advance
+    monkeypatch.setattr(Keeper, "_advance", lambda *args: advanced.append(advance(*args)))
+    program, count = stage.program(1), 300
+
+    async def take_and_release():
+        for held in [await program.client.acquire(f"r{number}", keep=True) for number in range(count)]:
+            await held.release(wait=True)
+
+    assert stage.call(program, take_and_release) is None
+    assert count < len(advanced) < 30 * count

@@ -1,0 +1,60 @@
+"""Remote programs that stall right after a grant: in C code that holds the GIL, or in their event loop."""
+
+import asyncio
+import subprocess
+import sys
+
+import pytest
+
+import dlm
+from tests.restarts.site import KEEP_MS, LONG_S
+from tests.waiting import until
+
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(240)]
+
+HOLDS_THE_GIL = """
+import ctypes, sys, dlm
+libc, losses = ctypes.PyDLL(None), []
+locks = dlm.connect(sys.argv[1])
+with locks.lock("stalled", on_lost=lambda held, reason: losses.append(reason)) as held:
+    libc.getchar()
+    if sys.argv[2] == "check":
+        held.check()
+if sys.argv[2] != "exit":
+    locks.close()
+assert not losses, losses
+"""
+
+
+@pytest.mark.parametrize("ending", ["check", "close", "exit"])
+def test_a_holder_that_keeps_the_gil_until_its_session_has_ended_loses_nothing(site, ending):
+    command = [sys.executable, "-c", HOLDS_THE_GIL, site.url(*"abc"), ending]
+    holder = site.stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE))
+    until(lambda: site.locks("b")["parked"])
+    rival = site.local("b")
+    assert rival.try_lock("stalled") is None
+    holder.communicate(b"\n", LONG_S)
+    assert holder.returncode == 0
+    rival.acquire("stalled", timeout=KEEP_MS / 2000).release()
+
+
+@pytest.mark.parametrize("keep", [None, False])
+def test_work_under_a_blocked_event_loop_is_not_reported_as_failed(site, keep):
+    async def work():
+        async with dlm.AsyncClient(site.url("a")) as locks, locks.lock("blocked", keep=keep) as held:
+            session = held._session
+            until(lambda: session.clock_us() > session.lease()[1])
+        return held
+
+    assert not asyncio.run(work()).lost
+
+
+def test_a_lock_survives_a_restart_while_the_event_loop_is_blocked(site):
+    async def work():
+        async with dlm.AsyncClient(site.url(*"abc")) as locks, locks.lock("blocked") as held:
+            assert site.cluster.leave("a") == 0
+            until(lambda: site.locks("b")["parked"])
+            assert held.valid
+
+    asyncio.run(work())
+    site.local("b").acquire("blocked", timeout=KEEP_MS / 2000).release()
