@@ -48,40 +48,40 @@ class CounterBase:
         self._client = client
         self._key = self.name + b"/counter"
         self._life_key = self._key + b"/life"
-        self._keepers: list[LockHandle] = []  #: the NL locks, in pairs for both names; the last pair counts
+        self._anchors: list[LockHandle] = []  #: the NL locks, in pairs for both names; the last pair counts
         self._lost: LockLost | None = None  #: a pair was lost, and the number has not been compared since
         self._life = b""  #: the id that this object has seen last
 
     async def _open(self, claims: Claims) -> Self:
         pair = await self._client.attempt(lambda s: self._pair(claims, s, FOREVER), claims, FOREVER, self._key)
         claims.append(self)
-        self._keep(pair)
+        self._hold(pair)
         return self
 
     async def _pair(self, claims: Claims, session: Session, deadline: Deadline) -> list[LockHandle]:
         """Take the NL locks. That of the number comes first, so an id never outlives its number."""
-        keeper = await self._request(claims, session, Mode.NL, deadline)
-        pair = [keeper, await self._request(claims, session, Mode.NL, deadline, self._life_key)]
-        if keeper._wants_keeping():
+        anchor = await self._request(claims, session, Mode.NL, deadline)
+        pair = [anchor, await self._request(claims, session, Mode.NL, deadline, self._life_key)]
+        if anchor._wants_keeping():
             await session.keeper.keep_now(pair, deadline)
         return pair
 
-    def _keep(self, pair: list[LockHandle]) -> None:
-        self._keepers += pair
-        pair[0]._keeps_block = True
+    def _hold(self, pair: list[LockHandle]) -> None:
+        self._anchors += pair
+        pair[0]._protect_value_block()
         self._watch(pair[0])
 
-    def _watch(self, keeper: LockHandle) -> None:
-        session = keeper._session
+    def _watch(self, anchor: LockHandle) -> None:
+        session = anchor._session
         if session.connection.reconnect:
-            session.watch.add(keeper, lambda *_: session.driver.spawn(lambda: self._open_again(keeper)))
+            session.watch.add(anchor, lambda *_: session.driver.spawn(lambda: self._open_again(anchor)))
 
-    async def _open_again(self, keeper: LockHandle) -> None:
+    async def _open_again(self, anchor: LockHandle) -> None:
         """The NL lock is not valid. Wait for it, or for a daemon that gives another one."""
         connection, claims = self._client.connection, Claims()
-        while self._keepers[-2:-1] == [keeper] and not connection.closed:
-            if (reason := keeper.loss_now()) is None:
-                self._watch(keeper)
+        while self._anchors[-2:-1] == [anchor] and not connection.closed:
+            if (reason := anchor.loss_now()) is None:
+                self._watch(anchor)
                 return
             if reason not in ("lease", *PASSING):  # somebody wants it gone
                 return
@@ -94,24 +94,24 @@ class CounterBase:
 
     async def _renew(self, claims: Claims, session: Session, deadline: Deadline) -> None:
         """Replace NL locks that are lost."""
-        former = self._keepers[-2:]
+        former = self._anchors[-2:]
         if lost := [error for each in former if (error := each.loss_error()) and error.reason != "lease"]:
             pair = await self._pair(claims, session, deadline)
             self._lost = lost[0]
-            if self._keepers:  # else it was closed meanwhile
-                self._keep(pair)
+            if self._anchors:  # else it was closed meanwhile
+                self._hold(pair)
                 claims[:] = [claim for claim in claims if claim not in pair]
-            for each in former[::-1] if self._keepers else pair:
+            for each in former[::-1] if self._anchors else pair:
                 if not each._session.foreign:
                     each.abandon()
             for each in former:  # one by one, as other threads change the list
                 with contextlib.suppress(ValueError):
-                    self._keepers.remove(each)
+                    self._anchors.remove(each)
 
     def abandon(self) -> None:
         """Close the counter."""
-        Claims(self._keepers).abandon()
-        self._keepers.clear()
+        Claims(self._anchors).abandon()
+        self._anchors.clear()
         self._lost, self._life = None, b""
 
     async def _read(self, claims: Claims) -> int:
@@ -143,7 +143,7 @@ class CounterBase:
 
     async def _number(self, claims: Claims, mode: Mode, deadline: Deadline) -> tuple[LockHandle, int]:
         """Lock the counter, and return that lock and the number. Open it again if its NL lock was lost."""
-        if not self._keepers:
+        if not self._anchors:
             raise NotHeld(f"counter {name_text(self.name)!r} is not open", name=self.name)
 
         async def step(session: Session) -> tuple[LockHandle, bytes]:

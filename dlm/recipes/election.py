@@ -83,7 +83,7 @@ class TermBase(AnyHandle, Generic[H]):
             if (found := term()) is not None:
                 found._session.driver.spawn(found._announce_again)
 
-        held._on_moved = moved
+        held._call_after_move(moved)
 
     async def _announce(self, timeout: float | None) -> None:
         """Write who leads into the value block, and wake the observers."""

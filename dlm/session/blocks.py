@@ -1,8 +1,8 @@
 """``with`` blocks that give their locks back, whatever exception arrives at whatever point.
 
 A signal handler may raise at the first step of ``__exit__``, where no ``try`` can help. But ``with`` looks
-``__exit__`` up before it calls ``__enter__``. That look-up returns a new function, the *keeper*, which only the
-interpreter's stack holds. However the block ends, the keeper ends with it, and the janitor abandons what is left.
+``__exit__`` up before it calls ``__enter__``. That look-up returns a new function, the *sentinel*, which only the
+interpreter's stack holds. However the block ends, the sentinel ends with it, and the janitor abandons what is left.
 """
 
 from __future__ import annotations
@@ -39,13 +39,13 @@ def pop_entry(entries: list[Entry], who: object) -> Entry:
     return entry
 
 
-class _Kept(Note):
-    """Refers to the keeper of a block."""
+class _ExitNote(Note):
+    """Refers to the sentinel of a block."""
 
     __slots__ = ("entry", "open", "place")
 
     entry: Entry | None
-    open: set[_Kept]  #: the blocks of its thread
+    open: set[_ExitNote]  #: the blocks of its thread
     place: tuple[int, int]  #: the ids of the context manager, and of the frame that has looked ``__exit__`` up
 
     def sweep(self) -> None:
@@ -56,8 +56,8 @@ class _Kept(Note):
 
 class _Thread(threading.local):
     def __init__(self) -> None:
-        self.fresh: _Kept | None = None  #: of the block that is about to be entered
-        self.open: set[_Kept] = set()
+        self.fresh: _ExitNote | None = None  #: of the block that is about to be entered
+        self.open: set[_ExitNote] = set()
 
 
 _thread = _Thread()
@@ -65,9 +65,9 @@ _thread = _Thread()
 
 def sweep_blocks() -> None:
     """Abandon what interrupted blocks of this thread have left. Its next request may be before the janitor."""
-    for kept in _thread.open.copy():
-        if kept() is None:
-            kept.sweep()
+    for note in _thread.open.copy():
+        if note() is None:
+            note.sweep()
 
 
 class _Exit:
@@ -76,13 +76,13 @@ class _Exit:
     def __get__(self, block: Block[Any] | None, owner: Any = None) -> Any:
         if block is None:
             return owner._exit_by_hand
-        notes: list[_Kept] = []
-        keeper = partial(block._exit_kept, notes)
-        kept = _Kept(keeper, janitor.later)
-        kept.entry, kept.place = None, (id(block), id(sys._getframe(1)))
-        notes.append(kept)
-        _thread.fresh = kept
-        return keeper
+        notes: list[_ExitNote] = []
+        sentinel = partial(block._exit_noted, notes)
+        note = _ExitNote(sentinel, janitor.later)
+        note.entry, note.place = None, (id(block), id(sys._getframe(1)))
+        notes.append(note)
+        _thread.fresh = note
+        return sentinel
 
 
 class Block(ABC, Generic[T]):
@@ -97,13 +97,13 @@ class Block(ABC, Generic[T]):
         value._exit(value, error)  # type: ignore[attr-defined]
 
     def __enter__(self) -> T:
-        entry, kept = Entry(), _thread.fresh
+        entry, note = Entry(), _thread.fresh
         _thread.fresh = None
         try:
-            if kept is not None and kept.place == (id(self), id(sys._getframe(1))) and kept() is not None:
-                kept.open = _thread.open
-                kept.entry = entry
-                kept.open.add(kept)
+            if note is not None and note.place == (id(self), id(sys._getframe(1))) and note() is not None:
+                note.open = _thread.open
+                note.entry = entry
+                note.open.add(note)
                 value = entry.value = self._enter(entry)
             else:  # the program, or ``ExitStack``, calls the two methods itself
                 value = entry.value = self._enter(entry)
@@ -121,13 +121,13 @@ class Block(ABC, Generic[T]):
     else:
         __exit__ = _Exit()
 
-    def _exit_kept(self, notes: list[_Kept], kind: object, error: BaseException | None, trace: object) -> None:
-        kept = notes.pop() if notes else None
-        if kept is None or kept.entry is None:
+    def _exit_noted(self, notes: list[_ExitNote], kind: object, error: BaseException | None, trace: object) -> None:
+        note = notes.pop() if notes else None
+        if note is None or note.entry is None:
             self._exit_by_hand(kind, error, trace)
         else:
-            self._exit(kept.entry.value, error)
-            kept.open.discard(kept)  # the note ends before the keeper, so the janitor sleeps on
+            self._exit(note.entry.value, error)
+            note.open.discard(note)  # the note ends before the sentinel, so the janitor sleeps on
 
     def _exit_by_hand(self, kind: object, error: BaseException | None, trace: object) -> None:
         entry = pop_entry(vars(self).get("_entries", []), threading.get_ident())

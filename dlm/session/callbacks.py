@@ -123,7 +123,8 @@ class HandleWatch:
         elif reason is None and entry.on_blocking is not None and (mode := held.take_blocking()) is not None:
             self._call(entry.on_blocking, held, mode)
         # After the lease has run out it may be valid again, and block others.
-        if held.released or (reason is not None and (reason != "lease" or entry.on_blocking is None)):
+        may_call_again = reason is None or (reason == "lease" and entry.on_blocking is not None)
+        if held.released or not may_call_again:
             self.remove(entry)
 
     def _told(self, entry: Subscription, reason: str) -> None:

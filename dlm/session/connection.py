@@ -75,7 +75,8 @@ class _Unused(Note):
             session, keeper = connection.session, connection.keeper
             if connection.closed or connection.on_state or session is None or session.foreign:
                 return None
-            if (session.registered and not session.closed) or keeper.locks or keeper.releasing:
+            has_handles = session.registered and not session.closed
+            if has_handles or keeper.locks or keeper.releasing:
                 return GRACE_S
             connection.watch.driver.spawn(connection.close)
             return None
@@ -302,7 +303,8 @@ class Connection:
             self._unused.connection = self
 
     def _replace(self, session: Session, channel: Channel) -> None:
-        if not (session.closed or (channel.welcome.get("wanted") and session.channel.may_leave())):
+        is_better = session.closed or (channel.welcome.get("wanted") and session.channel.may_leave())
+        if not is_better:
             self._setbacks += 1
             channel.close()
             return

@@ -1,4 +1,4 @@
-"""The conversion of a lock handle to another mode. That of a kept lock goes on in its next session (M10)."""
+"""The conversion of a lock handle to another mode. That of a kept lock continues in its next session (M10)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from weakref import ref
 from dlm.errors import LockBusy, NotConnected
 from dlm.modes import ALTERNATIVES, is_down
 from dlm.session.deadline import Deadline
-from dlm.session.keeping.keeper import STOPPING
+from dlm.session.keeping.kept import STOPPING
 from dlm.types.locks import Flag, Mode, Outcome
 from dlm.types.names import name_text
 from vsync.errors import RequestFailed
@@ -33,7 +33,7 @@ class Conversion(Reply):
     _cut_off: Exception | None = None  #: its session has ended under a kept lock, so its outcome is not known yet
     _refused_in: Place | None = None  #: a place whose node stops
     _moves = 0  #: of the kept lock, when this was sent
-    _meets_resume = False  #: a RESUME was under way then, beside which the node refuses a conversion
+    _meets_resume = False  #: a RESUME was in flight then, so the node refuses the conversion as busy
 
     def __init__(self, held: LockHandle, new: Mode) -> None:
         super().__init__()
@@ -45,17 +45,16 @@ class Conversion(Reply):
         """Become the conversion of the handle. Raises ``LockBusy`` if it has one."""
         held = self._held()
         assert held is not None
-        # In one step: of two threads one converts.
-        held._conversion = last if (last := held._conversion) and (last.running or last.withdrawing) else self
-        if held._conversion is not self:
+        if not held._claim_conversion(self):
             raise LockBusy(f"lock {name_text(held.name)!r} is being converted", name=held.name)
         self._old = held.mode
 
     def send(self, held: LockHandle, args: Mapping[str, Any], deadline: Deadline) -> None:
-        """Send it in the present session of the handle."""
+        """Send it in the current session of the handle."""
         self._args, self._deadline = args, deadline
-        self._moves = held._kept.moves if held._kept is not None else 0
-        self._meets_resume = bool(self._moves and held._kept is not None and held._kept.asking)
+        kept = held._kept
+        self._moves = kept.moves if kept is not None else 0
+        self._meets_resume = bool(self._moves and kept is not None and kept.asking)
         self._session, self._sending = held._session, True
         self._session.request("convert", {**args, **deadline.args()}, self)
         self._sent = True
@@ -64,7 +63,8 @@ class Conversion(Reply):
         held = self._held()
         if self._meets_resume and getattr(error, "code", "") == "busy":
             error = NotConnected("the lock was on its way to a session")
-        if held is not None and error is not None and (kept := held._kept) and self._goes_on(kept, error):
+        kept = held._kept if held is not None else None
+        if held is not None and kept is not None and error is not None and self._goes_on(kept, error):
             self._cut_off = error
             kept.keeper.attend(kept)
             if kept.lost or kept.unlock is not None:  # the keeper may have forgotten the lock already
@@ -82,25 +82,32 @@ class Conversion(Reply):
         return bool(kept.keep_us and (stops or moved))
 
     def follow(self, held: LockHandle, kept: Kept) -> None:
-        """Go on, if this was cut off and the lock has been resumed. The reply to that says what the table holds."""
+        """Continue if this was cut off and the lock has been resumed. The reply to RESUME has the table's mode."""
         error, old, new = self._cut_off, self._old, self._new
         ended = kept.lost or kept.unlock is not None
-        if error is None or not (ended or not (kept.place.over or kept.asking or kept.place is self._refused_in)):
+        if error is None or (not ended and self._awaits_resume(kept)):
             return
         self._cut_off = None
-        mode = Mode(kept.resumed["mode"]) if kept.moves != self._moves and not ended else old
         if ended:
             self._old = held.mode  # the one that is certain
             self._finish(None, error)
-        elif mode is not old and (mode is new or mode is not Mode.NL):
+            return
+        mode = Mode(kept.resumed["mode"]) if kept.moves != self._moves else old
+        was_demoted = mode is Mode.NL and mode not in (old, new)  # it gave up its mode while it waited
+        if mode is not old and not was_demoted:
             self._finish(kept.resumed, None)
+            return
+        if was_demoted:
+            self._old, self._demoted = mode, True
+            held._discard_value()
+        may_wait = not (new is old or is_down(old, new))
+        if self._abandoned and may_wait:
+            self._finish(None, error)
         else:
-            if mode is not old:  # it has given up its mode while it waited
-                self._old, self._demoted, held._value_dirty = mode, True, False
-            if self._abandoned and not (new is old or is_down(old, new)):
-                self._finish(None, error)
-            else:
-                self.send(held, self._args, self._deadline)
+            self.send(held, self._args, self._deadline)
+
+    def _awaits_resume(self, kept: Kept) -> bool:
+        return bool(kept.place.over or kept.asking or kept.place is self._refused_in)
 
     def _finish(self, result: Any, error: Exception | None) -> None:
         held, old = self._held(), self._old
@@ -109,13 +116,12 @@ class Conversion(Reply):
             demoted = said.get("flags", 0) & Outcome.DEMOTED
             mode = Mode(result.get("mode", self._new)) if error is None else Mode.NL if demoted else old
             written = error is None and old in WRITERS and self._new <= old
-            if not written and (demoted or mode not in WRITERS):
-                held._value_dirty = False  # others may write before this lock can again
+            others_may_write = demoted or mode not in WRITERS
+            if others_may_write and not written:
+                held._discard_value()
             if error is None:
-                held._take(result, written)
-                if self._demoted:
-                    held.outcome |= Outcome.DEMOTED
-            held._mode = mode
+                held._take(result, written, self._demoted)
+            held._end_conversion(mode)
         self.running = False
         super().settle(result, error)
 

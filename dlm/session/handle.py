@@ -7,7 +7,8 @@ lock is valid for longer, also between two sessions (``dlm.session.keeping``).
 A handle ends when its release is *called*. In the same way a conversion gives up at its call what the new mode does
 not allow. The cluster may act on these requests before their replies arrive here.
 
-``dlm.session.held`` has the classes for threads, ``dlm.aio.held`` those for asyncio.
+``dlm.session.held`` has the classes for threads, ``dlm.aio.held`` those for asyncio. docs/design/handles.md has
+the states of a handle, and says which thread writes which field.
 """
 
 from __future__ import annotations
@@ -302,6 +303,18 @@ class LockHandle(AnyHandle):
             await self._convert(new, deadline.rest(), flags=flags)  # that of a kept lock outlasts the restart
         self._raise_if_lost()
 
+    def _claim_conversion(self, new: Conversion) -> bool:
+        """Return False if another conversion is in progress. This is one step, so only one of two threads wins."""
+        self._conversion = last if (last := self._conversion) and (last.running or last.withdrawing) else new
+        return self._conversion is new
+
+    def _end_conversion(self, mode: Mode) -> None:
+        self._mode = mode
+
+    def _discard_value(self) -> None:
+        """Forget an unwritten value block, because others may write before this lock can again."""
+        self._value_dirty = False
+
     def _raise_if_lost(self) -> None:
         if self.lost_reason is not None:
             self._told(self.lost_reason)
@@ -430,6 +443,32 @@ class LockHandle(AnyHandle):
         if self._conversion is not None:
             self._conversion.follow(self, kept)
 
+    def _mark_requested(self, adopts: bool = False) -> None:
+        """Its request is about to be sent, so from now on abandoning it needs an unlock."""
+        self._adopting, self._at_node = adopts, True
+
+    def _mark_gone(self) -> None:
+        """The node has refused the request, or has been sent the unlock."""
+        self._at_node = False
+
+    def _mark_adopted(self) -> None:
+        """The caller gets the handle of an orphan, so a release no longer leaves the orphan in place."""
+        self._adopting = False
+
+    def _mark_reused(self, entry: Entry) -> None:
+        self._fence = entry.fence + entry.uses
+
+    def _mark_broken(self) -> None:
+        """This also counts during a release, because after the confirmation nothing else shows the loss."""
+        self.lost_reason = self.lost_reason or "broken"
+
+    def _protect_value_block(self) -> None:
+        """This NL lock keeps a value block alive, so the client must not give it up to move to another node."""
+        self._keeps_block = True
+
+    def _call_after_move(self, callback: Callable[[], object]) -> None:
+        self._on_moved = callback
+
     def mark_granted(self, result: Mapping[str, Any]) -> None:
         """Note the grant; ``result`` is the node's reply."""
         self._mode = _MODES[result["mode"]] if "mode" in result else self._mode
@@ -473,11 +512,11 @@ class LockHandle(AnyHandle):
         self.end_use()
         self._session.registered.pop(self.serial, None)
 
-    def _take(self, result: Mapping[str, Any], written: bool) -> None:
+    def _take(self, result: Mapping[str, Any], written: bool, demoted: bool = False) -> None:
         self._fence = max(self._fence, int(result["fence"]))  # of a cached lock a later token counts
         self.fences = int(result.get("fences", 1))
         self.generation = int(result["generation"])
-        said = result.get("flags", 0)
+        said = result.get("flags", 0) | (Outcome.DEMOTED if demoted else 0)
         self.outcome = Outcome(said) if said else NO_OUTCOME
         if written:
             self._value_valid = self._value_valid or self._value_dirty  # what was written is valid

@@ -47,7 +47,7 @@ class LockHandles(AnyHandle, Sequence[H]):
         if ordered[0]._keep is not None and session.seed:
             args["no_auto_keep"] = True
         for part in ordered:
-            part._at_node = True
+            part._mark_requested()
         result = await session.outcome(session.request("lock_all", args), text_of(self._by_name), deadline)
         rows = {row["h"]: row for row in result["locks"]}
         for part in ordered:
@@ -114,7 +114,7 @@ class LockHandles(AnyHandle, Sequence[H]):
         for portion in list(split_by_size(rows, lambda row: len(row.get("value") or b""))):
             unlocks += self._send_unlock("unlock_all", {"locks": portion}, wait)
         for part in self._parts:
-            part._at_node = False
+            part._mark_gone()
             part.abandon()
         return unlocks
 

@@ -152,9 +152,8 @@ class LockClient(Generic[H]):
                     if moves <= PROMPT_MOVES and not (deadline.timeout and deadline.over):
                         continue
                 proven = begun and (session is first or (young is not None and young.over))
-                if patience.over and not (
-                    self._is_restarting(error, deadline) or (proven and await self._is_back(deadline))
-                ):
+                may_wait = not patience.over or self._is_restarting(error, deadline)
+                if not may_wait and not (proven and await self._is_back(deadline)):
                     raise
                 if deadline.timeout and deadline.over:
                     raise replies.no_daemon(name, deadline.timeout, str(error)) from error

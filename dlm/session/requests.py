@@ -67,7 +67,6 @@ class LockRequest(Generic[H]):
             if flags & Flag.EXPEDITE:
                 args.pop("noqueue", None)
             args |= flags.args()
-            held._adopting = Flag.ORPHAN in flags
         if held.tells:
             args["blocking"] = True
         if held._keep is not None and session.seed:
@@ -78,7 +77,7 @@ class LockRequest(Generic[H]):
             args["one_of"] = one_of
         if cache or cache is None:
             session.cache.ask(held, cache, flags, args)
-        held._at_node = True
+        held._mark_requested(adopts="orphan" in args)
         self.reply = session.request("lock", args)
 
     async def granted(self, relied_on: bool = False) -> H:
@@ -87,7 +86,8 @@ class LockRequest(Generic[H]):
         try:
             held.mark_granted(await session.outcome(self.reply, held.name, self._deadline))
         finally:
-            held._at_node = held._at_node and self.reply.error is None
+            if self.reply.error is not None:
+                held._mark_gone()
         if relied_on:
             held._rely(self._holder)
         if held.generation > session.root.generation:
@@ -98,7 +98,7 @@ class LockRequest(Generic[H]):
         if held.entry is not None:
             session.cache.granted(held)
         if held._adopting:
-            held._adopting = False
+            held._mark_adopted()
         if relied_on and held._wants_keeping():
             await session.connection.keeper.keep_now([held], self._deadline)
         return held

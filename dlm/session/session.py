@@ -276,8 +276,8 @@ class Session:
             kept.outlives(reason)
         if (note := self.registered.get(serial)) and (handle := note()):
             handle.mark_lost(reason)
-            if reason == "broken":  # also during its release: after the confirmation nothing else shows the loss
-                handle.lost_reason = handle.lost_reason or reason
+            if reason == "broken":
+                handle._mark_broken()
         if reason == "broken" and self.connection.confirms_breaks:
             self.post("confirm_break", {"h": serial})
 

@@ -38,7 +38,7 @@ class LockCache:
         held = kind.again(session, entry, mode, next(self._users))
         claims.append(held)
         if self.locks.take(entry, held.user, session.lease(), session.clock_us()):
-            held._fence = entry.fence + entry.uses
+            held._mark_reused(entry)
             note = session.register(held)
             note.relied_on, note.holder = True, (0, owner) if claims.in_block else None
             # The news of an end may have come before the handle was registered.
@@ -67,13 +67,8 @@ class LockCache:
             raise InvalidRequest(f"only locks in PR, PW and EX are cached, not in {held.mode.name}")
         if cache and flags:
             raise InvalidRequest(f"a cached lock takes no flags, and here is {flags!r}")
-        if (
-            args["xid"]
-            or flags
-            or held._keep is not None
-            or args["mode"] not in MODES
-            or self._session.channel.shared is None
-        ):
+        is_plain = not (args["xid"] or flags) and held._keep is None and args["mode"] in MODES
+        if not is_plain or self._session.channel.shared is None:
             return
         key = held.space, held.name, args["mode"], args["owner"]
         if cache or self.locks.repeats(key):

@@ -47,7 +47,7 @@ def checked_keep(keep: Keep) -> bool | float | None:
 
 
 class State(Enum):
-    """What the keeper has to do for a lock. docs/design/client.md has the transitions."""
+    """What the keeper has to do for a lock. docs/design/handles.md has the transitions."""
 
     ASKING = auto()  #: KEEP or RESUME is in flight, or the first KEEP has failed together with the session
     HELD = auto()  #: a session has the lock

@@ -104,7 +104,7 @@ def test_so_does_keep_false():
     assert not stage.kept()
 
 
-@fails_with(reverted(CounterBase._pair, "keeper._wants_keeping()", "False"))
+@fails_with(reverted(CounterBase._pair, "anchor._wants_keeping()", "False"))
 def test_a_counter_of_a_client_with_keep_true_survives_a_crash():
     stage = KeepStage()
     program = stage.program(1)
