@@ -245,6 +245,13 @@ class Service:
     def hung_up(self, session: int, now: int) -> None:
         """A local client has closed its socket itself, or has ended. ``close`` follows."""
 
+    def interrupted(self, session: int, code: str, now: int) -> None:
+        """A session ends although its client has not closed it. ``close`` follows.
+
+        ``code`` is that of the node's last frame, such as ``silent``. It is ``disconnected`` if the connection of a
+        remote client has ended without ``bye``.
+        """
+
     def prepare_to_leave(self, now: int) -> int:
         """The node will leave, and its clients are still served. Return until when it should wait for them."""
         return 0

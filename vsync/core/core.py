@@ -212,6 +212,13 @@ class Core:
             service.hung_up(session, now)
         self._drain(now)
 
+    def interrupted(self, session: int, code: str, now: int) -> None:
+        """A session ends although its client has not closed it. ``close_session`` follows."""
+        self.now = now
+        for service in self.services if session in self.sessions else ():
+            service.interrupted(session, code, now)
+        self._drain(now)
+
     def close_session(self, session: int, now: int) -> None:
         """A local client has gone."""
         self.now = now

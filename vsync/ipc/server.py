@@ -202,6 +202,7 @@ class Server:
     def refuse(self, session: SocketSession, code: str, text: str) -> None:
         """Close this connection, with a last frame that says why."""
         if session.open:
+            session.end_code = session.end_code or code
             session.farewell(code, text)
             self._close(session)
 
@@ -429,7 +430,7 @@ class Server:
         if session.page is not None:
             session.page.close()
         if self.sessions.pop(session.number, None) is not None:
-            self._host.session_closed(session.number)
+            self._host.session_closed(session.number, session.end_code)
 
     def _listen_to(self, session: SocketSession) -> None:
         """Wait for what the session can do next: write if replies wait, and read unless its requests wait."""

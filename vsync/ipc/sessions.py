@@ -20,6 +20,7 @@ class Session(ABC):
     """The node's end of a session: a socket, or a channel in the same process. Frames wait until ``flush``."""
 
     number = 0
+    end_code = ""  #: why it ends, unless its client has closed it
     strict = False  #: the client wants its slips refused
     page: LeasePage | None = None  #: ``None`` in the same process
     _put: Callable[[list[Any]], object]  #: queues a frame
@@ -75,8 +76,8 @@ class SessionHost(Protocol):
     def session_hung_up(self, session: int) -> None:
         """A local client has closed its socket itself, or has ended, and its lease page says so."""
 
-    def session_closed(self, session: int) -> None:
-        """The session is over; called once, also when the node closed it."""
+    def session_closed(self, session: int, code: str = "") -> None:
+        """The session is over; called once. ``code`` is for ``Service.interrupted``, if that applies."""
 
 
 class LocalHost(SessionHost, Protocol):

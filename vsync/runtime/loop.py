@@ -462,7 +462,7 @@ class Loop:
             self._core.hung_up(session, boot_us())
             self._carry_out()
 
-    def session_closed(self, session: int) -> None:
+    def session_closed(self, session: int, code: str = "") -> None:
         """The session is over."""
         self._unsent.pop(session, None)
         if self._leases is not None:
@@ -470,6 +470,8 @@ class Loop:
         with self._lock:
             self._adopted.pop(session, None)
         if self._sessions.pop(session, None) is not None and self._ended is None:
+            if code:
+                self._core.interrupted(session, code, boot_us())
             self._core.close_session(session, boot_us())
             self._carry_out()
 

@@ -110,8 +110,10 @@ class ServedNode:
         if self.node.up:
             self.node.hung_up(session)
 
-    def session_closed(self, session: int) -> None:
+    def session_closed(self, session: int, code: str = "") -> None:
         self._unsent.pop(session, None)
         self._published.pop(session, None)
         if self._sessions.pop(session, None) is not None:
+            if code and self.node.up:
+                self.node.interrupted(session, code)
             self.node.close_session(session)

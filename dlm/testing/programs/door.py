@@ -101,6 +101,7 @@ class NodeEnd(Session):
 
     def end(self, code: str, text: str) -> None:
         """Send the last frame."""
+        self.end_code = code
         self.send(["error", code, text])
 
     def take(self, frame: Frame) -> None:
@@ -115,6 +116,8 @@ class NodeEnd(Session):
     def _finish(self) -> None:
         if self.door.ends.pop(self.number, None):
             self.door.unsent.pop(self.number, None)
+            if self.end_code:
+                self.door.node.interrupted(self.number, self.end_code)
             self.door.node.close_session(self.number)
 
 
@@ -177,6 +180,7 @@ class RemoteEnd(NodeEnd):
         if frame == ["bye"]:
             self._finish()
         elif not frame:
+            self.end_code = self.end_code or "disconnected"
             self._ending = True
         elif not self._ending and frame[0] == "lease":
             self._promise.ask(frame[1], self._heard)

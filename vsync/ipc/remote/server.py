@@ -164,6 +164,7 @@ class RemoteServer(Server):
             self._review(now)
         over = [session for session in self._remote if session.ending and now >= session.promise.until]
         for session in for_a_turn(over):
+            session.end_code = session.end_code or "disconnected"
             self._finish(session)
         self.sweep_at = now if over else min(self._tick_at, self._local_sweep_at)
 
@@ -245,6 +246,7 @@ class RemoteServer(Server):
     def _dismiss(self, session: RemoteSession, code: str, text: str) -> None:
         """Send the last frame. The connection stays open for the client's ``bye``."""
         session.ending = True
+        session.end_code = code
         session.farewell(code, text)
         self.host.flush_later(session.number)
         if code != "stopped":
@@ -287,6 +289,6 @@ class RemoteServer(Server):
         """No handle of this session can be valid any more."""
         self._close(session)
         del self._remote[session]
-        self.host.session_closed(session.number)
+        self.host.session_closed(session.number, session.end_code)
         if self._leave is not None and not self._remote:
             self._leave()

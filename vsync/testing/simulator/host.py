@@ -310,6 +310,10 @@ class SimNode:
         """A local client has closed its socket itself."""
         self._input(lambda now: self.core.hung_up(session, now))
 
+    def interrupted(self, session: int, code: str) -> None:
+        """A session ends although its client has not closed it."""
+        self._input(lambda now: self.core.interrupted(session, code, now))
+
     def close_session(self, session: int) -> None:
         """A local client has gone."""
         for plugin in self.cluster.plugins:
