@@ -52,6 +52,7 @@ from dlm.replication.surviving_state import (
 from dlm.table import bodies, budget
 from dlm.table.effects import (
     Effects,
+    Expired,
     FailureResolved,
     FailureStarted,
     LockspaceEnded,
@@ -111,11 +112,12 @@ class LockNode:
         self.sessions = Sessions()
         self.lock_shares = LockShares(self.sessions, host.config.uid)
         self.replies = Replies(self.replica, self.sessions, self.ahead)
+        self.losses = self.replies.losses
         self.private = PrivateNames(self.replica, self.replies)
         self.operations = Operations(self.replica, self.sessions, self.replies, self.private, self.jobs)
         self.cached = CachedLocks(self.replica, self.sessions, self.replies, self.private, self.operations)
         self.taken = TakenLocks(
-            self.replica, self.sessions, self.operations, self.cached, self.lease_ends, self.ahead
+            self.replica, self.sessions, self.operations, self.cached, self.lease_ends, self.ahead, self.losses
         )
         self.replies.before_grant = self.taken.before_grant
         self.kept = KeptLocks(self.replica, self.sessions, self.operations, self.taken, self.cached.uses)
@@ -209,6 +211,7 @@ class LockNode:
         if effects is None:
             return
         if goodbye:
+            self.losses.said_goodbye(origin.node, message.body)
             jobs.append(self._many_outcomes(effects))
         elif not forced:
             backlog.then(partial(self.outcomes, effects))
@@ -255,6 +258,8 @@ class LockNode:
                     self.purges.start(effect.pid)
             elif isinstance(effect, ReviewName):
                 self.private.look(effect)
+            elif isinstance(effect, Expired):
+                self.losses.expired(effect)
             elif isinstance(effect, LockspaceEvent):
                 self.lockspaces.outcome(effect)
             elif isinstance(effect, FailureStarted | FailureResolved):

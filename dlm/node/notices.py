@@ -9,7 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
+from dlm.node.locks.losses import LOST, RecentLosses
 from dlm.node.lockspaces.owners import other_owners, without_room
+from dlm.node.operators.restart_size import restart_warnings
 from dlm.replication.lease import leases_of
 from dlm.table.lockspace_options import ANSWERS, Options
 from vsync.helpers.text import as_word, duration, shell_words
@@ -42,7 +44,7 @@ def notices(service: LockNode) -> dict[str, str]:
 
 
 def findings(service: LockNode) -> list[ServiceFinding]:
-    """Return the same for ``vsync check``, whether locks were lost, and whether all are refused."""
+    """Return the same for ``vsync check``, whether locks were lost or are at risk, and whether all are refused."""
     rows = [_finding("warning", text, event) for event, text in notices(service).items()]
     quorum = service.host.config.quorum
     if not quorum.excludes and (nodes := ", ".join(service.fencing.uncovered())):
@@ -53,13 +55,21 @@ def findings(service: LockNode) -> list[ServiceFinding]:
         cause = f"[timing] keep_ms = {timing.keep // 1000} is too short for a client to leave a silent node"
         remedy = f"vsync config set timing.keep_ms={(KEEP_LEASES + 1) * timing.lease // 1000}"
         rows.append({"level": "warning", "cause": cause, "check": "configuration", "remedy": remedy})
-    lost, now = service.replies.lost_lately, service.replica.now
-    if count := lost.count(now):
-        locks = f"{count} locks" if count > 1 else "a lock"
-        cause = f"programs at this node have lost {locks}, the last time {duration(now - lost.last_at)} ago"
-        remedy = "check that their work was finished or repeated; dlm history NAME shows how a lock ended"
-        rows.append({"level": "warning", "cause": cause, "check": "locks", "remedy": remedy})
-    return rows
+    rows += _lost("programs at this node", service.losses.here, service.replica.now)
+    rows += _lost("programs in the cluster", service.losses.elsewhere, service.replica.now)
+    return rows + restart_warnings(service.sessions, service.replica.keep.setting)
+
+
+def _lost(who: str, recent: RecentLosses, now: int) -> list[ServiceFinding]:
+    """Every user can read the status, so this names no lock."""
+    counts = recent.counts(now)
+    if not counts:
+        return []
+    locks = f"{counts.total()} locks" if counts.total() > 1 else "a lock"
+    causes = ", ".join(f"{why} ({count})" if len(counts) > 1 else why for why, count in counts.most_common())
+    cause = f"{who} have lost {locks}, the last time {duration(now - recent.last_at)} ago: {causes}"
+    remedy = f"check that their work was finished or repeated; {LOST} in the log names programs and locks"
+    return [{"level": "warning", "cause": cause, "check": "locks", "remedy": remedy}]
 
 
 def _finding(level: str, cause: str, event: str) -> ServiceFinding:

@@ -23,6 +23,7 @@ import msgpack
 from dlm.node.failures.fence_agent_config import unfenced_peers, unused_agents
 from dlm.node.locks.handles import Session
 from dlm.node.locks.lockspace_visibility import may_see_group
+from dlm.node.locks.losses import LOST
 from dlm.node.node import LockNode
 from dlm.node.notices import EVENTS, without_agent
 from dlm.node.ordered_inputs import OrderedInputs
@@ -58,7 +59,7 @@ class DlmService(LockNode, Service):
     verb_arguments = DLM
     warnings = frozenset({
         *EVENTS, "dlm.failed", "dlm.fence_ack", "dlm.fenced", "dlm.fencing", "dlm.garbage", "dlm.transfer_damaged",
-        "dlm.draining", "dlm.lock_broken",
+        "dlm.draining", "dlm.lock_broken", LOST,
     })  # fmt: skip
     error_events = frozenset({"dlm.diverged", "dlm.fence_failed"})
     debug_events = frozenset({"dlm.view"})
@@ -74,6 +75,7 @@ class DlmService(LockNode, Service):
         super().__init__(config)
         self.own_leases = self.ahead
         self.inputs = OrderedInputs(self)
+        self._end_codes: dict[int, str] = {}  #: by session, between ``interrupted`` and its end
         self._goodbye_due = False  #: the handles have ended, the goodbye is still to be sent
         self._holders_until = 0  #: while leaving: the leases of this node's clients would have run until then
 
@@ -182,12 +184,17 @@ class DlmService(LockNode, Service):
         """A local client has closed its socket. Its page says so, which ends its kept handles (M2)."""
         self.request(session, 0, "farewell", {}, now)
 
+    def interrupted(self, session: int, code: str, now: int) -> None:
+        """The session that is closed next was not closed by its client."""
+        self._end_codes[session] = code
+
     def close(self, session: int, now: int) -> None:
         """A local client has gone."""
         self._at(now)
         self.replica.backlog.add_input(partial(self._close, session))
 
     def _close(self, session: int) -> None:
+        self.losses.session_ends(session, self._end_codes.pop(session, ""))
         self.recorders.close(session)
         self.kept.close(session)
         self.graceful_stop.close(session)
@@ -258,6 +265,8 @@ class DlmService(LockNode, Service):
             replica.backlog.run(replica.backlog.portion)
             if replica.backlog.busy:
                 return
+        if 0 < self.losses.log_at <= now:
+            self.losses.write_log()
         if self.replies.chosen:
             replica.backlog.start(self.operations.end_unchosen())
             if replica.backlog.busy:
@@ -319,6 +328,8 @@ class DlmService(LockNode, Service):
             if self._holders_know():
                 return replica.now
             first = min(self._holders_until, first or self._holders_until)
+        if log_at := self.losses.log_at:
+            first = min(log_at, first or log_at)
         timed: tuple[_Timed, ...] = ()
         if self.operations.timeouts.watching and not replica.installing:
             timed += (self.operations.timeouts,)
@@ -394,6 +405,7 @@ class DlmService(LockNode, Service):
         yield from self.cached.of_lockspace()  # else the goodbye would mark their value blocks as not valid
         holders = self.taken.holders()
         yield from self.operations.leave()
+        self.losses.write_log()
         for session, numbers in holders.items():
             self.taken.give_notice(session, b"", numbers)
         self._goodbye_due = True
@@ -423,4 +435,4 @@ class DlmService(LockNode, Service):
     def _say_goodbye(self) -> None:
         if self.replica.open and self._holders_know():
             self._goodbye_due = False
-            self.replica.send(Kind.GOODBYE, ())
+            self.replica.send(Kind.GOODBYE, (self.losses.in_stop,) if self.losses.in_stop else ())

@@ -56,6 +56,10 @@ class KeepTime:
                 self._lease.wait_for_all(self._empty_until, now, WHY)
         self._store(max(self.longest, self.setting, _reported(view)[0]), now)
 
+    def table_was_lost(self, now: int) -> bool:
+        """True while programs may still hold kept locks of a former table."""
+        return now < self._empty_until
+
     def review(self, in_table: Iterable[int], now: int) -> None:
         """Forget a time that is longer than the setting and than those of the locks in the complete table."""
         self._store(max([self.setting, *in_table]), now)

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from dlm.table.grants.lock import Effect
 
 __all__ = [
-    "AskForLocks", "Effects", "FailureEvent", "FailureResolved", "FailureStarted", "KeptInTheWay",
+    "AskForLocks", "Effects", "Expired", "FailureEvent", "FailureResolved", "FailureStarted", "KeptInTheWay",
     "LockspaceEnded", "LockspaceEvent", "LockspaceReply", "PurgeOrphans", "ReviewName", "SendContents",
 ]  # fmt: skip
 
@@ -32,6 +32,15 @@ class ReviewName(NamedTuple):
 
     key: bytes
     give_up: bool
+
+
+class Expired(NamedTuple):
+    """A parked lock was not resumed in time, so its program has lost it."""
+
+    key: bytes
+    pid: int
+    program: str
+    by: int  #: the node whose EXPIRE came first
 
 
 class LockspaceReply(NamedTuple):
@@ -85,4 +94,4 @@ FailureEvent = FailureStarted | FailureResolved
 
 LockspaceEvent = LockspaceReply | AskForLocks | KeptInTheWay | LockspaceEnded
 
-Effects = list[Effect | SendContents | ReviewName | PurgeOrphans | LockspaceEvent | FailureEvent]
+Effects = list[Effect | SendContents | ReviewName | PurgeOrphans | Expired | LockspaceEvent | FailureEvent]

@@ -4,7 +4,8 @@ The array is ``(kind, ring seq, ring rep, serial, *body)``. The ring admitted th
 numbers have no gaps: so messages of an earlier membership do not count, and repeated ones count once. CHUNK,
 CATCH_UP, CHECK, VOTE and the kinds from QUESTION to BROKEN have neither, because they do not change the table.
 
-``dlm.table.bodies`` names the fields of each body. GOODBYE has none: its sender leaves and has released its locks.
+``dlm.table.bodies`` names the fields of each body. The sender of GOODBYE leaves and has released its locks.
+That body is empty, or has the number of locks that the stop has cost. The table does not read it.
 
 Names in messages are *keys*: the lockspace and the name in one byte string (``key_of``).
 """

@@ -36,7 +36,7 @@ from dlm.table import (
 from dlm.table.budget import ITEM_COST, Start
 from dlm.table.deadlocks.breaking import break_cycles, break_private_cycle, enter_multilock, mark_in_use
 from dlm.table.deferred_changes import MembersRemoved
-from dlm.table.effects import Effects, LockspaceEnded, PurgeOrphans, ReviewName, SendContents
+from dlm.table.effects import Effects, Expired, LockspaceEnded, PurgeOrphans, ReviewName, SendContents
 from dlm.table.grants import kept_locks
 from dlm.table.grants.conversions import convert
 from dlm.table.grants.resource import Effect, EffectKind, Lock, Resource
@@ -209,7 +209,8 @@ class Table(TableState):
         elif op.kind == Kind.RESUME:
             kept_locks.resume(resource, op, out)
         elif op.kind == Kind.EXPIRE:
-            kept_locks.expire(resource, op, out)
+            if lost := kept_locks.expire(resource, op, out):
+                out.append(Expired(resource.name, lost.pid, lost.program, op.node))
         else:
             done = resource.cancel(key, out, op.flags)
             out.append(Effect(EffectKind.CANCEL_DONE, key, mode=int(done)))

@@ -40,6 +40,8 @@ def drain(url: str | None, as_json: bool, timeout: float, undo: bool) -> int:
     with connect(url, "vsync") as client:
         report, node = _ask(client, not undo), as_word(client.node)
         if not undo:
+            for warning in report.get("warnings", ()):
+                say(f"warning: {warning['cause']}; {warning['remedy']}", err=True)
             report = _wait(client, report, timeout)
             _warn_of_size(report)
     drained = bool(report["draining"]) and not report["held"]

@@ -12,10 +12,12 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import islice
 from zlib import crc32
 
 import msgpack
 
+from dlm import idle_page
 from dlm.modes import NL, NONE, ORPHAN
 from dlm.node.locks.orphans import Orphans
 from dlm.table.grants.lock import GRANTED, Effect
@@ -205,6 +207,18 @@ class Handles:
         found = {each.h for each in self.busy(prefix) if each.mode != NONE and not each.ending}
         return found.union(*(packed for each, packed in self._packed.items() if each.startswith(prefix)))
 
+    def count_held(self, prefix: bytes, without: set[int], examples: int) -> tuple[int, list[bytes]]:
+        """Count these locks, except the numbers in ``without``. Also return the keys of some examples."""
+        held = (each for each in self.busy(prefix) if each.mode != NONE and not each.ending)
+        keys = [each.key for each in held if each.h not in without]
+        count, keys = len(keys), keys[:examples]
+        for packed in [packed for each, packed in self._packed.items() if each.startswith(prefix)]:
+            more = len(packed) - sum(map(packed.__contains__, without))
+            numbers = islice((h for h in packed if h not in without), min(more, examples - len(keys)))
+            keys += [_unpacked(self.session, h, packed[h]).key for h in numbers]
+            count += more
+        return count, keys
+
     def packed_in(self, prefix: bytes) -> bool:
         """True if a handle in this lockspace is packed."""
         return prefix in self._packed
@@ -353,6 +367,18 @@ class Session:
         self.closing: list[Handles] = []  #: of lockspaces that it has closed: those that are not released yet
         self.chosen: tuple[int, ...] = ()  #: the latest ``one_of`` numbers that have had their grant
         self.left_orphans = False  #: orphans may have some of its handle numbers
+
+    @property
+    def is_remote(self) -> bool:
+        """True if the client is on another host."""
+        return self.who.last_heard is not None
+
+    def idle(self) -> set[int]:
+        """Return the numbers of the cached locks that the client does not use at this moment."""
+        page = self.who.shared
+        if page is None or not self.handles:
+            return set()
+        return {h for h in idle_page.occupants(page) if idle_page.is_idle(page, h)}
 
 
 class Sessions(dict[int, Session]):

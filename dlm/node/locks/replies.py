@@ -14,19 +14,17 @@ from dlm.node.locks.blocking_callbacks import BlockingCallbacks
 from dlm.node.locks.deferred_replies import LEASE, STABLE, DeferredReplies, Waiting, stable_after, why_deferred
 from dlm.node.locks.handles import BY_NODE, Handle, MultiLock, Sessions
 from dlm.node.locks.lockspace_visibility import hidden_wait, may_see
+from dlm.node.locks.losses import Losses
 from dlm.replication.replica import Replica
 from dlm.table.budget import ITEM_COST
 from dlm.table.grants.lock import GONE, GRANTED, Effect, EffectKind, Step
 from dlm.table.messages import split_key
-from vsync.helpers.lately import Lately
 from vsync.status.rows import DeadlockStep
 
 __all__ = ["Replies"]
 
 _BLOCKING, _CANCEL_DONE = EffectKind.BLOCKING, EffectKind.CANCEL_DONE  # Python 3.11 is slow to look these up
 _KEEP_DONE, _MOVED = EffectKind.KEEP_DONE, EffectKind.MOVED
-_BY_FAILURE = frozenset({"evicted", "diverged"})
-_MOVES = frozenset({"evicted", "diverged", "leaving", "moved"})  #: no losses for a kept lock
 _REMEMBERED = 64  #: ``one_of`` numbers of a session; a late request for an older one could get a second grant
 _TEXTS = {
     "again": "not available at once",
@@ -61,8 +59,7 @@ class Replies:
         self.keeps = 0  #: locks that the table has kept for this node
         self.callbacks = BlockingCallbacks(replica.host)
         self.deferred = DeferredReplies()
-        self.lost = 0  #: locks that have ended although their clients did not release them
-        self.lost_lately = Lately()  #: those of them that no operator has ended
+        self.losses = Losses(replica, sessions)
         self.grants = 0  #: of which clients were told
         self.refusals = dict.fromkeys(("again", "timeout", "deadlock", "canceled", "other"), 0)  #: by code
         self._suspended = False  #: clients have heard so, and not yet that it is over
@@ -93,6 +90,8 @@ class Replies:
             self.lose(handle, "moved")
         elif handle.request is not None and not handle.ending:
             if h in self._sessions[session].kept:  # the table may move the lock, with the mode that all know (M10)
+                if effect.code == "unknown" and handle.resuming:
+                    self.losses.resume_refused(handle)
                 handle.after = self._replica.table.applied
                 self._send_or_defer(handle, effect)
             elif self._nothing_waits():
@@ -337,12 +336,8 @@ class Replies:
 
     def lose(self, handle: Handle, reason: str) -> None:
         """The lock has ended although its client did not release it."""
-        moves = reason in _MOVES and self._sessions.keep_time(handle)
         self.forget(handle)
         if handle.mode != NONE and not handle.ending:
-            self.lost += not moves
-            if not moves and reason in _BY_FAILURE:
-                self.lost_lately.add(self._replica.now)
             self._host.push(handle.session, "dlm", "lost", {"h": handle.h, "reason": reason})
         what = "the node has ended the request" if handle.mode == NONE else "the lock was lost"
         self.refuse(handle, "lost", f"{what}: {reason}")

@@ -32,6 +32,7 @@ from dlm import idle_page
 from dlm.modes import IVVALBLK
 from dlm.node.locks.cached_locks import AT_ONCE, CachedLocks, HandleId
 from dlm.node.locks.handles import Handle, Sessions
+from dlm.node.locks.losses import Losses
 from dlm.node.locks.operations import Operations
 from dlm.replication.lease import stretched
 from dlm.replication.replica import Replica
@@ -61,12 +62,15 @@ class TakenLocks:
         cached: CachedLocks,
         lease_ends: dict[int, int],
         ahead: dict[int, int],
+        losses: Losses,
     ) -> None:
         self._replica = replica
         self._sessions = sessions
         self._operations = operations
         self._cached = cached
         self.unreleased: dict[HandleId, tuple[bytes, int]] = {}  #: the name, and when the lock is released
+        self._losses = losses
+        losses.taken = self.unreleased
         self._lease_ends = lease_ends
         self._ahead = ahead
         self.used = False  #: a lock has been taken: until then no request needs to look here
@@ -81,8 +85,9 @@ class TakenLocks:
 
     # -- single locks, which stay in the table for now
 
-    def begin(self, handle: Handle) -> None:
+    def begin(self, handle: Handle, cause: str = "broken") -> None:
         """Break a lock that a client holds. It must not be cached any more."""
+        self._losses.add(handle, cause)
         session, until = handle.session, self._replica.lease.given_until
         if not self._sessions[session].reads_in_order and not self._mark(session, handle.h):
             until = self._hold_lease(session)

@@ -307,7 +307,7 @@ class LockspaceAccess:
                 handle = self._sessions.find(number, h)
                 held = handle is not None and handle.mode != NONE and not handle.ending
                 if handle and held and handle.key.startswith(prefix) and (number, h) not in self._taken.unreleased:
-                    self._taken.begin(handle)
+                    self._taken.begin(handle, "released")
 
     def run(self, now: int) -> None:
         """Repeat the forced releases whose time has come."""
@@ -355,7 +355,7 @@ class LockspaceAccess:
                 if handle.mode == NONE:
                     self._operations.end_request(handle, "canceled")
                 elif (number, h) not in self._taken.unreleased:
-                    self._taken.begin(handle)
+                    self._taken.begin(handle, "released")
 
     def _ended(self, name: str) -> None:
         """The lockspace is no more: its locks are lost, and waiting requests are refused."""

@@ -19,6 +19,7 @@ from dlm.node.locks.handles import Handle, Session, Sessions
 from dlm.node.locks.lockspace_visibility import may_see
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.replies import Replies
+from dlm.node.operators.restart_size import restart_warnings
 from dlm.replication.replica import Replica
 from dlm.table.budget import ITEM_COST
 from dlm.table.messages import LOCK, split_key
@@ -98,7 +99,8 @@ class Drain:
         kept = sum(len(each.kept) for each in self._sessions.values())
         table = self._replica.table
         sizes = {"kept": kept, "names": len(table.names), "keep_us": keep_us}
-        host.reply(session, rid, report | sizes)
+        warnings = restart_warnings(self._sessions, self._replica.keep.setting)
+        host.reply(session, rid, report | sizes | {"warnings": warnings})
 
     def _shortest_keep_time(self) -> Generator[int, None, int]:
         """Return how long a restart may take, in µs. A lock can have less than the cluster's keep time."""

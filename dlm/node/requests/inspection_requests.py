@@ -60,7 +60,7 @@ def status(service: LockNode) -> LockStatus:
         "grants": service.replies.grants,
         "refusals": dict(service.replies.refusals),
         **service.waiters.status(service.replica.now),
-        "lost": service.replies.lost,
+        "lost": service.losses.total,
         "broken": service.taken.breaks,
         "draining": service.drain.status(),
         "deferred": len(service.replies.deferred),

@@ -82,14 +82,17 @@ def resume(resource: Resource, op: Op, out: LockEffects) -> None:
         resource.scan(out)
 
 
-def expire(resource: Resource, op: Op, out: LockEffects) -> None:
+def expire(resource: Resource, op: Op, out: LockEffects) -> Lock | None:
     """EXPIRE. Release a lock if it is still in the parking that the message names (M4).
 
     The key is not enough for that: a lock that is kept again has a new ticket, and its move numbers begin anew.
+    Return the lock if this is its loss. A sealed lock was lost when it was broken.
     """
     lock = resource.locks.get((NOBODY, op.session, op.h))
     if lock is not None and lock.kept is not None and lock.kept.ticket == op.value:
         resource.unlock(lock.key, IVVALBLK, None, out, "not resumed in time")
+        return lock if lock.kept.move != SEALED else None
+    return None
 
 
 def _move(resource: Resource, old: Lock, key: Key, pid: int, program: str, what: str, why: str) -> Lock:

@@ -138,7 +138,7 @@ def test_c1_a_blip_of_all_links_costs_nobody_its_lock() -> None:
     assert bus.result(a) is None  # B still holds it
     assert bus.granted(x)
     assert pushed(bus, 1) == pushed(bus, 2) == ["suspended", "resumed"]
-    assert bus[1].service.replies.lost == 0
+    assert bus[1].service.losses.total == 0
     bus.check_at_rest()
     bus.call(2, "unlock", h=hb)
     bus.run()
@@ -314,7 +314,7 @@ def test_who_has_joined_can_lend_from_its_view_on() -> None:
         bus.view([node])
     bus.view([2, 3])
     bus.run()
-    assert bus[3].service.replies.lost == 0
+    assert bus[3].service.losses.total == 0
     assert keepers[3] in bus[3].service.sessions[1].handles
     bus.check()
 
@@ -332,7 +332,7 @@ def test_the_table_that_was_caught_up_with_is_a_donors() -> None:
     bus.run()
     bus.view([1, 3])
     bus.run()
-    assert [bus[node].service.replies.lost for node in (1, 3)] == [0, 0]
+    assert [bus[node].service.losses.total for node in (1, 3)] == [0, 0]
     assert keepers[1] in bus[1].service.sessions[1].handles
     assert not bus[1].table.names[R].resource.locks_per_node.get(2)
     bus.check()
@@ -362,7 +362,7 @@ def test_any_split_of_a_history(seed: int) -> None:
     bus.run()
     bus.advance(2 * LEASE)
     bus.check_at_rest()
-    assert [bus[node].service.replies.lost for node in (1, 2, 3)] == [0, 0, 0]
+    assert [bus[node].service.losses.total for node in (1, 2, 3)] == [0, 0, 0]
 
 
 @fails_with(reverted(DlmService.next_deadline, " and replica.catch_up_sender is None", ""))

@@ -1,0 +1,205 @@
+"""The node's account of lost locks, for its log, its metrics and ``vsync check``.
+
+A lock is lost if it ends while its program relies on it. A kept lock outlives its session and its node, so it is
+lost only when it is broken, expires, or is missing from a new table.
+
+Two kinds of loss have no node left that could report them: a parked lock belongs to no node, and a node that stops
+takes its counters with it. Every member reports those, and one member adds them to its metric.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+
+from dlm.node.locks.handles import Handle, Session, Sessions
+from dlm.replication.replica import Replica
+from dlm.table.effects import Expired
+from dlm.table.messages import split_key
+from dlm.types.names import name_text
+from vsync.helpers.lately import LATELY_US
+
+__all__ = ["CAUSES", "LOST", "Losses", "RecentLosses"]
+
+LOST = "dlm.locks_lost"
+ABANDONED = "dlm.locks_abandoned"  #: The node cannot tell whether the program has exited, so these are not counted.
+NAMES_PER_LINE = 10
+PROGRAMS_PER_CAUSE = 5  #: Further programs share one line.
+COLLECT_US = 100_000  #: A line waits this long for more losses.
+PAUSE_US = 5_000_000  #: The least time between two groups of lines.
+REMEMBERED_ENDS = 4096
+
+#: The causes include the codes of ``Service.interrupted``.
+CAUSES = {
+    "silent": "the remote program stood still or was cut off",
+    "disconnected": "the remote program exited or its connection broke",
+    "no_lease": "the remote program left while the node had no lease",
+    "slow": "the program did not read from its connection",
+    "protocol": "the program sent an invalid frame",
+    "revoked": "the program's client key was revoked",
+    "behind": "the node did not know which client keys are valid",
+    "policy": "the quorum policy allows no remote clients",
+    "stopped": "the daemon was stopped",
+    "evicted": "the cluster went on without this node",
+    "diverged": "the node's lock table differed from the others",
+    "broken": "broken with dlm break",
+    "released": "the lockspace was released by force",
+    "expired": "not resumed within the keep time",
+    "table_lost": "the cluster lost its lock table",
+}
+
+Program = tuple[int, str]  #: process id and name
+
+
+@dataclass(slots=True)
+class _Line:
+    count: int = 0
+    keys: list[bytes] = field(default_factory=list)
+
+
+class RecentLosses:
+    """Counts losses by cause, and forgets a cause when it has not occurred for five minutes."""
+
+    def __init__(self) -> None:
+        self.last_at = 0
+        self._by_cause: dict[str, tuple[int, int]] = {}  # the count, and the time of the last loss
+
+    def add(self, why: str, count: int, now: int) -> None:
+        """Count more losses."""
+        before, at = self._by_cause.get(why, (0, now))
+        self._by_cause[why] = count + (before if now - at < LATELY_US else 0), now
+        self.last_at = now
+
+    def counts(self, now: int) -> Counter[str]:
+        """Return the number of losses for each cause."""
+        return Counter({why: count for why, (count, at) in self._by_cause.items() if now - at < LATELY_US})
+
+
+class Losses:
+    """The losses that one node knows of."""
+
+    def __init__(self, replica: Replica, sessions: Sessions) -> None:
+        self._replica = replica
+        self._sessions = sessions
+        self.total = 0  #: Each lost lock is in the total of one node.
+        self.in_stop = 0  #: The goodbye hands these to the other members.
+        self.here = RecentLosses()  #: of this node's clients
+        self.elsewhere = RecentLosses()  #: parked locks, and those of nodes that have stopped
+        self.taken: Iterable[tuple[int, int]] = ()  #: handles that are broken or purged, but still in their session
+        self.log_at = 0  #: when ``write_log`` is due; 0 if no line waits
+        self._quiet_until = 0
+        self._lines: dict[tuple[str, str], dict[Program | None, _Line]] = {}  # by cause and explanation
+        self._ends: dict[Program, tuple[str, int]] = {}  # why its locks were parked, and until when they may be
+
+    # -- clients of this node
+
+    def add(self, handle: Handle, cause: str) -> None:
+        """Note the loss of one lock."""
+        self._add(self._sessions[handle.session], cause, 1, [handle.key])
+
+    def add_all(self, prefix: bytes, reason: str) -> None:
+        """Note that the locks of one lockspace, or all, are about to end. ``reason`` is what clients hear."""
+        taken: dict[int, set[int]] = {}
+        for number, h in self.taken:
+            taken.setdefault(number, set()).add(h)
+        cause = "stopped" if reason == "leaving" else reason
+        for number, session in sorted(self._sessions.items()):
+            self._add_held(session, prefix, cause, taken.get(number, set()))
+
+    def session_ends(self, number: int, code: str) -> None:
+        """Note the end of a session. ``code`` is that of ``Service.interrupted``; empty if the program closed it."""
+        session = self._sessions.get(number)
+        if session is None or not session.handles:
+            return
+        remote_without_lease = session.is_remote and self._replica.now >= self._replica.lease.deadline
+        if remote_without_lease and code in ("", "disconnected"):
+            code = "no_lease"
+        if code:
+            self._add_held(session, b"", code, {h for whose, h in self.taken if whose == number})
+
+    def resume_refused(self, handle: Handle) -> None:
+        """The table does not have a kept lock. Unless the table is new, the lock was released or has expired."""
+        if self._replica.keep.table_was_lost(self._replica.now):
+            self.add(handle, "table_lost")
+
+    def _add_held(self, session: Session, prefix: bytes, cause: str, taken: set[int]) -> None:
+        """Count the locks of a session without visiting those at rest, of which there may be millions."""
+        parked = set() if cause == "released" else set(session.kept)
+        keeps_are_dropped = cause in ("evicted", "diverged") or not self._replica.open
+        if parked and keeps_are_dropped:
+            parked -= {handle.h for handle in session.handles.busy() if handle.keep_rid}
+        if parked:
+            self._remember_end(session, cause)
+        count, keys = session.handles.count_held(prefix, parked | taken | session.idle(), NAMES_PER_LINE)
+        if count:
+            self._add(session, cause, count, keys)
+
+    def _add(self, session: Session, cause: str, count: int, keys: Sequence[bytes]) -> None:
+        why = CAUSES.get(cause, cause)
+        self._collect(cause, why, (session.who.pid, session.who.name), count, keys)
+        if cause == "disconnected":
+            return
+        self.here.add(why, count, self._replica.now)
+        if cause == "stopped":
+            self.in_stop += count
+        else:
+            self.total += count
+
+    def _remember_end(self, session: Session, cause: str) -> None:
+        replica, program = self._replica, (session.who.pid, session.who.name)
+        self._ends.pop(program, None)
+        self._ends[program] = cause, replica.lease.all_over(replica.now) + 2 * replica.keep.longest
+        if len(self._ends) > REMEMBERED_ENDS:
+            del self._ends[next(iter(self._ends))]
+
+    # -- losses that every member reports
+
+    def expired(self, lock: Expired) -> None:
+        """Note the expiry of a parked lock. The node that had its session also knows why it was parked."""
+        now, program, why = self._replica.now, (lock.pid, lock.program), CAUSES["expired"]
+        cause, until = self._ends.get(program, ("", 0))
+        if now < until:
+            why += f" after {CAUSES.get(cause, cause)}"
+        (self.here if now < until else self.elsewhere).add(why, 1, now)
+        self._collect("expired", why, program, 1, [lock.key])
+        if lock.by == self._replica.me:
+            self.total += 1
+
+    def said_goodbye(self, node: int, body: Sequence[object]) -> None:
+        """Note how many locks the stop of another node has cost. That node's log names them."""
+        replica, count = self._replica, body[0] if body else 0
+        if node == replica.me or type(count) is not int or not 0 < count < 1 << 32:
+            return
+        why = f"the daemon of {replica.host.config.name(node)} was stopped"
+        self.elsewhere.add(why, count, replica.now)
+        replica.host.event(LOST, cause="stopped", why=why, count=count)
+        staying = [member.node for member in replica.table.members.values() if not member.said_goodbye]
+        if replica.me == min(staying, default=None):
+            self.total += count
+
+    # -- the log
+
+    def _collect(self, cause: str, why: str, program: Program, count: int, keys: Sequence[bytes]) -> None:
+        lines = self._lines.setdefault((cause, why), {})
+        has_own_line = program in lines or len(lines) < PROGRAMS_PER_CAUSE
+        line = lines.setdefault(program if has_own_line else None, _Line())
+        line.count += count
+        line.keys += keys[: NAMES_PER_LINE - len(line.keys)]
+        self.log_at = self.log_at or max(self._replica.now + COLLECT_US, self._quiet_until)
+
+    def write_log(self) -> None:
+        """Write the lines that wait."""
+        waiting, self._lines = self._lines, {}
+        self.log_at, self._quiet_until = 0, self._replica.now + PAUSE_US
+        for (cause, why), lines in waiting.items():
+            event = ABANDONED if cause == "disconnected" else LOST
+            for program, line in lines.items():
+                who = {"program": program[1], "pid": program[0]} if program else {"program": "(others)"}
+                names = [_name(key) for key in line.keys]
+                self._replica.host.event(event, cause=cause, why=why, count=line.count, **who, locks=names)
+
+
+def _name(key: bytes) -> str:
+    space, name = split_key(key)
+    return name_text(name) if space == "default" else f"{name_text(name)} (lockspace {space})"
