@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from dlm import arguments, errors
 from dlm.arguments import BadArgument
+from dlm.session.keeping.kept import PASSING
 from dlm.types.deadlock import cycle_from, cycle_text
 from dlm.types.locks import LOW_LEVEL, Flag
 from dlm.types.names import name_bytes, name_text
@@ -15,9 +16,12 @@ from vsync import errors as vsync_errors
 from vsync.errors import RequestFailed
 from vsync.ipc.reply import Reply
 
+if TYPE_CHECKING:
+    from dlm.session.session import Session
+
 __all__ = [
-    "LOST_TEXT", "SILENT", "bad_argument", "check_friendly", "connecting", "explained", "lost", "no_daemon",
-    "recipe_name", "refusal", "refusing", "result", "too_late",
+    "LOST_TEXT", "SILENT", "bad_argument", "cause", "check_friendly", "connecting", "explained", "lost",
+    "no_daemon", "recipe_name", "refusal", "refusing", "result", "too_late",
 ]  # fmt: skip
 
 SILENT = "the daemon does not answer; is the process stopped or overloaded? (systemctl status vsyncd)"
@@ -38,13 +42,35 @@ LOST_TEXT = {
     "space_closed": "the client closed its lockspace while it held the lock",
     "forked": "it belongs to the parent process",
     "broken": "it was broken; dlm history says by whom",
+    "moved": "it had left its session",
 }
+STOOD_STILL = "this program stood still (it was stopped, got no CPU time, or held the GIL)"
+REMOTE_LEASE = (
+    "the lease has run out: this program's event loop was blocked, or the node is unreachable or has no quorum"
+)
+_CLIENT_FAULTS = frozenset({"slow", "protocol"})  #: codes with which a running daemon ends a local session
 
 
-def lost(name: bytes, fence: int, reason: str) -> errors.LockLost:
-    """Return the exception for a handle that is not valid because of ``reason``."""
+def cause(reason: str, session: Session, was_kept: bool = False) -> str:
+    """Explain a loss. The reasons ``daemon_gone`` and ``lease`` also occur while the daemon is healthy."""
+    channel, text = session.channel, LOST_TEXT.get(reason, reason)
+    if reason == "lease" and channel.remote:
+        return f"the lease has run out: {STOOD_STILL}" if channel.stood_still() else REMOTE_LEASE
+    if reason == "daemon_gone":
+        if channel.stood_still():
+            text = f"{STOOD_STILL}, and its session ended meanwhile"
+        elif channel.end_code == "silent":
+            text = "the node heard nothing from this program, which stood still or was cut off"
+        elif channel.remote or channel.end_code in _CLIENT_FAULTS:
+            text = session.root.farewell or "the connection has ended"
+    could_have_moved = was_kept and reason in PASSING
+    return f"{text}; the kept lock could not be resumed" if could_have_moved else text
+
+
+def lost(name: bytes, fence: int, reason: str, why: str = "") -> errors.LockLost:
+    """Return the exception for a handle that is not valid because of ``reason``. ``why`` is its ``cause``."""
     kind = errors.LockSuspended if reason == "lease" else errors.LockLost
-    why = LOST_TEXT.get(reason, reason)
+    why = why or LOST_TEXT.get(reason, reason)
     verb = "cannot be shown to be held" if reason == "lease" else "was lost"
     return kind(f"lock {name_text(name)!r} (fence {fence}) {verb}: {why}", name=name, fence=fence, reason=reason)
 

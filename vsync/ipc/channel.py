@@ -41,6 +41,7 @@ class Channel(ABC):
 
     local = False  #: the node is in this process
     remote = False  #: the node is on another host
+    end_code = ""  #: of the node's last frame, if it has ended the session
     confirms_end = True  #: else a remote node that ends the session keeps its locks for the rest of the lease
     shared: SharedMemory | None = None  #: with the node
     #: A remote channel asks these: whether its lease is relied on, and whether its end would cost nothing.
@@ -114,6 +115,10 @@ class Channel(ABC):
     def catch_up(self) -> None:  # noqa: B027 - a local lease is always current
         """Handle the frames that have arrived while the program was stalled, because they may renew the lease."""
 
+    def stood_still(self) -> bool:
+        """True if a stall of this process has kept a remote session from renewing its latest lease."""
+        return False
+
     def hang_up_watch(self) -> Callable[[], bool]:
         """Return a function that says whether the node has found this end closed; also after the session's end."""
         return bool
@@ -162,6 +167,7 @@ class Channel(ABC):
                 elif service in self._push_handlers:
                     self._push_handlers[service][0](kind, data)
             case ["error", str(code), str(text)]:
+                self.end_code = code
                 raise ProtocolError(f"{text} ({code})")
             case _:
                 raise ProtocolError("the daemon sent a frame that is neither reply nor push")

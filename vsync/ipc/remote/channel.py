@@ -45,6 +45,9 @@ class RemoteBase(SocketBase):
             self._let_frames_in()
         self._next_catch_up = boot_us() + patience
 
+    def stood_still(self) -> bool:
+        return self._tunnel.stood_still()
+
     def _is_behind(self) -> bool:
         """The checks follow the path of a frame, so one that moves meanwhile is not missed."""
         return self._tunnel.is_behind() or self._bytes_handled < self._tunnel.bytes_received

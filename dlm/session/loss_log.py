@@ -1,0 +1,121 @@
+"""Writes the locks that a program has lost to the logger ``dlm.losses``.
+
+A loss may be noticed in a signal handler or in the channel's reader, where a log handler must not run. So losses
+are queued, and a worker writes them. The first ones are written at once, and further ones once a second.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import logging
+import os
+from collections import deque
+from collections.abc import Callable
+from typing import TYPE_CHECKING, NamedTuple
+
+from dlm.session import replies
+from dlm.types.names import name_text
+
+if TYPE_CHECKING:
+    from dlm.session.connection import Connection
+    from dlm.session.session import Registration
+
+__all__ = ["LossLog", "keep_off_stderr"]
+
+PAUSE_US = 1_000_000
+NAMES_PER_LINE = 10
+_WAKING = 8  #: So many queued losses wake the worker. One would not do, as an interrupt may prevent its call.
+_OWN_ACTS = frozenset({"session_closed", "space_closed", "purged", "forked"})
+
+_log = logging.getLogger("dlm.losses")
+_no_output = logging.NullHandler()
+_unwritten: set[LossLog] = set()
+
+
+class _Loss(NamedTuple):
+    note: Registration
+    fence: int  #: 0 if the program has dropped the handle
+    reason: str
+    cause: str
+
+
+class LossLog:
+    """The losses of one client that are not written yet. Any thread may add one."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._queue: deque[_Loss] = deque()
+        self._quiet_until = 0
+        self._wake: Callable[[], None] | None = None
+
+    def add(self, note: Registration | None, reason: str, was_kept: bool = False) -> None:
+        """Queue a loss. Each lock is written once, however often it is added."""
+        if note is None or reason in _OWN_ACTS:
+            return
+        held, session = note(), note.session
+        self._queue.append(_Loss(note, held.fence if held else 0, reason, replies.cause(reason, session, was_kept)))
+        _unwritten.add(self)
+        if len(self._queue) <= _WAKING:
+            session.driver.later(self._start)
+
+    def add_dropped(self, note: Registration | None, reason: str) -> None:
+        """Queue the loss of an ordinary lock if the program holds it without a handle."""
+        has_no_handle = note is not None and note() is None and note.relied_on
+        if note is not None and has_no_handle and note.serial not in note.session.keeper.locks:
+            self.add(note, reason)
+
+    def _start(self) -> None:
+        self._wake = self._wake or self._connection.watch.driver.worker("dlm-loss-log", self.write_due)
+        self._wake()
+
+    def write_due(self) -> float | None:
+        """Write the queue, unless that was just done. Return the seconds until the next call, if one is needed."""
+        if not self._queue:
+            return None
+        now = self._connection.clock_us()
+        if now >= self._quiet_until:
+            self._quiet_until = now + PAUSE_US
+            self.write()
+        return (self._quiet_until - now) / 1e6
+
+    def write(self) -> None:
+        """Write one line for each cause."""
+        _unwritten.discard(self)
+        by_cause: dict[tuple[str, str], list[_Loss]] = {}
+        with contextlib.suppress(IndexError):  # another thread may take the last one
+            while self._queue:
+                loss = self._queue.popleft()
+                if not hasattr(loss.note, "logged"):
+                    loss.note.logged = True
+                    by_cause.setdefault((loss.reason, loss.cause), []).append(loss)
+        for (reason, cause), losses in by_cause.items():
+            names = ", ".join([_describe(loss) for loss in losses[:NAMES_PER_LINE]])
+            if len(losses) > NAMES_PER_LINE:
+                names += f" and {len(losses) - NAMES_PER_LINE} more"
+            fields = {"reason": reason, "count": len(losses)}
+            with contextlib.suppress(Exception):  # a faulty log handler must not keep ``on_lost`` from running
+                if len(losses) == 1:
+                    _log.warning("lock %s was lost: %s", names, cause, extra=fields)
+                else:
+                    _log.warning("%d locks were lost: %s. They are %s", len(losses), cause, names, extra=fields)
+
+
+def keep_off_stderr() -> None:
+    """For programs that report losses themselves: without any handler, Python would print each warning."""
+    _log.addHandler(_no_output)
+
+
+def _describe(loss: _Loss) -> str:
+    space = "" if loss.note.space == "default" else f" of lockspace {loss.note.space!r}"
+    fence = f" (fence {loss.fence})" if loss.fence else ""
+    return f"{name_text(loss.note.name)!r}{space}{fence}"
+
+
+@atexit.register
+def _write_all() -> None:
+    for log in _unwritten.copy():
+        log.write()
+
+
+os.register_at_fork(after_in_child=_unwritten.clear)
