@@ -203,6 +203,10 @@ class CallbackLock(LockHandle):
 
     # -- loss
 
+    def _matters(self) -> bool:
+        """Every lock of this interface belongs to the program."""
+        return True
+
     def mark_lost(self, reason: str) -> None:
         """Note the loss and queue ``on_lost``; see ``LockHandle.mark_lost``."""
         if reason == "forked":  # another thread of the parent may have had the guard

@@ -173,7 +173,7 @@ class Lockspace:
             if lock.operation is not None or lock.unlocking is not None:
                 raise LockBusy(f"lock {lkid}: an operation is in progress", name=lock.name, rule="E10")
             if lock.lost_reason is not None:
-                raise replies.lost(lock.name, lock.fence, lock.lost_reason)
+                raise lock._error_for(lock.lost_reason)
             old, new = lock.mode, Mode(mode)
             with replies.refusing(lock.name):
                 arguments.check_convert(args, old, new, arguments.flags(args))

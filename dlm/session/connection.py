@@ -26,6 +26,7 @@ from dlm.session.flows import Driver, Flow
 from dlm.session.janitor import Note
 from dlm.session.keeping.keeper import STOPPING, Keeper
 from dlm.session.keeping.kept import Keep, checked_keep
+from dlm.session.loss_log import LossLog
 from dlm.session.session import Registration, Session
 from vsync.errors import VsyncError
 from vsync.helpers.clock import boot_us
@@ -127,6 +128,7 @@ class Connection:
         self.serials = itertools.count(1)  #: the numbers of handles
         self.changed = Signal()  #: a handle has ended or moved, or a lease may have changed
         self.keeper = Keeper(self)
+        self.losses = LossLog(self)
         self._watches: list[HandleWatch] = []
         self._unused: _Unused | None = None
         self._back_by = 0  #: a daemon that has stopped in order is expected until then
@@ -364,3 +366,4 @@ class Connection:
             finally:
                 session.channel.close()
         self.notice()
+        self.losses.write()

@@ -214,7 +214,17 @@ class LockHandle(AnyHandle):
     def loss_error(self) -> LockLost | None:
         """Return the exception for the loss at this moment; ``None`` if there is none."""
         reason = self.loss_now()
-        return None if reason is None else replies.lost(self.name, self._fence, reason)
+        return None if reason is None else self._error_for(reason)
+
+    def _error_for(self, reason: str) -> LockLost:
+        was_kept = (kept := self._kept) is not None and bool(kept.keep_us)
+        return replies.lost(self.name, self._fence, reason, replies.cause(reason, self._session, was_kept))
+
+    def _log_loss(self, reason: str) -> None:
+        session, was_kept = self._session, (kept := self._kept) is not None and bool(kept.keep_us)
+        note = session.registered.get(self.serial)
+        if note is not None and self._granted and (note.relied_on or self._matters()):
+            session.connection.losses.add(note, reason, was_kept)
 
     def still_suspended(self) -> bool:
         """Return ``suspended``, but raise what ``check`` raises if the lock is lost or released."""
@@ -318,7 +328,7 @@ class LockHandle(AnyHandle):
     def _raise_if_lost(self) -> None:
         if self.lost_reason is not None:
             self._told(self.lost_reason)
-            raise replies.lost(self.name, self._fence, self.lost_reason) from None
+            raise self._error_for(self.lost_reason) from None
 
     def _block_for(self, old: Mode, new: Mode, value: bytes | str | None, invalidate: bool) -> dict[str, Any]:
         """Return the arguments that read the value block, or write it if the lock goes down from PW or EX."""
@@ -355,8 +365,10 @@ class LockHandle(AnyHandle):
             session.check_process()
         if reason != "lease":
             self.lost_reason = reason
+        if reason:
+            self._log_loss(reason)
         # Even after a loss: if that was a mistake the node would keep the lock.
-        return replies.lost(self.name, self._fence, reason) if reason else None, self._unlock(wait)
+        return self._error_for(reason) if reason else None, self._unlock(wait)
 
     def abandon(self) -> None:
         """Release the lock or withdraw its request, without an exception. Doing it twice is not an error."""
@@ -491,8 +503,9 @@ class LockHandle(AnyHandle):
 
     def _lose(self, reason: str | None) -> None:
         """The first reason stays."""
-        if self.lost_reason is None and not self._released:
-            self.lost_reason = reason
+        if reason and self.lost_reason is None and not self._released:
+            self._log_loss(reason)  # first: a program that sees the loss may exit at once
+            self.lost_reason = self.lost_reason or reason
             if self.observed:
                 self._session.changed.notify()
 

@@ -66,10 +66,10 @@ class LossLog:
             self.add(note, reason)
 
     def _start(self) -> None:
-        self._wake = self._wake or self._connection.watch.driver.worker("dlm-loss-log", self.write_due)
+        self._wake = self._wake or self._connection.watch.driver.worker("dlm-loss-log", self._write_due)
         self._wake()
 
-    def write_due(self) -> float | None:
+    def _write_due(self) -> float | None:
         """Write the queue, unless that was just done. Return the seconds until the next call, if one is needed."""
         if not self._queue:
             return None
@@ -94,11 +94,10 @@ class LossLog:
             if len(losses) > NAMES_PER_LINE:
                 names += f" and {len(losses) - NAMES_PER_LINE} more"
             fields = {"reason": reason, "count": len(losses)}
-            with contextlib.suppress(Exception):  # a faulty log handler must not keep ``on_lost`` from running
-                if len(losses) == 1:
-                    _log.warning("lock %s was lost: %s", names, cause, extra=fields)
-                else:
-                    _log.warning("%d locks were lost: %s. They are %s", len(losses), cause, names, extra=fields)
+            if len(losses) == 1:
+                _log.warning("lock %s was lost: %s", names, cause, extra=fields)
+            else:
+                _log.warning("%d locks were lost: %s. They are %s", len(losses), cause, names, extra=fields)
 
 
 def keep_off_stderr() -> None:

@@ -43,13 +43,14 @@ _log = logging.getLogger("dlm")
 class Registration(Note):
     """A handle that has not been released. The reference is weak, so that a dropped handle is noticed."""
 
-    __slots__ = ("holder", "keep", "name", "relied_on", "serial", "session", "space", "told")
+    __slots__ = ("holder", "keep", "logged", "name", "relied_on", "serial", "session", "space", "told")
 
     session: Session
     serial: int
     name: bytes
     space: str
     relied_on: bool  #: the program has the handle
+    logged: bool  #: set only when its loss is written to the log
     told: bool  #: the last that the program has learnt is that the lock is not valid
     holder: tuple[int, int] | None  #: the transaction and the owner in its ``with`` block; else anybody
     keep: bool | float | None  #: the argument ``keep`` of the lock or of its client; it outlives the handle
@@ -272,6 +273,7 @@ class Session:
 
     def _on_lost(self, serial: int, reason: str) -> None:
         self.cache.locks.end(serial)
+        self.connection.losses.add_dropped(self.registered.get(serial), reason)
         if (kept := self.keeper.locks.get(serial)) is not None:  # the program may have dropped its handle
             kept.outlives(reason)
         if (note := self.registered.get(serial)) and (handle := note()):
@@ -308,6 +310,8 @@ class Session:
         reason = self.root._closed = self.closed or reason
         for handle in self.handles():
             handle.mark_lost(reason)
+        for note in self.registered.copy().values():
+            self.connection.losses.add_dropped(note, reason)
         self.connection.ended(self.root)
         self.changed.notify()
 

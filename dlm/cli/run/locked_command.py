@@ -28,6 +28,7 @@ from dlm.cli.run.job import OWN_FAILURE, Job, not_started, say
 from dlm.cli.run.long_wait import explaining
 from dlm.cli.run.processes import reserve_standard_descriptors
 from dlm.cli.run.terminal import STOPS
+from dlm.session.loss_log import keep_off_stderr
 from dlm.session.replies import LOST_TEXT
 from dlm.types.deadlock import cycle_text
 from dlm.types.locks import Mode
@@ -170,6 +171,7 @@ class LockedCommand:
 
     def _acquire(self, locks: Client, xids: list[int]) -> Held:
         options, name, began = self._options, name_bytes(self._options.name), time.monotonic()
+        keep_off_stderr()
         with explaining(locks, name):
             held = nesting.acquire_inside(locks, name, Mode.parse(options.mode), options.wait_s, xids)
         if options.verbose:
@@ -262,6 +264,8 @@ class LockedCommand:
         if not held.lost.wait() or options.on_lost == "ignore":
             return
         lost = f"lock {options.name!r} is lost ({held.lost.reason})"
+        if held._session.channel.stood_still():
+            lost += " because this process stood still"
         if options.on_lost == "warn":
             say(f"{lost}; the command goes on")
             return

@@ -142,7 +142,9 @@ class Kept:
 
     def lose(self, reason: str) -> None:
         """The lock is lost for good. The first reason stays."""
-        self.lost = self.lost or reason
+        is_news, self.lost = not self.lost, self.lost or reason
+        if is_news and self.unlock is None and self.note.is_needed():
+            self.note.session.connection.losses.add(self.note, reason, bool(self.keep_us))
 
     def outlives(self, reason: str) -> bool:
         """Note a loss that its session reports. Return True if the lock stays valid."""

@@ -9,6 +9,7 @@ from typing import Any
 
 from dlm.node.service import DlmService
 from dlm.session.handle import LockHandle
+from dlm.session.loss_log import keep_off_stderr
 from dlm.testing.programs.beliefs import Belief
 from dlm.testing.programs.calls import RandomCalls
 from dlm.testing.programs.door import Door
@@ -40,6 +41,7 @@ class Programs(Plugin):
         values: ValueRules,
         takes_orphans: Callable[[bytes], None],
     ) -> None:
+        keep_off_stderr()
         self.habits = habits
         self.fences, self.values = fences, values
         self.takes_orphans = takes_orphans
