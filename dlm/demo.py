@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from typing import Any
 
 import dlm
+from dlm.session.loss_log import keep_off_stderr
 from vsync.demo import ActFailed, Stage
 from vsync.helpers.clock import boot_us
 from vsync.testing.local_cluster import die_with_parent
@@ -182,6 +183,7 @@ class _Client:
 
     def run(self) -> None:
         threading.Thread(target=self._end_with_input, daemon=True).start()
+        keep_off_stderr()
         away = False
         while not self._over.is_set():
             try:

@@ -18,6 +18,7 @@ from collections.abc import Sequence
 import click
 
 import dlm
+from dlm.session.loss_log import keep_off_stderr
 from vsync.helpers.habits import url_option, with_habits
 from vsync.helpers.text import one_line
 from vsync.helpers.text_table import any_text
@@ -58,6 +59,7 @@ def ctdb_mutex(url: str | None, name: str, space: str) -> int:
 
     CTDB ignores the exit code. It is 1 if the lock was not granted, or is lost.
     """
+    keep_off_stderr()
     parent = os.getppid()
     if parent == INIT:
         return _refuse(ERROR, "the process that started this one has ended")
