@@ -27,7 +27,9 @@ if command == "check":
 def holder(site, keep="default"):
     url = f"vsync://127.0.0.1:{site.ports['a']}?key={site.key}"
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-    process = site.stack.enter_context(subprocess.Popen([sys.executable, "-c", HOLDER, url, keep], text=True, **pipes))
+    process = site.stack.enter_context(
+        subprocess.Popen([sys.executable, "-c", HOLDER, url, keep], text=True, **pipes)
+    )
     site.stack.callback(process.kill)
     assert process.stdout.readline() == "holding\n"
     return process
