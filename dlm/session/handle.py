@@ -504,8 +504,8 @@ class LockHandle(AnyHandle):
     def _lose(self, reason: str | None) -> None:
         """The first reason stays."""
         if reason and self.lost_reason is None and not self._released:
-            self._log_loss(reason)  # first: a program that sees the loss may exit at once
-            self.lost_reason = self.lost_reason or reason
+            self.lost_reason = reason
+            self._log_loss(reason)
             if self.observed:
                 self._session.changed.notify()
 

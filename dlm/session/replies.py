@@ -57,7 +57,7 @@ def cause(reason: str, session: Session, was_kept: bool = False) -> str:
     if reason == "lease" and channel.remote:
         return f"the lease has run out: {STOOD_STILL}" if channel.stood_still() else REMOTE_LEASE
     if reason == "daemon_gone":
-        if channel.stood_still():
+        if channel.remote and channel.stood_still():
             text = f"{STOOD_STILL}, and its session ended meanwhile"
         elif channel.end_code == "silent":
             text = "the node heard nothing from this program, which stood still or was cut off"

@@ -29,6 +29,7 @@ class FakeChannel:
     """
 
     PENDING = PENDING
+    end_code = ""
     remote = False
     local = False
     shared: SharedMemory | None = None

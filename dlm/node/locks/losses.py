@@ -108,7 +108,7 @@ class Losses:
             self._add_held(session, prefix, cause, taken.get(number, set()))
 
     def session_ends(self, number: int, code: str) -> None:
-        """Note the end of a session. ``code`` is that of ``Service.interrupted``; empty if the program closed it."""
+        """Note the end of a session. ``code`` is that of ``Service.interrupted``; it is empty after a close."""
         session = self._sessions.get(number)
         if session is None or not session.handles:
             return

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 from dlm import restart_limits
 from dlm.node.locks.handles import Session, Sessions
 from vsync.helpers.text import as_word
@@ -14,7 +16,7 @@ def restart_warnings(sessions: Sessions, keep_us: int) -> list[ServiceFinding]:
     """Return one warning for each limit that is exceeded. The limits do not apply without a keep time."""
     if not keep_us:
         return []
-    found = [_large_session(sessions), _many_locks(sessions), _many_remote_holders(sessions)]
+    found = [_large_session(sessions), _many_locks(sessions, keep_us), _many_remote_holders(sessions)]
     return [warning for warning in found if warning is not None]
 
 
@@ -31,11 +33,14 @@ def _large_session(sessions: Sessions) -> ServiceFinding | None:
     return _warning(cause, "end that program before a restart, or spread its locks over several clients")
 
 
-def _many_locks(sessions: Sessions) -> ServiceFinding | None:
-    limit = restart_limits.MAX_KEPT_PER_NODE
+def _many_locks(sessions: Sessions, keep_us: int) -> ServiceFinding | None:
+    limit = restart_limits.max_locks_of_node(keep_us)
     if sessions.counts.total <= limit or (count := sum(map(_held, sessions.values()))) <= limit:
         return None
     cause = f"the clients of this node hold {count} locks, and the limit is {limit}"
+    if count <= restart_limits.MAX_KEPT_PER_NODE:
+        keep_ms = 1000 * math.ceil(count / restart_limits.RESUMED_PER_S)
+        return _warning(f"{cause} with this keep time", f"vsync config set timing.keep_ms={keep_ms}")
     return _warning(cause, "end some programs before a restart, or move them to other nodes")
 
 

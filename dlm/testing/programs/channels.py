@@ -72,6 +72,7 @@ class SimChannel(Channel):
             self.hang_up()
             self._end("the daemon has closed the connection")
         elif frame[0] == "error":
+            self.end_code = frame[1]
             self._end(self._broken(ProtocolError(frame[2])))
         elif (frame[1] is False or frame[1:3] == ["node", "refused"]) and "argument" in frame[-1]:
             raise AssertionError(f"the node has refused a request of the client: {frame[-1]['message']}")

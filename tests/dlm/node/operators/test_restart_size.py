@@ -49,6 +49,16 @@ def test_the_warning_begins_above_the_limit_and_counts_only_held_locks(bus, monk
     assert not warnings(bus), "the limits do not apply without a keep time"
 
 
+def test_the_remedy_names_a_keep_time_that_is_long_enough(bus, monkeypatch):
+    monkeypatch.setattr(restart_limits, "RESUMED_PER_S", 2)
+    for number in range(21):
+        done(bus, bus.lock(1, b"%d" % number)[0])
+    (finding,) = bus[1].service.status()["findings"]
+    assert finding["remedy"] == "vsync config set timing.keep_ms=11000"
+    bus[1].service.replica.keep.setting = 11_000_000
+    assert not warnings(bus)
+
+
 def test_drain_prints_the_warning(bus, monkeypatch):
     monkeypatch.setattr(restart_limits, "MAX_KEPT_PER_NODE", 1)
     for name in (b"A", b"B"):
