@@ -123,6 +123,9 @@ class FakeChannel:
     def push(self, kind: str, **data: Any) -> None:
         self._push(kind, data)
 
+    def catch_up(self) -> None:
+        """Nothing is ever unread."""
+
     def end(self, reason: str) -> None:
         """The connection breaks."""
         self.closed = True
