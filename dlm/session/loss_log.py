@@ -82,18 +82,18 @@ class LossLog:
     def write(self) -> None:
         """Write one line for each cause."""
         _unwritten.discard(self)
-        by_cause: dict[tuple[str, str], list[_Loss]] = {}
+        by_cause: dict[str, list[_Loss]] = {}
         with contextlib.suppress(IndexError):  # another thread may take the last one
             while self._queue:
                 loss = self._queue.popleft()
                 if not hasattr(loss.note, "logged"):
                     loss.note.logged = True
-                    by_cause.setdefault((loss.reason, loss.cause), []).append(loss)
-        for (reason, cause), losses in by_cause.items():
+                    by_cause.setdefault(loss.cause, []).append(loss)
+        for cause, losses in by_cause.items():
             names = ", ".join([_describe(loss) for loss in losses[:NAMES_PER_LINE]])
             if len(losses) > NAMES_PER_LINE:
                 names += f" and {len(losses) - NAMES_PER_LINE} more"
-            fields = {"reason": reason, "count": len(losses)}
+            fields = {"reason": losses[0].reason, "count": len(losses)}
             if len(losses) == 1:
                 _log.warning("lock %s was lost: %s", names, cause, extra=fields)
             else:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from dlm import arguments, errors
 from dlm.arguments import BadArgument
-from dlm.session.keeping.kept import PASSING
+from dlm.session.keeping.kept import PASSING, STOPPING
 from dlm.types.deadlock import cycle_from, cycle_text
 from dlm.types.locks import LOW_LEVEL, Flag
 from dlm.types.names import name_bytes, name_text
@@ -56,13 +56,16 @@ def cause(reason: str, session: Session, was_kept: bool = False) -> str:
     channel, text = session.channel, LOST_TEXT.get(reason, reason)
     if reason == "lease" and channel.remote:
         return f"the lease has run out: {STOOD_STILL}" if channel.stood_still() else REMOTE_LEASE
-    if reason == "daemon_gone":
-        if channel.remote and channel.stood_still():
-            text = f"{STOOD_STILL}, and its session ended meanwhile"
-        elif channel.end_code == "silent":
-            text = "the node heard nothing from this program, which stood still or was cut off"
-        elif channel.remote or channel.end_code in _CLIENT_FAULTS:
-            text = session.root.farewell or "the connection has ended"
+    has_ended = reason == "daemon_gone"
+    daemon_stops = session.root.phase == STOPPING and channel.end_code in ("", "stopped")
+    if has_ended and channel.remote and channel.stood_still():
+        text = f"{STOOD_STILL}, and its session ended meanwhile"
+    elif daemon_stops and (has_ended or reason == "evicted"):  # either may be noticed before the push ``leaving``
+        text = LOST_TEXT["leaving"]
+    elif has_ended and channel.end_code == "silent":
+        text = "the node heard nothing from this program, which stood still or was cut off"
+    elif has_ended and (channel.remote or channel.end_code in _CLIENT_FAULTS):
+        text = session.root.farewell or "the connection has ended"
     could_have_moved = was_kept and reason in PASSING
     return f"{text}; the kept lock could not be resumed" if could_have_moved else text
 

@@ -88,6 +88,9 @@ class FakeCore:
     def peer_gone(self, node: int, evidence: str, now: int) -> None:
         self.gone.append((node, evidence))
 
+    def interrupted(self, session: int, code: str, now: int) -> None:
+        pass
+
     def hung_up(self, session: int, now: int) -> None:
         self.hang_ups.append(session)
 

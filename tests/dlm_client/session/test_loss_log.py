@@ -69,6 +69,16 @@ def test_closing_the_client_is_no_loss(stage, caplog, keep):
     assert not lines(caplog)
 
 
+def test_a_stop_is_named_even_if_its_pushes_are_not_read_first(stage, caplog):
+    holder, held = stage.holder(remote=False, keep=False)
+    held._session.root._on_lost = lambda *push: None
+    stage.cluster[1].leave()
+    stage.until(lambda: held.lost.reason not in (None, "lease"))
+    stage.call(holder, holder.client.close)
+    assert held.lost.reason == "evicted"
+    assert lines(caplog) == [f"lock 'r' (fence {held.fence}) was lost: the node is leaving the cluster"]
+
+
 def test_a_request_that_waits_loses_nothing(stage, caplog):
     stage.holder(node=2)
     stage.waiter(node=1)
