@@ -62,7 +62,7 @@ class AskForLocks(NamedTuple):
 
 
 class KeptInTheWay(NamedTuple):
-    """The forced release of a lockspace has failed, as it has kept locks. Every node breaks those of its clients."""
+    """The forced release of a lockspace has failed, as it has kept locks. Each node breaks those of its clients."""
 
     space: str
 

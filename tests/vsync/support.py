@@ -68,9 +68,7 @@ class FakeCore:
     def close_session(self, session: int, now: int) -> None:
         self.closed.append(session)
 
-    def request(
-        self, session: int, rid: int, service: str, verb: str, args: Mapping[str, Any], now: int
-    ) -> None:
+    def request(self, session: int, rid: int, service: str, verb: str, args: Mapping[str, Any], now: int) -> None:
         self.requests.append((session, rid, service, verb, args))
         self.on_request(session, rid, service, verb, args)
 
