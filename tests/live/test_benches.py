@@ -184,6 +184,16 @@ def test_the_load_table_of_restarts(capsys: pytest.CaptureFixture[str], monkeypa
     assert restart.startswith("20 of 20 locks are valid")
 
 
+@pytest.mark.parametrize(("part", "sizes"), [("load-holders", "LOCKS"), ("load-remote-holders", "REMOTE_HOLDERS")])
+def test_the_load_table_of_holders(capsys, monkeypatch, part, sizes) -> None:
+    monkeypatch.setattr(f"dlm.bench.load.holders.{sizes}", (10,))
+    assert dlm_main([*SMALL, "--only", part]) == 0
+    small, large = json.loads(capsys.readouterr().out)["rows"]
+    assert small["note"].startswith("0 of 1 locks lost; the stop took ")
+    assert large["note"].startswith("0 of 10 locks lost; the stop took ")
+    assert large["note"].endswith(f"{large['seconds'] / small['seconds']:.1f} times as long as 1")
+
+
 @pytest.mark.alone
 def test_the_load_table_of_waiters(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     """The bench itself checks that all requests wait, and how each one ends."""

@@ -8,6 +8,7 @@ from dataclasses import asdict
 
 from dlm.bench.load.clients import many_clients, overload
 from dlm.bench.load.groups import many_groups, many_members
+from dlm.bench.load.holders import local_holders, remote_holders
 from dlm.bench.load.locks import many_locks, many_permits
 from dlm.bench.load.operators import operators
 from dlm.bench.load.restarts import many_remote_clients, restart
@@ -30,6 +31,8 @@ PARTS: dict[str, Callable[[Bench], Iterator[LoadRow]]] = {
     "load-clients": many_clients,
     "load-remote": many_remote_clients,
     "load-restart": restart,
+    "load-holders": local_holders,
+    "load-remote-holders": remote_holders,
     "load-overload": overload,
     "load-groups": many_groups,
     "load-members": many_members,
