@@ -1,0 +1,256 @@
+"""What can happen to a program with a kept lock, and what must be true afterwards. The nodes are simulated."""
+
+from collections import defaultdict
+from random import Random
+
+import dlm
+from dlm import Flag, Mode
+from dlm.session.conversion import both
+from dlm.testing.programs.beliefs import would_be_valid
+from dlm.testing.programs.wire import END
+from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
+from tests.dlm_client.sessions.preemption import Threads
+from vsync.testing.simulator.host import SESSION
+from vsync.testing.violation import Violation
+
+PAUSE_S = LEASE_S / 2  #: long enough for a move and for the node to keep a lock, but no reason to lose one
+
+#: A story is "set-up: events". Its events are traced, and a thread pauses at one of their lines.
+STORIES = [
+    "remote: acquire_kept",
+    "remote: acquire",  # the keeper keeps it after a moment
+    "remote: acquire_cached",
+    "remote acquire: stall",  # the node keeps it, and says so in a push
+    "remote acquire: release",
+    "remote acquire: check",
+    "remote acquire wait: persist",
+    "remote acquire_kept: release",
+    "remote acquire_kept: convert",
+    "remote acquire_kept: check",
+    "remote acquire_kept: close",
+    "remote acquire_kept: break_lock",
+    "remote acquire_kept: raise_keep",
+    "remote acquire_kept: reset",
+    "remote acquire_kept: reset release",
+    "remote acquire_kept: reset convert",
+    "remote space acquire_kept: reset",
+    "remote acquire: restart",
+    "local acquire: drain",
+    "local acquire drain wait: undrain",
+    "local acquire: restart",
+]
+#: One of these happens during the pause.
+EVENTS = [
+    "nothing", "check", "release", "convert", "persist", "close", "break_lock", "raise_keep", "reset", "expire",
+    "drain", "restart",
+]  # fmt: skip
+
+
+class Trial:
+    """One program with one lock, and a second program that observes it. No event waits for its result."""
+
+    def __init__(self, story, event="nothing"):
+        set_up, _, events = story.partition(":")
+        kind, *steps = set_up.split()
+        self.events = events.split()
+        self.last_node = 3 if "restart" in (*self.events, event) else 2  # fewer nodes are faster
+        #: Less than the keep time, so a lock that stays parked is noticed.
+        self.settle_s = 2 * LEASE_S if self.last_node == 3 else 0.6 * LEASE_S
+        self.stage = stage = KeepStage(self.last_node)
+        self.program, self.observer = stage.program(1, kind == "remote"), stage.program(self.last_node)
+        self.threads = Threads(self.program)
+        self.client, self.other = self.program.client, self.observer.client
+        self.held, self.calls, self.faults = None, [], []
+        self.may_lose = False  #: an event has given the lock a reason to be lost
+        self.may_stay_parked = False  #: the program cannot know that the table has kept the lock, or cannot free it
+        stage.call(self.program, self.client.open)
+        for step in steps:
+            getattr(self, step)()
+            stage.until(self.calls_have_ended)
+
+    def calls_have_ended(self):
+        return all(call.ended() for call in self.calls)
+
+    def _call(self, flow):
+        self.calls.append(self.stage.begin(self.program, flow))
+
+    def _use(self, flow):
+        if self.held is not None:
+            self._call(flow)
+
+    # -- only for the set-up
+
+    def wait(self):
+        self.stage.cluster.advance(PAUSE_S)
+
+    def space(self):
+        self.client, self.other = (self.stage.open(each, "other") for each in (self.program, self.observer))
+
+    # -- calls of the program
+
+    def acquire(self, **options):
+        async def flow():
+            self.held = await self.client.acquire("r", **options)
+            return self.held
+
+        self._call(flow)
+
+    def acquire_kept(self):
+        self.acquire(keep=True)
+
+    def acquire_cached(self):
+        self.acquire(cache=True)
+
+    def check(self):
+        async def flow():
+            if not (self.held.valid or self.held.released or self.may_lose):
+                self.faults.append("the handle was not valid for a moment")
+
+        self._use(flow)
+
+    def release(self):
+        self._use(lambda: self.held.release(wait=self.held.entry is None))
+
+    def convert(self):
+        self._use(lambda: self.held.convert(Mode.PR))
+
+    def persist(self):
+        self.may_lose = True  # a persistent lock is not kept
+        self._use(lambda: self.held.convert(Mode.EX, flags=Flag.PERSISTENT))
+
+    def close(self):
+        self.may_lose = True
+        self._call(self.client.close)
+
+    # -- other events
+
+    def nothing(self):
+        """The other threads just continue."""
+
+    def stall(self):
+        self.program.stop(round(PAUSE_S * 1e6))
+
+    def break_lock(self):
+        if self.held is not None:
+            self.may_lose = True
+            self.calls.append(self.stage.begin(self.observer, lambda: self.other.break_lock("r", fence=self.held.fence)))
+
+    def raise_keep(self):
+        self._operate("nodes", "configure", settings={"timing.keep_ms": round(1200 * KEEP_S)})
+
+    def drain(self):
+        self._operate("dlm", "drain", on=True)
+
+    def undrain(self):
+        self._operate("dlm", "drain", on=False)
+
+    def _operate(self, service, verb, **args):
+        if self.stage.cluster[1].up:
+            self.stage.cluster[1].request(SESSION, 0, service, verb, args)
+
+    def reset(self):
+        """The connection ends. The node still reads the requests in flight, but their replies are lost."""
+        channel = self.program.channel
+        is_kept = self.held is not None and self.held.kept_until()
+        if not (is_kept and channel.remote):
+            self.may_lose = self.may_stay_parked = True
+        channel._down.send(END)
+
+    def expire(self):
+        """The program reaches no node until its keep time is over, and the observer has had the lock."""
+        self.may_lose = self.may_stay_parked = True
+        node, self.program.goes_to = self.program.goes_to, None
+        self.program.channel.hang_up()
+        self.reset()
+        self.stage.cluster.advance(2 * KEEP_S)
+        self.program.goes_to = node
+
+    def restart(self):
+        """Node 1 restarts gracefully. A remote program moves to node 2."""
+        node, scheduler = self.stage.cluster[1], self.stage.cluster.scheduler
+
+        def start_again():
+            if node.up:
+                scheduler.after(10_000, start_again)
+            else:
+                self.stage.cluster.restart(1)
+
+        if node.up and not node.leaving:
+            self.program.goes_to = 2 if self.program.channel.remote else 1
+            node.leave()
+            start_again()
+
+    # -- the trial
+
+    def play(self, place=None, event="nothing"):
+        """Play the story, with the event during a pause at the place. Return the places that were reached."""
+        paused = []
+
+        def meanwhile():
+            paused.append(place)
+            getattr(self, event)()
+            self.wait()
+            self.compare_with_table()
+
+        self.threads.trace(place, meanwhile)
+        for each in self.events:
+            getattr(self, each)()
+        self.stage.cluster.advance(self.settle_s)
+        assert paused or place is None, f"the story is not deterministic: it has not reached {place}"
+        return self.threads.places()
+
+    def compare_with_table(self):
+        """A handle promises no more than the table does."""
+        held = self.held
+        if held is None or not would_be_valid(held):
+            return
+        modes = [Mode(lock.mode) for lock in self.stage.kept(self.last_node)]
+        if held.kept_until() and held.mode not in [both(mode, held.mode) for mode in modes]:
+            self.faults.append("the handle relies on a keep time or a mode that the table does not have")
+
+    def finish(self):
+        """All calls return, and the lock is held unless it had a reason to end. Its release leaves nothing."""
+        stage, keeper = self.stage, self.client.connection.keeper
+        stage.cluster.advance(self.settle_s)
+        stage.cluster.run_until(self.calls_have_ended, 2 * KEEP_S, "the end of all calls")
+        held = self.held
+        self.compare_with_table()
+        if held is not None and not (held.valid or held.released or self.may_lose):
+            self.faults.append(f"the lock is lost: {held.loss_now()}")
+        if held is not None and not (held.released or self.may_lose):
+            errors = [call.result for call in self.calls if isinstance(call.result, dlm.DLMError)]
+            self.faults += [f"a call raised {e!r}" for e in errors if not isinstance(e, dlm.LockBusy)]
+        if held is not None and held.valid:
+            stage.call(self.observer, lambda: self.other.try_lock("r"))  # the simulator notices two holders
+            if stage.parked(self.last_node):
+                self.faults.append("the lock was not resumed")
+        if held is not None:
+            held.abandon()
+        stage.cluster.advance(2 * KEEP_S if self.may_stay_parked else self.settle_s)
+        rows = stage.call(self.observer, lambda: self.other.ls(fresh=True))
+        if [holder for row in rows for holder in row.holders if not (holder.orphan or holder.cached)]:
+            self.faults.append("the lock stays in the table after its release")
+        if keeper.locks or keeper.releasing:
+            self.faults.append("the keeper still has the lock after its release")
+
+
+def places_of(story, event):
+    return Trial(story, event).play()
+
+
+def one_visit_per_line(places, seed):
+    """Sample the places, so that frequent lines do not crowd out rare ones."""
+    visits, rng = defaultdict(list), Random(seed)
+    for place in places:
+        visits[place.function, place.line].append(place)
+    return [rng.choice(each) for each in visits.values()]
+
+
+def faults_of(story, event, place):
+    trial = Trial(story, event)
+    try:
+        trial.play(place, event)
+        trial.finish()
+    except Violation as violation:
+        trial.faults.append(str(violation))
+    return [f"faults_of({story!r}, {event!r}, {place}): {fault}" for fault in trial.faults]
