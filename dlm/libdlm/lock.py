@@ -207,12 +207,12 @@ class CallbackLock(LockHandle):
         """Every lock of this interface belongs to the program."""
         return True
 
-    def mark_lost(self, reason: str) -> None:
+    def mark_lost(self, reason: str, session: Session | None = None) -> None:
         """Note the loss and queue ``on_lost``; see ``LockHandle.mark_lost``."""
         if reason == "forked":  # another thread of the parent may have had the guard
             return
         with self._guard:
-            super().mark_lost(reason)
+            super().mark_lost(reason, session)
             if self.lost_reason is not None:
                 self.report_loss(self.lost_reason)
 

@@ -190,7 +190,7 @@ class LockHandle(AnyHandle):
         session = self._session
         generation, deadline = session.lease()
         if ended := session.root._closed or ("evicted" if generation > self.generation else None):
-            self.mark_lost(ended)
+            self.mark_lost(ended, session)
             return self.lost_reason or (None if self.kept_until() else ended)  # it may just have been kept
         if session.marks[self.serial % SLOTS] == -self.serial:
             self.mark_lost("broken")
@@ -496,9 +496,9 @@ class LockHandle(AnyHandle):
         if self._granted:
             self.mark_lost(reason)
 
-    def mark_lost(self, reason: str) -> None:
-        """Note that the lock is lost in its session. A kept lock may outlive that."""
-        if (kept := self._kept) is None or not kept.outlives(reason):
+    def mark_lost(self, reason: str, session: Session | None = None) -> None:
+        """Note that the lock is lost in a session, by default in its current one. A kept lock may outlive that."""
+        if (kept := self._kept) is None or not kept.outlives(reason, session or self._session):
             self._lose(reason)
 
     def _lose(self, reason: str | None) -> None:

@@ -275,9 +275,9 @@ class Session:
         self.cache.locks.end(serial)
         self.connection.losses.add_dropped(self.registered.get(serial), reason)
         if (kept := self.keeper.locks.get(serial)) is not None:  # the program may have dropped its handle
-            kept.outlives(reason)
+            kept.outlives(reason, self)
         if (note := self.registered.get(serial)) and (handle := note()):
-            handle.mark_lost(reason)
+            handle.mark_lost(reason, self)
             if reason == "broken":
                 handle._mark_broken()
         if reason == "broken" and self.connection.confirms_breaks:
@@ -309,7 +309,7 @@ class Session:
         """Mark all handles as lost."""
         reason = self.root._closed = self.closed or reason
         for handle in self.handles():
-            handle.mark_lost(reason)
+            handle.mark_lost(reason, self)
         for note in self.registered.copy().values():
             self.connection.losses.add_dropped(note, reason)
         self.connection.ended(self.root)

@@ -146,12 +146,14 @@ class Kept:
         if is_news and self.unlock is None and self.note.is_needed():
             self.note.session.connection.losses.add(self.note, reason, bool(self.keep_us))
 
-    def outlives(self, reason: str) -> bool:
-        """Note a loss that its session reports. Return True if the lock stays valid."""
+    def outlives(self, reason: str, session: Session) -> bool:
+        """Note a loss that a session reports. Return True if the lock stays valid."""
+        place = self.place
+        if reason in PASSING and place.session.root is not session.root:  # the lock has moved meanwhile
+            return not self.lost
         if reason not in PASSING or not self.keep_us:
             self.lose(reason)
         if reason in PASSING:
-            place = self.place
             was_over = place.over
             self.doubt()  # counts the last lease of this place
             place.over = was_over or reason
