@@ -86,14 +86,20 @@ class Keeps:
             return None
         new = Kept(self._keeper, note)
         asking = new.asking = Reply()
-        if (kept := self._keeper.locks.setdefault(note.serial, new)) is not new:
-            return kept.asking
-        if not self._attach(kept):
-            kept.answered(None)  # another thread may wait for it
-            return None
-        if in_batch:
-            self.batches.sent(note.serial)
-        self._send(kept, kept.secret)
+        try:
+            if (kept := self._keeper.locks.setdefault(note.serial, new)) is not new:
+                return kept.asking
+            if not self._attach(kept):
+                kept.answered(None)  # another thread may wait for it
+                return None
+            if in_batch:
+                self.batches.sent(note.serial)
+            self._send(kept, kept.secret)
+        except BaseException:  # an interrupt; without a request, no reply would ever end ``asking``
+            if self._keeper.locks.get(note.serial) is new and not new.asked_us:
+                self._keeper.forget(new)
+                new.answered(None)
+            raise
         return asking
 
     def warn_if_shortened(self, choice: bool | float | None, keep_us: int) -> None:
