@@ -13,7 +13,10 @@ from tests.dlm_client.sessions.preemption import Threads
 from vsync.testing.simulator.host import SESSION
 from vsync.testing.violation import Violation
 
+WAY_US = 200  #: of a frame between a remote program and its node
 PAUSE_S = LEASE_S / 2  #: long enough for a move and for the node to keep a lock, but no reason to lose one
+#: After the short ones, the requests that were sent during the pause are still in flight.
+PAUSES_S = (PAUSE_S, 0.0001, PAUSE_S, 0.0005)
 
 #: A story is "set-up: events". Its events are traced, and a thread pauses at one of their lines.
 STORIES = [
@@ -58,9 +61,13 @@ class Trial:
         self.settle_s = 2 * LEASE_S if self.last_node == 3 else 0.6 * LEASE_S
         self.stage = stage = KeepStage(self.last_node)
         self.program, self.observer = stage.program(1, kind == "remote"), stage.program(self.last_node)
+        self.program._way = WAY_US if kind == "remote" else self.program._way
+        self.program.judge = lambda judge=self.program.judge: (judge(), self.compare_with_table())  # at each frame
         self.threads = Threads(self.program)
         self.client, self.other = self.program.client, self.observer.client
         self.held, self.calls, self.faults = None, [], []
+        self.stops_keeping = False  #: the program sends a request for that, which a reset may lose
+        self.asked_to_keep = False
         self.may_lose = False  #: an event has given the lock a reason to be lost
         self.may_stay_parked = False  #: the program cannot know that the table has kept the lock, or cannot free it
         stage.call(self.program, self.client.open)
@@ -96,6 +103,7 @@ class Trial:
         self._call(flow)
 
     def acquire_kept(self):
+        self.asked_to_keep = True
         self.acquire(keep=True)
 
     def acquire_cached(self):
@@ -115,11 +123,22 @@ class Trial:
         self._use(lambda: self.held.convert(Mode.PR))
 
     def persist(self):
-        self.may_lose = True  # a persistent lock is not kept
-        self._use(lambda: self.held.convert(Mode.EX, flags=Flag.PERSISTENT))
+        self.may_lose = self.stops_keeping = True  # a persistent lock is not kept
+
+        async def flow():
+            try:
+                await self.held.convert(Mode.EX, flags=Flag.PERSISTENT)
+            except dlm.NotSupported:
+                if not self.asked_to_keep:
+                    self.faults.append("a lock that is kept only by default could not become persistent")
+
+        self._use(flow)
 
     def close(self):
-        self.may_lose = True
+        self.may_lose = self.stops_keeping = True
+        daemon_may_be_down = not self.program.channel.remote and "restart" in self.events
+        if daemon_may_be_down or self.client is not self.program.client:  # closing a view waits for no move
+            self.may_stay_parked = True
         self._call(self.client.close)
 
     # -- other events
@@ -133,7 +152,9 @@ class Trial:
     def break_lock(self):
         if self.held is not None:
             self.may_lose = True
-            self.calls.append(self.stage.begin(self.observer, lambda: self.other.break_lock("r", fence=self.held.fence)))
+            self.calls.append(
+                self.stage.begin(self.observer, lambda: self.other.break_lock("r", fence=self.held.fence))
+            )
 
     def raise_keep(self):
         self._operate("nodes", "configure", settings={"timing.keep_ms": round(1200 * KEEP_S)})
@@ -152,7 +173,7 @@ class Trial:
         """The connection ends. The node still reads the requests in flight, but their replies are lost."""
         channel = self.program.channel
         is_kept = self.held is not None and self.held.kept_until()
-        if not (is_kept and channel.remote):
+        if self.stops_keeping or not (is_kept and channel.remote):
             self.may_lose = self.may_stay_parked = True
         channel._down.send(END)
 
@@ -182,14 +203,14 @@ class Trial:
 
     # -- the trial
 
-    def play(self, place=None, event="nothing"):
+    def play(self, place=None, event="nothing", pause_s=PAUSE_S):
         """Play the story, with the event during a pause at the place. Return the places that were reached."""
         paused = []
 
         def meanwhile():
             paused.append(place)
             getattr(self, event)()
-            self.wait()
+            self.stage.cluster.advance(pause_s)
             self.compare_with_table()
 
         self.threads.trace(place, meanwhile)
@@ -212,6 +233,8 @@ class Trial:
         """All calls return, and the lock is held unless it had a reason to end. Its release leaves nothing."""
         stage, keeper = self.stage, self.client.connection.keeper
         stage.cluster.advance(self.settle_s)
+        if self.held is None:
+            self.undrain()  # a draining node grants no new lock
         stage.cluster.run_until(self.calls_have_ended, 2 * KEEP_S, "the end of all calls")
         held = self.held
         self.compare_with_table()
@@ -224,7 +247,7 @@ class Trial:
             stage.call(self.observer, lambda: self.other.try_lock("r"))  # the simulator notices two holders
             if stage.parked(self.last_node):
                 self.faults.append("the lock was not resumed")
-        if held is not None:
+        if held is not None and not held.released:  # a second release would hide a lost one
             held.abandon()
         stage.cluster.advance(2 * KEEP_S if self.may_stay_parked else self.settle_s)
         rows = stage.call(self.observer, lambda: self.other.ls(fresh=True))
@@ -246,11 +269,13 @@ def one_visit_per_line(places, seed):
     return [rng.choice(each) for each in visits.values()]
 
 
-def faults_of(story, event, place):
+def faults_of(story, event, place, pause_s=PAUSE_S):
     trial = Trial(story, event)
     try:
-        trial.play(place, event)
+        trial.play(place, event, pause_s)
         trial.finish()
     except Violation as violation:
         trial.faults.append(str(violation))
-    return [f"faults_of({story!r}, {event!r}, {place}): {fault}" for fault in trial.faults]
+    return [
+        f"faults_of({story!r}, {event!r}, {place}, {pause_s}): {fault}" for fault in dict.fromkeys(trial.faults)
+    ]

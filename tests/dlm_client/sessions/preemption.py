@@ -1,10 +1,11 @@
 """Preemption for a simulated program: one of its threads pauses at a line while everything else continues.
 
 Each task of the program stands for a thread: a call, the keeper, an attempt to connect. So does the reader of each
-channel. The trace function of the paused one runs the simulator, so a trial is deterministic and takes no real time.
+channel. The trace function of the paused one runs the simulator, so a trial is deterministic.
 """
 
 import linecache
+import math
 import sys
 from collections import Counter
 from pathlib import Path
@@ -12,6 +13,7 @@ from typing import NamedTuple
 
 import dlm
 
+LONGEST_WAIT_S = 10  #: of virtual time
 _ROOT = Path(dlm.__file__).parent
 _MODULES = """
     session/session session/handle session/handle_group session/any_handle session/requests session/connection
@@ -52,6 +54,23 @@ class Threads:
         """Stop tracing, and return the places at which a pause may matter."""
         self._run = None
         return [place for run in self._runs.values() for place in run]
+
+    def block_in_waits(self, untraced):
+        """Let the calling task run the simulator while it waits, so that it can use the client for threads."""
+        process, scheduler = self._process, self._process.scheduler
+        caller, suspend = process.current, process.wait
+
+        async def wait(ready, timeout, *signals):
+            if process.current is not caller:
+                return await suspend(ready, timeout, *signals)
+            limit = scheduler.now + math.ceil(1e6 * (LONGEST_WAIT_S if timeout is None else timeout))
+            with untraced():
+                while not ready() and scheduler.step(limit):
+                    pass
+            assert timeout is not None or ready(), "the call never returns"
+            return bool(ready())
+
+        process.wait = wait
 
     async def _new_channel(self):
         channel = await self._connect()

@@ -3,6 +3,7 @@
 Real handlers run at fewer places, so code that stands this stands them.
 """
 
+import contextlib
 import dis
 import sys
 import threading
@@ -12,6 +13,7 @@ import dlm
 import vsync
 
 PACKAGES = tuple(f"{Path(package.__file__).parent}/" for package in (dlm, vsync))
+SIMULATORS = tuple(f"{package}testing/" for package in PACKAGES)
 TOOL = 3  #: of ``sys.monitoring``
 
 
@@ -45,6 +47,17 @@ class Stepper:
         [error] = self._traced(work)
         return self._where, error
 
+    @contextlib.contextmanager
+    def suspended(self):
+        """Do not count the instructions of this block, in which the thread simulates other threads."""
+        left, self._left, trace = self._left, 0, sys.gettrace()
+        sys.settrace(None)
+        try:
+            yield
+        finally:
+            sys.settrace(trace)
+            self._left = left
+
     def _traced(self, work):
         """A generator has an exception state of its own. A strike at the edge of ``except`` leaves that untidy."""
         error = None
@@ -60,8 +73,8 @@ class Stepper:
         del error
 
     def _entered(self, frame, event, arg):
-        code = frame.f_code
-        if self._left <= 0 or not code.co_filename.startswith(PACKAGES):
+        code, path = frame.f_code, frame.f_globals.get("__file__") or ""  # a mutant's code has no file name
+        if self._left <= 0 or not path.startswith(PACKAGES) or path.startswith(SIMULATORS):
             return None
         if not hasattr(sys, "monitoring"):
             frame.f_trace_opcodes, frame.f_trace_lines = True, False

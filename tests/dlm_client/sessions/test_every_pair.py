@@ -2,34 +2,38 @@
 
 That is tried for each pair of ``calls.CALLS``, at the first visit of a line. Afterwards no handle may be valid
 without its lock, and no lock may stay without a handle.
+
+Kept locks add the keeper, the reader and a move to another session. Those trials run on simulated nodes.
 """
 
 import contextlib
 import inspect
 import sys
 from pathlib import Path
+from random import Random
 
 import pytest
 
 import dlm
+from dlm.session.conversion import Conversion
+from dlm.session.handle import LockHandle
+from dlm.session.keeping.keeper import Keeper
+from dlm.session.keeping.keeps import Keeps
+from dlm.session.keeping.kept import Kept
+from dlm.session.session import Session
 from tests.dlm_client.fakes import InThread
+from tests.dlm_client.sessions import kept_events
 from tests.dlm_client.sessions.calls import CALLS, CLASSES, COVERED, LEFT_OUT, Stage
 from tests.dlm_client.sessions.hosts import Embedded
+from tests.dlm_client.sessions.preemption import SHARED
 from tests.effort import effort, source_seed
+from tests.mutation import fails_with, reverted
 
-#: The files with state that threads share. Between two of their lines it does not matter where a thread stands.
-SHARED = {
-    str(Path(dlm.__file__).parent / f"{name}.py")
-    for name in (
-        "session/session", "session/handle", "session/handle_group", "session/any_handle", "session/requests",
-        "session/connection", "session/conversion", "session/cache/lock_cache", "session/cache/cache_policy",
-        "libdlm/lockspace", "libdlm/lock",
-    )
-}  # fmt: skip
 GUARDED_S = 0.002  #: the second call may need the guard of the Lockspace, which the first one has
 FREE_S = 1.0
 #: All lines of all pairs take minutes. So each pair gets every so many lines; ``THOROUGH=1`` tries them all.
 STRIDE = effort(17, 1)
+KEPT_TRIALS = effort(3, 60)  #: for each story and event
 
 USUAL = [
     ("close_view", "acquire"), ("close_view", "acquire_cached"), ("space_lock", "space_close"),
@@ -131,3 +135,73 @@ def test_any_two_calls_leave_handles_and_node_in_agreement(stages, first):
     turns = enumerate(CALLS, source_seed())
     trials = [(second, place) for turn, second in turns for place in places[turn % STRIDE :: STRIDE]]
     assert [fault for trial in trials for fault in faults_of(stages, first, *trial)] == []
+
+
+# -- kept locks
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("story", kept_events.STORIES)
+def test_a_kept_lock_stands_any_event_at_any_line(story):
+    rng, found = Random(f"{source_seed()} {story}"), []
+    for event in kept_events.EVENTS:
+        places = kept_events.one_visit_per_line(kept_events.places_of(story, event), rng.random())
+        for place in rng.sample(places, KEPT_TRIALS):
+            found += kept_events.faults_of(story, event, place, rng.choice(kept_events.PAUSES_S))
+    assert found == []
+
+
+@pytest.mark.parametrize(
+    ("story", "function"),
+    [
+        ("remote: acquire", Keeps.keep),
+        ("remote acquire: stall", Keeps.kept_by_node),
+        ("remote acquire_kept: raise_keep", Kept.use_next_secret),
+        ("remote acquire_kept: reset", Kept.arrive),
+        ("remote acquire: restart", Kept.arrive),
+        ("local acquire: restart", Kept.arrive),
+        ("local acquire drain wait: undrain", Keeper.forget),
+    ],
+)
+def test_a_story_reaches_the_code_that_it_is_for(story, function):
+    assert story in kept_events.STORIES
+    assert places_in(function, story, "nothing")
+
+
+def places_in(function, story, event):
+    return [place for place in kept_events.places_of(story, event) if place.function == function.__qualname__]
+
+
+def search(function, story, event):
+    """Try every place in one function."""
+    places = places_in(function, story, event)
+    if not places:
+        pytest.fail("the story does not reach the function")  # an AssertionError would count as a caught mutant
+    for place in places:
+        assert kept_events.faults_of(story, event, place) == []
+
+
+@fails_with(reverted(Kept.outlives, "place.session.root is not session.root", "False"))
+def test_a_slow_reader_does_not_end_a_lock_that_has_moved():
+    search(Session.end_all, "remote acquire_kept: reset", "nothing")
+
+
+@fails_with(reverted(Keeper.make_ordinary, "self.locks.get(held.serial)", "None"))
+def test_a_lock_may_become_persistent_while_the_keeper_is_busy_with_it():
+    search(Keeps.queue_if_longer, "remote: acquire", "persist")
+
+
+@fails_with(reverted(Keeps._attach, "if is_held and", "if"))
+def test_a_release_may_overtake_the_news_that_the_node_has_kept_the_lock():
+    search(Keeps.kept_by_node, "remote acquire: stall", "release")
+
+
+@fails_with(reverted(Kept.arrive, "self.send_unlock()", "pass"))
+def test_a_release_may_overtake_the_reply_to_resume():
+    search(LockHandle._move_to, "remote acquire_kept: reset", "release")
+
+
+@fails_with(reverted(Conversion._goes_on, "stops or moved", "stops or kept.place.over"))
+def test_a_conversion_may_meet_a_move():
+    search(Conversion.send, "remote acquire_kept: convert", "reset")

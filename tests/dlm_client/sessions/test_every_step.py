@@ -6,9 +6,14 @@ import gc
 import pytest
 
 import dlm
+from dlm.client.base import ClientBase
+from dlm.session.handle import LockHandle
+from dlm.session.keeping.keeps import Keeps
 from tests.dlm_client.sessions.hosts import LONG_S
-from tests.dlm_client.sessions.steps import Stepper
+from tests.dlm_client.sessions.kept_events import Trial
+from tests.dlm_client.sessions.steps import Stepper, Strike, strike
 from tests.effort import effort, source_seed
+from tests.mutation import fails_with, reverted
 from tests.waiting import until
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # struck before its first step
@@ -135,3 +140,91 @@ def test_21_a_handler_releases_and_takes_locks_at_every_step(host, stride):
             assert_all_free(locks, other, where)
     assert where is None, "interrupts leave something that makes each call longer"
     assert step > 500
+
+
+# -- kept locks, on simulated nodes
+
+
+def acquire_kept(trial, locks):
+    trial.held = locks.acquire("r", keep=True)
+
+
+def release(trial, locks):
+    trial.held.release(wait=True)
+
+
+def convert(trial, locks):
+    trial.held.convert(dlm.Mode.PR)
+
+
+def check(trial, locks):
+    trial.held.check()
+
+
+#: The call, and whether the connection ends just before it, so that the lock moves during the call.
+KEPT_WORK = [
+    (acquire_kept, False),
+    (release, False),
+    (release, True),
+    (convert, False),
+    (convert, True),
+    (check, True),
+]
+
+
+def interrupted(stepper, work, moves, step):
+    """Interrupt a call of the client for threads. Return where that happened, and the faults afterwards."""
+    trial = Trial("remote:")
+    locks = dlm.Client.__new__(dlm.Client)
+    ClientBase.__init__(locks, trial.client.connection, "default", True)
+
+    async def main_thread():
+        trial.threads.block_in_waits(stepper.suspended)
+        if work is not acquire_kept:
+            acquire_kept(trial, locks)
+        if moves:
+            trial.program.reset(goes_to=2)
+        return stepper.run(lambda: work(trial, locks), step)
+
+    where, error = trial.stage.call(trial.program, main_thread)
+    assert where is None or error is not None, f"swallowed at {where}"
+    if trial.held is None and where.endswith(HANDING_OVER):
+        (trial.held,) = locks.connection.session.handles()
+    trial.finish()
+    return where, trial.faults
+
+
+def faults_of_interrupts(work, moves, chosen):
+    found = []
+    with Stepper() as stepper:
+        for step in chosen:
+            where, faults = interrupted(stepper, work, moves, step)
+            found += [f"step {step}, {where}: {fault}" for fault in faults]
+            gc.collect(0)  # the simulated cluster
+            if where is None:
+                break
+    assert where is None
+    assert step > 100
+    return found
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(("work", "moves"), KEPT_WORK)
+def test_an_exception_at_every_step_with_a_kept_lock(work, moves):
+    stride = effort(29, 1)
+    assert faults_of_interrupts(work, moves, range(1 + source_seed() % stride, MOST_STEPS, stride)) == []
+
+
+@fails_with(reverted(Keeps.keep, "not new.asked_us", "False"))
+def test_an_interrupt_before_the_request_to_keep_leaves_nothing_in_the_keeper(monkeypatch):
+    monkeypatch.setattr(LockHandle, "begin_keeping", lambda *_: strike())
+    trial = Trial("remote:")
+
+    async def acquire():
+        with pytest.raises(Strike):
+            await trial.client.acquire("r", keep=True)
+
+    trial.stage.call(trial.program, acquire)
+    trial.finish()
+    assert trial.faults == []
