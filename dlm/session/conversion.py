@@ -31,7 +31,8 @@ class Conversion(Reply):
     withdrawing = False  #: a cancel may be about to be sent, which would hit the next conversion
     _sending = _sent = _abandoned = _demoted = False
     _cut_off: Exception | None = None  #: its session has ended under a kept lock, so its outcome is not known yet
-    _refused_in: Place | None = None  #: a place whose node stops
+    _refused_in: Place | None = None  #: a place whose node stops, or whose channel has ended
+    _channel_ended = False  #: the reader may not have told the session yet
     _moves = 0  #: of the kept lock, when this was sent
     _meets_resume = False  #: a RESUME was in flight then, so the node refuses the conversion as busy
 
@@ -61,6 +62,7 @@ class Conversion(Reply):
 
     def settle(self, result: Any, error: Exception | None) -> None:
         held = self._held()
+        self._channel_ended = error is not None and not isinstance(error, RequestFailed)
         if self._meets_resume and getattr(error, "code", "") == "busy":
             error = NotConnected("the lock was on its way to a session")
         kept = held._kept if held is not None else None
@@ -77,7 +79,7 @@ class Conversion(Reply):
         kept.doubt()
         stops = getattr(error, "code", "") == "lost" and self._session.root.phase == STOPPING
         here = kept.place.session.root is self._session.root
-        self._refused_in = kept.place if stops and here else None
+        self._refused_in = kept.place if here and (stops or self._channel_ended) else None
         moved = kept.place.over or kept.moves != self._moves or not isinstance(error, RequestFailed)
         return bool(kept.keep_us and (stops or moved))
 

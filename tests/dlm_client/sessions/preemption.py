@@ -14,6 +14,7 @@ from typing import NamedTuple
 import dlm
 
 LONGEST_WAIT_S = 10  #: of virtual time
+MOST_POLLS = 100  #: of a worker that does not sleep in between
 _ROOT = Path(dlm.__file__).parent
 _MODULES = """
     session/session session/handle session/handle_group session/any_handle session/requests session/connection
@@ -42,6 +43,7 @@ class Threads:
         self._runs = {}  #: by their lines, so that a repeated poll counts once
         self._target = self._meanwhile = None
         self._run_task, self._process._step = self._process._step, self._step
+        self._add_worker, self._process.worker = self._process.worker, self._worker
         connection = program.client.connection
         self._connect, connection.new_channel = connection.new_channel, self._new_channel
         program.judge = lambda judge=program.judge: _with_trace(None, judge)
@@ -71,6 +73,17 @@ class Threads:
             return bool(ready())
 
         process.wait = wait
+
+    def _worker(self, name, step):
+        polls = Counter()  # by virtual time
+
+        def counted():
+            now = self._process.scheduler.now
+            polls[now] += 1
+            assert polls[now] < MOST_POLLS, f"{name} is in a busy loop"
+            return step()
+
+        return self._add_worker(name, counted)
 
     async def _new_channel(self):
         channel = await self._connect()

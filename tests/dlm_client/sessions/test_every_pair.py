@@ -205,3 +205,8 @@ def test_a_release_may_overtake_the_reply_to_resume():
 @fails_with(reverted(Conversion._goes_on, "stops or moved", "stops or kept.place.over"))
 def test_a_conversion_may_meet_a_move():
     search(Conversion.send, "remote acquire_kept: convert", "reset")
+
+
+@fails_with(reverted(Conversion._goes_on, "stops or self._channel_ended", "stops"))
+def test_a_conversion_is_not_repeated_on_a_channel_that_has_ended():
+    search(Session.end_all, "remote acquire_kept: reset", "convert")
