@@ -74,7 +74,7 @@ class ClusterConfig:
     sections: Mapping[str, Mapping[str, Any]] = field(default_factory=dict, hash=False, repr=False)
     uid: int = 0  #: the user that the node runs as; like root, it may administer the node
     former_lease: int = 0  #: µs: a longer lease of a former incarnation, whose locks may still be valid
-    former_keep: int = 0  #: µs: the longest keep time that the former incarnation knew
+    former_keep: int = 0  #: µs: the longest keep time that a lock from before this start may have
     #: ``peers`` is from the key store, so it changes without an edit of ``sections``
     stored_peers: bool = field(default=False, repr=False)
 

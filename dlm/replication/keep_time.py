@@ -4,6 +4,7 @@ A kept handle is valid for its keep time beyond its last lease. The table knows 
 for those. But a table that begins empty knows none, so all its grants wait for the longest keep time that a handle
 may have. That can be longer than the setting, which may have been lowered. So each node stores the longest time
 that it knows, and reports it in the commit token. It also reports the rest of such a wait, for nodes that join.
+A node with an empty disk starts with the keep time of its configuration (``vsync.config.new_cluster``).
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ __all__ = ["KEEP_ASIDE", "KeepTime"]
 
 KEEP_ASIDE = 0x900 | TAG
 WHY = "the lock table has begun empty, and kept locks may still be held"
+WHY_EMPTY_DISKS = "no node remembers this cluster, and kept locks may still be held if the disks were lost"
 
 
 class KeepTime:
@@ -37,6 +39,12 @@ class KeepTime:
         self.longest = host.config.former_keep  #: of any handle that may be valid; the state directory has it
         self.review_at = 0  #: until then ``longest`` does not fall: an older KEEP may be under way
         self._empty_until = 0  #: kept locks of a lost table may be valid until then
+        self._why = ""
+
+    @property
+    def reason_to_wait(self) -> str:
+        """Why the grace period lasts so long, if kept locks of a lost table are the cause; otherwise empty."""
+        return self._why if self._empty_until >= self._lease.grace_until else ""
 
     def report(self, attempts: Sequence[View], now: int) -> dict[int, bytes]:
         """Return the aside of this node, as if it had also installed these pending views."""
@@ -53,7 +61,9 @@ class KeepTime:
             self.setting = _setting(view) if self._host.config.quorum.excludes else 0
             if self._host.me.node not in decision.full and (wait := self._wait_in(view, decision, now)):
                 self._empty_until = max(self._empty_until, now + wait)
-                self._lease.wait_for_all(self._empty_until, now, WHY)
+                self._why = WHY_EMPTY_DISKS if newest_primary(view.entries.values()) == NO_RING else WHY
+                self._lease.wait_for_all(self._empty_until, now, self._why)
+                self._host.event("dlm.grants_wait", ms=(self._empty_until - now) // 1000, why=self._why)
         self._store(max(self.longest, self.setting, _reported(view)[0]), now)
 
     def table_was_lost(self, now: int) -> bool:

@@ -74,7 +74,7 @@ class Service(LocalCluster):
         tie = die_with_parent()
         with node.log.open("ab") as log:
             node.process = subprocess.Popen(
-                self._command(node), stderr=log, start_new_session=True,
+                self._command(node), stderr=log, start_new_session=True, env=self._next_environment(node),
                 preexec_fn=lambda: (tie(), signal.signal(signal.SIGHUP, signal.SIG_DFL)),
             )  # fmt: skip
 

@@ -12,11 +12,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from vsync.config.file import load_keys
+from vsync.config.new_cluster import keep_at_start, take_declaration
 from vsync.config.plugins import check_services, load_services
 from vsync.core.core import Core
 from vsync.core.flight_recorder import Recorder
 from vsync.errors import ConfigError, RequestFailed, StateDirectoryError, TransportError
-from vsync.helpers.clock import first_ring_seq
+from vsync.helpers.clock import first_ring_seq, wall_us
 from vsync.helpers.logs import get_logger
 from vsync.ipc.channel import Channel
 from vsync.ipc.local import LocalChannel
@@ -96,7 +97,7 @@ class NodeThread:
             recorder = recordings.recorder if recordings else None
             try:
                 former = storage.former_lease(stored_lease(self.config, storage.record))
-                self.config = replace(self.config, former_lease=former, former_keep=storage.former_keep())
+                self.config = replace(self.config, former_lease=former, former_keep=self._former_keep(storage))
                 known = storage.incarnation, services, storage.record, start_seq
                 core = Core(self.config, *known, recorder, os.getuid(), self._check)
             except ValueError as e:
@@ -201,6 +202,13 @@ class NodeThread:
     def _check(self, config: ClusterConfig) -> None:
         if isinstance(self._settings.transport, TransportConfig):
             check_addresses(config, replace(self._settings.transport, listen=()))  # links may have been added
+
+    def _former_keep(self, storage: Storage) -> int:
+        stored = storage.former_keep()
+        keep = keep_at_start(self.config, storage.record, stored, take_declaration(os.environ, wall_us()))
+        if keep != stored:
+            storage.store_keep(keep)
+        return keep
 
     def _open_storage(self) -> tuple[Storage, int]:
         """Return the storage, and where ring numbers begin if it has no record."""

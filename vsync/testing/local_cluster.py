@@ -22,7 +22,9 @@ from pathlib import Path
 from typing import Any
 
 from vsync.client import client
+from vsync.config.new_cluster import declaration
 from vsync.errors import NotConnected, RequestFailed
+from vsync.helpers.clock import wall_us
 from vsync.settings import INIT_SETTINGS
 from vsync.testing.ports import ClusterError, free_ports
 from vsync.transport.cluster_key import create_key_file
@@ -98,6 +100,7 @@ class LocalCluster:
     is false, and have ``links`` addresses each: 127.0.0.1, 127.0.0.2, …. ``ports`` are free ones by default.
 
     The settings are those of ``vsync init``. With another lease the keep time is scaled, unless it is given too.
+    The first start of each node declares the cluster new, so the first locks do not wait for the keep time.
     """
 
     def __init__(
@@ -118,6 +121,7 @@ class LocalCluster:
         self._own_folder = folder is None
         self.folder = Path(tempfile.mkdtemp(prefix="vsync-")) if folder is None else Path(folder)
         self.nodes = [self._node(index, port, links) for index, port in enumerate(ports)]
+        self._never_started = set(self.names)  # nodes that are enlisted later join an existing cluster
         if key:
             create_key_file(self.folder / KEY_FILE)
             self.settings.setdefault("key", KEY_FILE)
@@ -293,8 +297,16 @@ class LocalCluster:
     def _command(self, node: LocalNode) -> list[str]:
         return [sys.executable, "-P", "-m", "vsync.daemon", "--config", str(node.config)]
 
+    def _next_environment(self, node: LocalNode) -> dict[str, str]:
+        """Return the environment for the next process of a node. Only its first one has the declaration."""
+        environment = dict(os.environ)
+        if node.name in self._never_started:
+            self._never_started.remove(node.name)
+            environment |= declaration(wall_us())
+        return environment
+
     def _start(self, node: LocalNode) -> None:
-        node.process = start_child(self._command(node), node.log)
+        node.process = start_child(self._command(node), node.log, self._next_environment(node))
 
     def _logs(self, nodes: Sequence[LocalNode]) -> str:
         parts = []
@@ -308,13 +320,15 @@ def _members(view: Mapping[str, Any]) -> list[str]:
     return sorted(member["name"] for member in view["members"])
 
 
-def start_child(command: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
+def start_child(
+    command: Sequence[str], log: Path, environment: Mapping[str, str] | None = None
+) -> subprocess.Popen[bytes]:
     """Start a program that ends with this process at the latest, and writes to ``log``. Ctrl-C does not reach it:
     children are ended in order.
     """
     with open(log, "ab") as out:
         return subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=out, stderr=out,
+            command, stdin=subprocess.DEVNULL, stdout=out, stderr=out, env=environment,
             preexec_fn=die_with_parent(), process_group=0,
         )  # fmt: skip
 

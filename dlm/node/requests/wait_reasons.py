@@ -70,7 +70,8 @@ def _grace_period(service: LockNode, key: bytes | None) -> Iterator[WaitReason]:
     nodes = sorted(lease.vanished)
     names = ", ".join(map(service.host.config.name, nodes))
     who = f"node{'s' if len(nodes) > 1 else ''} {names} vanished" if nodes else lease.why
-    text = f"answers wait for the grace period because {who}: {left / 1e6:.1f} s left"
+    cause = service.replica.keep.reason_to_wait or who
+    text = f"answers wait for the grace period because {cause}: {left / 1e6:.1f} s left"
     row = _row("horizon", text, "nothing to do: it ends by itself", service.replica.now - lease.grace_since, left)
     yield {**row, "nodes": nodes, "node": nodes[0] if len(nodes) == 1 else None}
 

@@ -48,7 +48,8 @@ def test_a_longer_time_is_remembered_while_a_lock_has_it(lowered_to: float) -> N
 
 
 def test_nodes_with_new_disks_learn_a_longer_time_from_the_others() -> None:
-    stage = KeepStage()
+    stage = KeepStage(keep_s=0)  # so they cannot take it from their files
+    stage.set_keep(KEEP_S)
     holder, held = stage.holder(node=3)
     stage.set_keep(0)
     for node in (1, 2):

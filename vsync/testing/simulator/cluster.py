@@ -78,7 +78,7 @@ class SimCluster:
         leases = self.options.leases or (self.options.timing.lease,) * len(peers)
         timings = [replace(self.options.timing, lease=lease) for lease in leases]
         self.nodes = {
-            peer.node: SimNode(self, replace(config, node=peer.node, timing=timing))
+            peer.node: SimNode(self, replace(config, node=peer.node, timing=timing), declared_new=True)
             for peer, timing in zip(peers, timings, strict=True)
         }
         self.enlisted: Callable[[SimNode], None] = lambda node: None  #: called with each host that is added later
@@ -209,8 +209,7 @@ class SimCluster:
     # -- calm -------------------------------------------------------------------------------
 
     def unsettled(self) -> str:
-        """Return what is still missing until all living nodes share one view and have nothing pending; else empty.
-        """
+        """Return what is still missing until all living nodes share one view and have nothing pending; else empty."""
         living = [node for node in self.nodes.values() if node.up]
         expected = tuple(node.me for node in living)
         processes = self.checkers.views.processes

@@ -9,6 +9,7 @@ from dataclasses import replace
 from random import Random
 from typing import TYPE_CHECKING, Any
 
+from vsync.config.new_cluster import keep_at_start
 from vsync.core.core import Core, WriteRecording
 from vsync.ring.membership.admission import RING_MARGIN
 from vsync.ring.outputs import LogEvent, Persist, Send, SendOnce, Stopped, StoreKeep, StoreLease, UpdatePeers
@@ -45,7 +46,7 @@ class SimNode:
     ``core``, ``recorder`` and ``services`` are those of the present process, or of the last one.
     """
 
-    def __init__(self, cluster: SimCluster, config: ClusterConfig) -> None:
+    def __init__(self, cluster: SimCluster, config: ClusterConfig, declared_new: bool = False) -> None:
         self.cluster = cluster
         self.config = config
         self.id = config.node
@@ -58,6 +59,7 @@ class SimNode:
         self.paused = False
         self._prepared_by = 0
         self.keep = 0  #: the longest keep time, as its state directory has it
+        self.declared_new = declared_new  #: its next process is told that the cluster is new
         self.leaving = False  #: asked to leave, not gone yet
         self.stops = 0  #: how often a process of this node has ended
         self.recorder = MessageService()
@@ -133,7 +135,9 @@ class SimNode:
         start_seq = 0 if record is not None else self.wall_clock()
         services = tuple(self.services)
         config = replace(self.config, former_lease=self._former_lease(stored_lease(self.config, record)))
-        config = replace(config, former_keep=self.keep if record is not None else 0)
+        self.keep = keep_at_start(config, record, self.keep if record is not None else 0, self.declared_new)
+        self.declared_new = False
+        config = replace(config, former_keep=self.keep)
         factory = FormerCore if self.former else self.cluster.core_factory
         self.core = factory(config, self.incarnation, services, record, start_seq)
         if record is not None and hasattr(self.core, "engine"):
