@@ -24,6 +24,7 @@ from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
 from vsync.helpers.url import host_text, parse
 from vsync.ipc.framing import Decoder, encode
 from vsync.ipc.remote.lease import Answer
+from vsync.ipc.remote.names import Address, prefetch, resolve
 from vsync.ipc.remote.tls import client_context, reason
 from vsync.ipc.socket_channel import CONNECT_S, RECEIVE, hello, welcomed
 from vsync.ipc.socket_writer import hang_up
@@ -34,10 +35,13 @@ KEY_VARIABLE = "VSYNC_CLIENT_KEY"
 NEXT_S = 0.3  #: after this time without an answer the next attempt begins, too
 BALANCER_TRIES = 6  #: of a single address whose node gives no locks: a balancer may choose another one
 BYE = encode(["bye"])
-
-Address = tuple[str, int]
+LASTING_REFUSALS = ("revoked", "policy", "protocol")  #: codes with which every node would answer
 
 _failed: dict[Address, float] = {}  # when each has last failed this process
+
+
+class _TemporaryRefusal(ProtocolError):
+    """This node cannot serve the client now, but another one may."""
 
 
 class Line(NamedTuple):
@@ -83,6 +87,8 @@ def dial(url: str, name: str | None) -> Line:
 
 def _in_order(hosts: Sequence[Address], listed: bool) -> list[Address]:
     """Return the addresses to try. A single name with several addresses stands for as many nodes."""
+    if len(hosts) > 1:
+        prefetch(hosts)
     found = list(dict.fromkeys(_addresses(hosts[0]) if len(hosts) == 1 else hosts))
     if not listed:
         random.SystemRandom().shuffle(found)  # forked children must not draw alike
@@ -92,11 +98,20 @@ def _in_order(hosts: Sequence[Address], listed: bool) -> list[Address]:
 def _addresses(host: Address) -> list[Address]:
     """Return the addresses of a name if it has several of one family, else the name."""
     try:
-        infos = socket.getaddrinfo(*host, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):  # the attempt says why
+        found = resolve(host)
+    except OSError:  # the attempt says why
         return [host]
-    found = list(dict.fromkeys((str(info[4][0]), host[1]) for info in infos))
-    return found if len(found) > len({info[0] for info in infos}) else [host]
+    families = {socket.AF_INET6 if ":" in ip else socket.AF_INET for ip, _ in found}
+    return found if len(found) > len(families) else [host]
+
+
+def _connect(host: Address) -> socket.socket:
+    """Connect to the first address of this host that accepts. Raises ``OSError``."""
+    *others, last = resolve(host)
+    for address in others:
+        with contextlib.suppress(OSError):
+            return socket.create_connection(address, CONNECT_S)
+    return socket.create_connection(last, CONNECT_S)
 
 
 class _Attempts:
@@ -119,13 +134,14 @@ class _Attempts:
             if todo:
                 threading.Thread(target=self._run, args=(todo.pop(),), name="vsync-dial", daemon=True).start()
                 running += 1
+            may_overtake = bool(again) and running == 1  # a silent address gets two attempts
             try:
-                address, result = self._results.get(timeout=pause if todo or again or self._spare else None)
+                address, result = self._results.get(timeout=pause if todo or may_overtake or self._spare else None)
             except queue.Empty:
                 if self._spare is not None and not todo:
                     break
-                if again and not todo:  # the second attempt at a silent address is the last one
-                    todo, again = again[:1], []
+                if may_overtake:
+                    todo.append(again.pop())
                 continue
             running -= 1
             if isinstance(result, Line) and result.grants:
@@ -136,6 +152,10 @@ class _Attempts:
             elif isinstance(result, OSError | ProtocolError):
                 troubles[f"{host_text(*address)} {_trouble(result)}"] = None
                 try_last(address)
+                if again and _is_temporary(result):
+                    todo.append(again.pop())
+                else:
+                    again = []
             else:
                 raise result
         line, self._spare = self._spare, None
@@ -164,7 +184,7 @@ class _Attempts:
     def _run(self, address: Address) -> None:
         result: Line | Exception
         try:
-            with socket.create_connection(address, CONNECT_S) as plain, plain.dup() as second:
+            with _connect(address) as plain, plain.dup() as second:
                 result = self._open(address, plain, second)
         except Exception as error:  # noqa: BLE001 - the caller of ``dial`` gets it
             result = error
@@ -193,7 +213,7 @@ def _greet(context: ssl.SSLContext, address: Address, name: str | None, plain: s
         with contextlib.suppress(ConnectionError):  # the node may have said why
             connection.sendall(hello(name) + encode(["lease", boot_us()]))
         decoder = Decoder()
-        welcome, _ = welcomed(_next(connection, decoder), None)
+        welcome = _welcome(_next(connection, decoder))
         while (frame := _next(connection, decoder))[:1] != ["lease"]:
             pass  # a push, for which nobody has a handler yet
         return Line(address, connection, decoder, welcome, Answer.of(frame))
@@ -202,12 +222,27 @@ def _greet(context: ssl.SSLContext, address: Address, name: str | None, plain: s
         raise
 
 
+def _welcome(frame: Any) -> dict[str, Any]:
+    match frame:
+        case ["error", str(code), str(text)] if code not in LASTING_REFUSALS:
+            raise _TemporaryRefusal(f"{text} ({code})")
+    return welcomed(frame, None)[0]
+
+
 def _next(connection: ssl.SSLSocket, decoder: Decoder) -> Any:
     while (frame := decoder.next()) is None:
         if not (data := connection.recv(RECEIVE)):
-            raise ProtocolError("it has closed the connection")
+            raise _TemporaryRefusal("it has closed the connection")
         decoder.feed(data)
     return frame
+
+
+def _is_temporary(error: OSError | ProtocolError) -> bool:
+    """True if another node behind the same address may do better. A balancer hangs up if its node is down."""
+    has_hung_up = isinstance(
+        error, ConnectionResetError | BrokenPipeError | ssl.SSLEOFError | ssl.SSLZeroReturnError
+    )
+    return has_hung_up or isinstance(error, _TemporaryRefusal)
 
 
 def _trouble(error: OSError | ProtocolError) -> str:

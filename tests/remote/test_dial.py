@@ -1,0 +1,155 @@
+"""A client finds a node although its name server fails, or its balancer first chooses a node that refuses."""
+
+import contextlib
+import socket
+import threading
+
+import pytest
+
+from tests.mutation import fails_with, reverted
+from tests.waiting import until
+from vsync import NotConnected
+from vsync.ipc.framing import encode
+from vsync.ipc.remote import dial, names
+from vsync.ipc.remote.key_list import read_key_list
+
+pytestmark = pytest.mark.live
+
+NOTHING_IS_REMEMBERED = reverted(names.resolve, "host not in _remembered", "True")
+NO_RETRY = reverted(dial._Attempts.first_good, "again and _is_temporary(result)", "False")
+LONG_S = 60
+
+
+def dialled_node(url):
+    with contextlib.closing(dial.dial(url, "test")) as line:
+        return line.welcome["node"]["name"]
+
+
+class NameServer:
+    """Answers for all names under ``.test``. Without addresses it fails, and while it is silent it blocks."""
+
+    def __init__(self):
+        self.addresses = ["127.0.0.1"]
+        self.answers = threading.Event()
+        self.answers.set()
+        self.waiting = []
+        self._real = socket.getaddrinfo
+
+    def getaddrinfo(self, host, port, *args, **options):
+        if not host.endswith(".test"):
+            return self._real(host, port, *args, **options)
+        self.waiting.append(host)
+        self.answers.wait(LONG_S)
+        self.waiting.remove(host)
+        if not self.addresses:
+            raise socket.gaierror(socket.EAI_AGAIN, "the name server fails")
+        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (ip, port)) for ip in self.addresses]
+
+
+@pytest.fixture
+def name_server(monkeypatch):
+    server = NameServer()
+    monkeypatch.setattr(socket, "getaddrinfo", server.getaddrinfo)
+    monkeypatch.setattr(names, "_remembered", {})
+    monkeypatch.setattr(names, "_lookups", {})
+    yield server
+    server.answers.set()
+    for lookup in names._lookups.values():
+        lookup.join()
+
+
+def url_with_names(site, nodes):
+    hosts = ",".join(f"{node}.test:{site.ports[node]}" for node in nodes)
+    return f"vsync://{hosts}?key={site.key}&order=listed"
+
+
+@fails_with(NOTHING_IS_REMEMBERED, raises=NotConnected)
+def test_addresses_are_remembered_when_the_name_server_fails(site, name_server):
+    url = url_with_names(site, "a")
+    assert dialled_node(url) == "a"
+    name_server.addresses = []
+    assert dialled_node(url) == "a"
+
+
+def test_a_silent_name_server_is_not_waited_for_and_is_asked_once(site, name_server):
+    url = url_with_names(site, "a")
+    dialled_node(url)
+    name_server.answers.clear()
+    assert [dialled_node(url) for _ in range(3)] == ["a"] * 3
+    until(lambda: name_server.waiting == ["a.test"])
+
+
+def test_the_names_of_unused_nodes_are_remembered_too(site, name_server):
+    url = url_with_names(site, "ab")
+    assert dialled_node(url) == "a"
+    until(lambda: ("b.test", site.ports["b"]) in names._remembered)
+    name_server.addresses = []
+    dial.try_last(("a.test", site.ports["a"]))
+    assert dialled_node(url) == "b"
+
+
+def test_a_new_answer_replaces_the_remembered_addresses(name_server, monkeypatch):
+    monkeypatch.setattr(names, "ANSWER_S", LONG_S)
+    names.resolve(("a.test", 7))
+    name_server.addresses = ["127.0.0.2", "127.0.0.3"]
+    assert names.resolve(("a.test", 7)) == [("127.0.0.2", 7), ("127.0.0.3", 7)]
+
+
+def test_a_name_that_was_never_resolved_is_reported(site, name_server):
+    name_server.addresses = []
+    with pytest.raises(NotConnected, match=r"a\.test:\d+ cannot be used: the name server fails"):
+        dialled_node(url_with_names(site, "a"))
+
+
+class Balancer:
+    """Sends connections to a mock node that refuses with these codes, and afterwards to the real node."""
+
+    def __init__(self, site, monkeypatch, refusals):
+        self._refusals = iter(refusals)
+        self._context = read_key_list(str(site.key_list))[1]
+        self._real = dial._connect
+        monkeypatch.setattr(dial, "_connect", self._connect)
+
+    def _connect(self, address):
+        code = next(self._refusals, None)
+        if code is None:
+            return self._real(address)
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            client = self._real(listener.getsockname())
+            threading.Thread(target=self._refuse, args=(listener.accept()[0], code)).start()
+        return client
+
+    def _refuse(self, plain, code):
+        with plain, contextlib.suppress(OSError):
+            if code == "hang up before TLS":
+                return
+            with self._context.wrap_socket(plain, server_side=True) as connection:
+                connection.recv(4096)
+                if code != "hang up":
+                    connection.sendall(encode(["error", code, "not here"]))
+
+
+@pytest.mark.parametrize("code", ["behind", "busy", "stopped", "silent", "hang up", "hang up before TLS"])
+@fails_with(NO_RETRY, raises=NotConnected)
+def test_a_balancer_is_tried_again_after_a_temporary_refusal(site, monkeypatch, code):
+    Balancer(site, monkeypatch, [code] * (dial.BALANCER_TRIES - 1))
+    assert dialled_node(site.url("a")) == "a"
+
+
+def test_slow_refusals_do_not_reduce_the_number_of_attempts(site, monkeypatch):
+    monkeypatch.setattr(dial, "NEXT_S", 0)
+    Balancer(site, monkeypatch, ["behind"] * (dial.BALANCER_TRIES - 1))
+    assert dialled_node(site.url("a")) == "a"
+
+
+def test_the_attempts_at_a_balancer_are_limited(site, monkeypatch):
+    Balancer(site, monkeypatch, ["behind"] * dial.BALANCER_TRIES)
+    with pytest.raises(NotConnected, match=r"not here \(behind\)"):
+        dialled_node(site.url("a"))
+
+
+@pytest.mark.parametrize("code", ["revoked", "policy", "protocol"])
+def test_a_lasting_refusal_is_not_tried_again(site, monkeypatch, code):
+    Balancer(site, monkeypatch, [code])
+    with pytest.raises(NotConnected, match=code):
+        dialled_node(site.url("a"))
