@@ -70,7 +70,8 @@ def _check_new(place: Place) -> None:
         raise ConfigError(f"{place.config} has a cluster already; vsync adopt lets that one manage itself")
     raise ConfigError(
         f"this host was a node, and has lost {place.state_dir}; {REJOIN.format(node='NODE')}, "
-        f"or remove {place.config} to begin another cluster"
+        f"or remove {place.config} to begin another cluster, "
+        "once all old nodes have been off for a lease and the keep time"
     )
 
 

@@ -209,7 +209,7 @@ class SimCluster:
     # -- calm -------------------------------------------------------------------------------
 
     def unsettled(self) -> str:
-        """Return what is still missing until all living nodes share one view and have nothing pending; else empty."""
+        """Return what is missing until all living nodes share one view and have nothing pending; else empty."""
         living = [node for node in self.nodes.values() if node.up]
         expected = tuple(node.me for node in living)
         processes = self.checkers.views.processes
