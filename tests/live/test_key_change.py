@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import re
 import signal
 import socket
 import subprocess
+from unittest import mock
 
 import pytest
 
@@ -106,7 +108,8 @@ class Recorded:
     def start(self, names):
         for name in names:
             files, state = self.cluster[name], self.cluster.folder / name
-            self.nodes[name] = vsync.Node(config=files.config, state_dir=state, socket=files.socket).start()
+            with mock.patch.dict(os.environ, self.cluster._next_environment(files)):
+                self.nodes[name] = vsync.Node(config=files.config, state_dir=state, socket=files.socket).start()
         if len(self.nodes) > 1:
             self.cluster.wait_view(self.nodes)
 

@@ -20,6 +20,7 @@ from tests.managed.hosts import Hosts
 from tests.waiting import until
 from vsync.keystore.folder import Folder
 from vsync.keystore.invitation import Invitation
+from vsync.settings import INIT_SETTINGS
 from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -41,6 +42,18 @@ def test_the_test_clusters_have_the_settings_of_init(hosts):
     with LocalCluster(1) as daemons, MemoryCluster(1, init_settings=True) as memory:
         assert settings(daemons["a"].url) == settings(hosts.url("a"))
         assert settings(memory.url()) == settings(hosts.url("a")) | {"timing.linger_ms": 0}
+
+
+def test_init_and_join_do_not_wait_for_the_keep_time(hosts):
+    def waits_for_kept_locks(name):
+        with vsync.connect(hosts.url(name)) as session:
+            locks = session.status()["services"]["dlm"]
+        return locks["grants_wait_ms"] > INIT_SETTINGS.timing.keep / 1000 / 2
+
+    invitations = hosts.init()
+    assert not waits_for_kept_locks("a")
+    hosts("b", "join", typed=invitations[0])
+    assert not waits_for_kept_locks("b")
 
 
 def test_one_host_becomes_two_and_keeps_its_quorum_alone(hosts):

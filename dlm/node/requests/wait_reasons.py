@@ -25,7 +25,6 @@ FOR = (
 )  # fmt: skip
 
 
-
 def records(service: LockNode, space: str | None = None, key: bytes | None = None) -> list[WaitReason]:
     """All of them; or those that concern a lockspace, or one name."""
     space = split_key(key)[0] if key is not None else space

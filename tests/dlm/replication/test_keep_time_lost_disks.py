@@ -2,10 +2,13 @@
 
 from dataclasses import replace
 
+import pytest
+
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 from vsync.config.new_cluster import keep_at_start
 from vsync.testing.simulator.host import SESSION
+from vsync.testing.violation import Violation
 
 FILE_IS_IGNORED = reverted(keep_at_start, "max(stored_keep, config.timing.keep)", "stored_keep")
 
@@ -23,6 +26,17 @@ def hold_and_lose_disks(stage, nodes=(1, 2, 3)):
 def assert_next_holder_waits(stage, held, node=2):
     assert held.valid
     stage.takes_over(stage.waiter(node), held)
+
+
+def assert_only_waiting_is_safe(stage, held, operator_waits):
+    if operator_waits:
+        stage.cluster.advance(LEASE_S + KEEP_S)
+    stage.start(1, 2, 3)
+    if operator_waits:
+        stage.takes_over(stage.waiter(), held)
+    else:
+        with pytest.raises(Violation, match="GRANT-Q2"):
+            stage.result(stage.waiter())
 
 
 def write_keep_into_file(host, seconds):
@@ -116,3 +130,20 @@ def test_a_node_says_why_it_waits_also_after_a_member_has_failed():
     stage.crash(3)
     stage.until(lambda: len(stage.cluster[1].view.members) == 2)
     assert "no node remembers this cluster" in reasons(stage, 1)
+
+
+@pytest.mark.parametrize("operator_waits", [True, False])
+def test_the_operator_must_wait_for_a_keep_time_that_no_file_has(operator_waits):
+    stage = KeepStage(keep_s=0)
+    stage.set_keep(KEEP_S)
+    held = hold_and_lose_disks(stage)
+    assert_only_waiting_is_safe(stage, held, operator_waits)
+
+
+@pytest.mark.parametrize("operator_waits", [True, False])
+def test_the_operator_must_wait_before_a_wiped_cluster_is_declared_new(operator_waits):
+    stage = KeepStage()
+    held = hold_and_lose_disks(stage)
+    for host in stage.cluster:
+        host.declared_new = True
+    assert_only_waiting_is_safe(stage, held, operator_waits)
