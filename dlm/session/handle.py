@@ -411,6 +411,10 @@ class LockHandle(AnyHandle):
             return {"h": self.serial, "valblk": True, "value": self._value}
         return {"h": self.serial}
 
+    def may_be_kept(self) -> bool:
+        """True if the lock is unchanged since its grant. Unrelated to kept locks; old programs may call it."""
+        return self._granted and self.lost_reason is None and self._conversion is None and not self._value_dirty
+
     def end_use(self, over: bool = True) -> None:
         """Mark the handle as released, without a message; with ``over=False`` undo that."""
         self._released = over

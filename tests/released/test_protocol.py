@@ -20,7 +20,7 @@ OTHERS = {
     "dlm.arguments:VALUE_LIMIT": (1024, "every member makes the lockspace default with it"),
     "dlm.replication.lease:DRIFT": ((101, 99), "every member waits so much longer than a lost node's lease"),
     "dlm.arguments:MAX_NAME": (300, "the tooz driver shortens long names to this length on every host"),
-    "dlm.node.locks.kept_locks:SECRET": (16, "any node must recognize the secret that resumes a kept lock"),
+    "dlm.keep_secrets:SECRET_BYTES": (16, "any node must recognize the secret that resumes a kept lock"),
     "dlm.replication.keep_time:KEEP_ASIDE": (0x901, TOKEN_KEY),
     "dlm.replication.lease:ASIDE": (0x101, TOKEN_KEY),
     "dlm.replication.present_rules:RULES_ASIDE": (0x801, TOKEN_KEY),

@@ -29,11 +29,22 @@ MAY_IMPORT = {
         "errors": {"modes", "types"},
         "arguments": {"modes"},
         "idle_page": set(),
+        "restart_limits": set(),
+        "keep_secrets": {"arguments"},
         "table": {"modes", "arguments"},
         "replication": {"modes", "arguments", "table"},
-        "node": {"modes", "idle_page", "types", "arguments", "table", "replication"},
+        "node": {
+            "modes",
+            "idle_page",
+            "restart_limits",
+            "keep_secrets",
+            "types",
+            "arguments",
+            "table",
+            "replication",
+        },
         "plugin": {"node"},
-        "session": {"modes", "idle_page", "types", "errors", "arguments"},
+        "session": {"modes", "idle_page", "restart_limits", "keep_secrets", "types", "errors", "arguments"},
         "recipes": {"modes", "types", "errors", "arguments", "session"},
         "client": {"modes", "types", "errors", "arguments", "session", "recipes"},
         "aio": {"modes", "types", "errors", "arguments", "session", "recipes", "client"},
@@ -50,7 +61,7 @@ PURE = (
     "vsync.errors", "vsync.node_list", "vsync.service", "vsync.settings", "vsync.helpers.text", "vsync.timing",
     "vsync.types", "vsync.limits", "vsync.helpers.shapes", "vsync.manual_membership", "vsync.health",
     "vsync.status", "vsync.helpers.lately", "vsync.transport.quality.loss", "vsync.transport.quality.size_probe",
-    "dlm.idle_page", "vsync.ipc.remote.lease", "vsync.helpers.arguments",
+    "dlm.idle_page", "dlm.restart_limits", "dlm.keep_secrets", "vsync.ipc.remote.lease", "vsync.helpers.arguments",
     "dlm.modes", "dlm.types", "dlm.errors", "dlm.arguments", "dlm.table", "dlm.replication", "dlm.node",
 )  # fmt: skip
 FORBIDDEN = {
@@ -124,7 +135,7 @@ def test_imports_run_downwards(path: Path) -> None:
 
 #: The parts of ``dlm.node``. Each imports only those before it.
 NODE = (
-    "jobs", "locks", "failures", "lockspaces", "inspection", "operators", "notices", "node",
+    "jobs", "locks", "failures", "lockspaces", "inspection", "operators", "restarts", "notices", "node",
     "ordered_inputs", "requests", "service",
 )  # fmt: skip
 
