@@ -113,6 +113,21 @@ class TermBase(AnyHandle, Generic[H]):
         self.abandon()
         return lost, self._unlocks
 
+    async def _released_by(
+        self, lost: LockLost | None, unlocks: Sequence[Unlock], timeout: float | None = None
+    ) -> None:
+        """Without a quorum the node does not confirm the release, so the wait ends with the lease."""
+        held, session = self.held, self.held._session
+        if held.kept_until():  # the keeper ends that wait
+            await AnyHandle._released_by(self, lost, unlocks, timeout)
+            return
+        for reply, _ in unlocks:
+            while not await session.driver.wait(reply.done, session.lease_rest_s(), reply):
+                if session.clock_us() >= session.lease()[1]:
+                    break
+        if lost is not None:
+            raise lost
+
     def abandon(self) -> None:
         certain = self.held.loss_now() is None  # after a loss the node may not answer
         self.held._set_value(b"")

@@ -7,6 +7,7 @@ import pytest
 import dlm
 from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.requests import lock_requests
+from dlm.recipes.election import TermBase
 from dlm.session import breaking
 from dlm.session.keeping.keeper import Keeper
 from dlm.table.grants import kept_locks
@@ -79,6 +80,16 @@ def test_a_release_without_a_quorum_returns_after_the_keep_time(call):
     assert isinstance(result, dlm.NotConnected) if call == "write" else result is None
     stage.cluster.heal()
     stage.until(lambda: stage.locks.lockers[1].replica.open and len(stage.kept()) <= 1)
+
+
+@fails_with(reverted(TermBase._released_by, "break", "pass"))
+def test_a_leader_that_is_not_kept_can_resign_just_after_the_quorum_is_lost():
+    stage = KeepStage()
+    leader = stage.program(1)
+    term = stage.call(leader, leader.client.election("e").campaign)
+    stage.crash(2, 3)
+    assert term.valid
+    stage.until(stage.begin(leader, term.resign).ended, 2 * LEASE_S)
 
 
 @fails_with(reverted(lock_requests._require_unsealed, FIRST, "return"))
