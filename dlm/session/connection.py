@@ -170,6 +170,9 @@ class Connection:
             if self.session is not None and not self.session.closed:
                 former.add(self.session)
                 self.session.end_all("session_closed")
+                if self.moves:
+                    with contextlib.suppress(RuntimeError):  # a full socket would need the event loop
+                        self.session.post("farewell", {})
                 self.session.channel.close()
             self._reset()
             self.former = former

@@ -20,13 +20,15 @@ with locks.lock("stalled", on_lost=lambda held, reason: losses.append(reason)) a
     libc.getchar()
     if sys.argv[2] == "check":
         held.check()
+    if sys.argv[2] == "convert":
+        held.convert("PR", flags=dlm.Flag.PERSISTENT)
 if sys.argv[2] != "exit":
     locks.close()
 assert not losses, losses
 """
 
 
-@pytest.mark.parametrize("ending", ["check", "close", "exit"])
+@pytest.mark.parametrize("ending", ["check", "convert", "close", "exit"])
 def test_a_holder_that_keeps_the_gil_until_its_session_has_ended_loses_nothing(site, ending):
     command = [sys.executable, "-c", HOLDS_THE_GIL, site.url(*"abc"), ending]
     holder = site.stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE))
@@ -58,3 +60,16 @@ def test_a_lock_survives_a_restart_while_the_event_loop_is_blocked(site):
 
     asyncio.run(work())
     site.local("b").acquire("blocked", timeout=KEEP_MS / 2000).release()
+
+
+def test_the_next_event_loop_does_not_wait_for_a_lock_of_the_last_one(site):
+    locks = dlm.AsyncClient(site.url("a"))
+    first = asyncio.run(locks.acquire("loops"))
+    until(lambda: site.locks("b")["kept"])
+
+    async def again():
+        async with locks:
+            assert not first.valid
+            await locks.acquire("loops", timeout=KEEP_MS / 2000)
+
+    asyncio.run(again())

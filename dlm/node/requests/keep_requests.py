@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from dlm import arguments
 from dlm.arguments import BadArgument
 from dlm.keep_secrets import checked_secret, secret_from, ticket_of
 from dlm.modes import NL, NONE
+from dlm.node.jobs import WINDOW
 from dlm.node.locks.handles import BY_NODE, Handle, Request
 from dlm.node.locks.lock_shares import lock_size
 from dlm.node.node import LockNode
@@ -51,6 +54,13 @@ def _unkeep(service: LockNode, session: int, rid: int, args: Args) -> None:
         raise BadArgument("the lock is about to be kept", code="busy")
     service.stalled.forget(found)
     service.kept.step_back(found)
+    service.jobs.start(_reply_at_ring_speed(service, session, rid))
+
+
+def _reply_at_ring_speed(service: LockNode, session: int, rid: int) -> Iterator[int]:
+    """A job: delay the reply while many messages are queued, so that the client's next batch waits."""
+    if rid and len(service.replica.outbox) >= WINDOW:
+        yield from service.jobs.delivered()
     service.host.reply(session, rid, {})
 
 

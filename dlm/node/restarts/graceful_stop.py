@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from dlm.node.jobs import WINDOW
 from dlm.node.locks.handles import Sessions
 from dlm.node.locks.replies import Replies
 from dlm.replication.replica import Replica, State
@@ -73,7 +74,8 @@ class GracefulStop:
 
     def run(self) -> None:
         """Note the locks that were kept since the last call, and let the next clients move."""
-        if self._keeps_seen != self._replies.keeps:
+        is_busy = len(self._replica.outbox) >= WINDOW  # KEEPs may be queued behind other messages
+        if self._keeps_seen != self._replies.keeps or is_busy:
             self._keeps_seen, self._progress_at = self._replies.keeps, self._replica.now
         while self._queued and len(self._moving) < self.moving_together:
             session = next(iter(self._queued))

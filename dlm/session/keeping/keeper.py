@@ -19,6 +19,7 @@ from dlm.restart_limits import MAX_KEPT_PER_SESSION
 from dlm.session import replies
 from dlm.session.deadline import FOREVER, Deadline
 from dlm.session.flows import run
+from dlm.session.keeping.batches import Batches
 from dlm.session.keeping.keeps import REFUSALS, Keeps, oldest
 from dlm.session.keeping.kept import PASSING, STOPPING, Kept, State
 from dlm.session.keeping.moves import Moves
@@ -59,7 +60,7 @@ class Keeper:
         self._generation = 0  #: of the lease, at the last review
         self._tick_at = self._review_at = 0
         self._idle_ticks = 0
-        self._stepping_back: dict[Kept, None] = {}
+        self._stepping_back: Batches[Kept] = Batches(self.poll_soon, connection.changed)
         self._all_queued_in: Session | None = None  #: a stopping session whose locks are all kept or queued
         self._ready_in: Session | None = None  #: a stopping session for which nothing is left to do
 
@@ -122,6 +123,7 @@ class Keeper:
     async def make_ordinary(self, held: LockHandle, deadline: Deadline) -> None:
         """Stop keeping a lock that the program has not asked to keep, because it is about to become persistent."""
         session = held._session
+        held.loss_now()  # after a stall, the lock may exist only because the node has kept it
         held._choose_keep(False)  # first: either ``Keeps._attach`` reads this, or this finds the lock
         if (kept := self.locks.get(held.serial)) is not None:
             self.attend(kept)
@@ -175,12 +177,17 @@ class Keeper:
         self._exits = True
         if (session := self._connection.session) is not None and isinstance(session.channel, ThreadChannel):
             run(self.settle())
+        ordinary = oldest(session, MAX_KEPT_PER_SESSION) if session and session.seed and not session.closed else []
+        for note in ordinary:
+            note.keep = False  # first, as in ``make_ordinary``
+        ordinary = [note for note in ordinary if note.serial not in self.locks]  # the node would keep them (M12)
         for kept in self.locks.copy().values():
-            session = kept.place.session
-            if kept.doubt() is None and kept.state is State.HELD and session.channel.remote:
+            if kept.doubt() is None and kept.state is State.HELD and kept.place.session.channel.remote:
                 self.forget(kept)
-                with contextlib.suppress(RuntimeError):  # its event loop has ended
-                    session.post("unkeep", {"h": kept.note.serial})
+                ordinary.append(kept.note)
+        for note in ordinary:
+            with contextlib.suppress(RuntimeError):  # its event loop has ended
+                note.session.post("unkeep", {"h": note.serial})
 
     # -- the worker
 
@@ -206,7 +213,8 @@ class Keeper:
         ordinary, is_ready = self._step_back(now), self._is_ready(session)
         self.after_look()
         for kept in ordinary:
-            kept.place.session.post("unkeep", {"h": kept.note.serial})
+            reply = kept.place.session.request("unkeep", {"h": kept.note.serial})
+            reply.then(partial(self._stepping_back.answered, kept))
         if ordinary:
             connection.changed.notify()
         if is_ready:
@@ -252,7 +260,7 @@ class Keeper:
             case State.PARKED:
                 self.moves.batches.add(kept)
             case State.HELD if self._may_step_back(kept, now):
-                self._stepping_back[kept] = None
+                self._stepping_back.add(kept)
             case State.HELD:
                 self.keeps.queue_if_longer(kept)
 
@@ -296,12 +304,11 @@ class Keeper:
 
     def _step_back(self, now: int) -> list[Kept]:
         """Make locks ordinary that need not be kept any more, and return them. Moves are more urgent."""
-        if not self._stepping_back or not self.moves.batches.idle:
-            return []
-        candidates, self._stepping_back, ordinary = self._stepping_back, {}, []
-        for kept in candidates:
+        ordinary = []
+        for kept in self._stepping_back.next_batch() if self.moves.batches.idle else ():
             if kept.doubt() is None and kept.state is State.HELD and self._may_step_back(kept, now):
                 self.forget(kept)  # before the table does (M11)
+                self._stepping_back.sent(kept)
                 ordinary.append(kept)
                 self._all_queued_in = None
         return ordinary

@@ -4,6 +4,7 @@ import re
 from pathlib import Path
 
 from dlm.node.restarts.graceful_stop import GracefulStop
+from dlm.session.keeping.batches import BATCH
 from tests.dlm.keeping import FOREVER, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 from vsync.runtime.thread import STOP_S, leave_limit_s
@@ -28,6 +29,26 @@ def test_a_stop_that_needs_several_leases_loses_no_lock():
     stage.start(1)
     stage.until(lambda: not stage.kept())
     assert all(held.valid for held in handles)
+
+
+@fails_with(reverted(GracefulStop.run, " or is_busy", ""))
+def test_a_stop_right_after_an_undone_drain_waits_for_the_queued_messages():
+    stage = KeepStage()
+    program = stage.program(1)
+    handles = stage.call(program, program.client.all(*map(str, range(BATCH))).acquire)
+    more = stage.call(program, program.client.all(*"abcdefgh").acquire)
+    stage.call(program, lambda: more._session.call("drain", {"on": True}))
+    stage.until(lambda: more.kept)
+    let_go = stage.delay_messages(1)
+    stage.call(program, lambda: more._session.call("drain", {"on": False}))
+    stage.until(lambda: not handles.kept)
+    assert more.kept, "one batch at a time"
+    stage.cluster[1].leave()
+    stage.cluster.advance(2 * LEASE_S)
+    let_go()
+    stage.until(lambda: not stage.cluster[1].up)
+    assert handles.valid
+    assert more.valid
 
 
 def test_a_stalled_program_delays_the_stop_by_two_leases_at_most():

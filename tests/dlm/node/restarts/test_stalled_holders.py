@@ -91,6 +91,15 @@ def test_a_grant_to_a_waiter_on_a_dead_host_is_not_kept():
     stage.until(stage.waiter().ended, 2 * LEASE_S)
 
 
+@fails_with(reverted(Keeper.at_exit, "session.seed", "False"))
+def test_the_lock_of_a_program_that_is_slow_to_exit_is_not_kept():
+    stage = KeepStage()
+    holder, held = stage.holder(keep=None)
+    holder.client.connection.keeper.at_exit()
+    stage.cluster.advance(LEASE_S)
+    assert (held.valid, stage.locks.lockers[1].replies.keeps) == (True, 0)
+
+
 def test_a_client_may_ask_while_the_keep_of_its_node_is_in_flight():
     stage = KeepStage()
     holder, held = stage.holder(keep=None)

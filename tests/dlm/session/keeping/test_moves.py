@@ -87,6 +87,9 @@ def test_a_leader_that_is_not_kept_can_resign_just_after_the_quorum_is_lost():
     stage = KeepStage()
     leader = stage.program(1)
     term = stage.call(leader, leader.client.election("e").campaign)
+    rival = stage.program(2)
+    stage.begin(rival, rival.client.election("e").campaign)
+    stage.cluster.advance(LEASE_S / 4)
     stage.crash(2, 3)
     assert term.valid
     stage.until(stage.begin(leader, term.resign).ended, 2 * LEASE_S)
