@@ -1,7 +1,7 @@
 """A break waits for the keep time that the table has, whatever the holder's node believes."""
 
 from dlm.node.locks.taken_locks import TakenLocks
-from tests.dlm.keeping import LEASE_S, KeepStage
+from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 
 TRUSTS_THE_SESSION = reverted(TakenLocks._seal, "self._keep_time_in_table(handle)", "0")
@@ -16,7 +16,8 @@ def break_behind_a_partition(stage, holder, held):
 
 @fails_with(TRUSTS_THE_SESSION)
 def test_a_lock_that_was_resumed_before_the_first_view_of_a_node_with_an_empty_disk():
-    stage = KeepStage()
+    stage = KeepStage(keep_s=0)  # so the node cannot take the keep time from its file
+    stage.set_keep(KEEP_S)
     holder, held = stage.holder()
     stage.crash(1)
     stage.cluster[1].lose_disk()
