@@ -78,8 +78,9 @@ class Conversion(Reply):
         """True if an error says only that the session has the lock no longer. The table may have the new mode."""
         kept.doubt()
         stops = getattr(error, "code", "") == "lost" and self._session.root.phase == STOPPING
-        here = kept.place.session.root is self._session.root
-        self._refused_in = kept.place if here and (stops or self._channel_ended) else None
+        place = kept.place  # once, because the reader of the next session may replace it
+        here = place.session.root is self._session.root
+        self._refused_in = place if here and (stops or self._channel_ended) else None
         moved = kept.place.over or kept.moves != self._moves or not isinstance(error, RequestFailed)
         return bool(kept.keep_us and (stops or moved))
 

@@ -202,8 +202,8 @@ class Kept:
     def release(self, args: Mapping[str, Any]) -> Reply:
         """Send the unlock, now or after the next move. Return the reply that says whether the table has it."""
         may_write = self.lost in (None, *PASSING) and not self.release_at
+        self.keeper.releasing[self] = None  # first: the keeper drops a released lock that has no entry
         self.unlock = self.unlock or (args if may_write else {"h": self.note.serial, "ivvalblk": True})
-        self.keeper.releasing[self] = None
         if self._release_over:  # an earlier one; read after the entry, as ``settle`` may be running
             self.keeper.releasing.pop(self, None)
         if not self.unlock_sent:

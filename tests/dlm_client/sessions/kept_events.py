@@ -36,6 +36,7 @@ STORIES = [
     "remote acquire_kept: reset",
     "remote acquire_kept: reset release",
     "remote acquire_kept: reset convert",
+    "remote acquire_kept disconnect: release",
     "remote space acquire_kept: reset",
     "remote acquire: restart",
     "local acquire: drain",
@@ -66,7 +67,7 @@ class Trial:
         self.threads = Threads(self.program)
         self.client, self.other = self.program.client, self.observer.client
         self.held, self.calls, self.faults = None, [], []
-        self.stops_keeping = False  #: the program sends a request for that, which a reset may lose
+        self.stops_keeping = False  #: the program sends a request for that, which the end of the session may lose
         self.asked_to_keep = False
         self.may_lose = False  #: an event has given the lock a reason to be lost
         self.may_stay_parked = False  #: the program cannot know that the table has kept the lock, or cannot free it
@@ -89,6 +90,9 @@ class Trial:
 
     def wait(self):
         self.stage.cluster.advance(PAUSE_S)
+
+    def disconnect(self):
+        self.program.reset(goes_to=1)
 
     def space(self):
         self.client, self.other = (self.stage.open(each, "other") for each in (self.program, self.observer))
@@ -137,7 +141,11 @@ class Trial:
     def close(self):
         self.may_lose = self.stops_keeping = True
         daemon_may_be_down = not self.program.channel.remote and "restart" in self.events
-        if daemon_may_be_down or self.client is not self.program.client:  # closing a view waits for no move
+        is_view = self.client is not self.program.client  # closing one waits for no move
+        session = self.client.connection.session
+        has_ended = session.channel._closed or END in [frame for _, frame in session.channel._down.frames]
+        farewell_is_lost = has_ended and not session.closed
+        if daemon_may_be_down or is_view or farewell_is_lost:
             self.may_stay_parked = True
         self._call(self.client.close)
 
@@ -198,6 +206,7 @@ class Trial:
 
         if node.up and not node.leaving:
             self.program.goes_to = 2 if self.program.channel.remote else 1
+            self.may_stay_parked |= self.stops_keeping
             node.leave()
             start_again()
 
@@ -209,8 +218,11 @@ class Trial:
 
         def meanwhile():
             paused.append(place)
-            getattr(self, event)()
-            self.stage.cluster.advance(pause_s)
+            try:
+                getattr(self, event)()
+                self.stage.cluster.advance(pause_s)
+            except Violation as violation:  # the paused code must not get it
+                self.faults.append(str(violation))
             self.compare_with_table()
 
         self.threads.trace(place, meanwhile)

@@ -170,7 +170,8 @@ def test_a_story_reaches_the_code_that_it_is_for(story, function):
 
 
 def places_in(function, story, event):
-    return [place for place in kept_events.places_of(story, event) if place.function == function.__qualname__]
+    name = function.__code__.co_qualname  # that of a mutant lacks the class
+    return [place for place in kept_events.places_of(story, event) if place.function == name]
 
 
 def search(function, story, event):
@@ -210,3 +211,13 @@ def test_a_conversion_may_meet_a_move():
 @fails_with(reverted(Conversion._goes_on, "stops or self._channel_ended", "stops"))
 def test_a_conversion_is_not_repeated_on_a_channel_that_has_ended():
     search(Session.end_all, "remote acquire_kept: reset", "convert")
+
+
+@fails_with(reverted(Conversion._goes_on, "= place if here", "= kept.place if here"))
+def test_a_conversion_continues_if_the_move_overtakes_its_failure():
+    search(Conversion._goes_on, "remote acquire_kept: reset convert", "nothing")
+
+
+@fails_with(reverted(Kept.release, "may_write = ", "self.unlock = args\n    may_write = "))
+def test_closing_waits_for_a_release_that_another_thread_has_begun():
+    search(Kept.release, "remote acquire_kept disconnect: release", "close")
