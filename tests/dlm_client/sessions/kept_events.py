@@ -76,6 +76,10 @@ class Trial:
             getattr(self, step)()
             stage.until(self.calls_have_ended)
 
+    @property
+    def channel(self):
+        return self.client.connection.session.channel
+
     def calls_have_ended(self):
         return all(call.ended() for call in self.calls)
 
@@ -140,7 +144,7 @@ class Trial:
 
     def close(self):
         self.may_lose = self.stops_keeping = True
-        daemon_may_be_down = not self.program.channel.remote and "restart" in self.events
+        daemon_may_be_down = not self.channel.remote and "restart" in self.events
         is_view = self.client is not self.program.client  # closing one waits for no move
         session = self.client.connection.session
         has_ended = session.channel._closed or END in [frame for _, frame in session.channel._down.frames]
@@ -179,7 +183,7 @@ class Trial:
 
     def reset(self):
         """The connection ends. The node still reads the requests in flight, but their replies are lost."""
-        channel = self.program.channel
+        channel = self.channel
         is_kept = self.held is not None and self.held.kept_until()
         if self.stops_keeping or not (is_kept and channel.remote):
             self.may_lose = self.may_stay_parked = True
@@ -189,7 +193,7 @@ class Trial:
         """The program reaches no node until its keep time is over, and the observer has had the lock."""
         self.may_lose = self.may_stay_parked = True
         node, self.program.goes_to = self.program.goes_to, None
-        self.program.channel.hang_up()
+        self.channel.hang_up()
         self.reset()
         self.stage.cluster.advance(2 * KEEP_S)
         self.program.goes_to = node
@@ -205,7 +209,7 @@ class Trial:
                 self.stage.cluster.restart(1)
 
         if node.up and not node.leaving:
-            self.program.goes_to = 2 if self.program.channel.remote else 1
+            self.program.goes_to = 2 if self.channel.remote else 1
             self.may_stay_parked |= self.stops_keeping
             node.leave()
             start_again()
@@ -221,8 +225,8 @@ class Trial:
             try:
                 getattr(self, event)()
                 self.stage.cluster.advance(pause_s)
-            except Violation as violation:  # the paused code must not get it
-                self.faults.append(str(violation))
+            except Exception as error:  # noqa: BLE001 - the paused code might swallow it
+                self.faults.append(repr(error))
             self.compare_with_table()
 
         self.threads.trace(place, meanwhile)
