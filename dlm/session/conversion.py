@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 from weakref import ref
 
-from dlm.errors import LockBusy, NotConnected
+from dlm.errors import InvalidRequest, LockBusy, NotConnected
 from dlm.modes import ALTERNATIVES, is_down
 from dlm.session.deadline import Deadline
 from dlm.session.keeping.kept import STOPPING
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from dlm.session.handle import LockHandle
     from dlm.session.keeping.kept import Kept, Place
 
-__all__ = ["WRITERS", "Conversion", "both", "certain_mode"]
+__all__ = ["WRITERS", "Conversion", "both", "certain_mode", "checked_write"]
 
 WRITERS = (Mode.PW, Mode.EX)  #: the modes that may write the value block
 
@@ -138,6 +138,14 @@ class Conversion(Reply):
             self.withdrawing = False
             if not self._sent:
                 self.running = False
+
+
+def checked_write(old: Mode, new: Mode, wants_to_write: bool) -> bool:
+    """Return True if this conversion writes the value block. Raises ``InvalidRequest`` if it should, but cannot."""
+    writes = old in WRITERS and new <= old
+    if wants_to_write and not writes:
+        raise InvalidRequest(f"{old.name} to {new.name} does not write the value block", rule="L2")
+    return writes
 
 
 def both(a: Mode, b: Mode) -> Mode:

@@ -17,12 +17,13 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
+from dlm import arguments
 from dlm.errors import DLMError, InvalidRequest, LockLost, LockTimeout, NotConnected, NotHeld
 from dlm.idle_page import SLOTS
 from dlm.modes import COMPATIBLE
 from dlm.session import replies
 from dlm.session.any_handle import AnyHandle, Released, Unlock
-from dlm.session.conversion import WRITERS, Conversion, certain_mode
+from dlm.session.conversion import WRITERS, Conversion, certain_mode, checked_write
 from dlm.session.deadline import Deadline, Timeout
 from dlm.session.keeping.kept import PASSING, Kept
 from dlm.types.locks import NO_FLAGS, Flag, Mode, Outcome
@@ -287,11 +288,16 @@ class LockHandle(AnyHandle):
         replies.check_friendly(flags)
         self._require_unreleased("E8")
         self._raise_if_lost()
-        is_kept_by_default = self._keep is None and session.connection.keep is None
-        if flags & Flag.PERSISTENT and (is_kept_by_default or self._keep is False) and not self.converting:
-            await session.keeper.make_ordinary(self, deadline)
         args = {"h": self.serial, "mode": int(new), "blocking": self.tells, **flags.args()}
         args["noqueue"] = deadline.timeout == 0 or bool(flags & Flag.NOQUEUE)
+        if flags & Flag.PERSISTENT and not self._wants_keeping() and not self.converting:
+            # Check first, because an invalid conversion must leave the lock kept.
+            checked_write(self._mode, new, value is not None or invalidate)
+            with replies.refusing(self.name):
+                arguments.check_convert(args, self._mode, new, arguments.flags(args))
+            if value is not None:
+                self._set_value(value)
+            await session.keeper.make_ordinary(self, deadline)
         conversion = Conversion(self, new)
         unkept_nl = self._mode is Mode.NL and not self.kept_until()  # a node that stops refuses its conversion
         try:
@@ -332,9 +338,7 @@ class LockHandle(AnyHandle):
 
     def _block_for(self, old: Mode, new: Mode, value: bytes | str | None, invalidate: bool) -> dict[str, Any]:
         """Return the arguments that read the value block, or write it if the lock goes down from PW or EX."""
-        writes = old in WRITERS and new <= old
-        if (value is not None or invalidate) and not writes:
-            raise InvalidRequest(f"{old.name} to {new.name} does not write the value block", rule="L2")
+        writes = checked_write(old, new, value is not None or invalidate)
         if invalidate:
             self._value_dirty, self._value_valid = False, False
             return {"ivvalblk": True}

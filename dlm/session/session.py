@@ -11,7 +11,7 @@ import copy
 import logging
 import os
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Self
 
 from dlm.arguments import VALUE_LIMIT
@@ -180,6 +180,10 @@ class Session:
         except vsync_errors.NotConnected as error:
             reply.settle(None, error)
         return reply
+
+    def request_all(self, verb: str, requests: Sequence[tuple[Mapping[str, Any], Reply]]) -> None:
+        """Send several requests together."""
+        self.channel.request_all(SERVICE, verb, [(args, reply.settle) for args, reply in requests])
 
     def post(self, verb: str, args: Mapping[str, Any]) -> None:
         """Send a request without a reply. A closed channel is not an error, as its end released everything."""

@@ -1,6 +1,7 @@
 """Remote programs that stall right after a grant: in C code that holds the GIL, or in their event loop."""
 
 import asyncio
+import socket
 import subprocess
 import sys
 
@@ -51,12 +52,21 @@ def test_work_under_a_blocked_event_loop_is_not_reported_as_failed(site, keep):
     assert not asyncio.run(work()).lost
 
 
-def test_a_lock_survives_a_restart_while_the_event_loop_is_blocked(site):
+@pytest.mark.parametrize("buffer_is_full", [False, True])
+def test_a_lock_survives_a_restart_while_the_event_loop_is_blocked(site, buffer_is_full):
+    """Unread leases fill the usual socket buffer in about a minute."""
+
     async def work():
         async with dlm.AsyncClient(site.url(*"abc")) as locks, locks.lock("blocked") as held:
+            channel = held._session.channel
+            if buffer_is_full:
+                channel._tunnel._near.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1)
+            until(lambda: channel._tunnel._down or not buffer_is_full)
             assert site.cluster.leave("a") == 0
             until(lambda: site.locks("b")["parked"])
             assert held.valid
+            await held._session.driver.wait(lambda: channel.fileno() < 0, LONG_S, held._session.changed)
+            assert channel.end_code == "stopped", "the last frame has arrived, and so has the last lease"
 
     asyncio.run(work())
     site.local("b").acquire("blocked", timeout=KEEP_MS / 2000).release()

@@ -17,7 +17,7 @@ import os
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
 from typing import Any
@@ -85,6 +85,11 @@ class Channel(ABC):
             self._resolve(rid, None, NotConnected(self._closed))
         else:
             self._transmit(rid, service, verb, args)
+
+    def request_all(self, service: str, verb: str, requests: Sequence[tuple[Mapping[str, Any], OnReply]]) -> None:
+        """Send several requests as ``request`` does."""
+        for args, on_reply in requests:
+            self.request(service, verb, args, on_reply)
 
     def post(self, service: str, verb: str, args: Mapping[str, Any]) -> None:
         """Send a request that gets no reply. Raises ``NotConnected`` when the node is gone."""

@@ -10,7 +10,7 @@ import socket
 import struct
 import sys
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from vsync.errors import NotConnected, ProtocolError
@@ -18,7 +18,7 @@ from vsync.helpers.clock import boot_us
 from vsync.helpers.polling import new_poll
 from vsync.helpers.shapes import COUNT, either, fits
 from vsync.helpers.url import parse
-from vsync.ipc.channel import Channel, ThreadChannel
+from vsync.ipc.channel import Channel, OnReply, ThreadChannel
 from vsync.ipc.framing import PROTOCOL_VERSION, Decoder, encode
 from vsync.ipc.lease_page import LeasePageError, LeasePageReader
 from vsync.ipc.shared_memory import POSSIBLE, MappedMemory
@@ -186,6 +186,19 @@ class SocketChannel(SocketBase, ThreadChannel):
                 whole = self._welcomed(greeted)
             except BlockingIOError:  # under eventlet ``recv`` waits, and ``recvmsg`` does not
                 self._socket.recv(1, socket.MSG_PEEK)
+
+    def request_all(self, service: str, verb: str, requests: Sequence[tuple[Mapping[str, Any], OnReply]]) -> None:
+        """Use one write. Each write gives up the GIL, which a busy thread then holds for milliseconds."""
+        self._check_fork()
+        frames = {}
+        for args, on_reply in requests:
+            rid = next(self._rids)
+            self._pending[rid], frames[rid] = (on_reply, True), encode([rid, service, verb, args])
+        if self._closed is None:  # read last, as in ``request``
+            self._writer.write(b"".join(frames.values()))
+            return
+        for rid in frames:
+            self._resolve(rid, None, NotConnected(self._closed))
 
     def _transmit(self, rid: int, service: str, verb: str, args: Mapping[str, Any]) -> None:
         self._writer.write(encode([rid, service, verb, args]))

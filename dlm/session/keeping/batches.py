@@ -6,10 +6,13 @@ Thousands of simultaneous requests would delay the node's other clients, and eac
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
-from typing import Generic, TypeVar
+from collections.abc import Callable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from vsync.ipc.reply import Signal
+from vsync.ipc.reply import Reply, Signal
+
+if TYPE_CHECKING:
+    from dlm.session.session import Session
 
 __all__ = ["BATCH", "Batches"]
 
@@ -24,6 +27,7 @@ class Batches(Generic[T]):
         self.size = BATCH  #: The simulator draws other values.
         self.queue: OrderedDict[T, None] = OrderedDict()
         self._in_flight: set[T] = set()
+        self._unsent: dict[Session, list[tuple[Mapping[str, Any], Reply]]] = {}
         self._wake = wake
         self._changed = changed
 
@@ -37,15 +41,22 @@ class Batches(Generic[T]):
         self.queue[item] = None
 
     def next_batch(self) -> Iterator[T]:
-        """Take items from the queue while there is room. The caller reports with ``sent`` what it sends."""
+        """Take items from the queue while there is room."""
         for _ in range(len(self.queue) if len(self._in_flight) <= self.size // 2 else 0):
             if len(self._in_flight) >= self.size:
                 return
             yield self.queue.popitem(last=False)[0]
 
-    def sent(self, item: T) -> None:
-        """Call this before the request is sent."""
+    def request(self, item: T, session: Session, args: Mapping[str, Any], reply: Reply) -> None:
+        """Add the request for an item to the current batch."""
         self._in_flight.add(item)
+        self._unsent.setdefault(session.root, []).append((args, reply))
+
+    def send(self, verb: str) -> None:
+        """Send the current batch."""
+        while self._unsent:
+            session, requests = self._unsent.popitem()
+            session.request_all(verb, requests)
 
     def answered(self, item: T) -> None:
         """Wake the keeper if it can send the next batch, or if this was the last reply."""

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import itertools
+import os
 import sys
 import weakref
 from collections.abc import Callable, Sequence
@@ -15,6 +17,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from dlm.errors import NotConnected
+from dlm.keep_secrets import SECRET_BYTES, secret_from
 from dlm.restart_limits import MAX_KEPT_PER_SESSION
 from dlm.session import replies
 from dlm.session.deadline import FOREVER, Deadline
@@ -24,6 +27,7 @@ from dlm.session.keeping.keeps import REFUSALS, Keeps, oldest
 from dlm.session.keeping.kept import PASSING, STOPPING, Kept, State
 from dlm.session.keeping.moves import Moves
 from vsync.ipc.channel import ThreadChannel
+from vsync.ipc.reply import Reply
 
 if TYPE_CHECKING:
     from dlm.session.connection import Connection
@@ -56,6 +60,7 @@ class Keeper:
         self._workers: list[Callable[[], None]] = []
         self._has_news = False
         self._exits = False
+        self._seed, self._secrets = os.urandom(SECRET_BYTES), itertools.count()
         # Only the worker uses the rest.
         self._generation = 0  #: of the lease, at the last review
         self._tick_at = self._review_at = 0
@@ -88,6 +93,10 @@ class Keeper:
         has_wishes = True in [bool(note.keep) for note in oldest(session, MAX_KEPT_PER_SESSION)]
         if self.locks or self.releasing or has_wishes or _keeps_by_default(session):
             self.wake()
+
+    def new_secret(self) -> bytes:
+        """Return a secret for one KEEP. ``os.urandom`` would give up the GIL for each lock."""
+        return secret_from(self._seed, next(self._secrets))
 
     def forget(self, kept: Kept) -> None:
         """The handle is an ordinary one from now on."""
@@ -157,7 +166,7 @@ class Keeper:
         if self.locks or self.releasing:
             self.wake()
 
-    async def settle(self) -> None:
+    async def settle(self, timeout: float = SETTLE_S) -> None:
         """Before the client ends: let moves and releases finish, so that no lock stays parked until it expires."""
         connection, session = self._connection, self._connection.session
         if session is None or session.foreign or connection.closed:
@@ -170,13 +179,13 @@ class Keeper:
             locks = [*self.locks.copy().values(), *self.releasing.copy()]
             return connection.failed_dials != failures or True not in [kept.is_in_transit() for kept in locks]
 
-        await session.driver.wait(is_settled, SETTLE_S, connection.changed, connection.dialed)
+        await session.driver.wait(is_settled, timeout, connection.changed, connection.dialed)
 
-    def at_exit(self) -> None:
+    def at_exit(self, deadline: Deadline = FOREVER) -> None:
         """Step back: a remote program that ends must not be waited for. Its last handlers still have the locks."""
         self._exits = True
         if (session := self._connection.session) is not None and isinstance(session.channel, ThreadChannel):
-            run(self.settle())
+            run(self.settle(deadline.within(SETTLE_S)))
         ordinary = oldest(session, MAX_KEPT_PER_SESSION) if session and session.seed and not session.closed else []
         for note in ordinary:
             note.keep = False  # first, as in ``make_ordinary``
@@ -210,12 +219,10 @@ class Keeper:
         self.moves.send_batch(session, now)
         if not self._exits:
             self.keeps.send_batch(session)
-        ordinary, is_ready = self._step_back(now), self._is_ready(session)
+        has_stepped_back, is_ready = self._step_back(now), self._is_ready(session)
         self.after_look()
-        for kept in ordinary:
-            reply = kept.place.session.request("unkeep", {"h": kept.note.serial})
-            reply.then(partial(self._stepping_back.answered, kept))
-        if ordinary:
+        if has_stepped_back:
+            self._stepping_back.send("unkeep")
             connection.changed.notify()
         if is_ready:
             self._let_node_stop(session)
@@ -302,16 +309,17 @@ class Keeper:
         is_wanted = (session.channel.remote or session.phase) if choice is None else choice
         return not is_wanted and now < session.lease()[1] and not (held is not None and held.converting)
 
-    def _step_back(self, now: int) -> list[Kept]:
-        """Make locks ordinary that need not be kept any more, and return them. Moves are more urgent."""
-        ordinary = []
+    def _step_back(self, now: int) -> bool:
+        """Make some locks ordinary that need not be kept any more, if no move is due. True if there were any."""
+        found = False
         for kept in self._stepping_back.next_batch() if self.moves.batches.idle else ():
             if kept.doubt() is None and kept.state is State.HELD and self._may_step_back(kept, now):
                 self.forget(kept)  # before the table does (M11)
-                self._stepping_back.sent(kept)
-                ordinary.append(kept)
-                self._all_queued_in = None
-        return ordinary
+                reply = Reply()
+                reply.then(partial(self._stepping_back.answered, kept))
+                self._stepping_back.request(kept, kept.place.session, {"h": kept.note.serial}, reply)
+                found, self._all_queued_in = True, None
+        return found
 
     # -- a stopping node
 
@@ -345,8 +353,9 @@ _keepers: weakref.WeakValueDictionary[int, Keeper] = weakref.WeakValueDictionary
 
 @atexit.register
 def _at_exit() -> None:
+    deadline = Deadline(SETTLE_S)
     for reference in _keepers.valuerefs():  # a copy, made in one step
         if (keeper := reference()) is not None:
-            keeper.at_exit()
+            keeper.at_exit(deadline)
     if _keepers and (tunnel := sys.modules.get("vsync.ipc.remote.tunnel")):  # only remote clients load it
         tunnel.flush()

@@ -9,12 +9,10 @@ from __future__ import annotations
 
 import itertools
 import logging
-import os
 from collections.abc import Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from dlm.keep_secrets import SECRET_BYTES
 from dlm.restart_limits import MAX_KEPT_PER_SESSION
 from dlm.session.keeping.batches import Batches
 from dlm.session.keeping.kept import Kept, State
@@ -72,11 +70,11 @@ class Keeps:
             if (kept := self._keeper.locks.get(serial)) is not None:
                 if kept.state is State.HELD and _wanted_us(kept) > kept.keep_us:
                     # A new secret, because KEEP resets the move number (M13).
-                    kept.next_secret, kept.asking = os.urandom(SECRET_BYTES), Reply()
-                    self.batches.sent(serial)
-                    self._send(kept, kept.next_secret)
+                    kept.next_secret, kept.asking = self._keeper.new_secret(), Reply()
+                    self._send(kept, kept.next_secret, in_batch=True)
             elif (note := session.registered.get(serial)) is not None:
                 self.keep(note, in_batch=True)
+        self.batches.send("keep")
 
     # -- in any thread
 
@@ -92,9 +90,7 @@ class Keeps:
             if not self._attach(kept):
                 kept.answered(None)  # another thread may wait for it
                 return None
-            if in_batch:
-                self.batches.sent(note.serial)
-            self._send(kept, kept.secret)
+            self._send(kept, kept.secret, in_batch=in_batch)
         except BaseException:  # an interrupt; without a request, no reply would ever end ``asking``
             if self._keeper.locks.get(note.serial) is new and not new.asked_us:
                 self._keeper.forget(new)
@@ -123,13 +119,16 @@ class Keeps:
         self._keeper.forget(kept)
         return False
 
-    def _send(self, kept: Kept, secret: bytes) -> None:
+    def _send(self, kept: Kept, secret: bytes, *, in_batch: bool) -> None:
         args: dict[str, Any] = {"h": kept.note.serial, "secret": secret}
         if limit := _limit_us(kept.note.keep):
             args["keep_us"] = limit
         kept.asked_us, reply = _wanted_us(kept), Reply()
         reply.then(partial(self._answered, kept, reply))
-        kept.place.session.request("keep", args, reply)
+        if in_batch:
+            self.batches.request(kept.note.serial, kept.place.session, args, reply)
+        else:
+            kept.place.session.request("keep", args, reply)
 
     # -- in the reader
 

@@ -9,7 +9,6 @@ So a move replaces the place in one step, and a late write to the former one doe
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
@@ -18,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from dlm.errors import NotConnected
 from dlm.idle_page import SLOTS
-from dlm.keep_secrets import SECRET_BYTES, secret_from
+from dlm.keep_secrets import secret_from
 from dlm.session.deadline import checked_timeout
 from vsync.ipc.reply import Reply
 
@@ -73,7 +72,7 @@ class Kept:
         session = note.session
         self.keeper = keeper
         self.note = note
-        self.secret = secret_from(session.seed, note.serial) if session.seed else os.urandom(SECRET_BYTES)
+        self.secret = secret_from(session.seed, note.serial) if session.seed else keeper.new_secret()
         self.next_secret: bytes | None = None  #: of a repeated KEEP whose result is not known (M13)
         self.asked_us = 0  #: the keep time that was last requested in this place
         self.keep_us = 0  #: from the reply to KEEP on (M1); until then the handle is an ordinary one

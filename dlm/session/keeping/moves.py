@@ -46,6 +46,7 @@ class Moves:
             for kept in self.batches.next_batch():
                 if kept.needs_resume() and (session := self._view(root, kept)) is not None:
                     self._resume(kept, session)
+            self.batches.send("resume")
 
     def _view(self, root: Session, kept: Kept) -> Session | None:
         """Return the session as a view for the lockspace of a lock. If that is not open, the lock has to wait."""
@@ -72,10 +73,9 @@ class Moves:
         kept.hang_ups = [*kept.hang_ups, session.channel.hang_up_watch()]
         kept.moves, kept.asking = kept.moves + 1, Reply()
         session.registered[note.serial] = note  # so that it hears of a loss there
-        self.batches.sent(kept)
         reply.then(partial(self._answered, kept, session, reply))
         args = {"space": note.space, "name": note.name, "h": note.serial, "secret": kept.secret, "move": kept.moves}
-        session.request("resume", args, reply)
+        self.batches.request(kept, session, args, reply)
 
     # -- in the reader
 

@@ -98,9 +98,21 @@ class Tunnel:
         finally:
             self.over = True
             with contextlib.suppress(OSError):
-                _send(self._near, self._down)
+                self._deliver_rest()
             hang_up(self._near)
             self._close()
+
+    def _deliver_rest(self) -> None:
+        """Wait until the channel takes the last frames. A blocked event loop needs their leases for kept locks."""
+        self._far.close()
+        self._idle = True
+        while self._down:
+            poll = new_poll()
+            poll.register(self._near, select.POLLIN | select.POLLOUT)
+            for _, events in poll.poll(LONGEST_WAIT_MS):
+                if events & ~select.POLLOUT and not self._near.recv(RECEIVE):
+                    return
+                _send(self._near, self._down)
 
     def _step(self) -> bool:
         """Wait, and move what can be moved. Return false when the channel has ended."""

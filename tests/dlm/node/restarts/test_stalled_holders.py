@@ -149,3 +149,13 @@ def test_a_lock_that_was_kept_by_default_can_become_persistent(kept_by):
     assert [
         each.orphan for each in stage.call(observer, lambda: observer.client.show("r", fresh=True)).holders
     ] == [True]
+
+
+@pytest.mark.parametrize(("value", "flags"), [("7", dlm.Flag(0)), (None, dlm.Flag.EXPEDITE)])
+def test_an_invalid_conversion_with_persistent_leaves_the_lock_kept(value, flags):
+    stage = KeepStage()
+    holder, held = stage.holder(mode="PR", keep=None)
+    stage.until(lambda: held.kept)
+    error = stage.call(holder, lambda: held.convert("EX", value=value, flags=flags | dlm.Flag.PERSISTENT))
+    assert isinstance(error, dlm.InvalidRequest)
+    assert held.kept
