@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 __all__ = ["BATCH", "Batches"]
 
 T = TypeVar("T")
-BATCH = 128  #: requests of one kind that a client has in flight
+BATCH = 512  #: requests of one kind that a client has in flight
 
 
 class Batches(Generic[T]):

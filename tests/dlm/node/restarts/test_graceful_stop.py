@@ -3,8 +3,8 @@
 import re
 from pathlib import Path
 
+from dlm.node.jobs import WINDOW
 from dlm.node.restarts.graceful_stop import GracefulStop
-from dlm.session.keeping.batches import BATCH
 from tests.dlm.keeping import FOREVER, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 from vsync.runtime.thread import STOP_S, leave_limit_s
@@ -35,7 +35,8 @@ def test_a_stop_that_needs_several_leases_loses_no_lock():
 def test_a_stop_right_after_an_undone_drain_waits_for_the_queued_messages():
     stage = KeepStage()
     program = stage.program(1)
-    handles = stage.call(program, program.client.all(*map(str, range(BATCH))).acquire)
+    handles = stage.call(program, program.client.all(*map(str, range(WINDOW))).acquire)
+    program.client.connection.keeper._stepping_back.size = WINDOW
     more = stage.call(program, program.client.all(*"abcdefgh").acquire)
     stage.call(program, lambda: more._session.call("drain", {"on": True}))
     stage.until(lambda: more.kept)
