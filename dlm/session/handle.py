@@ -192,6 +192,8 @@ class LockHandle(AnyHandle):
         generation, deadline = session.lease()
         if ended := session.root._closed or ("evicted" if generation > self.generation else None):
             self.mark_lost(ended, session)
+            if session is not self._session:  # it was kept and has moved meanwhile
+                return self._doubt()
             return self.lost_reason or (None if self.kept_until() else ended)  # it may just have been kept
         if session.marks[self.serial % SLOTS] == -self.serial:
             self.mark_lost("broken")
@@ -506,7 +508,11 @@ class LockHandle(AnyHandle):
 
     def mark_lost(self, reason: str, session: Session | None = None) -> None:
         """Note that the lock is lost in a session, by default in its current one. A kept lock may outlive that."""
-        if (kept := self._kept) is None or not kept.outlives(reason, session or self._session):
+        kept = self._kept  # before the session: a lock moves first, and then becomes ordinary again
+        has_moved_on = session is not None and session.root is not self._session.root
+        if has_moved_on and reason in PASSING:
+            return
+        if kept is None or not kept.outlives(reason, session or self._session):
             self._lose(reason)
 
     def _lose(self, reason: str | None) -> None:

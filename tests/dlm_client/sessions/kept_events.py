@@ -39,6 +39,7 @@ STORIES = [
     "remote acquire_kept disconnect: release",
     "remote space acquire_kept: reset",
     "remote acquire: restart",
+    "local acquire: check",
     "local acquire: drain",
     "local acquire drain wait: undrain",
     "local acquire: restart",

@@ -147,7 +147,7 @@ def test_a_kept_lock_stands_any_event_at_any_line(story):
     rng, found = Random(f"{source_seed()} {story}"), []
     for event in kept_events.EVENTS:
         places = kept_events.one_visit_per_line(kept_events.places_of(story, event), rng.random())
-        for place in rng.sample(places, KEPT_TRIALS):
+        for place in rng.sample(places, min(KEPT_TRIALS, len(places))):
             found += kept_events.faults_of(story, event, place, rng.choice(kept_events.PAUSES_S))
     assert found == []
 
@@ -185,7 +185,17 @@ def search(function, story, event):
 
 @fails_with(reverted(Kept.outlives, "place.session.root is not session.root", "False"))
 def test_a_slow_reader_does_not_end_a_lock_that_has_moved():
-    search(Session.end_all, "remote acquire_kept: reset", "nothing")
+    search(LockHandle.mark_lost, "remote acquire_kept: reset", "nothing")
+
+
+@fails_with(reverted(LockHandle.mark_lost, "if has_moved_on and", "if False and"))
+def test_a_slow_reader_does_not_end_a_lock_that_has_moved_and_is_ordinary_again():
+    search(Session.end_all, "local acquire: restart", "nothing")
+
+
+@fails_with(reverted(LockHandle._doubt, "session is not self._session", "False"))
+def test_a_check_does_not_fail_because_a_whole_restart_overtakes_it():
+    search(LockHandle._doubt, "local acquire: check", "restart")
 
 
 @fails_with(reverted(Keeper.make_ordinary, "self.locks.get(held.serial)", "None"))
