@@ -103,10 +103,8 @@ class HolderRules:
 
     def check(self, handle: Believed) -> None:
         """Check that no other valid handle is incompatible with this one now. Raises ``Violation``."""
-        if not handle.valid():
-            return
         for other in self._believed.get(handle.name, ()):
-            if other is not handle and not COMPATIBLE[other.mode][handle.mode] and other.valid():
+            if other is not handle and not COMPATIBLE[other.mode][handle.mode] and other.valid() and handle.valid():
                 held = [f"{x} holds {NAMES[x.mode]} with fence {fence_text(x.fence)}" for x in (handle, other)]
                 raise Violation("GRANT-Q2", f"{handle.name!r}: {' while '.join(held)}")
 

@@ -7,8 +7,6 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from dlm.session.handle import LockHandle
-from dlm.session.keeping.kept import PASSING
-from dlm.testing.programs.losses import cause
 from dlm.testing.simulated_clients import join_name
 
 if TYPE_CHECKING:
@@ -20,22 +18,21 @@ _NO_KEEPER: Any = SimpleNamespace(attend=bool)
 
 
 def would_be_valid(held: LockHandle) -> bool:
-    """Return what ``held.valid`` would say now.
+    """Return what ``held.valid`` would say now."""
+    return held._granted and not held.released and _loss_now(held) is None
 
-    That property remembers a loss that it sees, and that the program was told. A program that does not look has no
-    such help, so the rules ask a copy.
+
+def _loss_now(held: LockHandle) -> str | None:
+    """Return why a handle is not valid.
+
+    A handle remembers a loss that it sees. A program that does not look has no such help, so the rules ask a copy.
     """
     twin = object.__new__(type(held))
     vars(twin).update(vars(held), observed=False)
     if held._kept is not None:
         twin._kept = kept = copy(held._kept)
         kept.place, kept.keeper = copy(kept.place), _NO_KEEPER
-    note = held._session.registered.get(held.serial)
-    told = note is not None and note.told
-    valid = twin.valid
-    if note is not None:
-        note.told = told
-    return valid
+    return twin.loss_now()
 
 
 class Belief:
@@ -49,23 +46,46 @@ class Belief:
         self.node: int = welcome["node"]["id"]
         self.lock: tuple[int, int] = welcome["session"], held.serial
         self.fence = 0  #: the last one that the rules have judged
+        self.since = program.process.scheduler.now
+        self.kept_until = 0  #: The latest end of its keep time that was seen, by the program's clock.
+        self.asked_to_keep = held._wants_keeping() and self.may_be_kept()
         self._counted: set[str] = set()
+        self._loss = _loss_now(held)
+
+    def is_kept(self) -> bool:
+        """True if the handle counts on a keep time, or did so when it was lost."""
+        return self.held._kept is not None and bool(self.held._kept.keep_us)
+
+    def was_resumed(self) -> bool:
+        """True if the lock has moved to another session."""
+        return "resumed" in self._counted
+
+    def may_be_kept(self) -> bool:
+        """False if the program or the cluster's settings rule that out."""
+        return self.held._keep is not False and bool(self.held._session.root.keep_us)
+
+    def new_loss(self) -> str | None:
+        """Return the reason if the handle has been suspended or lost since the last call."""
+        held, program = self.held, self.program
+        if self._loss not in (None, "lease") or program.is_catching_up():
+            return None
+        until = held.kept_until()
+        self.kept_until = until or self.kept_until
+        has_time_left = program.clock() < (until or held._session.lease()[1])
+        before, self._loss = self._loss, held.lost_reason if has_time_left else _loss_now(held)
+        return self._loss if self._loss != before else None
 
     def news(self) -> list[str]:
         """Return what has happened to a kept lock for the first time, for the counts of a run."""
-        held, kept = self.held, self.held._kept
-        found = {"kept"} if held.kept_until() else set()
-        if kept is not None and kept.resumed and not kept.lost:
-            found.add("resumed")
-        if found and held.lost_reason is not None:
-            found.add("lost")
-        if "kept" in self._counted and kept is None:
-            found.add("ordinary again")
-        found, self._counted = found - self._counted, found | self._counted
-        if "lost" in found and kept is not None:
-            why = cause(self.program, kept) if held.lost_reason in PASSING else held.lost_reason
-            found = found - {"lost"} | {f"kept lock lost: {why}"}
-        return sorted(found)
+        kept = self.held._kept
+        if kept is None:
+            state = "ordinary again" if self._counted else ""
+        else:
+            state = "" if not kept.keep_us else "resumed" if kept.resumed and not kept.lost else "kept"
+        if not state or state in self._counted:
+            return []
+        self._counted.add(state)
+        return [state]
 
     @property
     def mode(self) -> int:

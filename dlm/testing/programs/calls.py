@@ -46,10 +46,13 @@ XIDS = (1, 2)  #: so few that programs meet in them
 class RandomCalls:
     """One task. ``run`` is its flow."""
 
+    slowness = 1  #: its pauses, as a multiple of the usual ones
+
     def __init__(self, program: Program) -> None:
         self.program = program
         self.held: list[AsyncHandle] = []
         self.call = ""  #: the one that it makes now
+        self.release_began: int | None = None  #: if that is a release
         self._world, self._habits, self._rng = program.world, program.world.habits, program.rng
         self._spaces: dict[str, AsyncClient] = {}
         self._last: tuple[str, bytes, Mode, bool | None] | None = None
@@ -58,7 +61,7 @@ class RandomCalls:
         """Act until the faults end."""
         process, rng = self.program.process, self._rng
         while True:
-            await process.sleep(1 + int(rng.expovariate(1 / self._habits.interval)))
+            await process.sleep(1 + int(rng.expovariate(1 / (self.slowness * self._habits.interval))))
             if self._world.over or self.program.client.connection.closed:
                 break
             try:
@@ -76,7 +79,13 @@ class RandomCalls:
         await self.release_all()
 
     async def release_all(self) -> None:
-        """Release what the task holds, also a lock that is being converted."""
+        """Release what the task holds, also a lock that is being converted.
+
+        The break of a kept lock has to end without the holder's help, or a release would hide that it hangs.
+        """
+        breaking = self._world.breaking
+        while any(each.name in breaking and each.is_kept() and each.valid() for each in self.program.beliefs):
+            await self.program.process.sleep(self._habits.interval)
         while self.held:
             with suppress(errors.LockLost, errors.NotHeld):
                 await self.held.pop().release()
@@ -96,7 +105,8 @@ class RandomCalls:
         elif self._spaces and self._happens(0.02):
             self._world.met["space closed"] += 1
             self.call = "close() of a lockspace"
-            await self._spaces.pop(rng.choice(sorted(self._spaces))).close()
+            self.program.closed_spaces.add(space := rng.choice(sorted(self._spaces)))
+            await self._spaces.pop(space).close()
         elif not self.held or (len(self.held) < MOST_HELD and self._happens(habits.nesting)):
             if self._happens(habits.recipes):
                 await self._recipe()
@@ -123,6 +133,14 @@ class RandomCalls:
         if self._happens(self._habits.flags):
             return await self.program.process.interrupted_after(self._moment(), call)
         return await call
+
+    async def _make_release(self, what: str, call: Flow[None]) -> None:
+        """Make a call that the rule RETURN limits."""
+        self.release_began = self._world.cluster.scheduler.now
+        try:
+            await self._make(what, call)
+        finally:
+            self.release_began = None
 
     def _moment(self) -> int:
         """Draw a time in µs: often so short that it ends while a reply is on its way."""
@@ -198,7 +216,7 @@ class RandomCalls:
         for flag in (*ANYWHERE, *more) if self._habits.flags else ():
             if self._rng.random() < self._habits.flags:
                 flags |= flag
-        return flags
+        return flags & ~Flag.PERSISTENT if self._habits.only_keepable else flags
 
     def _common(self) -> dict[str, Any]:
         """Draw the arguments that locks and multi-locks have in common."""
@@ -212,7 +230,8 @@ class RandomCalls:
 
     def _keep(self) -> bool | float | None:
         lease = self._world.cluster.options.timing.lease / SECOND
-        return self._rng.choice([True, True, True, lease, False]) if self._happens(self._habits.keeping) else None
+        choices = [True] if self._habits.only_keepable else [True, True, True, lease, False]
+        return self._rng.choice(choices) if self._happens(self._habits.keeping) else None
 
     # -- calls
 
@@ -314,20 +333,28 @@ class RandomCalls:
             return
         self.held.remove(held)
         if not isinstance(held, AsyncHeld) or held.mode not in WRITERS or not self._happens(self._habits.writing):
-            await self._make("release()", held.release(wait=self._happens(0.1)))
+            await self._make_release("release()", held.release(wait=self._happens(0.1)))
         elif self._happens(0.2):
-            await self._make("release(invalidate)", held.release(invalidate=True))
+            await self._make_release("release(invalidate)", held.release(invalidate=True))
         else:
             writer, certain = self._stamp(held), self._happens(0.7) and not held.converting
             held.value = writer.value
-            await self._make("release(value)", held.release(wait=certain))
+            await self._make_release("release(value)", held.release(wait=certain))
             if certain:
                 self._world.values.writes(writer)
 
     async def _break(self) -> None:
-        client, name = await self._client(self._space()), self._name()
-        self._world.takes_orphans(join_name(client.space_name, name))
-        self._world.met["broken"] += len(await self._make(f"break_lock({name!r})", client.break_lock(name)))
+        await self._break_name(await self._client(self._space()), self._name())
+
+    async def _break_name(self, client: AsyncClient, name: bytes) -> None:
+        world, key = self._world, join_name(client.space_name, name)
+        world.takes_orphans(key)
+        world.breaking.append(key)
+        try:
+            broken = await self._make(f"break_lock({name!r})", client.break_lock(name))
+        finally:
+            world.breaking.remove(key)
+        world.met["broken"] += len(broken)
 
     # -- callbacks
 

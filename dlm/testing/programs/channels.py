@@ -52,6 +52,16 @@ class SimChannel(Channel):
         end.send, end.go_on = self._down.send, self._up.go_on
         process.resumed.listeners = {self._down.go_on}
 
+    @property
+    def is_open(self) -> bool:
+        """True until the program has noticed the end of the connection."""
+        return self._closed is None
+
+    @property
+    def is_faulty(self) -> bool:
+        """True if the program's frames do not reach the node."""
+        return self.cut or not self._sending
+
     def hang_up(self) -> None:
         """Close the socket without a word, as the kernel does for a process that has ended."""
         if self._sending:

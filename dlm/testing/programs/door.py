@@ -32,8 +32,7 @@ class Door:
         self.open = True  #: the process runs
         self.ends: dict[int, NodeEnd] = {}  #: by session, until services hear of its end
         self.unsent: dict[int, NodeEnd] = {}
-        self.without_lease_at = 0  #: the last turn in which it gave none, by the scheduler; only with a keep time
-        self._locker = locker
+        self.locker = locker
         self._leases = Leases(locker.lease, locker.common_lease, lambda: node.core.config.timing, locker.own_leases)
 
     def admit(self, end: NodeEnd, who: Credentials) -> None:
@@ -57,11 +56,22 @@ class Door:
 
     def gives_leases(self) -> bool:
         """True if a lease that the service has given out still runs, published or not."""
-        return self._locker.lease(0)[1] > self.node.clock()
+        return self.locker.lease(0)[1] > self.node.clock()
+
+    def serves(self) -> bool:
+        """True if the node could resume a lock now: it has a working ring, the table, and no grace period."""
+        node, replica = self.node, self.locker.replica
+        if node.paused or node.leaving or node.state != "operational" or not self.gives_leases():
+            return False
+        return replica.open and node.clock() >= replica.lease.grace_until
+
+    def has_parked_locks(self) -> bool:
+        """True if ``dlm ls`` would show a parked lock."""
+        return any(not lock.key[0] for lock in self.locker.table.waits.kept)
 
     def wants_clients(self) -> bool:
         """False if a remote client should prefer another node."""
-        return self._locker.wants_clients()
+        return self.locker.wants_clients()
 
     def lets_leave(self) -> bool:
         """Dismiss the remote sessions. True when all of them are over."""

@@ -7,6 +7,8 @@ from random import Random
 from typing import Any
 
 from dlm.modes import CR, CW, EX, MODES, PR, PW
+from dlm.node.restarts.graceful_stop import MOVING_TOGETHER
+from dlm.session.keeping.batches import BATCH
 
 __all__ = ["CACHING", "CONVERTING", "Habits"]
 
@@ -55,6 +57,13 @@ class Habits:
     cut: float = 0.0  #: chance that the cable of such a program is cut or reset
     other_users: float = 0.0  #: share of programs that are not root
     other_clocks: float = 0.0  #: share of local programs whose clock is not their daemon's
+    holders: int = 0  #: tasks that hold one lock for long, per program of the busiest node; others have one
+    counting: float = 0.0  #: share of programs that have a counter open
+    keeping_clients: float = 0.0  #: share of programs that connect with ``keep=True``
+    one_address: float = 0.0  #: share of remote programs that know only one node
+    only_keepable: bool = False  #: no request is persistent, or limits its keep time
+    batch: int = BATCH  #: KEEP or RESUME requests that a client has in flight
+    moving_together: int = MOVING_TOGETHER  #: remote clients that leave a stopping node simultaneously
 
     @staticmethod
     def draw(seed: int, chaos: int, token: int, names: int) -> Habits:

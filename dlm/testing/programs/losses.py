@@ -1,34 +1,90 @@
-"""Why has a program lost a kept lock that nobody took from it? Only the counts of a run use this; it is no rule."""
+"""The rules that judge what programs lose, and how long they wait.
+
+HELD    A handle stays valid until its release, unless one of the ``excuses`` applies. A suspension counts as a loss.
+RETURN  A release returns within the keep time and a few leases, even if the quorum does not come back.
+
+Any other call that never returns breaks EVS-E26 at the end of the run.
+"""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Mapping
+from typing import Any
 
-from dlm.session.keeping.kept import Kept
+from dlm.testing.programs.beliefs import Belief
+from dlm.testing.programs.excuses import CLOSED, EXCUSES, Loss
+from dlm.testing.programs.incidents import Incidents
+from dlm.testing.programs.plugin import Programs
+from dlm.testing.table_watch import watch_table
+from vsync.testing.simulator.cluster import SimCluster
+from vsync.testing.simulator.host import SimNode
+from vsync.testing.simulator.plugin import Plugin
+from vsync.testing.violation import Violation
 
-if TYPE_CHECKING:
-    from dlm.testing.programs.program import Program
+__all__ = ["RETURN_LEASES", "LossRules"]
 
-__all__ = ["cause"]
+SAMPLES_PER_LEASE = 8
+RETURN_LEASES = 3  #: The rest of the last lease, and time to notice that the quorum is gone.
 
 
-def cause(program: Program, kept: Kept) -> str:
-    """Return the first cause that fits, at the moment of the loss."""
-    world, now = program.world, program.process.scheduler.now
-    lease = world.cluster.options.timing.lease
-    since = now - kept.keep_us - lease  # its last lease began about then
-    if program.stopped_until > since:
-        return "the holder was stopped"
-    if not kept.place.until:
-        return "healthy, the table no longer had it"
-    if program.clock() < kept.place.until:
-        return "healthy, its daemon closed the connection"
-    doors = [door for door in world.doors.values() if door.open and program.node in (None, door.node)]
-    serving = [door for door in doors if door.gives_leases() and not door.node.paused and not door.node.leaving]
-    if not doors:
-        return "healthy, no daemon ran for it"
-    if not serving:
-        return "healthy, no node gave it a lease"
-    if all(door.without_lease_at > now - lease for door in serving):
-        return "healthy, a node came back too late"
-    return "healthy, its cable was cut" if program.cut_at > since - lease else "healthy, it found a node too late"
+class LossRules(Plugin):
+    """HELD and RETURN for all programs of a run. With ``planned`` there are no faults, so nothing is excused."""
+
+    def __init__(self, world: Programs, planned: bool = False) -> None:
+        self._world = world
+        self._planned = planned
+        self._lease = world.cluster.options.timing.lease
+        self.incidents = Incidents(world)
+        world.on_belief = self._check_held
+
+    def begin(self, cluster: SimCluster) -> None:
+        """Start sampling."""
+        for door in self._world.doors.values():
+            self.started(door.node)
+        self._sample()
+
+    def started(self, node: SimNode) -> None:
+        """Watch whether the new process begins an empty table."""
+        watch_table(node.id, self._world.doors[node.id].locker, self.incidents.entered)
+
+    def asked(
+        self, node: SimNode, session: int, rid: int, service: str, verb: str, args: Mapping[str, Any]
+    ) -> None:
+        """Record a request."""
+        self.incidents.asked(session, rid, verb, args)
+
+    def reply(self, node: SimNode, session: int, rid: int, ok: bool, data: Any) -> None:
+        """Record a reply."""
+        self.incidents.answered(session, rid, ok, data)
+
+    def _sample(self) -> None:
+        self.incidents.sample()
+        for program in self._world.running:
+            for belief in program.beliefs:
+                self._check_held(belief)
+        self._check_returns()
+        self._world.cluster.scheduler.after(self._lease // SAMPLES_PER_LEASE, self._sample)
+
+    def _check_held(self, belief: Belief) -> None:
+        program = belief.program
+        if not program.process.alive or (reason := belief.new_loss()) is None:
+            return
+        self.incidents.sample()
+        loss = Loss(belief, reason, self.incidents)
+        allowed = (CLOSED,) if self._planned or program.must_not_lose else EXCUSES
+        excuse = next((excuse for excuse in allowed if excuse.applies(loss)), None)
+        if excuse is None:
+            lock = f"{'kept' if belief.is_kept() else 'ordinary'} lock {belief.name!r}"
+            raise Violation("HELD", f"{belief} has lost the {lock} ({reason}), and no guarantee allows that")
+        self._world.met[f"loss: {excuse.name}"] += 1
+
+    def _check_returns(self) -> None:
+        incidents = self.incidents
+        for program, tasks in self._world.running.items():
+            for calls in tasks:
+                if calls.release_began is None:
+                    continue
+                service_changed = min(incidents.served[program], incidents.unserved[program])
+                waited = incidents.now - max(calls.release_began, incidents.hindered(program), service_changed)
+                if waited > self._world.longest_keep + RETURN_LEASES * self._lease + program.longest_lag:
+                    raise Violation("RETURN", f"{program}: {calls.call} has not returned for {waited // 1000} ms")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from random import Random
 from typing import Any
 
@@ -14,6 +14,7 @@ from dlm.testing.programs.beliefs import Belief
 from dlm.testing.programs.calls import RandomCalls
 from dlm.testing.programs.door import Door
 from dlm.testing.programs.habits import Habits
+from dlm.testing.programs.lasting import Counting, Holding
 from dlm.testing.programs.program import Program
 from dlm.testing.rules import FenceRules, HolderRules, ValueRules
 from dlm.types.locks import Mode
@@ -52,6 +53,8 @@ class Programs(Plugin):
         self.running: dict[Program, list[RandomCalls]] = {}
         self.persistent: list[LockHandle] = []
         self.orphans: list[tuple[SimNode, str, bytes, Mode]] = []  #: what programs may have left
+        self.breaking: list[bytes] = []  #: the name of each ``break_lock`` in progress
+        self.on_belief: Callable[[Belief], object] = bool  #: called with each handle that may have changed
         self._holders = holders
         self._number = FIRST_NUMBER
         self._peopled: list[SimNode] = []
@@ -102,14 +105,33 @@ class Programs(Plugin):
             other_clock=chance() < habits.other_clocks,
         )
         for _ in range(habits.tasks):
-            self.running[program].append(calls := RandomCalls(program))
-            program.process.spawn(calls.run)
+            self.add_task(RandomCalls(program))
+        if habits.holders:
+            self._add_lasting_tasks(program)
+
+    def add_task(self, calls: RandomCalls) -> None:
+        """Start a task in its program."""
+        self.running[calls.program].append(calls)
+        calls.program.process.spawn(calls.run)
+
+    def _add_lasting_tasks(self, program: Program) -> None:
+        habits, rng = self.habits, self._rng
+        program.roams &= rng.random() >= habits.one_address
+        if rng.random() < habits.keeping_clients:
+            program.client.connection.keep = True
+        is_busy = program.home.id == 1 + self.cluster.options.seed % len(self.cluster.nodes)
+        names = range(2 * habits.holders + 2)  # so few that some have a waiter
+        for number in rng.sample(names, habits.holders if is_busy else 1):
+            self.add_task(Holding(program, b"k%d" % number, leads=number % 6 == 0))
+        if rng.random() < habits.counting:
+            self.add_task(Counting(program, b"c%d" % rng.randrange(2)))
 
     # -- hooks of the simulator
 
     def begin(self, cluster: SimCluster) -> None:
         """Keep the cluster."""
         self.cluster = cluster
+        self.longest_keep = cluster.options.timing.keep  #: of all settings so far
         self.serves_remote = bool(self.habits.remote)
         self._rng = Random(f"programs/{cluster.options.seed}")
 
@@ -117,6 +139,7 @@ class Programs(Plugin):
         """Let the daemon accept sessions. Programs start with the first daemon of their host, and outlive it."""
         (locker,) = (service for service in node.services if isinstance(service, DlmService))
         self.doors[node.id] = Door(node, locker)
+        locker.graceful_stop.moving_together = self.habits.moving_together
         if node not in self._peopled:
             self._peopled.append(node)
             for _ in range(self.habits.programs):
@@ -140,6 +163,18 @@ class Programs(Plugin):
             return False
         return not (self.running and node.id in self.doors and self.doors[node.id].gives_leases())
 
+    def asked(
+        self, node: SimNode, session: int, rid: int, service: str, verb: str, args: Mapping[str, Any]
+    ) -> None:
+        """Count the requests that meet a queue."""
+        if verb == "move_turn" and (door := self.doors.get(node.id)):
+            is_full = len(door.locker.graceful_stop._moving) >= self.habits.moving_together
+            self.met["client waits for its turn to move"] += is_full
+        elif verb in ("keep", "resume"):
+            for keeper in [each.client.connection.keeper for each in self.running if session in each.sessions]:
+                batches = keeper.keeps.batches if verb == "keep" else keeper.moves.batches
+                self.met[f"{verb.upper()} waits for its batch"] += bool(batches.queue)
+
     def reply(self, node: SimNode, session: int, rid: int, ok: bool, data: Any) -> None:
         """Queue a reply for the end of the turn."""
         if session > FIRST_NUMBER and (end := self.doors[node.id].ends.get(session)):
@@ -149,6 +184,8 @@ class Programs(Plugin):
         """Queue a push for the end of the turn."""
         if session > FIRST_NUMBER and (end := self.doors[node.id].ends.get(session)):
             end.push(service, kind, data, {})
+            if kind == "kept":
+                self.met["kept by the node"] += 1
             if kind in ("lost", "space_lost") and not self.over and self._rng.random() < self.habits.stop_at_loss:
                 for program in self.running:
                     if program.channel is not None and program.channel.end is end:
@@ -157,8 +194,6 @@ class Programs(Plugin):
     def carried_out(self, node: SimNode) -> None:
         """End the daemon's turn."""
         if door := self.doors.get(node.id):
-            if self.cluster.options.timing.keep and not door.gives_leases():
-                door.without_lease_at = self.cluster.scheduler.now
             door.end_turn()
 
     def settle(self, cluster: SimCluster) -> None:
@@ -173,7 +208,7 @@ class Programs(Plugin):
     def patience(self, cluster: SimCluster) -> int:
         """A frame that was sent before may still be late, and a cable may still be cut."""
         cut = 6 * cluster.options.longest_lease if self.serves_remote else 0
-        kept = 4 * (cluster.options.timing.keep + cluster.options.longest_lease) * bool(cluster.options.timing.keep)
+        kept = 4 * (self.longest_keep + cluster.options.longest_lease) * bool(self.longest_keep)
         # The client's own pauses are not scaled.
         return self.habits.late + cut + kept + 200_000 * bool(self.running)
 

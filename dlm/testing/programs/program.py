@@ -43,6 +43,11 @@ class Program:
         self.process = Process(world.cluster.scheduler, rng, self.judge)
         self.channel: SimChannel | None = None  #: the latest one
         self.beliefs: list[Belief] = []
+        self.sessions: list[int] = []  #: the numbers of all that it has had
+        self.closed_spaces: set[str] = set()
+        self.longest_lag = lag
+        self.roams = remote  #: it knows the addresses of all nodes
+        self.must_not_lose = False  #: no loss of a lock is excused
         self.stopped_until = self.cut_at = -HOUR  #: of the last time, by the scheduler
         self._timing = timing = world.cluster.options.timing
         self._way = rng.choice([200, timing.lease // 50]) if remote else SOCKET_US
@@ -58,6 +63,7 @@ class Program:
         )
         connection.clock_us, connection.jitter = self.clock, Random(self.pid).random
         connection.moves = bool(timing.keep)
+        connection.keeper.keeps.batches.size = connection.keeper.moves.batches.size = world.habits.batch
         self.client = AsyncClient.__new__(AsyncClient)  # its own constructor would choose asyncio and a socket
         ClientBase.__init__(self.client, connection, "default", True)
 
@@ -69,10 +75,17 @@ class Program:
         host = self.node.clock()
         return host + self._ahead + (host - self._since) * self._ppm // MILLION
 
+    def _best_nodes(self) -> list[SimNode]:
+        """A real client tries all addresses, and prefers a node that grants locks. Only kept locks depend on that."""
+        doors = self.world.doors.values() if self._timing.keep else ()
+        listening = [door for door in doors if not (door.node.leaving or door.node.paused)]
+        granting = [door for door in listening if door.wants_clients() and door.gives_leases()]
+        return [door.node for door in granting or listening] or list(self.world.cluster.nodes.values())
+
     async def _connect(self) -> SimChannel:
         rng, world = self.rng, self.world
-        if self.node is None and (self.channel is not None or not self.home.up):
-            self.home = rng.choice(list(world.cluster.nodes.values()))
+        if self.roams and (self.channel is not None or not self.home.up):
+            self.home = rng.choice(self._best_nodes())
         door = world.doors.get(self.home.id)
         if door is None or not door.open or door.node is not self.home or (self.node is None and self.home.leaving):
             raise NotConnected("no daemon listens", url=URL)
@@ -86,6 +99,7 @@ class Program:
             slack = rng.randint(0, self._timing.lease // 4) if self._other_clock else 0
             around = self.clock() - slack, self.clock() + slack
             self.channel = LocalChannel(seat, door, number, rng.random() < 0.9, *around, not self._other_clock)
+        self.sessions.append(number)
         pid = 0 if self.node is None else self.pid
         who = Credentials(pid, self.uid, self.uid, f"program{self.pid}", self.channel.shared, strict=True)
         self.process.scheduler.after(0, door.admit, self.channel.end, who)
@@ -105,10 +119,22 @@ class Program:
         """Show the rules all handles as they are now. Raises ``Violation``."""
         if self.beliefs:
             for belief in self.beliefs:
-                self.world.met.update(belief.news())
+                for state in belief.news():
+                    self.world.met[state] += 1
+                self.world.on_belief(belief)
             self.beliefs = [belief for belief in self.beliefs if not belief.over]
             for belief in self.beliefs:
                 self.world.judge(belief)
+
+    def time_to_resume(self) -> int:
+        """Return the µs that it may need to resume its locks at a working node: a lease, and a trip per batch."""
+        options, keeper = self.world.cluster.options, self.client.connection.keeper
+        trip = 2 * options.nodes * options.links.delay_high + 2 * self._way + self.longest_lag
+        return self._timing.lease + trip * (1 + max(len(keeper.locks), len(self.beliefs)) // self.world.habits.batch)
+
+    def is_catching_up(self) -> bool:
+        """True during a stall and just after it. A real handle reads the waiting frames before it reports a loss."""
+        return self.process.scheduler.now <= self.stopped_until + 2 * self._way
 
     # -- what the world does to it
 

@@ -17,9 +17,9 @@ from types import ModuleType
 
 from vsync.limits import Limit
 
-__all__ = ["TINY", "Budgets", "draw_budgets", "shrunk"]
+__all__ = ["SHORT_PAUSES", "TINY", "Budgets", "draw_budgets", "shrunk"]
 
-Budgets = Mapping[str, int | Limit]
+Budgets = Mapping[str, float | Limit]
 
 TINY: dict[str, tuple[int | Limit, ...]] = {
     # work in portions
@@ -88,6 +88,13 @@ TINY: dict[str, tuple[int | Limit, ...]] = {
     "dlm.table.protocol.MAX_PER_USER": (1,),
     "vsync.limits.LOCKS": (Limit("locks", 4, 6),),
     "vsync.limits.LOCK_MEMORY": (Limit("bytes of lock memory", 12_000, 20_000),),
+}
+
+#: The client's pauses between attempts to connect, in seconds. The real ones would outlast a simulated keep time.
+SHORT_PAUSES: Budgets = {
+    "dlm.session.connection.RETRY_S": 0.025,
+    "dlm.session.connection.LONGEST_RETRY_S": 0.15,
+    "dlm.session.keeping.moves.LONGEST_PAUSE_S": 0.04,
 }
 
 

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Sequence
 from functools import partial
 
+from dlm.testing.swarm import rare_states
 from dlm.testing.swarm.plan import draw_plan
 from dlm.testing.swarm.run import run_seed
 from vsync.helpers.option_types import SEED
@@ -18,7 +19,7 @@ PROG = "python -m dlm.testing.swarm"
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the command. Return 0 if no seed has broken a rule."""
+    """Run the command. Return 0 if no seed has broken a rule, and a large run has reached all rare states."""
     parser = argparse.ArgumentParser(prog=PROG, description="Run short simulations of everything around locks.")
     add_seed_options(parser, 200)
     parser.add_argument("--seed", type=SEED, metavar="N", help="run this seed alone, and show its plan")
@@ -34,11 +35,11 @@ def main(argv: Sequence[str] | None = None) -> int:
         if outcome.rule:
             failed.append(outcome.seed)
             print(f"seed {outcome.seed}: {outcome.text}", flush=True)
-    for what in sorted(met) if args.kept else ():
-        if what.startswith(("kept", "resumed", "ordinary")):
-            print(f"{met[what]:8} {what}")
+    gaps = rare_states.gaps(met)
+    if met[rare_states.KEPT_SEED]:
+        print("\n".join(rare_states.report(met) + gaps))
     again = f"{PROG}{' --kept' * args.kept} --seed"
     verdict = f"{len(failed)} with a violation; repeat one: {again} {failed[0]}" if failed else "no violation"
     work = f"{events} events, {granted} grants, {cpu / len(seeds):.3f} s CPU per seed"
     print(f"{len(seeds)} seeds, {work}, {verdict}")
-    return 1 if failed else 0
+    return 1 if failed or gaps else 0

@@ -12,11 +12,12 @@ from dlm.testing.swarm.budgets import Budgets, draw_budgets
 from vsync.testing.simulator.options import LinkOptions, Options, scaled
 from vsync.types import QuorumConfig
 
-__all__ = ["ACTS", "TIMING", "Plan", "draw_plan"]
+__all__ = ["ACTS", "KEEP_TIMES", "LEASE", "TIMING", "TOKEN", "Plan", "draw_plan"]
 
 #: Few rotations of an idle token and a short lease: a run spends its time on requests, not on waiting.
 TIMING = replace(scaled(0.1), hold=22_000, lease=150_000)
-TOKEN = TIMING.token
+TOKEN, LEASE = TIMING.token, TIMING.lease
+KEEP_TIMES = (2 * LEASE, 3 * LEASE, 5 * LEASE)  #: of seeds with episodes
 WARM = TOKEN // 3 + TIMING.lease  #: a new cluster grants nothing before
 
 #: What operators and clients do beside locking. Each is a method of ``Operators`` or ``SwarmClients``.
@@ -24,12 +25,18 @@ ACTS = (
     "release", "force", "tighten", "loosen", "close", "purge", "drain", "look", "record", "stop", "crash",
     "restart", "fence", "odd", "orphan", "burst", "damage",
 )  # fmt: skip
+#: Each is a method of ``Episodes``. Those that are listed twice are twice as likely.
+_OPERATIONS = ("restart", "restart", "drain_and_undo", "drain_and_restart", "change_and_restart")
+_MOVES = ("restart", "crash", "crash_after_confirmation", "crash_after_confirmation", "lose_disk", "lose_disk")
+_DISASTERS = ("break_kept", "break_kept", "lose_all_disks", "lose_quorum", "stall_after_grant")
 _PROGRAMS_ALONE = 0.06  #: the share of seeds that have only programs
 _KEPT = 0.15  #: the share of seeds that have a keep time
 _TAKE_OVER = 0.6  #: the share of seeds with the focus "force" that get the act "take_over" instead
 #: The share of seeds that have an act, if it is not the usual one.
 _SHARES = {"damage": 0.1, "restart": 0.05, "stop": 0.2, "crash": 0.2, "look": 0.5, "odd": 0.5}
 _USUAL = 0.3
+#: With these budgets a node has no room for the locks of another one, or needs the keep time to fetch the table.
+_TOO_TIGHT = ("vsync.limits.", "dlm.replication.state_transfer.", "dlm.replication.catch_up.")
 #: A short run has about ten acts. If all were equally likely, two that matter together would seldom meet.
 _FOCUSES = (
     (), ("odd", "look"), ("release",), ("force",), ("crash", "tighten"), ("crash", "release"), ("loosen",),
@@ -61,6 +68,8 @@ class Plan:
     owned: bool  #: the files name an owner of lockspace ``s``, so the nodes make it again
     agents: bool  #: the nodes have fence agents
     remote: bool  #: the nodes serve remote clients
+    episodes: tuple[str, ...] = ()  #: they replace the random faults and acts
+    planned: bool = False  #: nothing fails, so no lock may be lost
 
     @property
     def names(self) -> int:
@@ -75,7 +84,37 @@ class Plan:
 def draw_plan(seed: int, kept: bool = False) -> Plan:
     """Return the plan of a seed. Some have a keep time; with ``kept`` all."""
     rng = Random(f"swarm/keep/{seed}")
-    return _with_kept_locks(_draw(seed), rng) if rng.random() < _KEPT or kept else _draw(seed)
+    if rng.random() >= _KEPT and not kept:
+        return _draw(seed)
+    plan, kind = _with_kept_locks(_draw(seed), rng), rng.random()
+    return plan if kind < 0.2 else _with_episodes(plan, rng, planned=kind < 0.5)
+
+
+def _with_episodes(plan: Plan, rng: Random, planned: bool) -> Plan:
+    """Return a run in which only programs hold locks, and one thing happens at a time."""
+    assert plan.locks.programs is not None
+    ring = replace(
+        plan.ring, timing=replace(plan.ring.timing, keep=rng.choice([KEEP_TIMES[0], *KEEP_TIMES[:2]])), chaos=0,
+        links=replace(plan.ring.links, loss=0.0), fault_interval=10**9 * TOKEN, lost_disk=0.0, evidence=0.0,
+    )  # fmt: skip
+    programs = replace(plan.locks.programs, programs=1, late=min(plan.locks.programs.late, TOKEN // 10))
+    programs = replace(programs, holders=min(rng.choice([6, 10]), 4 * programs.batch), staying=0.95, end=programs.end / 3)
+    if programs.batch <= 2:  # each batch takes a trip round the ring, and all must fit into the keep time
+        programs = replace(programs, together=0.0, nesting=0.0, late=0)
+    if planned:
+        episodes = rng.choices(_OPERATIONS, k=2)
+        programs = replace(programs, stop=0.0, stop_at_loss=0.0, cut=0.0, breaking=0.0, only_keepable=True)
+    else:
+        episodes = [rng.choice(_MOVES), rng.choice(_DISASTERS)]
+        if rng.random() < 0.25:
+            episodes.insert(rng.randrange(2), "change_keep")
+    space = plan.locks.space._replace(fencing=False, recovery=False)
+    return replace(
+        plan, ring=ring, locks=replace(plan.locks, clients=0, programs=programs, space=space), start=WARM,
+        budgets={name: value for name, value in plan.budgets.items() if not name.startswith(_TOO_TIGHT)},
+        turn=TOKEN // 1000, walk=0, created=space, habit="", acts=(), focus=(), agents=False,
+        episodes=tuple(episodes), planned=planned,
+    )  # fmt: skip
 
 
 def _with_kept_locks(plan: Plan, rng: Random) -> Plan:
@@ -85,12 +124,14 @@ def _with_kept_locks(plan: Plan, rng: Random) -> Plan:
     ring = replace(
         plan.ring, nodes=max(plan.ring.nodes, 3), timing=replace(plan.ring.timing, keep=keep),
         crash=rng.choice([1, 2]), leave=rng.choice([1, 3, 6]), chaos=2 * keep + 3 * TOKEN,
-        fault_interval=TOKEN * rng.choice([1, 2, 3]),
+        fault_interval=TOKEN * rng.choice([1, 2, 3]), lost_disk=rng.choice([0.0, 0.0, 0.3]),
     )  # fmt: skip
     programs = replace(
         plan.locks.programs, programs=rng.choice([1, 2]), interval=TOKEN // rng.choice([2, 4]),
         remote=rng.choice([0.0, 0.5, 1.0]), cut=rng.choice([0.0, 0.03, 0.1]), keeping=rng.choice([0.0, 0.9, 0.9]),
         staying=rng.choice([0.7, 0.95, 0.98]), apart=rng.choice([0.5, 0.9]), breaking=rng.choice([0.0, 0.0, 0.05]),
+        tasks=1, holders=1, counting=rng.choice([0.0, 0.5]), keeping_clients=rng.choice([0.0, 0.5]),
+        one_address=rng.choice([0.0, 0.5, 1.0]), batch=rng.choice([1, 2, 128, 128]), moving_together=rng.choice([1, 1, 8]),
     )  # fmt: skip
     locks = replace(plan.locks, programs=programs, interval=3 * plan.locks.interval)
     if rng.random() < 0.7:  # with fencing or recovery no lock is kept

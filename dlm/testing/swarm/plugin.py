@@ -13,13 +13,16 @@ from dlm.modes import NONE
 from dlm.node.service import DlmService
 from dlm.table.lockspace_options import Options
 from dlm.testing.node_failures import sections
+from dlm.testing.programs.losses import LossRules
 from dlm.testing.random_clients import LockOptions, RandomClients
 from dlm.testing.reply_rules import EXPECTED
 from dlm.testing.rules import Believed, contents_of
 from dlm.testing.simulated_clients import Client, Handle, Operation, split_name
 from dlm.testing.swarm.clients import SwarmClients
+from dlm.testing.swarm.episodes import Episodes
 from dlm.testing.swarm.operators import Operators
 from dlm.testing.swarm.plan import Plan
+from dlm.testing.swarm.rare_states import KEPT_SEED
 from dlm.testing.swarm.recordings import Recordings
 from dlm.testing.workload import LockPlugin
 from vsync.service import Service
@@ -57,6 +60,13 @@ class SwarmPlugin(LockPlugin):
         self._operators = Operators(self, Random(f"swarm/operators/{self.plan.seed}"))
         self.recordings = Recordings(cluster, self._tables)
         cluster.trace.subscribe(Noted, self._noted)
+        assert self.programs is not None
+        self._losses, self.episodes = LossRules(self.programs, self.plan.planned), Episodes(self.plan, self.programs)
+        cluster.add(self._losses)
+        if self.plan.episodes:
+            cluster.add(self.episodes)
+        self.programs.met[KEPT_SEED] += bool(self.plan.ring.timing.keep)
+        self.programs.met["seed with planned operations only"] += self.plan.planned
 
     def _draw_clients(self, options: LockOptions) -> RandomClients:
         self.model = SwarmClients(self, self._rng)
@@ -151,7 +161,7 @@ class SwarmPlugin(LockPlugin):
 
     def damage(self, node: SimNode) -> None:
         """Change the checksum of one table. TABLE no longer holds in this run."""
-        self._tables.damaged = True
+        self._tables.damaged = self._losses.incidents.table_damaged = True
         self.lockers[node.id].table.history.rolling.add(("damage", node.id))
 
     # -- requests of model clients

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
-from dlm.testing.swarm.budgets import shrunk
+from dlm.testing.swarm.budgets import SHORT_PAUSES, shrunk
 from dlm.testing.swarm.plan import Plan, draw_plan
 from dlm.testing.swarm.plugin import SwarmPlugin
 from vsync.testing.faults.nemesis import Nemesis
@@ -50,12 +50,12 @@ def run_seed(seed: int, kept: bool = False) -> Outcome:
 def run_plan(plan: Plan) -> Outcome:
     """The same for a plan."""
     began, rule, text = time.process_time(), "", ""
-    with seldom_collected(), shrunk(plan.budgets):
+    with seldom_collected(), shrunk(plan.budgets), shrunk(SHORT_PAUSES if plan.ring.timing.keep else {}):
         swarm = SwarmPlugin(plan)
         cluster = SimCluster(options=plan.ring, plugins=[swarm], keep_events=1)
         try:
             with _watchdog(), _no_logged_errors():
-                _run(cluster, plan.start)
+                _run(cluster, swarm)
         except Violation as violation:
             rule, text = violation.rule, f"at {cluster.scheduler.now} µs: {violation}"
         except Exception as error:  # noqa: BLE001 - of a client or a rule; a hunt goes on with the next seed
@@ -100,12 +100,14 @@ def _watchdog() -> Iterator[None]:
         signal.signal(signal.SIGVTALRM, before)
 
 
-def _run(cluster: SimCluster, start: int) -> None:
-    options, nemesis = cluster.options, Nemesis(cluster)
+def _run(cluster: SimCluster, swarm: SwarmPlugin) -> None:
+    options, nemesis, start = cluster.options, Nemesis(cluster), swarm.plan.start
     for node in cluster.nodes.values():
         cluster.scheduler.at(0, node.start)
     cluster.scheduler.at(start + options.timing.token // 3, nemesis.begin)
     _advance(cluster, start + options.chaos)
+    while swarm.episodes.running:
+        _advance(cluster, options.timing.join)
     for plugin in cluster.plugins:
         plugin.settle(cluster)
     nemesis.mend()

@@ -1,0 +1,146 @@
+"""The cases in which a program may lose a lock. Each one quotes the sentence of docs/guarantees.md that allows it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from dlm.testing.programs.beliefs import Belief
+from dlm.testing.programs.incidents import Incidents
+
+__all__ = ["CLOSED", "EXCUSES", "Excuse", "Loss"]
+
+NOTICE_LEASES = 2  #: An incident explains the loss of an ordinary lock for this long.
+RESUME_FRAMES = 6  #: A slow program reads about this many frames in turn before it has resumed a lock.
+
+
+class Loss:
+    """A handle that has stopped being valid without a release. Each method tests for one cause."""
+
+    def __init__(self, belief: Belief, reason: str, incidents: Incidents) -> None:
+        self._belief, self._reason, self._incidents = belief, reason, incidents
+        self._program = program = belief.program
+        self._held = held = belief.held
+        self._lease = program.world.cluster.options.timing.lease
+        self._names = {(session, held.serial) for session in program.sessions}
+        self._node: int = held._session.channel.welcome["node"]["id"]
+        self._is_keepable = belief.may_be_kept() and self._names.isdisjoint(incidents.not_keepable)
+        self._is_kept = belief.is_kept() or (belief.asked_to_keep and self._is_keepable)
+
+    def _is_recent(self, time: int, span: int = 0) -> bool:
+        span = span or NOTICE_LEASES * self._lease
+        return self._incidents.now - time <= span + RESUME_FRAMES * self._program.longest_lag
+
+    def was_closed(self) -> bool:
+        """The program has ended the handle itself."""
+        if self._reason == "space_closed":
+            return self._held.space in self._program.closed_spaces
+        return self._program.client.connection.closed
+
+    def was_taken(self) -> bool:
+        """A break or a forced release was aimed at this lock."""
+        return self._held.space in self._incidents.forced or not self._names.isdisjoint(self._incidents.broken)
+
+    def awaits_confirmation(self) -> bool:
+        """The node holds back the lease of a slow program, from which another lock was taken."""
+        incidents, program = self._incidents, self._program
+        has_lost_another = incidents.forced or any(session in program.sessions for session, _ in incidents.broken)
+        is_slow = program.longest_lag or self._is_recent(incidents.stalled[program])
+        return self._reason == "lease" and bool(has_lost_another and is_slow)
+
+    def table_was_lost(self) -> bool:
+        """The cluster has begun an empty table since the grant."""
+        return self._incidents.table_lost >= self._belief.since
+
+    def table_was_damaged(self) -> bool:
+        """A fault has changed the checksum of a table."""
+        return self._incidents.table_damaged and not self._is_kept
+
+    def node_has_failed(self) -> bool:
+        """The node has failed since the grant, which may have been in flight for a lease."""
+        return not self._is_kept and self._incidents.node_failed[self._node] >= self._belief.since - self._lease
+
+    def ring_was_disturbed(self) -> bool:
+        """The lease ran out during a fault. A remote client also leaves a node that gives it no lease."""
+        is_lapse = self._reason == "lease" or self._program.node is None
+        return not self._is_kept and is_lapse and self._is_recent(self._incidents.ring_disturbed)
+
+    def remote_was_silent(self) -> bool:
+        """A remote program could not renew its lease."""
+        is_remote = self._program.node is None
+        return not self._is_kept and is_remote and self._is_recent(self._incidents.hindered(self._program))
+
+    def _has_met_a_stop(self) -> bool:
+        return not self._is_kept and self._incidents.node_stopping[self._node] >= self._belief.since - self._lease
+
+    def could_not_be_kept(self) -> bool:
+        """The node has stopped, and this is not a lock that can be kept."""
+        return self._has_met_a_stop() and not self._is_keepable
+
+    def stop_was_disturbed(self) -> bool:
+        """The node has stopped while the program or the ring could not keep the lock."""
+        incidents = self._incidents
+        hindered = max(incidents.hindered(self._program), incidents.ring_disturbed)
+        return self._has_met_a_stop() and self._is_recent(hindered)
+
+    def keep_time_is_over(self) -> bool:
+        """The keep time has run out, and the program has not had enough time to resume the lock."""
+        incidents, program = self._incidents, self._program
+        has_run_out = self._belief.is_kept() and program.clock() >= self._belief.kept_until
+        hindered = max(incidents.hindered(program), incidents.unserved[program])
+        return has_run_out and self._is_recent(hindered, program.time_to_resume())
+
+
+@dataclass(frozen=True, slots=True)
+class Excuse:
+    """One allowed cause of a loss."""
+
+    name: str
+    applies: Callable[[Loss], bool]
+    sentence: str
+
+
+CLOSED = Excuse("closed", Loss.was_closed, "A lock ends when its program closes its client or its lockspace.")
+EXCUSES = (
+    CLOSED,
+    Excuse("taken", Loss.was_taken, "A break, a purge or a forced release takes a lock away."),
+    Excuse("table lost", Loss.table_was_lost, "All locks are lost when no node has the current lock table."),
+    Excuse(
+        "keep time over",
+        Loss.keep_time_is_over,
+        "A kept lock ends or is suspended when its keep time runs out before its program can use a node that "
+        "grants locks.",
+    ),
+    Excuse(
+        "node failed",
+        Loss.node_has_failed,
+        "An ordinary lock is lost when its daemon crashes, or when the cluster goes on without its node.",
+    ),
+    Excuse("not keepable", Loss.could_not_be_kept, "A graceful stop ends the locks that cannot be kept."),
+    Excuse(
+        "stop disturbed",
+        Loss.stop_was_disturbed,
+        "It can also end other ordinary locks if their program stalls, or a node or link fails, during the stop.",
+    ),
+    Excuse(
+        "remote program silent",
+        Loss.remote_was_silent,
+        "A remote program can lose an ordinary lock when it stalls or its connection fails.",
+    ),
+    Excuse(
+        "no lease",
+        Loss.ring_was_disturbed,
+        "An ordinary lock is suspended, and a remote one can be lost, while a failure keeps its node from renewing "
+        "the lease.",
+    ),
+    Excuse(
+        "loss not confirmed",
+        Loss.awaits_confirmation,
+        "The program's other locks can be suspended until it has confirmed that loss.",
+    ),
+    Excuse(
+        "table damaged",
+        Loss.table_was_damaged,
+        "A node whose lock table differs from the others' gives up its ordinary locks.",
+    ),
+)

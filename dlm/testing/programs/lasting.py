@@ -1,0 +1,122 @@
+"""Tasks that hold something for most of a run, so that restarts and faults find locks to keep.
+
+COUNTER  The sums that an open counter returns rise, unless it has reported that the number was forgotten.
+"""
+
+from __future__ import annotations
+
+from dlm import errors
+from dlm.aio.held import AsyncHandle, AsyncHeld
+from dlm.aio.recipes import AsyncCounter
+from dlm.recipes.counter import OutcomeUnknown
+from dlm.session.flows import Claims
+from dlm.testing.programs.calls import CAMPAIGN, RandomCalls
+from dlm.testing.programs.program import Program
+from dlm.types.locks import Flag, Mode
+from vsync.testing.violation import Violation
+
+__all__ = ["Counting", "Holding", "Rival"]
+
+
+class Holding(RandomCalls):
+    """Waits for one lock or leadership, and rarely gives it up while its node works."""
+
+    slowness = 2
+
+    def __init__(self, program: Program, name: bytes, leads: bool = False) -> None:
+        super().__init__(program)
+        self._lock_name, self._leads = name, leads
+
+    async def _act(self) -> None:
+        if not self.held:
+            await self._take()
+            return
+        held, state = self.held[0], self.program.client.connection.state()[0]
+        if not held.valid or self._happens({"suspended": 0.15, "offline": 0.03}.get(state, 0.01)):
+            if held.kept and state != "open":
+                self._world.met[f"kept lock released while {state}"] += 1
+            await self._give_up(held)
+        elif isinstance(held, AsyncHeld) and not held.converting and self._happens(0.08):
+            await self._change(held)
+
+    async def _take(self) -> None:
+        client, name = self.program.client, self._lock_name
+        if self._leads:
+            election = client.election(name, str(self.program.pid), keep=self._keep())
+            term = await self._make(CAMPAIGN, election.campaign())
+            self.held.append(term)
+            self.program.got(term.held)
+        else:
+            held = await self._make(f"acquire({name!r})", client.acquire(name, keep=self._keep()))
+            self.held.append(held)
+            self._got(held)
+
+    async def _give_up(self, held: AsyncHandle) -> None:
+        self.held.remove(held)
+        await self._make_release("release(wait=True)", held.release(wait=True))
+
+    async def _change(self, held: AsyncHeld) -> None:
+        call = f"convert({held.name!r})"
+        if held.kept and not self._habits.only_keepable and self._happens(0.2):
+            await self._make(call, held.convert(held.mode, flags=Flag.PERSISTENT))
+            self._world.met["kept lock made persistent"] += 1
+            await self._release(held)
+        else:
+            await self._make(call, held.convert(Mode.PR if held.mode is Mode.EX else Mode.EX))
+
+
+class Rival(Holding):
+    """Wants a lock that another program holds, and may break it first. It shows if the lock is freed too early."""
+
+    slowness = 1
+
+    def __init__(self, program: Program, name: bytes, breaks: bool) -> None:
+        super().__init__(program, name)
+        self._breaks = breaks
+
+    async def _take(self) -> None:
+        if self._breaks:
+            await self._break_name(self.program.client, self._lock_name)
+            self._breaks = False
+        await super()._take()
+
+
+class Counting(RandomCalls):
+    """Keeps a counter open, and adds to it now and then."""
+
+    slowness = 8
+
+    def __init__(self, program: Program, name: bytes) -> None:
+        super().__init__(program)
+        self._counter: AsyncCounter = program.client.counter(name)
+        self._sum = 0
+
+    async def _act(self) -> None:
+        counter, program = self._counter, self.program
+        if not counter._keepers:
+            await self._open()
+        try:
+            total = await self._make("counter.add()", counter.add())
+        except errors.LockLost as error:
+            if not isinstance(error, OutcomeUnknown):
+                self._sum = 0
+            raise
+        if total <= self._sum:
+            raise Violation("COUNTER", f"{program}: {counter!r} has gone from {self._sum} to {total}")
+        self._sum = total
+        self._world.met["counter with keep=True" if program.client.connection.keep else "counter"] += 1
+
+    async def run(self) -> None:
+        """Count until the faults end, and close the counter."""
+        await super().run()
+        self._counter.abandon()
+
+    async def _open(self) -> None:
+        """Do what ``async with`` does, which needs an event loop. The rules watch the lock that keeps the number."""
+        claims = Claims()
+        try:
+            await self._make("counter()", self._counter._enter(claims))
+        except BaseException:
+            claims.abandon()
+            raise
+        self.program.got(self._counter._keepers[0])
