@@ -1,4 +1,4 @@
-"""The cases in which a program may lose a lock. Each one quotes the sentence of docs/guarantees.md that allows it."""
+"""The cases in which a program may lose a lock. Each quotes the sentence of docs/guarantees.md that allows it."""
 
 from __future__ import annotations
 

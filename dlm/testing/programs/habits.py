@@ -10,7 +10,7 @@ from dlm.modes import CR, CW, EX, MODES, PR, PW
 from dlm.node.restarts.graceful_stop import MOVING_TOGETHER
 from dlm.session.keeping.batches import BATCH
 
-__all__ = ["CACHING", "CONVERTING", "Habits"]
+__all__ = ["CACHING", "CONVERTING", "HEALTHY", "Habits"]
 
 #: Some seeds do one thing, as independent choices seldom give all that it needs. Here a weak lock is in the way
 #: of a conversion, and a third one waits for its result.
@@ -22,6 +22,10 @@ CONVERTING: dict[str, Any] = {
 CACHING: dict[str, Any] = {
     "modes": (EX, PR), "apart": 0.0, "own": 0.8, "flags": 0.0, "together": 0.0, "recipes": 0.0, "converting": 0.0,
     "writing": 0.0, "caching": 0.5, "repeating": 0.9, "nesting": 0.0,
+}  # fmt: skip
+#: Here programs give no cause for the loss of a lock. Another clock would cost them a part of each lease.
+HEALTHY: dict[str, Any] = {
+    "stop": 0.0, "stop_at_loss": 0.0, "cut": 0.0, "breaking": 0.0, "other_clocks": 0.0, "only_keepable": True,
 }  # fmt: skip
 
 

@@ -53,7 +53,7 @@ class Holding(RandomCalls):
 
     async def _give_up(self, held: AsyncHandle) -> None:
         self.held.remove(held)
-        await self._make_release("release(wait=True)", held.release(wait=True))
+        await self._make_release(held, writes=self._leads, wait=True)
 
     async def _change(self, held: AsyncHeld) -> None:
         call = f"convert({held.name!r})"
@@ -93,7 +93,7 @@ class Counting(RandomCalls):
 
     async def _act(self) -> None:
         counter, program = self._counter, self.program
-        if not counter._keepers:
+        if not counter._anchors:
             await self._open()
         try:
             total = await self._make("counter.add()", counter.add())
@@ -112,11 +112,11 @@ class Counting(RandomCalls):
         self._counter.abandon()
 
     async def _open(self) -> None:
-        """Do what ``async with`` does, which needs an event loop. The rules watch the lock that keeps the number."""
+        """Do what ``async with`` does, which needs an event loop. The rules watch the NL lock of the number."""
         claims = Claims()
         try:
             await self._make("counter()", self._counter._enter(claims))
         except BaseException:
             claims.abandon()
             raise
-        self.program.got(self._counter._keepers[0])
+        self.program.got(self._counter._anchors[0])

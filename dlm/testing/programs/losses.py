@@ -1,7 +1,8 @@
 """The rules that judge what programs lose, and how long they wait.
 
-HELD    A handle stays valid until its release, unless one of the ``excuses`` applies. A suspension counts as a loss.
-RETURN  A release returns within the keep time and a few leases, even if the quorum does not come back.
+HELD    A handle stays valid until its release, unless one of the ``excuses`` applies. A suspension is a loss.
+RETURN  A release returns within the keep time and a few leases, even if the quorum does not come back. Only
+        one that writes the value block of an ordinary lock waits for the quorum.
 
 Any other call that never returns breaks EVS-E26 at the end of the run.
 """

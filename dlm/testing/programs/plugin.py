@@ -120,7 +120,7 @@ class Programs(Plugin):
         if rng.random() < habits.keeping_clients:
             program.client.connection.keep = True
         is_busy = program.home.id == 1 + self.cluster.options.seed % len(self.cluster.nodes)
-        names = range(2 * habits.holders + 2)  # so few that some have a waiter
+        names = range(3 * habits.holders * habits.programs + 2)  # so few that some have a waiter
         for number in rng.sample(names, habits.holders if is_busy else 1):
             self.add_task(Holding(program, b"k%d" % number, leads=number % 6 == 0))
         if rng.random() < habits.counting:

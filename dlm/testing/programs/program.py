@@ -76,7 +76,7 @@ class Program:
         return host + self._ahead + (host - self._since) * self._ppm // MILLION
 
     def _best_nodes(self) -> list[SimNode]:
-        """A real client tries all addresses, and prefers a node that grants locks. Only kept locks depend on that."""
+        """A real client tries all addresses, and prefers a node that grants locks. Only kept locks need that."""
         doors = self.world.doors.values() if self._timing.keep else ()
         listening = [door for door in doors if not (door.node.leaving or door.node.paused)]
         granting = [door for door in listening if door.wants_clients() and door.gives_leases()]
@@ -130,10 +130,12 @@ class Program:
         """Return the µs that it may need to resume its locks at a working node: a lease, and a trip per batch."""
         options, keeper = self.world.cluster.options, self.client.connection.keeper
         trip = 2 * options.nodes * options.links.delay_high + 2 * self._way + self.longest_lag
-        return self._timing.lease + trip * (1 + max(len(keeper.locks), len(self.beliefs)) // self.world.habits.batch)
+        return self._timing.lease + trip * (
+            1 + max(len(keeper.locks), len(self.beliefs)) // self.world.habits.batch
+        )
 
     def is_catching_up(self) -> bool:
-        """True during a stall and just after it. A real handle reads the waiting frames before it reports a loss."""
+        """True during and just after a stall. A real handle reads the waiting frames before it reports a loss."""
         return self.process.scheduler.now <= self.stopped_until + 2 * self._way
 
     # -- what the world does to it

@@ -136,20 +136,20 @@ class Episodes(Plugin):
         return int(self._report["keep_us"])
 
     def _set_keep(self, node: SimNode, keep: int) -> Steps:
-        """Change the keep time by command, and then in the files."""
+        """Change the keep time by command. Some operators also write it into the files."""
         world = self._world
         world.met["keep time raised" if keep > self._keep else "keep time lowered"] += 1
         self._keep, world.longest_keep = keep, max(keep, world.longest_keep)
         self._cluster.disturbed()
         node.request(SESSION, 0, "nodes", "configure", {"settings": {"timing.keep_ms": keep // 1000}})
         yield from self._until(lambda: all(n.core.config.timing.keep == keep for n in self._nodes), "the setting")
-        for each in self._nodes:
+        for each in self._nodes if self._rng.random() < 0.3 else ():
             each.config = replace(each.config, timing=replace(each.config.timing, keep=keep))
         yield from self._recovery()
 
     def _challenge(self, belief: Belief, breaks: bool) -> None:
         """Stall a holder for as long as its handle can be valid, and let a new program ask for its lock."""
-        belief.program.stop(self._keep + 2 * LEASE)
+        belief.program.stop(self._world.longest_keep + 2 * LEASE)
         rival = self._world.start(self._rng.choice(self._nodes))
         self._world.add_task(Rival(rival, belief.held.name, breaks))
 
@@ -159,6 +159,12 @@ class Episodes(Plugin):
         yield from self._stop(node)
         yield self._rng.randint(1, self._downtime(min(KEEP_TIMES)))
         self._world.met["graceful restart"] += 1
+
+    def _rolling_restart(self, node: SimNode) -> Steps:
+        for each in (node, *self._others(node)):
+            yield from self._stop(each)
+            self._world.met["graceful restart"] += 1
+            yield from self._recovery()
 
     def _drain_and_undo(self, node: SimNode) -> Steps:
         yield from self._ask_drain(node, True)
@@ -181,6 +187,9 @@ class Episodes(Plugin):
     def _change_keep(self, node: SimNode) -> Steps:
         choices = [keep for keep in (0, *KEEP_TIMES) if keep != self._keep]
         yield from self._set_keep(node, self._rng.choice(choices))
+
+    def _raise_keep(self, node: SimNode) -> Steps:
+        yield from self._set_keep(node, max(KEEP_TIMES))
 
     def _crash(self, node: SimNode) -> Steps:
         node.crash()
@@ -206,12 +215,13 @@ class Episodes(Plugin):
         self._world.met["one disk lost"] += 1
 
     def _lose_all_disks(self, node: SimNode) -> Steps:
-        """The operator waits for a keep time that the files no longer have, as docs/guarantees.md demands."""
+        """The operator waits for a keep time that the files do not have, as docs/guarantees.md demands."""
         if kept := [belief for belief in self._held() if belief.is_kept()]:
             self._challenge(self._rng.choice(kept), breaks=False)
         for each in self._nodes:
             each.crash()
             each.lose_disk()
+        self._keep = node.config.timing.keep
         yield self._world.longest_keep - self._keep + self._rng.randint(1, TOKEN // 2)
         self._world.met["all disks lost"] += 1
 

@@ -18,16 +18,38 @@ from dlm.node.locks import deferred_replies
 from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.lockspaces.access import LockspaceAccess
+from dlm.node.operators.drain import Drain
+from dlm.node.restarts.stalled_holders import StalledHolders
 from dlm.replication.former_holders import FormerHolders
 from dlm.session import conversion
+from dlm.session.keeping.keeper import Keeper
+from dlm.session.keeping.keeps import Keeps
 from dlm.table.state import TableState
 from dlm.table.table import Table
 from dlm.testing.swarm.run import run_seed
+from vsync.config import new_cluster
+from vsync.ring.ordering.window import RingWindow
 from vsync.testing.mutants import FIRST, Mutant
 from vsync.testing.tools.mutant_rates import print_rates
 
 __all__ = ["MUTANTS", "broken_rule", "main"]
 
+#: Their seeds run as with ``--kept``.
+_OF_KEPT_LOCKS = (
+    Mutant("kept: an operation behind a SAFE packet is confirmed too early", "CONFIRMED",
+        (RingWindow.confirmable, "not self.alone", "False"), seed=1),
+    Mutant("kept: a break trusts the keep time that a node has guessed", "GRANT-Q2",
+        (TakenLocks._seal, "self._keep_time_in_table(handle)", "0"), seed=1),
+    Mutant("kept: nodes with empty disks wait for no keep time", "GRANT-Q2",
+        (new_cluster.keep_at_start, "max(stored_keep, config.timing.keep)", "stored_keep"), seed=1),
+    Mutant("kept: a drain promises a raised keep time that the locks do not have", "HELD",
+        (Keeps.queue_if_longer, FIRST, "return"),
+        (Drain._shortest_keep_time, "min(shortest, 1000 * lock.kept.keep_ms)", "shortest"), seed=1),
+    Mutant("kept: a release waits until the quorum returns", "RETURN",
+        (Keeper._advance_release, "has_expired and now >= place.session.lease()[1]", "False"), seed=1),
+    Mutant("kept: a node does not help a stalled remote program", "HELD",
+        (StalledHolders.granted, FIRST, "return"), seed=1),
+)  # fmt: skip
 MUTANTS = (
     Mutant("a private name is used without its deferred changes", "GRANT-Q2",
         (TableState.own, "entry if entry.change_number == self.change_number else self.find(key)", "entry"),
@@ -51,14 +73,16 @@ MUTANTS = (
         (LockspaceAccess.set_options, "self._view if PLAIN.changed(changes).fencing else None", "None"), seed=2),
     Mutant("a failure without names clears an earlier one", "FAILURE",
         (FailureRecovery._needed_before, FIRST, "return 0"), seed=166),
+    *_OF_KEPT_LOCKS,
 )  # fmt: skip
 
 
 def broken_rule(index: int, seed: int) -> str:
     """Return the rule that this seed breaks because of ``MUTANTS[index]``; else empty."""
+    kept = MUTANTS[index] in _OF_KEPT_LOCKS
     with MUTANTS[index].alive():
-        rule = run_seed(seed).rule
-    return rule if rule and not run_seed(seed).rule else ""
+        rule = run_seed(seed, kept).rule
+    return rule if rule and not run_seed(seed, kept).rule else ""
 
 
 def main(argv: Sequence[str] | None = None) -> int:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, fields, replace
 from random import Random
 
 from dlm.table.lockspace_options import Options as SpaceOptions
-from dlm.testing.programs.habits import CACHING, CONVERTING, Habits
+from dlm.testing.programs.habits import CACHING, CONVERTING, HEALTHY, Habits
 from dlm.testing.random_clients import LockOptions
 from dlm.testing.swarm.budgets import Budgets, draw_budgets
 from vsync.testing.simulator.options import LinkOptions, Options, scaled
@@ -26,11 +26,12 @@ ACTS = (
     "restart", "fence", "odd", "orphan", "burst", "damage",
 )  # fmt: skip
 #: Each is a method of ``Episodes``. Those that are listed twice are twice as likely.
-_OPERATIONS = ("restart", "restart", "drain_and_undo", "drain_and_restart", "change_and_restart")
-_MOVES = ("restart", "crash", "crash_after_confirmation", "crash_after_confirmation", "lose_disk", "lose_disk")
+_OPERATIONS = ("restart", "rolling_restart", "drain_and_undo", "drain_and_restart", "change_and_restart")
+_MOVES = ("rolling_restart", "crash", "crash_after_confirmation", "lose_disk", "lose_disk")
 _DISASTERS = ("break_kept", "break_kept", "lose_all_disks", "lose_quorum", "stall_after_grant")
 _PROGRAMS_ALONE = 0.06  #: the share of seeds that have only programs
 _KEPT = 0.15  #: the share of seeds that have a keep time
+_RANDOM_FAULTS, _PLANNED = 0.2, 0.35  #: shares of those seeds; the others have disasters
 _TAKE_OVER = 0.6  #: the share of seeds with the focus "force" that get the act "take_over" instead
 #: The share of seeds that have an act, if it is not the usual one.
 _SHARES = {"damage": 0.1, "restart": 0.05, "stop": 0.2, "crash": 0.2, "look": 0.5, "odd": 0.5}
@@ -87,27 +88,24 @@ def draw_plan(seed: int, kept: bool = False) -> Plan:
     if rng.random() >= _KEPT and not kept:
         return _draw(seed)
     plan, kind = _with_kept_locks(_draw(seed), rng), rng.random()
-    return plan if kind < 0.2 else _with_episodes(plan, rng, planned=kind < 0.5)
+    return plan if kind < _RANDOM_FAULTS else _with_episodes(plan, rng, planned=kind < _RANDOM_FAULTS + _PLANNED)
 
 
 def _with_episodes(plan: Plan, rng: Random, planned: bool) -> Plan:
     """Return a run in which only programs hold locks, and one thing happens at a time."""
     assert plan.locks.programs is not None
+    episodes = rng.sample(_OPERATIONS, 2) if planned else _draw_disasters(rng)
+    hop = min(plan.ring.links.delay_high, TOKEN // (10 * plan.ring.nodes))  # a new view takes less than a lease
     ring = replace(
         plan.ring, timing=replace(plan.ring.timing, keep=rng.choice([KEEP_TIMES[0], *KEEP_TIMES[:2]])), chaos=0,
-        links=replace(plan.ring.links, loss=0.0), fault_interval=10**9 * TOKEN, lost_disk=0.0, evidence=0.0,
+        links=LinkOptions(hop // 2, hop), fault_interval=10**9 * TOKEN, lost_disk=0.0, evidence=0.0,
+        send_queue=Options().send_queue,
     )  # fmt: skip
-    programs = replace(plan.locks.programs, programs=1, late=min(plan.locks.programs.late, TOKEN // 10))
-    programs = replace(programs, holders=min(rng.choice([6, 10]), 4 * programs.batch), staying=0.95, end=programs.end / 3)
-    if programs.batch <= 2:  # each batch takes a trip round the ring, and all must fit into the keep time
-        programs = replace(programs, together=0.0, nesting=0.0, late=0)
+    programs = _with_lasting_locks(plan.locks.programs, rng)
     if planned:
-        episodes = rng.choices(_OPERATIONS, k=2)
-        programs = replace(programs, stop=0.0, stop_at_loss=0.0, cut=0.0, breaking=0.0, only_keepable=True)
-    else:
-        episodes = [rng.choice(_MOVES), rng.choice(_DISASTERS)]
-        if rng.random() < 0.25:
-            episodes.insert(rng.randrange(2), "change_keep")
+        programs = replace(programs, **HEALTHY)
+    elif "lose_disk" in episodes and rng.random() < 0.6:  # the node with the empty disk has to resume the locks
+        programs = replace(programs, remote=0.8, one_address=1.0)
     space = plan.locks.space._replace(fencing=False, recovery=False)
     return replace(
         plan, ring=ring, locks=replace(plan.locks, clients=0, programs=programs, space=space), start=WARM,
@@ -115,6 +113,24 @@ def _with_episodes(plan: Plan, rng: Random, planned: bool) -> Plan:
         turn=TOKEN // 1000, walk=0, created=space, habit="", acts=(), focus=(), agents=False,
         episodes=tuple(episodes), planned=planned,
     )  # fmt: skip
+
+
+def _draw_disasters(rng: Random) -> list[str]:
+    """First the locks move, and then something worse happens to them."""
+    episodes = [rng.choice(_MOVES), rng.choice(_DISASTERS)]
+    if episodes[0] == "lose_disk" and rng.random() < 0.6:  # so the disk knows more than the file
+        episodes.insert(0, "raise_keep")
+    elif rng.random() < 0.3:
+        episodes.insert(rng.randrange(2), "change_keep")
+    return episodes
+
+
+def _with_lasting_locks(habits: Habits, rng: Random) -> Habits:
+    holders = min(rng.choice([8, 12]) // habits.programs, 4 * habits.batch)
+    habits = replace(habits, holders=holders, interval=TOKEN // 2, staying=0.98, end=habits.end / 3)
+    if habits.batch <= 2:  # each batch takes a trip round the ring, and all must fit into the keep time
+        return replace(habits, together=0.0, nesting=0.0, late=0)
+    return replace(habits, late=min(habits.late, TOKEN // 10))
 
 
 def _with_kept_locks(plan: Plan, rng: Random) -> Plan:
@@ -127,11 +143,12 @@ def _with_kept_locks(plan: Plan, rng: Random) -> Plan:
         fault_interval=TOKEN * rng.choice([1, 2, 3]), lost_disk=rng.choice([0.0, 0.0, 0.3]),
     )  # fmt: skip
     programs = replace(
-        plan.locks.programs, programs=rng.choice([1, 2]), interval=TOKEN // rng.choice([2, 4]),
+        plan.locks.programs, programs=rng.choice([1, 1, 2]), interval=TOKEN // rng.choice([2, 4]),
         remote=rng.choice([0.0, 0.5, 1.0]), cut=rng.choice([0.0, 0.03, 0.1]), keeping=rng.choice([0.0, 0.9, 0.9]),
         staying=rng.choice([0.7, 0.95, 0.98]), apart=rng.choice([0.5, 0.9]), breaking=rng.choice([0.0, 0.0, 0.05]),
-        tasks=1, holders=1, counting=rng.choice([0.0, 0.5]), keeping_clients=rng.choice([0.0, 0.5]),
-        one_address=rng.choice([0.0, 0.5, 1.0]), batch=rng.choice([1, 2, 128, 128]), moving_together=rng.choice([1, 1, 8]),
+        tasks=1, holders=1, counting=rng.choice([0.0, 0.5]),
+        keeping_clients=rng.choice([0.0, 0.5]), one_address=rng.choice([0.0, 0.5, 1.0]),
+        batch=rng.choice([1, 2, 128, 128]), moving_together=rng.choice([1, 1, 8]),
     )  # fmt: skip
     locks = replace(plan.locks, programs=programs, interval=3 * plan.locks.interval)
     if rng.random() < 0.7:  # with fencing or recovery no lock is kept

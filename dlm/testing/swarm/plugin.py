@@ -61,7 +61,10 @@ class SwarmPlugin(LockPlugin):
         self.recordings = Recordings(cluster, self._tables)
         cluster.trace.subscribe(Noted, self._noted)
         assert self.programs is not None
-        self._losses, self.episodes = LossRules(self.programs, self.plan.planned), Episodes(self.plan, self.programs)
+        self._losses, self.episodes = (
+            LossRules(self.programs, self.plan.planned),
+            Episodes(self.plan, self.programs),
+        )
         cluster.add(self._losses)
         if self.plan.episodes:
             cluster.add(self.episodes)

@@ -1,0 +1,159 @@
+"""The rules HELD and RETURN accept what docs/guarantees.md allows, and nothing else."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from dlm.recipes.counter import CounterBase
+from dlm.session import breaking
+from dlm.session.keeping.keeper import Keeper
+from dlm.session.keeping.keeps import Keeps
+from dlm.session.keeping.moves import Moves
+from dlm.testing.programs.excuses import EXCUSES
+from dlm.testing.programs.lasting import Counting, Holding, Rival
+from dlm.testing.programs.losses import LossRules
+from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
+from tests.mutation import fails_with, reverted
+from vsync.testing.mutants import FIRST
+from vsync.testing.violation import Violation
+
+GUARANTEES = Path(__file__).parents[3] / "docs/guarantees.md"
+
+
+class JudgedStage(KeepStage):
+    def __init__(self, planned=False):
+        super().__init__()
+        self.rules = LossRules(self.programs, planned)
+        self.cluster.add(self.rules)
+
+    def excuses(self):
+        """Return those that were needed by the time when every handle could have run out."""
+        self.cluster.advance(KEEP_S + 2 * LEASE_S)
+        return {what.removeprefix("loss: ") for what in self.programs.met if what.startswith("loss: ")}
+
+
+def test_the_excuses_are_exactly_the_sentences_of_the_guarantees():
+    cases = GUARANTEES.read_text().split("### When a lock can be lost")[1].split("\n\n")[2]
+    text = " ".join(re.sub(r"^- ", "", cases, flags=re.MULTILINE).split())
+    assert sorted(re.split(r"(?<=\.) ", text)) == sorted(excuse.sentence for excuse in EXCUSES)
+
+
+def break_it(stage, holder, name="r"):
+    operator = stage.program(2)
+    stage.begin(operator, lambda: operator.client.break_lock(name))
+
+
+def break_another_lock_of_a_slow_reader(stage, holder):
+    stage.call(holder, lambda: holder.client.acquire("other"))
+    stage.locks.lockers[1].sessions[holder.sessions[0]].reads_marks = False
+    holder.lag = holder.longest_lag = FOREVER
+    break_it(stage, holder, "other")
+
+
+def restart_all(stage, holder):
+    stage.crash(1, 2, 3)
+    stage.start(1, 2, 3)
+
+
+def stop_during_a_stall(stage, holder):
+    holder.stop(round(3e6 * LEASE_S))
+    stage.stop(1)
+
+
+def report_a_damaged_table(stage, holder):
+    stage.rules.incidents.table_damaged = True
+    holder.beliefs[0].held._lose("diverged")
+
+
+#: By excuse: whether the holder is remote, its argument ``keep``, and what happens.
+CAUSES = {
+    "closed": (False, None, lambda stage, holder: stage.call(holder, holder.client.close)),
+    "taken": (True, True, break_it),
+    "loss not confirmed": (False, None, break_another_lock_of_a_slow_reader),
+    "table lost": (False, True, restart_all),
+    "keep time over": (False, True, lambda stage, holder: stage.crash(1)),
+    "node failed": (False, None, lambda stage, holder: stage.crash(1)),
+    "no lease": (False, None, lambda stage, holder: stage.crash(2, 3)),
+    "remote program silent": (True, False, lambda stage, holder: holder.cut_off()),
+    "not keepable": (False, False, lambda stage, holder: stage.stop(1)),
+    "stop disturbed": (False, None, stop_during_a_stall),
+    "table damaged": (False, None, report_a_damaged_table),
+}
+
+
+def excuses_for(cause, planned=False):
+    stage, (remote, keep, happen) = JudgedStage(planned), CAUSES[cause]
+    holder, _ = stage.holder(remote=remote, keep=keep)
+    happen(stage, holder)
+    return stage.excuses()
+
+
+@pytest.mark.parametrize("cause", [excuse.name for excuse in EXCUSES])
+def test_a_loss_gets_the_excuse_of_its_cause(cause):
+    assert cause in excuses_for(cause)
+
+
+def test_nothing_is_excused_among_planned_operations():
+    with pytest.raises(Violation, match="HELD"):
+        excuses_for("keep time over", planned=True)
+
+
+@pytest.mark.parametrize("keep", [None, True])
+def test_the_crash_of_another_node_excuses_no_loss(keep):
+    stage = JudgedStage()
+    _, held = stage.holder(remote=False, keep=keep)
+    stage.crash(2)
+    held._lose("evicted")
+    with pytest.raises(Violation, match="HELD"):
+        stage.excuses()
+
+
+@fails_with(reverted(Keeps.keep, FIRST, "return"), reverted(Moves.send_batch, FIRST, "return"), raises=Violation)
+@pytest.mark.parametrize("crashes", [False, True])
+def test_a_quick_restart_excuses_no_loss(crashes):
+    stage = JudgedStage()
+    stage.holder(remote=False, keep=crashes or None)
+    (stage.crash if crashes else stage.stop)(1)
+    stage.start(1)
+    assert not stage.excuses()
+
+
+@fails_with(reverted(Keeper._advance_release, "elif has_expired and", "elif False and"), raises=Violation)
+@pytest.mark.parametrize("leads", [False, True], ids=["release", "resign"])
+def test_the_release_of_a_kept_lock_must_return_without_a_quorum(leads):
+    stage = JudgedStage()
+    program = stage.program(1)
+    program.client.connection.keep = True
+    stage.programs.running[program].append(task := Holding(program, b"r", leads))
+    stage.call(program, task._take)
+    stage.crash(2, 3)
+    release = stage.begin(program, lambda: task._give_up(task.held[0]))
+    stage.cluster.advance(KEEP_S + 5 * LEASE_S)
+    assert release.ended()
+
+
+@fails_with(reverted(breaking._ask, FIRST, "return True"), raises=Violation)
+def test_the_releases_at_the_end_of_a_run_hide_no_break_that_hangs():
+    stage = JudgedStage()
+    holder, rival = Holding(stage.program(1), b"r"), Rival(stage.program(2), b"r", breaks=True)
+    holder.program.client.connection.keep = True
+    stage.programs.running[holder.program].append(holder)
+    stage.call(holder.program, holder._take)
+    holder.call = ""
+    stage.programs.add_task(rival)
+    stage.until(lambda: stage.programs.breaking)
+    stage.programs.settle(stage.cluster)
+    stage.cluster.settle(within=LEASE_S)
+    assert stage.programs.met["broken"] == 1
+
+
+@fails_with(reverted(CounterBase._number_in, FIRST, "return 0"), raises=Violation)
+def test_a_counter_must_rise():
+    stage = JudgedStage()
+    task = Counting(stage.program(1), b"c")
+    for _ in range(2):
+        stage.call(task.program, task._act)
+    assert stage.programs.met["counter"] == 2
