@@ -88,6 +88,7 @@ class CounterBase:
             with suppress(DLMError):
                 if reason != "lease":
                     await self._client.attempt(lambda session: self._renew(claims, session, FOREVER))
+                    claims.abandon()  # a restart may have kept the first lock of an interrupted attempt
                     return
             claims.abandon()
             await connection.watch.driver.wait(lambda: connection.closed, connection.pause_s())

@@ -118,6 +118,24 @@ def test_a_counter_of_a_client_with_keep_true_survives_a_crash():
     assert stage.call(program, counter.add) == 42
 
 
+@fails_with(reverted(CounterBase._open_again, "claims.abandon()  # a", "pass  # a"))
+def test_a_counter_that_reopens_during_a_graceful_stop_leaves_no_lock_behind():
+    stage = KeepStage()
+    program = stage.program(1)
+    program.client.connection.patience = None
+    counter = stage.call(program, lambda: program.client.counter("jobs")._open(Claims()))
+    stage.crash(1)
+    stage.cluster.restart(1)
+    stage.until(lambda: any(frame[1] is True for _, frame in program.channel._down.frames if frame))
+    stage.stop(1)  # between the requests for its two NL locks
+    assert len(stage.kept()) == 1
+    stage.start(1)
+    stage.cluster.advance(KEEP_S)
+    counter.abandon()
+    stage.cluster.advance(LEASE_S)
+    assert not stage.locks.lockers[1].sessions[program.channel.end.number].handles
+
+
 def test_the_keeper_does_a_bounded_amount_of_work_for_each_lock(monkeypatch):
     stage, advanced, advance = KeepStage(), [], Keeper._advance
     monkeypatch.setattr(Keeper, "_advance", lambda *args: advanced.append(advance(*args)))
