@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 __all__ = ["Belief", "would_be_valid"]
 
 _NO_KEEPER: Any = SimpleNamespace(attend=bool)
+_NO_LOG: Any = SimpleNamespace(add=lambda *_: None)
 
 
 def would_be_valid(held: LockHandle) -> bool:
@@ -32,7 +33,12 @@ def _loss_now(held: LockHandle) -> str | None:
     if held._kept is not None:
         twin._kept = kept = copy(held._kept)
         kept.place, kept.keeper = copy(kept.place), _NO_KEEPER
-    return twin.loss_now()
+    connection = held._session.connection
+    log, connection.losses = connection.losses, _NO_LOG
+    try:
+        return twin.loss_now()
+    finally:
+        connection.losses = log
 
 
 class Belief:

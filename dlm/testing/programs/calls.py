@@ -134,9 +134,10 @@ class RandomCalls:
             return await self.program.process.interrupted_after(self._moment(), call)
         return await call
 
-    async def _make_release(self, held: AsyncHandle, writes: bool, **args: bool) -> None:
+    async def _make_release(self, held: AsyncHandle, **args: bool) -> None:
         """Release a lock. The rule RETURN limits the call, unless it writes the value block of an ordinary lock."""
-        if not writes or all(part.kept_until() for part in held._parts):
+        has_value = not isinstance(held, AsyncTerm) and any(part._value_dirty for part in held._parts)
+        if not (has_value or "invalidate" in args) or all(part.kept_until() for part in held._parts):
             self.release_began = self._world.cluster.scheduler.now
         try:
             await self._make(f"release({args})", held.release(**args))
@@ -334,13 +335,13 @@ class RandomCalls:
             return
         self.held.remove(held)
         if not isinstance(held, AsyncHeld) or held.mode not in WRITERS or not self._happens(self._habits.writing):
-            await self._make_release(held, writes=_has_value(held), wait=self._happens(0.1))
+            await self._make_release(held, wait=self._happens(0.1))
         elif self._happens(0.2):
-            await self._make_release(held, writes=True, invalidate=True)
+            await self._make_release(held, invalidate=True)
         else:
             writer, certain = self._stamp(held), self._happens(0.7) and not held.converting
             held.value = writer.value
-            await self._make_release(held, writes=True, wait=certain)
+            await self._make_release(held, wait=certain)
             if certain:
                 self._world.values.writes(writer)
 
@@ -371,11 +372,6 @@ class RandomCalls:
 
         self._world.met["advice"] += 1
         self.program.process.spawn(give_way)
-
-
-def _has_value(held: AsyncHandle) -> bool:
-    """True if its release writes a value block: that of a term, or one that a failed conversion has left."""
-    return isinstance(held, AsyncTerm) or any(part._value_dirty for part in held._parts)
 
 
 class _AsNow(Belief):

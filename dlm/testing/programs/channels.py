@@ -36,6 +36,7 @@ class SimChannel(Channel):
     """Two wires to the node's ``end``."""
 
     cut = False  #: the cable carries nothing
+    clock_fell_behind = False  #: the lease page seemed to be written in the future
 
     def __init__(self, seat: Seat, end: NodeEnd) -> None:
         super().__init__()
@@ -111,6 +112,7 @@ class LocalChannel(SimChannel):
         if self._closed is not None:
             return 0, 0
         if clock_changed(self._shift, page.written, self._seat.clock()):
+            self.clock_fell_behind = True
             if self._seat.process.current is not None:  # else a rule only looks
                 self._down.send(END)
             return 0, 0

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from dlm.testing.programs.beliefs import Belief
+from dlm.testing.programs.channels import SimChannel
 from dlm.testing.programs.incidents import Incidents
 
 __all__ = ["CLOSED", "EXCUSES", "Excuse", "Loss"]
@@ -55,6 +56,11 @@ class Loss:
     def table_was_damaged(self) -> bool:
         """A fault has changed the checksum of a table."""
         return self._incidents.table_damaged and not self._is_kept
+
+    def clock_fell_behind(self) -> bool:
+        """The program has a slower clock than its daemon, and the difference has become visible."""
+        channels = self._held._session.channel, self._program.channel
+        return any(isinstance(channel, SimChannel) and channel.clock_fell_behind for channel in channels)
 
     def node_has_failed(self) -> bool:
         """The node has failed since the grant, which may have been in flight for a lease."""
@@ -137,6 +143,12 @@ EXCUSES = (
         "loss not confirmed",
         Loss.awaits_confirmation,
         "The program's other locks can be suspended until it has confirmed that loss.",
+    ),
+    Excuse(
+        "clock fell behind",
+        Loss.clock_fell_behind,
+        "A local program with its own clock, as in a sandbox, loses its locks if that clock falls behind the "
+        "daemon's.",
     ),
     Excuse(
         "table damaged",

@@ -53,7 +53,7 @@ class Holding(RandomCalls):
 
     async def _give_up(self, held: AsyncHandle) -> None:
         self.held.remove(held)
-        await self._make_release(held, writes=self._leads, wait=True)
+        await self._make_release(held, wait=True)
 
     async def _change(self, held: AsyncHeld) -> None:
         call = f"convert({held.name!r})"

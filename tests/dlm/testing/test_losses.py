@@ -63,6 +63,10 @@ def stop_during_a_stall(stage, holder):
     stage.stop(1)
 
 
+def set_the_clock_back(stage, holder):
+    holder._ahead -= FOREVER // 1000
+
+
 def report_a_damaged_table(stage, holder):
     stage.rules.incidents.table_damaged = True
     holder.beliefs[0].held._lose("diverged")
@@ -80,6 +84,7 @@ CAUSES = {
     "remote program silent": (True, False, lambda stage, holder: holder.cut_off()),
     "not keepable": (False, False, lambda stage, holder: stage.stop(1)),
     "stop disturbed": (False, None, stop_during_a_stall),
+    "clock fell behind": (False, None, set_the_clock_back),
     "table damaged": (False, None, report_a_damaged_table),
 }
 
