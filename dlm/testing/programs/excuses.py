@@ -24,6 +24,7 @@ class Loss:
         self._held = held = belief.held
         self._lease = program.world.cluster.options.timing.lease
         self._names = {(session, held.serial) for session in program.sessions}
+        self._granted = min(incidents.granted.get(name, belief.since) for name in self._names)
         self._node: int = held._session.channel.welcome["node"]["id"]
         self._is_keepable = belief.may_be_kept() and self._names.isdisjoint(incidents.not_keepable)
         self._is_kept = belief.is_kept() or (belief.asked_to_keep and self._is_keepable)
@@ -51,7 +52,7 @@ class Loss:
 
     def table_was_lost(self) -> bool:
         """The cluster has begun an empty table since the grant."""
-        return self._incidents.table_lost >= self._belief.since
+        return self._incidents.table_lost >= self._granted
 
     def table_was_damaged(self) -> bool:
         """A fault has changed the checksum of a table."""
@@ -63,8 +64,8 @@ class Loss:
         return any(isinstance(channel, SimChannel) and channel.clock_fell_behind for channel in channels)
 
     def node_has_failed(self) -> bool:
-        """The node has failed since the grant, which may have been in flight for a lease."""
-        return not self._is_kept and self._incidents.node_failed[self._node] >= self._belief.since - self._lease
+        """The node has failed since the grant. One that is cut off still grants for the rest of its lease."""
+        return not self._is_kept and self._incidents.node_failed[self._node] >= self._granted - self._lease
 
     def ring_was_disturbed(self) -> bool:
         """The lease ran out during a fault. A remote client also leaves a node that gives it no lease."""
@@ -77,7 +78,7 @@ class Loss:
         return not self._is_kept and is_remote and self._is_recent(self._incidents.hindered(self._program))
 
     def _has_met_a_stop(self) -> bool:
-        return not self._is_kept and self._incidents.node_stopping[self._node] >= self._belief.since - self._lease
+        return not self._is_kept and self._incidents.node_stopping[self._node] >= self._granted
 
     def could_not_be_kept(self) -> bool:
         """The node has stopped, and this is not a lock that can be kept."""

@@ -44,7 +44,8 @@ class Incidents:
         self.broken: set[tuple[int, int]] = set()  #: The session and handle of each break.
         self.forced: set[str] = set()  #: Lockspaces whose release was forced.
         self.not_keepable: set[tuple[int, int]] = set()  #: The session and handle of each refused KEEP.
-        self._keeps: dict[tuple[int, int], int] = {}  #: The handle of each KEEP, by session and request.
+        self.granted: dict[tuple[int, int], int] = {}  #: By session and handle. A program may read it much later.
+        self._pending: dict[tuple[int, int], tuple[str, int]] = {}  #: The verb and handle, by session and request.
         cluster.trace.subscribe(Viewed, self._viewed)
         cluster.trace.subscribe(Crashed, self._ended)
         cluster.network.changed = self._links_changed
@@ -113,13 +114,16 @@ class Incidents:
             self.broken.add((holder, h))
         elif verb == "space_release" and args.get("force"):
             self.forced.add(str(args.get("space")))
-        elif verb == "keep" and isinstance(h, int):
-            self._keeps[session, rid] = h
+        elif verb in ("keep", "lock", "lock_all") and isinstance(h, int):
+            self._pending[session, rid] = verb, h
 
     def answered(self, session: int, rid: int, ok: bool, data: Any) -> None:
         """A node has replied."""
-        h = self._keeps.pop((session, rid), None)
-        if h is not None and not ok and data["code"] in ("not_supported", "too_many"):
+        verb, h = self._pending.pop((session, rid), ("", 0))
+        if ok and verb in ("lock", "lock_all"):
+            for row in data.get("locks", [{"h": h}]):
+                self.granted[session, row["h"]] = self.now
+        elif verb == "keep" and not ok and data["code"] in ("not_supported", "too_many"):
             self.not_keepable.add((session, h))
 
     def hindered(self, program: Program) -> int:
