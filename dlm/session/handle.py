@@ -477,9 +477,6 @@ class LockHandle(AnyHandle):
         """The caller gets the handle of an orphan, so a release no longer leaves the orphan in place."""
         self._adopting = False
 
-    def _mark_reused(self, entry: Entry) -> None:
-        self._fence = entry.fence + entry.uses
-
     def _mark_broken(self) -> None:
         """This also counts during a release, because after the confirmation nothing else shows the loss."""
         self.lost_reason = self.lost_reason or "broken"

@@ -57,7 +57,7 @@ def may(user, service, verb, who):
     before = cores.call(1, "dlm", "show", **LOCK)
     locks = [{"h": 1}] if verb == "unlock_all" else [(b"other", NL)]
     rid, args = 1000, {"mode": NL, "node": 1, "position": 0, "force": 2, "locks": locks, **LOCK}
-    if verb in ("keep", "resume"):
+    if verb in ("keep", "auto_keep", "resume"):
         args |= {"secret": bytes(16), "move": 1}
     if verb == "break":
         args |= {"session": HOLDER, "fence": before["fence"]}

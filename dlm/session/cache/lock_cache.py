@@ -38,7 +38,7 @@ class LockCache:
         held = kind.again(session, entry, mode, next(self._users))
         claims.append(held)
         if self.locks.take(entry, held.user, session.lease(), session.clock_us()):
-            held._mark_reused(entry)
+            held._fence = entry.fence + entry.uses  # not by a method: this path has a budget of calls
             note = session.register(held)
             note.relied_on, note.holder = True, (0, owner) if claims.in_block else None
             # The news of an end may have come before the handle was registered.
