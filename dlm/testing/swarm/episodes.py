@@ -188,9 +188,6 @@ class Episodes(Plugin):
         choices = [keep for keep in (0, *KEEP_TIMES) if keep != self._keep]
         yield from self._set_keep(node, self._rng.choice(choices))
 
-    def _raise_keep(self, node: SimNode) -> Steps:
-        yield from self._set_keep(node, max(KEEP_TIMES))
-
     def _crash(self, node: SimNode) -> Steps:
         node.crash()
         yield self._rng.randint(1, self._rng.choice([TOKEN, TOKEN, self._keep + LEASE]))
@@ -205,9 +202,11 @@ class Episodes(Plugin):
         yield self._rng.randint(2, LEASE)
 
     def _lose_disk(self, node: SimNode) -> Steps:
-        """The clients may reach the new process before its peers do."""
+        """The clients may reach the new process before its peers do. Its new file often lacks the keep time."""
         yield from self._stop(node) if self._rng.random() < 0.5 else self._crash(node)
         node.lose_disk()
+        if self._rng.random() < 0.7:
+            node.config = replace(node.config, timing=replace(node.config.timing, keep=0))
         self._cluster.partition([other.id for other in self._others(node)])
         node.start()
         yield self._rng.randint(1, TOKEN)
@@ -221,7 +220,7 @@ class Episodes(Plugin):
         for each in self._nodes:
             each.crash()
             each.lose_disk()
-        self._keep = node.config.timing.keep
+        self._keep = min(each.config.timing.keep for each in self._nodes)
         yield self._world.longest_keep - self._keep + self._rng.randint(1, TOKEN // 2)
         self._world.met["all disks lost"] += 1
 

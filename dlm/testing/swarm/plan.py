@@ -118,9 +118,7 @@ def _with_episodes(plan: Plan, rng: Random, planned: bool) -> Plan:
 def _draw_disasters(rng: Random) -> list[str]:
     """First the locks move, and then something worse happens to them."""
     episodes = [rng.choice(_MOVES), rng.choice(_DISASTERS)]
-    if episodes[0] == "lose_disk" and rng.random() < 0.6:  # so the disk knows more than the file
-        episodes.insert(0, "raise_keep")
-    elif rng.random() < 0.3:
+    if rng.random() < 0.3:
         episodes.insert(rng.randrange(2), "change_keep")
     return episodes
 
