@@ -19,7 +19,7 @@ from dlm.session.blocks import Block
 from dlm.session.deadline import FOREVER, TRY_PATIENCE_S, Deadline, Timeout
 from dlm.session.flows import Claims, blocking_call, run
 from dlm.session.handle import LockHandle
-from dlm.session.keeping.kept import PASSING
+from dlm.session.keeping.kept import RESUMABLE_REASONS
 from dlm.session.lock_client import LockClient
 from dlm.session.replies import recipe_name
 from dlm.session.requests import LockRequest
@@ -83,7 +83,7 @@ class CounterBase:
             if (reason := anchor.loss_now()) is None:
                 self._watch(anchor)
                 return
-            if reason not in ("lease", *PASSING):  # somebody wants it gone
+            if reason not in ("lease", *RESUMABLE_REASONS):  # somebody wants it gone
                 return
             with suppress(DLMError):
                 if reason != "lease":

@@ -76,7 +76,7 @@ class Conversion(Reply):
 
     def _goes_on(self, kept: Kept, error: Exception) -> bool:
         """True if an error says only that the session has the lock no longer. The table may have the new mode."""
-        kept.doubt()
+        kept.refresh_validity()
         stops = getattr(error, "code", "") == "lost" and self._session.root.phase == STOPPING
         place = kept.place  # once, because the reader of the next session may replace it
         here = place.session.root is self._session.root

@@ -25,7 +25,7 @@ from dlm.session import replies
 from dlm.session.any_handle import AnyHandle, Released, Unlock
 from dlm.session.conversion import WRITERS, Conversion, certain_mode, checked_write
 from dlm.session.deadline import Deadline, Timeout
-from dlm.session.keeping.kept import PASSING, Kept
+from dlm.session.keeping.kept import RESUMABLE_REASONS, Kept
 from dlm.types.locks import NO_FLAGS, Flag, Mode, Outcome
 from dlm.types.names import name_text
 
@@ -185,7 +185,7 @@ class LockHandle(AnyHandle):
     def _doubt(self) -> str | None:
         """Return what the session and its lease say against the lock. The push about a loss may not be read yet."""
         if (kept := self._kept) is not None and kept.keep_us:
-            if (reason := kept.doubt()) not in (None, "lease", "forked"):
+            if (reason := kept.refresh_validity()) not in (None, "lease", "forked"):
                 self._lose(reason)
             return reason
         session = self._session
@@ -458,7 +458,7 @@ class LockHandle(AnyHandle):
 
     def follow(self, kept: Kept) -> None:
         """Take in what the keeper has found: a loss, or a new session for a conversion."""
-        if kept.lost is not None and (kept.keep_us or kept.lost not in PASSING):
+        if kept.lost is not None and (kept.keep_us or kept.lost not in RESUMABLE_REASONS):
             self._lose(kept.lost)
         if self.lost_reason is not None:
             kept.lose(self.lost_reason)
@@ -507,7 +507,7 @@ class LockHandle(AnyHandle):
         """Note that the lock is lost in a session, by default in its current one. A kept lock may outlive that."""
         kept = self._kept  # before the session: a lock moves first, and then becomes ordinary again
         has_moved_on = session is not None and session.root is not self._session.root
-        if has_moved_on and reason in PASSING:
+        if has_moved_on and reason in RESUMABLE_REASONS:
             return
         if kept is None or not kept.outlives(reason, session or self._session):
             self._lose(reason)

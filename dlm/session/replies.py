@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from dlm import arguments, errors
 from dlm.arguments import BadArgument
-from dlm.session.keeping.kept import PASSING, STOPPING
+from dlm.session.keeping.kept import RESUMABLE_REASONS, STOPPING
 from dlm.types.deadlock import cycle_from, cycle_text
 from dlm.types.locks import LOW_LEVEL, Flag
 from dlm.types.names import name_bytes, name_text
@@ -44,7 +44,7 @@ LOST_TEXT = {
     "broken": "it was broken; dlm history says by whom",
     "moved": "it had left its session",
 }
-STOOD_STILL = "this program stood still (it was stopped, got no CPU time, or held the GIL)"
+STALLED = "this program stalled (it was stopped, got no CPU time, or held the GIL)"
 REMOTE_LEASE = (
     "the lease has run out: this program's event loop was blocked, or the node is unreachable or has no quorum"
 )
@@ -55,18 +55,18 @@ def cause(reason: str, session: Session, was_kept: bool = False) -> str:
     """Explain a loss. The reasons ``daemon_gone`` and ``lease`` also occur while the daemon is healthy."""
     channel, text = session.channel, LOST_TEXT.get(reason, reason)
     if reason == "lease" and channel.remote:
-        return f"the lease has run out: {STOOD_STILL}" if channel.stood_still() else REMOTE_LEASE
+        return f"the lease has run out: {STALLED}" if channel.has_stalled() else REMOTE_LEASE
     has_ended = reason == "daemon_gone"
     daemon_stops = session.root.phase == STOPPING and channel.end_code in ("", "stopped")
-    if has_ended and channel.remote and channel.stood_still():
-        text = f"{STOOD_STILL}, and its session ended meanwhile"
+    if has_ended and channel.remote and channel.has_stalled():
+        text = f"{STALLED}, and its session ended meanwhile"
     elif daemon_stops and (has_ended or reason == "evicted"):  # either may be noticed before the push ``leaving``
         text = LOST_TEXT["leaving"]
     elif has_ended and channel.end_code == "silent":
-        text = "the node heard nothing from this program, which stood still or was cut off"
+        text = "the node heard nothing from this program, which stalled or was cut off"
     elif has_ended and (channel.remote or channel.end_code in _CLIENT_FAULTS):
         text = session.root.farewell or "the connection has ended"
-    could_have_moved = was_kept and reason in PASSING
+    could_have_moved = was_kept and reason in RESUMABLE_REASONS
     return f"{text}; the kept lock could not be resumed" if could_have_moved else text
 
 

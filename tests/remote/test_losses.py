@@ -53,16 +53,16 @@ def test_a_program_that_ends_has_lost_nothing(site, command):
 
 
 @pytest.mark.parametrize("keep", ["default", "never"])
-def test_both_sides_say_that_a_stopped_program_stood_still(site, keep):
+def test_both_sides_say_that_a_stopped_program_has_stalled(site, keep):
     before, process = lost(site), holder(site, keep)
     process.send_signal(signal.SIGSTOP)
     with site.local("c").lock("job", timeout=60):
         process.send_signal(signal.SIGCONT)
         errors = process.communicate("check\n", 30)[1]
-    assert errors.count("was lost: this program stood still") == 2, "once in the log, and once in the traceback"
+    assert errors.count("was lost: this program stalled") == 2, "once in the log, and once in the traceback"
     assert "the daemon has gone" not in errors
     assert until(lambda: lost(site) - before) == 1
-    assert "the remote program stood still" in check(site, "a")
+    assert "the remote program stalled" in check(site, "a")
 
 
 def test_the_losses_of_a_stop_outlive_the_daemon(site, caplog):

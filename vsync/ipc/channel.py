@@ -120,7 +120,7 @@ class Channel(ABC):
     def catch_up(self) -> None:  # noqa: B027 - a local lease is always current
         """Handle the frames that have arrived while the program was stalled, because they may renew the lease."""
 
-    def stood_still(self) -> bool:
+    def has_stalled(self) -> bool:
         """True if a stall of this process has kept a remote session from renewing its latest lease."""
         return False
 

@@ -264,8 +264,8 @@ class LockedCommand:
         if not held.lost.wait() or options.on_lost == "ignore":
             return
         lost = f"lock {options.name!r} is lost ({held.lost.reason})"
-        if session.channel.remote and held._session.channel.stood_still():
-            lost += " because this process stood still"
+        if session.channel.remote and held._session.channel.has_stalled():
+            lost += " because this process stalled"
         if options.on_lost == "warn":
             say(f"{lost}; the command goes on")
             return

@@ -32,7 +32,7 @@ REMEMBERED_ENDS = 4096
 
 #: The causes include the codes of ``Service.interrupted``.
 CAUSES = {
-    "silent": "the remote program stood still or was cut off",
+    "silent": "the remote program stalled or was cut off",
     "disconnected": "the remote program exited or its connection broke",
     "no_lease": "the remote program left while the node had no lease",
     "slow": "the program did not read from its connection",

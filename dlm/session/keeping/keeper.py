@@ -24,7 +24,7 @@ from dlm.session.deadline import FOREVER, Deadline
 from dlm.session.flows import run
 from dlm.session.keeping.batches import Batches
 from dlm.session.keeping.keeps import REFUSALS, Keeps, oldest
-from dlm.session.keeping.kept import PASSING, STOPPING, Kept, State
+from dlm.session.keeping.kept import RESUMABLE_REASONS, STOPPING, Kept, State
 from dlm.session.keeping.moves import Moves
 from vsync.ipc.channel import ThreadChannel
 from vsync.ipc.reply import Reply
@@ -144,12 +144,14 @@ class Keeper:
 
     def has_moved_releases(self) -> bool:
         """True if no release waits for a move. A new request for its name would wait for its own caller."""
-        return False not in [kept.doubt() == "forked" or not kept.place.over for kept in self.releasing.copy()]
+        return False not in [
+            kept.refresh_validity() == "forked" or not kept.place.over for kept in self.releasing.copy()
+        ]
 
     def still_holds(self, note: Registration) -> bool:
         """True if a lock of a former session is not lost."""
         kept = self.locks.get(note.serial)
-        return kept is not None and bool(kept.keep_us) and kept.doubt() in (None, "lease")
+        return kept is not None and bool(kept.keep_us) and kept.refresh_validity() in (None, "lease")
 
     def may_leave(self, session: Session) -> bool:
         """True if the end of this session would cost the program no lock."""
@@ -191,7 +193,7 @@ class Keeper:
             note.keep = False  # first, as in ``make_ordinary``
         ordinary = [note for note in ordinary if note.serial not in self.locks]  # the node would keep them (M12)
         for kept in self.locks.copy().values():
-            if kept.doubt() is None and kept.state is State.HELD and kept.place.session.channel.remote:
+            if kept.refresh_validity() is None and kept.state is State.HELD and kept.place.session.channel.remote:
                 self.forget(kept)
                 ordinary.append(kept.note)
         for note in ordinary:
@@ -256,7 +258,7 @@ class Keeper:
         """Do what is due for one lock."""
         if self.locks.get(kept.note.serial) is not kept and kept not in self.releasing:
             return
-        kept.doubt()
+        kept.refresh_validity()
         if (held := kept.note()) is not None:
             held.follow(kept)
         match kept.state:
@@ -273,7 +275,7 @@ class Keeper:
 
     def _advance_release(self, kept: Kept, now: int) -> None:
         place = kept.place
-        is_pointless = self._connection.closed or kept.lost not in (None, *PASSING)
+        is_pointless = self._connection.closed or kept.lost not in (None, *RESUMABLE_REASONS)
         has_expired = now >= max(place.until, kept.parked_until)
         if place.over and (is_pointless or has_expired):
             kept.settle(False)
@@ -288,7 +290,7 @@ class Keeper:
 
     def _advance_lost(self, kept: Kept, now: int) -> None:
         """A lock that was resumed too late is released like a broken one, as its work may still be running (M8)."""
-        was_resumed_late = kept.lost in PASSING and kept.moves and not kept.place.over
+        was_resumed_late = kept.lost in RESUMABLE_REASONS and kept.moves and not kept.place.over
         if was_resumed_late:
             kept.release_at = kept.release_at or now + kept.resumed.get("lock_delay_us", 0)
             if now < kept.release_at or not self._connection.confirms_breaks:
@@ -313,7 +315,7 @@ class Keeper:
         """Make some locks ordinary that need not be kept any more, if no move is due. True if there were any."""
         found = False
         for kept in self._stepping_back.next_batch() if self.moves.batches.idle else ():
-            if kept.doubt() is None and kept.state is State.HELD and self._may_step_back(kept, now):
+            if kept.refresh_validity() is None and kept.state is State.HELD and self._may_step_back(kept, now):
                 self.forget(kept)  # before the table does (M11)
                 reply = Reply()
                 reply.then(partial(self._stepping_back.answered, kept))

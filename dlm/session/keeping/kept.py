@@ -25,13 +25,13 @@ if TYPE_CHECKING:
     from dlm.session.keeping.keeper import Keeper
     from dlm.session.session import Registration, Session
 
-__all__ = ["PASSING", "STOPPING", "Keep", "Kept", "Place", "State", "checked_keep"]
+__all__ = ["RESUMABLE_REASONS", "STOPPING", "Keep", "Kept", "Place", "State", "checked_keep"]
 
 Keep = bool | float | timedelta | None  #: see ``dlm.connect``
 
 STOPPING = "stopping"  #: a phase of a node; the other one is ``draining``
 #: These end a lock in its session, but not a kept lock.
-PASSING = frozenset({"daemon_gone", "leaving", "evicted", "diverged", "moved"})
+RESUMABLE_REASONS = frozenset({"daemon_gone", "leaving", "evicted", "diverged", "moved"})
 
 
 def checked_keep(keep: Keep) -> bool | float | None:
@@ -105,18 +105,18 @@ class Kept:
 
     def needs_resume(self) -> bool:
         """True if RESUME should be sent, to hold the lock again or to release it."""
-        self.doubt()
+        self.refresh_validity()
         is_wanted = not self._release_over if self.unlock is not None else not self.lost
         return is_wanted and not self.asking and bool(self.place.over)
 
     def is_in_transit(self) -> bool:
         """True if the lock might stay parked if the client ended now."""
-        self.doubt()
+        self.refresh_validity()
         if self.unlock is not None:  # a local daemon frees the locks of a client that hangs up
             return not self._release_over and bool(self.place.over or self.place.session.channel.remote)
         return bool(self.place.over and not self.lost)
 
-    def doubt(self) -> str | None:
+    def refresh_validity(self) -> str | None:
         """Return why the lock is not valid at this moment."""
         place = self.place
         session, serial = place.session, self.note.serial
@@ -134,13 +134,13 @@ class Kept:
         late = session.clock_us() >= place.until
         if True in [hung_up() for hung_up in self.hang_ups]:
             self.lose("daemon_gone")
-        cannot_resume = late or place.over not in (None, *PASSING)
+        cannot_resume = late or place.over not in (None, *RESUMABLE_REASONS)
         if place.over and cannot_resume and place is self.place:
             self.lose(place.over)
         return self.lost or ("lease" if late and place is self.place else None)
 
     def lose(self, reason: str) -> None:
-        """The lock is lost for good. The first reason stays."""
+        """The lock is permanently lost. The first reason stays."""
         is_news, self.lost = not self.lost, self.lost or reason
         if is_news and self.unlock is None and self.note.is_needed():
             self.note.session.connection.losses.add(self.note, reason, bool(self.keep_us))
@@ -148,16 +148,16 @@ class Kept:
     def outlives(self, reason: str, session: Session) -> bool:
         """Note a loss that a session reports. Return True if the lock stays valid."""
         place = self.place
-        if reason in PASSING and place.session.root is not session.root:  # the lock has moved meanwhile
+        if reason in RESUMABLE_REASONS and place.session.root is not session.root:  # the lock has moved meanwhile
             return not self.lost
-        if reason not in PASSING or not self.keep_us:
+        if reason not in RESUMABLE_REASONS or not self.keep_us:
             self.lose(reason)
-        if reason in PASSING:
+        if reason in RESUMABLE_REASONS:
             was_over = place.over
-            self.doubt()  # counts the last lease of this place
+            self.refresh_validity()  # counts the last lease of this place
             place.over = was_over or reason
         self.keeper.attend(self)
-        return self.doubt() is None
+        return self.refresh_validity() is None
 
     # -- replies of the node
 
@@ -166,7 +166,7 @@ class Kept:
         if not self.keep_us:
             self.place.generation = int(result["generation"])
         self.keep_us = max(self.keep_us, int(result["keep_us"]))
-        self.doubt()
+        self.refresh_validity()
 
     def use_next_secret(self) -> None:
         """The table has applied the latest KEEP."""
@@ -183,7 +183,9 @@ class Kept:
     def vanish(self, code: str) -> None:
         """RESUME has shown that the table no longer has the lock, or has sealed it."""
         # While a kept lock is valid, only its own release can have removed it (M9).
-        was_released = code == "unknown" and self.unlock_sent and bool(self.keep_us) and self.doubt() is None
+        was_released = (
+            code == "unknown" and self.unlock_sent and bool(self.keep_us) and self.refresh_validity() is None
+        )
         self.lose("broken" if code == "broken" else self.place.over or "evicted")
         self.parked_until = self.place.until = 0
         if self.unlock is not None:
@@ -200,7 +202,7 @@ class Kept:
 
     def release(self, args: Mapping[str, Any]) -> Reply:
         """Send the unlock, now or after the next move. Return the reply that says whether the table has it."""
-        may_write = self.lost in (None, *PASSING) and not self.release_at
+        may_write = self.lost in (None, *RESUMABLE_REASONS) and not self.release_at
         self.keeper.releasing[self] = None  # first: the keeper drops a released lock that has no entry
         self.unlock = self.unlock or (args if may_write else {"h": self.note.serial, "ivvalblk": True})
         if self._release_over:  # an earlier one; read after the entry, as ``settle`` may be running
@@ -213,7 +215,7 @@ class Kept:
     def send_unlock(self) -> None:
         """Send the unlock if a session has the lock. Two threads may both do that: the second one is refused."""
         place, reply = self.place, Reply()
-        self.doubt()
+        self.refresh_validity()
         if self.unlock is None or place.over:
             return
 

@@ -100,7 +100,7 @@ class Moves:
 
     def _resumed(self, kept: Kept, session: Session, result: Mapping[str, Any]) -> None:
         held = kept.note()
-        kept.doubt()  # the reply counts only while the lock is valid (M8)
+        kept.refresh_validity()  # the reply counts only while the lock is valid (M8)
         if held is not None and not _includes(result["mode"], held.mode):
             kept.lose("diverged")  # the table lacks a confirmed conversion, so others may hold the name (M10)
         place = Place(session, int(result["generation"]), kept.place.until)

@@ -45,8 +45,8 @@ class RemoteBase(SocketBase):
             self._let_frames_in()
         self._next_catch_up = boot_us() + patience
 
-    def stood_still(self) -> bool:
-        return self._tunnel.stood_still()
+    def has_stalled(self) -> bool:
+        return self._tunnel.has_stalled()
 
     def _is_behind(self) -> bool:
         """The checks follow the path of a frame, so one that moves meanwhile is not missed."""

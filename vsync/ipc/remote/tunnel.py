@@ -78,7 +78,7 @@ class Tunnel:
             return True
         return answer.asked < self._stall_ended and now - self._stall_ended < answer.lease // ASKS_PER_LEASE
 
-    def stood_still(self) -> bool:
+    def has_stalled(self) -> bool:
         """True if this thread is stalled, or if no request for the lease has been answered since it was."""
         return (not self.over and self._is_stalled(boot_us())) or self.answer.asked < self._stall_ended
 

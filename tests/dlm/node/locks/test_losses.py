@@ -142,7 +142,7 @@ def test_a_silent_remote_program_is_named_as_the_cause(stage, keep, cause):
     holder.process.stopped = True
     expire(stage)
     assert stage.account.logged(1) == [(cause, 1, ["r"])]
-    assert "the remote program stood still" in stage.account.check(1)
+    assert "the remote program stalled" in stage.account.check(1)
     assert sum(stage.account.counted()) == 1
 
 

@@ -113,7 +113,7 @@ def test_a_client_may_ask_while_the_keep_of_its_node_is_in_flight():
     stage.outlives(held, stage.waiter(), at=2)
 
 
-@fails_with(reverted(Kept.is_in_transit, "self.doubt()", "return False"))
+@fails_with(reverted(Kept.is_in_transit, "self.refresh_validity()", "return False"))
 @pytest.mark.parametrize("releases", [True, False])
 def test_closing_a_client_frees_a_lock_that_is_between_two_sessions(releases):
     stage = KeepStage()
