@@ -83,3 +83,22 @@ def test_the_next_event_loop_does_not_wait_for_a_lock_of_the_last_one(site):
             await locks.acquire("loops", timeout=KEEP_MS / 2000)
 
     asyncio.run(again())
+
+
+IN_CHILDREN = """
+import multiprocessing, sys, dlm
+def work(name):
+    with dlm.connect(sys.argv[1]).lock(name, keep=True):
+        pass
+for name in sys.argv[2:]:
+    child = multiprocessing.get_context("fork").Process(target=work, args=(name,))
+    child.start()
+    child.join()
+    assert child.exitcode == 0
+"""
+
+
+def test_the_last_release_of_a_multiprocessing_child_reaches_the_node(site):
+    names = [f"child/{number}" for number in range(10)]
+    subprocess.run([sys.executable, "-c", IN_CHILDREN, site.url("a"), *names], check=True, timeout=LONG_S)
+    site.local("b").all(*names, timeout=KEEP_MS / 2000).acquire().release()

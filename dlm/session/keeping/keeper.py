@@ -13,7 +13,7 @@ import os
 import sys
 import weakref
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING
 
 from dlm.errors import NotConnected
@@ -74,6 +74,7 @@ class Keeper:
         self.listens = False
         if not self._workers:
             _keepers[id(self)] = self
+            _run_at_exit_of_child(os.getpid())
             self._workers.append(self._connection.watch.driver.worker("dlm-keeper", self._poll))
         self._workers[0]()
 
@@ -351,6 +352,14 @@ def _keeps_by_default(session: Session) -> bool:
 
 
 _keepers: weakref.WeakValueDictionary[int, Keeper] = weakref.WeakValueDictionary()
+
+
+@cache
+def _run_at_exit_of_child(pid: int) -> None:
+    """A child of ``multiprocessing`` skips ``atexit``, so its last releases would never be sent."""
+    util = sys.modules.get("multiprocessing.util")
+    if util is not None and hasattr(util, "Finalize") and util.process.parent_process() is not None:
+        util.Finalize(None, _at_exit, exitpriority=0)
 
 
 @atexit.register

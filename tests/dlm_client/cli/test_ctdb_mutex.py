@@ -84,7 +84,7 @@ def test_a_break_ends_the_helper(start, locks, name):
 
 def test_it_holds_across_a_planned_restart_and_ends_with_its_lease(start, cluster, locks, name):
     helper, answer = start()
-    (before,) = locks.show(name).holders
+    (before,) = locks.show(name, fresh=True).holders
     assert (answer, before.kept) == (b"0", False)
     cluster.leave("a")
     cluster.restart("a")
