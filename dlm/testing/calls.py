@@ -22,7 +22,7 @@ from typing import Any
 from vsync.helpers.clock import boot_us
 
 __all__ = [
-    "BUSY", "RESUMABLE_REASONS", "Handle", "History", "Note", "Notebook", "Op", "Problem", "Result", "Verb", "What", "parse",
+    "BUSY", "PASSING", "Handle", "History", "Note", "Notebook", "Op", "Problem", "Result", "Verb", "What", "parse",
     "read",
 ]  # fmt: skip
 
@@ -66,7 +66,7 @@ class Result(StrEnum):
 
 
 #: Reasons of a loss that is not final: an expired lease may be renewed before others get the lock.
-RESUMABLE_REASONS = frozenset({"lease"})
+PASSING = frozenset({"lease"})
 BUSY = "busy"  #: reason of a refused try-lock
 
 

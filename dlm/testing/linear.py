@@ -38,7 +38,7 @@ from dataclasses import dataclass, field
 
 from dlm.modes import COMPATIBLE, NAMES
 from dlm.session.conversion import both
-from dlm.testing.calls import BUSY, RESUMABLE_REASONS, Handle, History, Note, Op, Problem, Result, Verb, What, read
+from dlm.testing.calls import BUSY, PASSING, Handle, History, Note, Op, Problem, Result, Verb, What, read
 from dlm.types.locks import Mode
 
 __all__ = ["Grant", "Stretch", "Verdict", "grants_of", "judge", "judge_notes", "order_problems"]
@@ -208,7 +208,7 @@ class _LockHistory:
             elif note.what is What.LOST:
                 self._deadline = max(self._deadline, note.deadline)
                 lost = lost or note
-                self.lost = None if note.reason in RESUMABLE_REASONS else note
+                self.lost = None if note.reason in PASSING else note
             else:  # its expired lease was renewed: the hold has continued
                 self._seen, self._deadline, lost = note.t, max(self._deadline, note.deadline), None
         release = self.handle.release

@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 
 import dlm
 from dlm.session.handle import WRITERS
-from dlm.testing.calls import BUSY, RESUMABLE_REASONS, Notebook, Result, Verb, What
+from dlm.testing.calls import BUSY, PASSING, Notebook, Result, Verb, What
 from dlm.testing.storm.losses import KEPT, MOVED
 from dlm.testing.storm.registers import (
     OWN_NAMES,
@@ -161,7 +161,7 @@ class Grip:
         try:
             self.held.release()
         except dlm.LockLost as lost:
-            self.gone = self.gone or lost.reason not in RESUMABLE_REASONS
+            self.gone = self.gone or lost.reason not in PASSING
             self._book.answer(op, Result.NO, reason=lost.reason)
         else:
             self._book.answer(op, Result.OK)
@@ -175,7 +175,7 @@ class Grip:
                 self.held.check()
             except dlm.LockLost as lost:
                 if self._lost != lost.reason:
-                    self._lost, self.gone = lost.reason, lost.reason not in RESUMABLE_REASONS
+                    self._lost, self.gone = lost.reason, lost.reason not in PASSING
                     self._book.write(What.LOST, handle=self._handle, reason=lost.reason, deadline=self._deadline())
                 return False
             self._lost = ""
@@ -189,7 +189,7 @@ class Grip:
             return True
         limit = time.monotonic() + PATIENCE_S
         if self._chance.random() < 0.5:
-            while self.held.lost.reason in RESUMABLE_REASONS and time.monotonic() < limit:
+            while self.held.lost.reason in PASSING and time.monotonic() < limit:
                 time.sleep(CHECK_S)
         return self.check()
 

@@ -6,7 +6,7 @@ from bisect import bisect_right
 from collections import Counter
 from collections.abc import Sequence
 
-from dlm.testing.calls import RESUMABLE_REASONS, Note, Result, Verb, What
+from dlm.testing.calls import PASSING, Note, Result, Verb, What
 from dlm.testing.storm.registers import is_kept
 
 __all__ = ["KEPT", "MOVED", "fates"]
@@ -33,7 +33,7 @@ def fates(notes: Sequence[Note]) -> tuple[int, Counter[tuple[str, str, bool]]]:
                 moved.add(lock)
         elif note.what is What.RETURN and note.result is Result.NO and (note.client, note.op) in releases:
             lost.setdefault((note.client, releases[note.client, note.op]), note)
-        elif note.what is What.LOST and note.reason not in RESUMABLE_REASONS:
+        elif note.what is What.LOST and note.reason not in PASSING:
             lost.setdefault(lock, note)
     losses: Counter[tuple[str, str, bool]] = Counter()
     for lock, note in lost.items():
