@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from dlm.session.connection import Connection
     from dlm.session.session import Registration
 
-__all__ = ["LossLog", "keep_off_stderr"]
+__all__ = ["LossLog", "forget_unwritten", "keep_off_stderr"]
 
 PAUSE_US = 1_000_000
 NAMES_PER_LINE = 10
@@ -105,6 +105,11 @@ def keep_off_stderr() -> None:
     _log.addHandler(_no_output)
 
 
+def forget_unwritten() -> None:
+    """Do not write the queued losses at exit. They belong to a parent process, or to a finished simulation."""
+    _unwritten.clear()
+
+
 def _describe(loss: _Loss) -> str:
     space = "" if loss.note.space == "default" else f" of lockspace {loss.note.space!r}"
     fence = f" (fence {loss.fence})" if loss.fence else ""
@@ -117,4 +122,4 @@ def _write_all() -> None:
         log.write()
 
 
-os.register_at_fork(after_in_child=_unwritten.clear)
+os.register_at_fork(after_in_child=forget_unwritten)

@@ -9,7 +9,7 @@ from typing import Any
 
 from dlm.node.service import DlmService
 from dlm.session.handle import LockHandle
-from dlm.session.loss_log import keep_off_stderr
+from dlm.session.loss_log import forget_unwritten, keep_off_stderr
 from dlm.testing.programs.beliefs import Belief
 from dlm.testing.programs.calls import RandomCalls
 from dlm.testing.programs.door import Door
@@ -43,6 +43,7 @@ class Programs(Plugin):
         takes_orphans: Callable[[bytes], None],
     ) -> None:
         keep_off_stderr()
+        forget_unwritten()
         self.habits = habits
         self.fences, self.values = fences, values
         self.takes_orphans = takes_orphans
