@@ -407,15 +407,23 @@ class Sessions(dict[int, Session]):
             yield from (each for each in (*handles.busy(key), *packed) if each is not None and each.key == key)
 
     def add(self, handles: Sequence[Handle], table: TableState) -> bool:
-        """Take new handles, which share a request; or none of them, if there would be too many on a name."""
+        """Take new handles, which share a request; or none of them, if there would be too many on a name.
+
+        A lock that is being resumed is always taken. It is kept, so its name is shared and needs no PUBLISH.
+        """
         for handle in handles:
-            many = self.counts.total + handle.weight > LOCKS_PER_NAME
+            many = self.counts.total + handle.weight > LOCKS_PER_NAME and not handle.resuming
             if many and not self.counts.has_room(handle, LOCKS_PER_NAME, partial(self.on_name, table, handle.key)):
                 return False
         for handle in handles:
             self[handle.session].handles.add(handle)
             self.counts.add(handle)
         return True
+
+    def is_over_limit(self, handle: Handle, table: TableState) -> bool:
+        """True if resumed locks have taken the name of this handle beyond ``LOCKS_PER_NAME``."""
+        known = partial(self.on_name, table, handle.key)
+        return not self.counts.has_room(handle, LOCKS_PER_NAME + handle.weight, known)
 
     def remove(self, handle: Handle) -> None:
         """The handle has ended."""

@@ -5,6 +5,7 @@ import os
 import pytest
 
 import dlm
+from dlm.node.locks.handles import Sessions
 from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.requests import lock_requests
 from dlm.recipes.election import TermBase
@@ -31,6 +32,23 @@ def test_a_break_follows_a_lock_into_a_session_with_the_same_number(monkeypatch)
     stage.start(1)
     assert [each.fence for each in stage.result(call)] == [held.fence]
     assert held.lost.reason == "broken"
+
+
+@fails_with(
+    reverted(Sessions.add, " and not handle.resuming", ""), reverted(Sessions.is_over_limit, FIRST, "return False")
+)
+def test_waiters_that_fill_a_name_do_not_keep_its_holder_from_resuming(monkeypatch):
+    monkeypatch.setattr("dlm.node.locks.handles.LOCKS_PER_NAME", 2)
+    stage = KeepStage()
+    holder, held = stage.holder(remote=False, keep=None)
+    holder.goes_to = None
+    stage.stop(1)
+    stage.start(1)
+    waiter, _ = stage.waiter(node=1), stage.waiter(node=1)
+    holder.goes_to = 1
+    stage.outlives(held, waiter, at=1)
+    stage.call(holder, held.release)
+    stage.takes_over(waiter, held)
 
 
 def resumed_too_late(stage):
