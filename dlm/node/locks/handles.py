@@ -328,6 +328,10 @@ class HandleCounts:
         self.size -= handle.size
         self.size_by_user[handle.uid] -= handle.size
 
+    def may_exceed_limit(self, key: bytes) -> bool:
+        """True if resumed locks may have taken a name beyond ``LOCKS_PER_NAME``. This looks only at its bucket."""
+        return self._buckets[crc32(key) % BUCKETS] > LOCKS_PER_NAME
+
     def has_room(self, handle: Handle, limit: int, known: Callable[[], Iterable[Handle]]) -> bool:
         """True if the name of this handle would not have more than ``limit`` locks with it.
 
@@ -419,11 +423,6 @@ class Sessions(dict[int, Session]):
             self[handle.session].handles.add(handle)
             self.counts.add(handle)
         return True
-
-    def is_over_limit(self, handle: Handle, table: TableState) -> bool:
-        """True if resumed locks have taken the name of this handle beyond ``LOCKS_PER_NAME``."""
-        known = partial(self.on_name, table, handle.key)
-        return not self.counts.has_room(handle, LOCKS_PER_NAME + handle.weight, known)
 
     def remove(self, handle: Handle) -> None:
         """The handle has ended."""

@@ -77,7 +77,7 @@ class KeptLocks:
 
     def step_back(self, handle: Handle) -> None:
         """Make a kept lock an ordinary one. Its client has given up the longer time (M11)."""
-        if self._sessions.is_over_limit(handle, self._replica.table):
+        if self._sessions.counts.may_exceed_limit(handle.key):
             return  # the name could become private, with more locks than fit into its PUBLISH
         if self._sessions[handle.session].kept.pop(handle.h, None) is not None:
             self._replica.send(Kind.KEEP, (handle.key, handle.session, handle.h, 0, 0, None), (handle.key,))

@@ -5,7 +5,7 @@ import os
 import pytest
 
 import dlm
-from dlm.node.locks.handles import Sessions
+from dlm.node.locks.handles import HandleCounts, Sessions
 from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.requests import lock_requests
 from dlm.recipes.election import TermBase
@@ -35,7 +35,8 @@ def test_a_break_follows_a_lock_into_a_session_with_the_same_number(monkeypatch)
 
 
 @fails_with(
-    reverted(Sessions.add, " and not handle.resuming", ""), reverted(Sessions.is_over_limit, FIRST, "return False")
+    reverted(Sessions.add, " and not handle.resuming", ""),
+    reverted(HandleCounts.may_exceed_limit, FIRST, "return False"),
 )
 def test_waiters_that_fill_a_name_do_not_keep_its_holder_from_resuming(monkeypatch):
     monkeypatch.setattr("dlm.node.locks.handles.LOCKS_PER_NAME", 2)
