@@ -119,3 +119,9 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         for line in lines:
             terminalreporter.line(line)
     terminalreporter.line(f"TEST_SEED={source_seed()}")
+
+
+@pytest.fixture
+def only_own_log(caplog, monkeypatch):
+    """For simulations: ignore what the background threads of earlier tests still log."""
+    monkeypatch.setattr(caplog.handler, "filters", [lambda record: record.threadName == "MainThread"])

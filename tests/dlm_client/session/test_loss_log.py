@@ -23,7 +23,7 @@ class BusyStage(KeepStage):
 
 
 @pytest.fixture
-def stage():
+def stage(only_own_log):
     return BusyStage()
 
 

@@ -47,6 +47,7 @@ class Threads:
         connection = program.client.connection
         self._connect, connection.new_channel = connection.new_channel, self._new_channel
         program.judge = lambda judge=program.judge: _with_trace(None, judge)
+        program.got = lambda held, got=program.got: _with_trace(None, got, held)
 
     def trace(self, place=None, meanwhile=None):
         """Record the places from now on. The thread that reaches ``place`` pauses while ``meanwhile`` runs."""

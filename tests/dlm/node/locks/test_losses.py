@@ -167,6 +167,7 @@ def test_a_broken_lock_is_not_counted_again_when_its_session_ends(stage, keep):
 
 
 @pytest.mark.parametrize("remote", [False, True])
+@pytest.mark.usefixtures("only_own_log")
 def test_a_lock_that_is_resumed_is_not_lost(stage, remote, caplog):
     holder, held = stage.holder(remote, keep=None)
     holder.goes_to = 2 if remote else 1

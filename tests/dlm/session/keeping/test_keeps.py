@@ -64,6 +64,7 @@ def test_a_drain_promises_only_the_shortest_keep_time():
     assert stage.call(holder, lambda: held._session.call("drain", {"on": True}))["keep_us"] == KEEP_S / 2 * 1e6
 
 
+@pytest.mark.usefixtures("only_own_log")
 def test_a_shortened_keep_time_is_logged_once(caplog):
     stage = KeepStage()
     holder, _ = stage.holder(keep=KEEP_S)
