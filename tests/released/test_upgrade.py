@@ -29,6 +29,8 @@ pytestmark = [pytest.mark.live, pytest.mark.long]
 TURNS = 6  #: that every worker makes in each mixture of releases
 MAX_KEPT = 1000  #: locks that the last release keeps for one session
 
+LOGGED_LOSS = re.compile(r"(lock '.*\) was|\d+ locks were) lost: ")  #: the library writes these to standard error
+
 
 class Worker:
     """A client at a node, with the package of either release."""
@@ -50,6 +52,7 @@ class Worker:
     def said(self, what: str) -> list[Any]:
         """What it has told of one kind. A line that it is writing is not there yet."""
         lines = self._log.read_text().rpartition("\n")[0].splitlines()
+        lines = [line for line in lines if not LOGGED_LOSS.match(line)]
         assert all(line.startswith("[") for line in lines), "\n".join(lines[-20:])
         return [rest for kind, *rest in map(json.loads, lines) if kind == what]
 

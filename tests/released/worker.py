@@ -14,7 +14,7 @@ url, me = sys.argv[1:]
 
 
 def say(*what: object) -> None:
-    print(json.dumps(what), flush=True)
+    print(json.dumps(what) + "\n", end="", flush=True)  # one write, because the log shares this file
 
 
 while True:
