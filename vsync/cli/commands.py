@@ -16,6 +16,7 @@ from vsync.cli.check import check
 from vsync.cli.clients import clients
 from vsync.cli.config import config
 from vsync.cli.drain import drain
+from vsync.cli.host.setup import adopt, init, join
 from vsync.cli.install import install
 from vsync.cli.invite import invite
 from vsync.cli.keys import keys
@@ -23,7 +24,6 @@ from vsync.cli.metrics import metrics
 from vsync.cli.nodes import nodes
 from vsync.cli.options import EXIT_NOT_PRIMARY, daemon_options, print_json
 from vsync.cli.report import report
-from vsync.cli.setup import adopt, init, join
 from vsync.cli.status import status
 from vsync.cli.top import top
 from vsync.cli.view import view as view_command

@@ -1,0 +1,83 @@
+"""The options and the output that the host commands share."""
+
+from __future__ import annotations
+
+import contextlib
+import shlex
+from collections.abc import Callable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from vsync.cli.options import print_json, seconds
+from vsync.cli.render import when_votes_come
+from vsync.helpers.text_table import say
+from vsync.keystore import ports
+from vsync.node_list import parse_address
+
+if TYPE_CHECKING:
+    from vsync.setup.place import Place
+
+__all__ = ["directory_option", "json_option", "node_options", "opened_place", "report_node", "tell", "wait_option"]
+
+directory_option = click.option(
+    "--dir", "folder", metavar="DIR", help="The directory with all files of the node. Default: the systemd service."
+)
+wait_option = click.option("--wait", type=seconds, default="60s", show_default=True, help="For the other nodes.")
+json_option = click.option("--json", "as_json", is_flag=True, help="JSON instead of sentences.")
+
+
+def node_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options of a command that creates a node."""
+    options = (
+        click.option("--dir", "folder", metavar="DIR", help="Keep all files there; needs no root and no systemd."),
+        click.option("--name", default="", help="Of the node. Default: that of the host."),
+        click.option(
+            "--address", "addresses", multiple=True, metavar="HOST[:PORT]",
+            help="Where other nodes reach it; again for each network. Default: by the routes, with port 7410.",
+        ),
+        wait_option,
+        json_option,
+    )  # fmt: skip
+    for option in reversed(options):
+        command = option(command)
+    return command
+
+
+@contextlib.contextmanager
+def opened_place(folder: str | None) -> Iterator[Place]:
+    """Lock the place for a command that creates a node, and install the service if there is no ``folder``."""
+    from vsync.install.system import install_service
+    from vsync.setup.place import Place
+
+    with Place.of(folder).opened() as place:
+        if place.is_system:
+            install_service()
+        yield place
+
+
+def report_node(place: Place, status: Mapping[str, Any], as_json: bool, **more: object) -> None:
+    """Print which node this host is, and how to use it."""
+    own = next(row for row in status["nodes"] if row["id"] == status["node"]["id"])
+    if as_json:
+        node = {key: own[key] for key in ("id", "name", "address", "votes")}
+        paths = {"url": place.socket, "config": place.config}
+        print_json({"cluster": status["cluster"], "node": node, **paths, **more})
+        return
+    members = sum(row["member"] for row in status["nodes"])
+    others = f"one of {members} members" if members > 1 else "the only member"
+    tell(f"Node {own['name']} at {own['address']} is {others} of cluster {status['cluster']}.")
+    if own["id"] in status["key_store"]["votes_due"]:
+        tell(f"It serves locks already, and gets its vote {when_votes_come(status)}.")
+    kinds = "TCP and UDP" if status["transport"]["name"] == "udp" else "TCP"
+    for first in dict.fromkeys(parse_address(address)[1] for address in own["address"].split(", ")):
+        tell(f"Other hosts must reach its {kinds} ports {first} to {first + ports.COUNT - 1}.")
+    if not place.is_system:
+        tell(f"For programs and commands: export VSYNC_URL={shlex.quote(str(place.socket))}")
+        lock = shlex.quote(str(place.state_dir / "lock"))
+        tell(f"To stop the node: kill $(cat {lock}). This command starts it again.")
+
+
+def tell(line: str) -> None:
+    """Print a line on standard error."""
+    say(line, err=True)
