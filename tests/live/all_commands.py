@@ -32,7 +32,7 @@ OTHERS = [
     "dlm break @", "vsync drain --undo", "dlm ctdb-mutex @ --url @",
     "dlm run --@ a --", "vsync config diff", "vsync keys show", "vsync keys reload",
     "vsync init --dir @", "vsync join @ --dir @", "vsync invite --replace @", "vsync adopt", "vsync keys rotate",
-    "vsync view", "vsync view set @ --off @",
+    "vsync view", "vsync view set @ --off @", "vsync backup @", "vsync restore @ --dir @",
 ]  # fmt: skip
 
 

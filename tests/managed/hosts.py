@@ -46,7 +46,7 @@ class Hosts:
 
     def command(self, name, *words):
         """Return the command line of ``vsync`` on that host."""
-        if words[0] in ("init", "join"):
+        if words[0] in ("init", "join", "restore"):
             words += ("--dir", str(self.folder / name))
             words += () if "--name" in words else ("--name", name)
             words += () if self.network or "--address" in words else ("--address", self.address(name))

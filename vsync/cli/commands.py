@@ -16,6 +16,7 @@ from vsync.cli.check import check
 from vsync.cli.clients import clients
 from vsync.cli.config import config
 from vsync.cli.drain import drain
+from vsync.cli.host.backup import backup, restore
 from vsync.cli.host.setup import adopt, init, join
 from vsync.cli.install import install
 from vsync.cli.invite import invite
@@ -50,6 +51,8 @@ cli.add_command(init)
 cli.add_command(join)
 cli.add_command(invite)
 cli.add_command(adopt)
+cli.add_command(backup)
+cli.add_command(restore)
 cli.add_command(status)
 cli.add_command(top)
 cli.add_command(web)

@@ -54,7 +54,7 @@ def manage(client: Client, verb: str, **args: Any) -> dict[str, Any]:
         answer: dict[str, Any] = client.channel.call("node", verb, args, _MANAGE_S)
     except RequestFailed as e:
         if e.code == "unknown_verb":
-            raise VsyncError("this daemon is too old to manage nodes and keys: upgrade and restart it") from None
+            raise VsyncError("this daemon is too old for this command: upgrade and restart it") from None
         raise
     return answer
 

@@ -14,6 +14,7 @@ from vsync.helpers.logs import get_logger
 from vsync.helpers.shapes import either, fits
 from vsync.ipc.remote.key_changes import certificate_of, check_new_key
 from vsync.ipc.remote.key_list import MAX_ID
+from vsync.keystore.backup import Backup, FormerNode
 from vsync.keystore.contents import Client, Invited, KeyStore
 from vsync.keystore.invitation import MAX_VALID_S, NUMBER_BYTES, Invitation
 from vsync.management.admission import invited, time_text
@@ -42,6 +43,7 @@ _ARGUMENTS: dict[str, dict[str, Any]] = {
     "clients": {},
     "add_client": {"name": str, "uid": _ID, "gid": _ID, "certificate": bytes, "operator": bool},
     "revoke_client": {"name": str},
+    "backup": {},
 }  # fmt: skip
 
 _log = get_logger("vsync.keys")
@@ -59,13 +61,28 @@ class Commands:
         if not fits(dict(args), shape):
             raise RequestFailed("invalid", f"{verb} needs these arguments: {', '.join(shape)}")
         result: Mapping[str, Any] = getattr(self, f"_{verb}")(**{name: args[name] for name in shape})
-        if shape:
+        if shape or verb == "backup":
             what = {name: args[name] for name in shape if name != "certificate"}
             _log.warning("key_store_command", command=verb, by=uid, arguments=what)
         return result
 
     def _adopt(self, anew: bool) -> dict[str, Any]:
         return {"needed": adopt(self._node, self._members, self._local, self._changes, anew)}
+
+    def _backup(self) -> dict[str, Any]:
+        standing, store = persist(self._changes.present)
+        backup = Backup(
+            made=int(time.time()),
+            cluster=self._node.cluster,
+            transport=self._node.transport["transport"],
+            mtu=self._node.transport["mtu"],
+            ring_seq=standing.ring_seq,
+            settings=self._node.settings,
+            nodes=tuple(FormerNode(peer.name, peer.addresses) for peer in standing.node_list.peers),
+            node_pem=store.node_pem,
+            clients=store.clients,
+        )
+        return {"text": backup.text()}
 
     def _rotate_key(self, force: bool) -> dict[str, Any]:
         rotation = Rotation(force)

@@ -11,6 +11,7 @@ from vsync.core.core import Core
 from vsync.errors import RequestFailed, VsyncError
 from vsync.ipc.channel import Channel
 from vsync.node_list import NodeList, Peer
+from vsync.settings import Settings
 from vsync.transport.key_change import Keys
 from vsync.transport.redundant import RedundantLinks
 
@@ -31,6 +32,7 @@ class Standing(NamedTuple):
     node_list: NodeList
     has_state: bool  #: of all services
     changing: bool  #: the ring is being formed again
+    ring_seq: int = 0  #: of the view
 
     @property
     def members(self) -> list[Peer]:
@@ -66,6 +68,11 @@ class OwnNode:
     def keys(self) -> Keys:
         """The cluster keys that the transport has."""
         return self._links.keys_in_force()
+
+    @property
+    def settings(self) -> Settings:
+        """The settings in force."""
+        return self._core.config.settings
 
     @property
     def addresses(self) -> tuple[str, ...]:
@@ -107,7 +114,9 @@ class OwnNode:
         has_state = all(service.has_state() for service in core.services)
         changing = not core.in_view() or core.engine.record.new_list
         why = view.quorum.why
-        return Standing(str(view.id), view.primary, why, view.nodes, core.node_list, has_state, changing)
+        return Standing(
+            str(view.id), view.primary, why, view.nodes, core.node_list, has_state, changing, view.id.seq
+        )
 
     def _on_ring(self, call: Callable[[], _T]) -> _T:
         result: Future[_T] = Future()

@@ -8,7 +8,7 @@ import json
 import os
 import secrets
 import shutil
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -87,8 +87,11 @@ class Place:
                 replace_file(path, secrets.token_bytes(_SECRET_BYTES), 0o600)
             return read_file(path, 1)
 
-    def write_state(self, stored: StoredNode) -> None:
-        """Make a new state directory. A former one gets the ending ``.old``; its daemon must have ended."""
+    def write_state(self, stored: StoredNode, prepare: Callable[[StateDirectory], None] | None = None) -> None:
+        """Make a new state directory. A former one gets the ending ``.old``; its daemon must have ended.
+
+        ``prepare`` writes further files. It runs before the key store exists, so no daemon can start without them.
+        """
         old = self.state_dir.with_name(f"{self.state_dir.name}.old")
         with writing(self.state_dir):
             if self.is_system:
@@ -97,7 +100,9 @@ class Place:
             with self._as_owner():
                 if (self.state_dir / "record").exists():
                     self._move_aside(old)
-                with contextlib.closing(StateDirectory(self.state_dir, stored.cluster, stored.node)):
+                with contextlib.closing(StateDirectory(self.state_dir, stored.cluster, stored.node)) as directory:
+                    if prepare is not None:
+                        prepare(directory)
                     Folder(self.state_dir).write(stored)
 
     def write_config(self, cluster: str, transport: Mapping[str, Any]) -> None:

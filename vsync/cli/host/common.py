@@ -18,7 +18,16 @@ from vsync.node_list import parse_address
 if TYPE_CHECKING:
     from vsync.setup.place import Place
 
-__all__ = ["directory_option", "json_option", "node_options", "opened_place", "report_node", "tell", "wait_option"]
+__all__ = [
+    "directory_option",
+    "json_option",
+    "node_options",
+    "opened_place",
+    "report_invitations",
+    "report_node",
+    "tell",
+    "wait_option",
+]
 
 directory_option = click.option(
     "--dir", "folder", metavar="DIR", help="The directory with all files of the node. Default: the systemd service."
@@ -76,6 +85,16 @@ def report_node(place: Place, status: Mapping[str, Any], as_json: bool, **more: 
         tell(f"For programs and commands: export VSYNC_URL={shlex.quote(str(place.socket))}")
         lock = shlex.quote(str(place.state_dir / "lock"))
         tell(f"To stop the node: kill $(cat {lock}). This command starts it again.")
+
+
+def report_invitations(place: Place, invitations: list[dict[str, Any]]) -> None:
+    """Print the line for each further host."""
+    if invitations:
+        hosts = "each line on one further host" if len(invitations) > 1 else "this line on a further host"
+        how = "as root" if place.is_system else "with --dir and a folder of its own"
+        tell(f"Run {hosts}, {how}, before {min(row['expires'] for row in invitations)}. Keep them secret.")
+        for row in invitations:
+            say(f"vsync join {row['text']}")
 
 
 def tell(line: str) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from vsync.cli.host.common import node_options, opened_place, report_node, tell
+from vsync.cli.host.common import node_options, opened_place, report_invitations, report_node, tell
 from vsync.cli.options import daemon_options, manage, print_json
 from vsync.client.client import connect
 from vsync.helpers.files import as_text
@@ -32,12 +32,8 @@ def init(folder: str | None, wait: float, as_json: bool, transport: str | None, 
     with opened_place(folder) as place:
         status, invitations = init(place, Wishes(transport=transport or "", **wishes), wait, tell)
     report_node(place, status, as_json, invitations=invitations)
-    if invitations and not as_json:
-        hosts = "each line on one further host" if len(invitations) > 1 else "this line on a further host"
-        how = "as root" if place.is_system else "with --dir and a folder of its own"
-        tell(f"Run {hosts}, {how}, before {min(row['expires'] for row in invitations)}. Keep them secret.")
-        for row in invitations:
-            say(f"vsync join {row['text']}")
+    if not as_json:
+        report_invitations(place, invitations)
     return 0
 
 

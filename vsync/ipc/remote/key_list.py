@@ -34,6 +34,15 @@ class ClientKey(NamedTuple):
     made: str  #: the date
     certificate: bytes  #: DER
 
+    @property
+    def operator(self) -> bool:
+        """True if the key may change the cluster."""
+        return self.uid == 0
+
+    def row(self) -> dict[str, Any]:
+        """Return what listings show."""
+        return {"name": self.name, "uid": self.uid, "gid": self.gid, "made": self.made, "operator": self.operator}
+
 
 class KeyList(NamedTuple):
     """The contents of the file."""

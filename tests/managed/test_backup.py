@@ -1,0 +1,147 @@
+"""``vsync backup`` and ``vsync restore`` on real daemons."""
+
+import json
+import shutil
+import signal
+import stat
+from dataclasses import replace
+
+import pytest
+
+import dlm
+import vsync
+from tests.managed.hosts import Hosts
+from tests.waiting import until
+from vsync.keystore.backup import read_backup
+
+pytestmark = [pytest.mark.live, pytest.mark.long]
+
+
+@pytest.fixture
+def hosts():
+    with Hosts() as hosts:
+        yield hosts
+
+
+def remote_url(hosts, name):
+    return f"vsync://{hosts.address(name)}?key={hosts.folder}/web.key"
+
+
+def settings(hosts, name):
+    with vsync.connect(hosts.url(name)) as client:
+        return client.settings()["settings"]
+
+
+def lose_disk(hosts, name):
+    """The configuration stays."""
+    hosts.stop(name, signal.SIGKILL)
+    shutil.rmtree(hosts.folder / name / "state")
+
+
+def restore(hosts, name):
+    return json.loads(hosts(name, "restore", "saved", "--yes", "--json"))
+
+
+def test_old_client_keys_work_after_all_disks_are_lost_and_no_lock_has_two_holders(hosts):
+    hosts.three()
+    hosts("a", "config", "set", "timing.keep_ms=15s")
+    hosts("a", "clients", "add", "web", "--user", "54321")
+    old_invitation, old_settings = hosts.invite("a"), settings(hosts, "a")
+    hosts("b", "backup", "saved")
+    assert stat.S_IMODE((hosts.folder / "saved").stat().st_mode) == 0o600
+    # The holder's node does not come back, so nothing tells it that its lock is gone.
+    with dlm.connect(remote_url(hosts, "c")) as old_client:
+        held = old_client.acquire("x", keep=True, timeout=60)
+        until(lambda: held.kept, "a kept lock")
+        for name in "abc":
+            lose_disk(hosts, name)
+        invitations = restore(hosts, "a")["invitations"]
+        assert hosts.votes("a") == {"a": 1}
+        hosts.stop("a", signal.SIGKILL)  # neither a restart nor a further node may shorten the wait
+        assert restore(hosts, "a")["invitations"] == invitations
+        hosts("b", "join", invitations[0]["text"])
+        with dlm.connect(remote_url(hosts, "b")) as client, client.lock("x", timeout=90) as lock:
+            assert not held.valid
+            assert lock.fence > held.fence
+    assert "not of the cluster" in hosts.refusal("d", "join", old_invitation)
+    hosts("c", "join", invitations[1]["text"])
+    assert hosts.votes("c") == {"a": 1, "b": 1, "c": 1}
+    assert settings(hosts, "c") == old_settings
+
+
+@pytest.mark.parametrize(("lease_s", "keep_s"), [(2, 60), (60, 0)])
+def test_a_single_restored_node_waits_for_lease_and_keep_time(hosts, lease_s, keep_s):
+    hosts.init()
+    hosts("a", "config", "set", f"timing.lease_ms={lease_s}s", f"timing.keep_ms={keep_s}s")
+    hosts("a", "backup", "saved")
+    lose_disk(hosts, "a")
+    restore(hosts, "a")
+    assert hosts.status("a")["services"]["dlm"]["grants_wait_ms"] > (lease_s + keep_s) * 1000 / 2
+
+
+def test_restore_is_refused_while_an_old_node_answers(hosts):
+    hosts.init()
+    hosts("a", "backup", "saved")
+    hosts("a", "keys", "rotate")
+    assert f"still answers at {hosts.address('a')}" in hosts.refusal("b", "restore", "saved", "--yes")
+    assert "leave" in hosts.refusal("a", "restore", "saved", "--yes")
+    assert not (hosts.folder / "b/state").exists()
+    hosts.stop("a")
+    shutil.rmtree(hosts.folder / "a")
+    hosts.init()  # an unrelated cluster at the old address is no obstacle
+    restore(hosts, "b")
+
+
+@pytest.mark.parametrize("transport", ["zmq", "udp"])
+def test_an_old_disk_neither_joins_nor_disturbs_the_restored_cluster(hosts, transport):
+    hosts("b", "join", hosts.init("a", "--transport", transport)[0])
+    hosts("a", "config", "set", "timing.keep_ms=0")
+    hosts("a", "backup", "saved")
+    for name in "ba":
+        hosts.stop(name, signal.SIGKILL)
+    shutil.rmtree(hosts.folder / "a")
+    saved = read_backup(hosts.folder / "saved")
+    ahead = replace(saved, ring_seq=saved.ring_seq + 1_000_000)  # as if the old hosts' clocks were wrong
+    (hosts.folder / "saved").write_text(ahead.text())
+    hosts("c", "join", restore(hosts, "a")["invitations"][0]["text"])  # c gets the id that b had
+    hosts.together("ac")
+    with dlm.connect(hosts.url("c")) as client, client.lock("x", timeout=60) as lock:
+        assert lock.fence >> 32 > ahead.ring_seq
+        before = hosts.status("a")
+        assert before["transport"]["name"] == transport
+        hosts.start("b")
+        until(lambda: hosts.status("a")["transport"]["refused"], "a call of the old node")
+        assert not until(lambda: hosts.status("b")["view"], "a view at the old node")["primary"]
+        assert hosts.status("a")["view"]["id"] == before["view"]["id"]
+        assert lock.valid
+
+
+def test_restore_shows_date_and_keys_and_asks(hosts):
+    hosts.init()
+    hosts("a", "clients", "add", "web", "--user", "54321")
+    hosts("a", "config", "set", "quorum.auto_tie_breaker=true")
+    made = json.loads(hosts("a", "backup", "saved", "--json"))["made"]
+    lose_disk(hosts, "a")
+    for answer in ("", "n\n"):
+        declined = hosts.attempt("a", "restore", "saved", typed=answer)
+        assert declined.returncode != 0
+        assert made in declined.stderr
+        assert "web (user 54321" in declined.stderr
+        assert not (hosts.folder / "a/state").exists()
+    accepted = hosts.attempt("a", "restore", "saved", typed="y\n")
+    assert accepted.stdout.count("vsync join ") == 2, accepted.stderr
+    assert "vsync config set quorum.auto_tie_breaker=true" in accepted.stderr
+
+
+def test_backup_is_for_operators_and_replaces_only_backups(hosts):
+    hosts.init()
+    hosts("a", "backup", "saved")
+    hosts("a", "clients", "add", "web", "--user", "54321")
+    hosts("a", "backup", "saved")
+    assert [key.name for key in read_backup(hosts.folder / "saved").clients] == ["web"]
+    for other in ("web.key", "a"):
+        assert "is not a backup" in hosts.refusal("a", "backup", other)
+    assert "cannot be written" in hosts.refusal("a", "backup", "missing/saved")
+    with vsync.connect(remote_url(hosts, "a")) as client, pytest.raises(vsync.RequestFailed) as refused:
+        client.channel.call("node", "backup", {}, 30)
+    assert refused.value.code == "denied"

@@ -1,0 +1,126 @@
+"""``vsync backup`` and ``vsync restore``."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from vsync.cli.host.common import node_options, opened_place, report_invitations, report_node, tell
+from vsync.cli.options import daemon_options, manage, print_json
+from vsync.client.client import connect
+from vsync.errors import ConfigError
+from vsync.helpers.files import replace_file
+from vsync.helpers.text_table import say
+
+if TYPE_CHECKING:
+    from vsync.keystore.backup import Backup
+    from vsync.setup.place import Place
+
+__all__ = ["backup", "restore"]
+
+
+@click.command()
+@click.argument("file")
+@click.option("--dir", "folder", metavar="DIR", help="Ask the node that has its files there.")
+@daemon_options
+def backup(file: str, folder: str | None, url: str | None, as_json: bool) -> int:
+    """Save the client keys and settings of a managed cluster in FILE.
+
+    Keep the file secret, and away from the nodes. Repeat the command after each change of client keys, settings or
+    nodes. It replaces an earlier backup, but no other file.
+    """
+    from vsync.keystore.backup import Backup
+    from vsync.setup.place import Place, writing
+
+    with connect(url if folder is None else Place.of(folder).socket, "vsync") as client:
+        text = manage(client, "backup")["text"]
+    try:
+        saved = Backup.parse(text)
+    except ValueError as e:
+        raise ConfigError(f"the daemon's backup cannot be checked: {e}") from None
+    target = Path(os.path.realpath(file))
+    with writing(target):
+        if target.exists() and not _may_replace(target):
+            raise ConfigError(f"{file} exists, and is not a backup; name another file")
+        replace_file(target, text.encode(), 0o600)
+    if as_json:
+        print_json({"file": target, **_summary(saved)})
+    else:
+        say(f"Wrote {file} (cluster {saved.cluster}, client keys: {len(saved.clients)}). Keep it secret.")
+    return 0
+
+
+@click.command()
+@click.argument("file")
+@node_options
+@click.option("--yes", is_flag=True, help="Do not ask.")
+def restore(
+    file: str, folder: str | None, name: str, addresses: tuple[str, ...], wait: float, as_json: bool, yes: bool
+) -> int:
+    """Begin a cluster from a backup, after all disks were lost.
+
+    Like vsync init, it starts one node and prints invitations. Programs connect with their old client keys. All
+    nodes of the old cluster must stay off. Run again, it finishes what is left.
+    """
+    from vsync.keystore.backup import read_backup
+    from vsync.setup.restore import restore
+
+    saved = read_backup(file)
+
+    def confirm() -> None:
+        _describe(saved)
+        if not yes:
+            click.confirm("Are all old nodes gone for good, and shall these keys be valid?", abort=True, err=True)
+
+    with opened_place(folder) as place:
+        status, invitations = restore(place, saved, name, addresses, wait, tell, confirm)
+    missing = _missing_settings(place, saved)
+    report_node(place, status, as_json, invitations=invitations, backup=_summary(saved), missing_settings=missing)
+    if not as_json:
+        if missing:
+            words = " ".join(f"{key}={str(value).lower()}" for key, value in missing.items())
+            tell(f"When all hosts have joined, restore the remaining settings: vsync config set {words}")
+        report_invitations(place, invitations)
+    return 0
+
+
+def _may_replace(path: Path) -> bool:
+    from vsync.keystore.backup import read_backup
+
+    try:
+        return path.is_file() and (path.stat().st_size == 0 or bool(read_backup(str(path))))
+    except ConfigError:
+        return False
+
+
+def _summary(saved: Backup) -> dict[str, Any]:
+    from vsync.ipc.remote.key_list import ClientKey
+    from vsync.management.admission import time_text
+
+    clients = [ClientKey(*client).row() for client in saved.clients]
+    return {"cluster": saved.cluster, "made": time_text(saved.made), "clients": clients}
+
+
+def _describe(saved: Backup) -> None:
+    summary, timing = _summary(saved), saved.settings.timing
+    tell(f"This backup of cluster {saved.cluster} was made at {summary['made']}.")
+    tell(f"Its nodes were {', '.join(f'{node.name} at {node.addresses[0]}' for node in saved.nodes)}.")
+    if saved.clients:
+        tell("These client keys become valid, even if they were revoked after that date:")
+    else:
+        tell("It has no client keys.")
+    for key in summary["clients"]:
+        rights = "operator, " if key["operator"] else ""
+        tell(f"  {key['name']} ({rights}user {key['uid']}, made {key['made']})")
+    wait_s = (timing.lease + timing.keep) / 1e6
+    tell(f"The first lock is granted after about {wait_s:g} s, when old ones have expired.")
+
+
+def _missing_settings(place: Place, saved: Backup) -> dict[str, Any]:
+    """Return the settings of the backup that are not in force."""
+    with connect(place.socket, "vsync") as client:
+        in_force = client.settings()["settings"]
+    return {key: value for key, value in saved.settings.by_key().items() if in_force.get(key) != value}

@@ -1,0 +1,102 @@
+"""The file that ``vsync backup`` writes: what a managed cluster cannot make again.
+
+It has neither the cluster key nor votes nor invitations. A restored cluster gets a new cluster key, so a node of the
+old cluster cannot talk to it. The file is text, so that password managers and editors do not damage it.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import re
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import msgpack
+
+from vsync.errors import ConfigError
+from vsync.helpers.files import as_text, read_file
+from vsync.helpers.shapes import COUNT, unpacked
+from vsync.keystore.contents import Client
+from vsync.settings import Settings
+
+__all__ = ["Backup", "FormerNode", "read_backup"]
+
+VERSION = 1
+_MAX_MIB = 8
+_SUM_BYTES = 16
+_COMMENT = "# A backup for vsync restore. Keep it secret."
+_BEGIN = re.compile(r"-----BEGIN VSYNC BACKUP ([0-9]{1,6})-----([^-]*)")
+_CLIENT = (str, COUNT, COUNT, str, bytes)
+_SHAPE = (range(1 << 36), str, str, COUNT, COUNT, bytes, [(str, [str])], str, [_CLIENT])
+
+
+class FormerNode(NamedTuple):
+    """Where a node was at the time of the backup."""
+
+    name: str
+    addresses: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Backup:
+    """The contents of a backup. Its ``repr`` shows no secret."""
+
+    made: int  #: seconds since 1970
+    cluster: str
+    transport: str
+    mtu: int
+    ring_seq: int  #: the upper half of the newest fencing tokens
+    settings: Settings
+    nodes: tuple[FormerNode, ...]
+    node_pem: str = field(repr=False)  #: the secret and the certificate by which remote clients recognise a node
+    clients: tuple[Client, ...]
+
+    def text(self) -> str:
+        """Return the file. It contains the secret."""
+        cluster = self.cluster, self.transport, self.mtu, self.ring_seq, self.settings.encode()
+        body = msgpack.packb((self.made, *cluster, self.nodes, self.node_pem, self.clients))
+        lines = base64.encodebytes(body + _checksum(body)).decode()
+        return f"{_COMMENT}\n-----BEGIN VSYNC BACKUP {VERSION}-----\n{lines}-----END VSYNC BACKUP {VERSION}-----\n"
+
+    @classmethod
+    def parse(cls, text: str) -> Backup:
+        """Reverse ``text``. Raises ``ValueError`` with a cause and a remedy, which quote nothing of the text."""
+        blocks = _BEGIN.findall(text)
+        if not blocks:
+            raise ValueError("it is not a backup; name a file that vsync backup wrote")
+        if len(blocks) > 1:
+            raise ValueError("it contains several backups; keep only the newest one in the file")
+        version, letters = blocks[0]
+        if int(version) != VERSION:
+            raise ValueError(f"it has format {version}; install the release that wrote it, or a later one")
+        try:
+            return cls._decode(base64.b64decode("".join(letters.split()), validate=True))
+        except ValueError:
+            raise ValueError("it is damaged or incomplete; use another copy") from None
+
+    @classmethod
+    def _decode(cls, data: bytes) -> Backup:
+        body = data[:-_SUM_BYTES]
+        if _checksum(body) != data[-_SUM_BYTES:]:
+            raise ValueError("wrong checksum")
+        made, cluster, transport, mtu, ring_seq, packed_settings, nodes, pem, clients = unpacked(body, _SHAPE)
+        settings = Settings.decode(packed_settings)
+        if settings is None:
+            raise ValueError("unreadable settings")
+        nodes = tuple(FormerNode(*row) for row in nodes)
+        return cls(made, cluster, transport, mtu, ring_seq, settings, nodes, pem, tuple(map(Client._make, clients)))
+
+
+def read_backup(path: str) -> Backup:
+    """Read a file or a pipe. Raises ``ConfigError``."""
+    try:
+        return Backup.parse(as_text(read_file(path, _MAX_MIB)))
+    except OSError as e:
+        raise ConfigError(f"{path} cannot be read: {e.strerror}") from None
+    except ValueError as e:
+        raise ConfigError(f"{path} cannot be restored: {e}") from None
+
+
+def _checksum(body: bytes) -> bytes:
+    return hashlib.sha256(body).digest()[:_SUM_BYTES]

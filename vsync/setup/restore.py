@@ -1,0 +1,129 @@
+"""``vsync restore``: write the first node of a cluster from a backup. ``vsync init`` does the rest."""
+
+from __future__ import annotations
+
+import hashlib
+import secrets
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from vsync.config.file import cluster_name
+from vsync.errors import ConfigError
+from vsync.helpers.clock import EPOCH_2024_S, first_ring_seq
+from vsync.keystore.backup import Backup, FormerNode
+from vsync.keystore.contents import KeyStore
+from vsync.keystore.folder import StoredNode
+from vsync.node_list import NodeList, Peer, parse_address
+from vsync.ring.membership.admission import HIGHEST_LEAP, RING_MARGIN
+from vsync.ring.state_record import StateRecord
+from vsync.runtime.state_directory import StateDirectory
+from vsync.settings import Settings
+from vsync.setup import addresses
+from vsync.setup.former import node_of_file
+from vsync.setup.init import Wishes, init
+from vsync.setup.place import Place
+from vsync.setup.service import Daemon
+from vsync.setup.survivors import survivors
+from vsync.transport.cluster_key import ClusterKey
+from vsync.transport.key_change import Keys
+
+__all__ = ["restore"]
+
+_HALF_ID_BYTES = 4
+
+
+def restore(
+    place: Place,
+    backup: Backup,
+    name: str,
+    given: Sequence[str],
+    seconds: float,
+    tell: Callable[[str], None],
+    confirm: Callable[[], None],
+) -> tuple[Mapping[str, Any], list[dict[str, Any]]]:
+    """Return the same as ``init``. ``confirm`` is called before the node is written. Raises ``VsyncError``."""
+    stored = place.stored()
+    is_repeated = stored is not None and stored.store.cluster.startswith(_mark(backup))
+    if not is_repeated:
+        _check_host(place, backup)
+        _check_cluster_is_gone(backup)
+        own = _own_node(backup, name, given, tell)
+        confirm()
+        _check_cluster_is_gone(backup)  # the question may have been open for a long time
+        Daemon(place).stop()
+        place.write_state(_first_node(backup, own), partial(_write_past, backup))
+    if not place.config.exists():
+        place.write_config(backup.cluster, {"transport": backup.transport, "mtu": backup.mtu})
+    return init(place, Wishes(backup.cluster, name, given, ""), seconds, tell)
+
+
+def first_ring(backup: Backup, clock: int) -> int:
+    """Return the ring number at which the restored node begins. ``clock``: that of a node without a past.
+
+    The old cluster may have been ahead of the clock. Its lead is kept, so that a second restore of the same backup
+    begins above the first one.
+    """
+    lead = max(backup.ring_seq - (backup.made - EPOCH_2024_S), 0)
+    wanted = max(clock + lead, backup.ring_seq) + RING_MARGIN
+    return max(backup.ring_seq, min(wanted, HIGHEST_LEAP))
+
+
+def _check_host(place: Place, backup: Backup) -> None:
+    if (stored := place.stored()) is not None:
+        raise ConfigError(f"this host is a node of cluster {stored.cluster}; run vsync leave --force first")
+    if node_of_file(place) is not None:
+        raise ConfigError(f"{place.config} lists the old nodes; delete [[nodes]] there, or remove the file")
+    if place.config.exists() and (name := cluster_name(str(place.config))) != backup.cluster:
+        raise ConfigError(f"{place.config} is for cluster {name}, not for {backup.cluster}; remove that file")
+
+
+def _check_cluster_is_gone(backup: Backup) -> None:
+    if found := survivors(backup):
+        raise ConfigError(
+            f"a node still answers at {', '.join(found)}, and two clusters would grant the same locks; run vsync "
+            "check there to repair that cluster, or end it with vsync leave --force on each of its hosts"
+        )
+
+
+def _own_node(backup: Backup, name: str, given: Sequence[str], tell: Callable[[str], None]) -> Peer:
+    """Prefer the addresses that this host had, because the URLs of remote clients contain them."""
+    former = None if given else _former_node(backup, name or addresses.host_name())
+    name = addresses.checked_name(name or (former.name if former else addresses.host_name()), "--name")
+    choice = addresses.choose(former.addresses if former else given)
+    if why := f"the address of node {former.name} in the backup" if former else choice.why:
+        tell(f"This host takes {parse_address(choice.addresses[0])[0]}: {why}. --address names another.")
+    return Peer(1, name, choice.addresses, 1)
+
+
+def _former_node(backup: Backup, preferred_name: str) -> FormerNode | None:
+    local = [node for node in backup.nodes if all(map(addresses.is_local, node.addresses))]
+    return min(local, key=lambda node: node.name != preferred_name, default=None)
+
+
+def _first_node(backup: Backup, own: Peer) -> StoredNode:
+    settings = _settings_for_joins(backup.settings)
+    node_list = replace(NodeList.of_file([own]), settings=settings, files=settings)
+    cluster_id = _mark(backup) + secrets.token_bytes(_HALF_ID_BYTES)
+    store = KeyStore(1, cluster_id, Keys(ClusterKey.generate()), backup.node_pem, backup.clients)
+    return StoredNode(backup.cluster, own.node, node_list, b"", store)
+
+
+def _settings_for_joins(settings: Settings) -> Settings:
+    """No host can join under the policy ``manual``, and none gets its vote under ``auto_tie_breaker``."""
+    policy = "majority" if settings.quorum.policy == "manual" else settings.quorum.policy
+    return replace(settings, quorum=replace(settings.quorum, policy=policy, auto_tie_breaker=False))
+
+
+def _mark(backup: Backup) -> bytes:
+    """Return the first half of the restored cluster's id. A repeated command recognises its own work by it."""
+    return hashlib.sha256(backup.text().encode()).digest()[:_HALF_ID_BYTES]
+
+
+def _write_past(backup: Backup, directory: StateDirectory) -> None:
+    """Make the node wait for the old cluster's locks, and continue above its fencing tokens."""
+    timing = backup.settings.timing
+    directory.write(StateRecord(first_ring(backup, first_ring_seq())).encode())
+    directory.former_lease(timing.lease)
+    directory.store_keep(max(timing.keep, 1))  # with 0 a new lock table would not even wait for the lease

@@ -1,0 +1,55 @@
+"""Finds nodes of a backed-up cluster that still run. A restore beside them would grant each lock twice.
+
+The cluster key may have changed since the backup. The certificate at the port for remote clients has not.
+"""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from concurrent.futures import ThreadPoolExecutor
+
+from vsync.helpers.url import host_and_port
+from vsync.ipc.remote.key_changes import certificate_of
+from vsync.keystore.backup import Backup
+from vsync.keystore.ports import client_address, join_address
+from vsync.management.certificates import caller_context
+
+__all__ = ["survivors"]
+
+ANSWER_S = 2.0
+_THREADS = 32
+
+
+def survivors(backup: Backup) -> list[str]:
+    """Return the addresses of the backup at which a node answers that may belong to its cluster."""
+    certificate = ssl.PEM_cert_to_DER_cert(certificate_of(backup.node_pem))
+
+    def may_have_survived(address: str) -> bool:
+        shown = _certificate_at(client_address(address))
+        # A paused daemon shows no certificate, and an adopted node may serve remote clients at another port.
+        return shown == certificate if shown else _accepts_connections(join_address(address))
+
+    addresses = [address for node in backup.nodes for address in node.addresses]
+    with ThreadPoolExecutor(_THREADS) as pool:
+        answers = list(pool.map(may_have_survived, addresses))
+    return [address for address, survived in zip(addresses, answers, strict=True) if survived]
+
+
+def _certificate_at(port: str) -> bytes | None:
+    try:
+        with (
+            socket.create_connection(host_and_port(port), ANSWER_S) as plain,
+            caller_context().wrap_socket(plain) as connection,
+        ):
+            return connection.getpeercert(binary_form=True)
+    except (OSError, ValueError):
+        return None
+
+
+def _accepts_connections(port: str) -> bool:
+    try:
+        socket.create_connection(host_and_port(port), ANSWER_S).close()
+    except (OSError, ValueError):
+        return False
+    return True
