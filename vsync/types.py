@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from vsync.node_list import NodeList, Peer
 from vsync.settings import POLICIES, QuorumConfig, Settings
+from vsync.status.problem import Problem
 from vsync.timing import Timing
 
 __all__ = [
@@ -143,6 +144,13 @@ class QuorumResult:
     #: False if all nodes are there, but most have lost what they had stored. No other part of the cluster can act
     #: then; but no former lock state may go on either, as a newer one may be lost.
     chained: bool = True
+    #: ``why`` with a code, unless it only counts votes.
+    problem: Problem | None = field(default=None, compare=False, repr=False)
+
+    @classmethod
+    def refused(cls, votes: int, expected: int, problem: Problem, managed: bool = False) -> QuorumResult:
+        """Return the result for a view that is not primary because of this problem."""
+        return cls(False, votes, expected, problem.text(managed), problem=problem)
 
 
 @dataclass(frozen=True, slots=True)

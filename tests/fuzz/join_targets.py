@@ -163,14 +163,17 @@ class JoinCertificates(Target):
     def prepare(self):
         x509.random_serial_number = lambda: 1  # runs repeat; each target has a process of its own
         names = {KEY: f"vsync 1 {KEY.fingerprint}", OTHER_KEY: f"vsync 9 {OTHER_KEY.fingerprint}"}
-        pems = [self_signed(certificates._private(key), name) for key, name in names.items()]
+        roster = certificates.Roster("ab", 3, ((1, 0), (2, 3)))
+        pems = [self_signed(certificates._private(key), name, roster.uri) for key, name in names.items()]
         self.seeds = [ssl.PEM_cert_to_DER_cert(certificate_of(pem)) for pem in pems]
         self.pin, self.public = certificates.pin_of(KEY), certificates._private(KEY).public_key().public_bytes_raw()
         assert [certificates.pin_shown(each) == self.pin for each in self.seeds] == [True, False]
         assert [certificates.is_ahead(each, 5, KEY) for each in self.seeds] == [False, True]
+        assert certificates.roster_shown(self.seeds[0]) == roster
 
     def take(self, data):
         pin = certificates.pin_shown(data)
         assert pin != self.pin or self.public in data
         assert type(certificates.is_ahead(data, 5, KEY)) is bool
+        assert isinstance(certificates.roster_shown(data), certificates.Roster | None)
         return bool(pin)

@@ -35,6 +35,7 @@ GUIDES = (
     "dlm.recipes", "dlm.tooz_driver.layout", "vsync.transport.facts.decode_facts",
     "vsync.keystore", "vsync.management.messages", "vsync.management.admission",
     "vsync.management.certificates.is_ahead", "vsync.management.certificates.pin_shown",
+    "vsync.management.certificates.roster_shown",
 )  # fmt: skip
 OPTIONS = (
     "-max_len=8192", "-len_control=0", "-rss_limit_mb=0", "-verbosity=0",

@@ -14,7 +14,7 @@ def test_a_refusal_is_shown_as_long_as_the_refused_process_speaks():
     for _ in range(5):
         engine.bad_frame(2, "stop the wrong one")
         cores.run(1_000_000)
-        assert engine.status()["refused"] == [{"node": 2, "why": "stop the wrong one"}]
+        assert [(row["node"], row["why"]) for row in engine.status()["refused"]] == [(2, "stop the wrong one")]
     cores.run(2_000_000)
     assert engine.status()["refused"] == []
 

@@ -8,6 +8,7 @@ bytes and does not look into them.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
 import msgpack
@@ -18,10 +19,11 @@ from vsync.quorum.policy import MemberFlags, cluster_id_of, evaluate, policy_fla
 from vsync.ring.outputs import Configuration
 from vsync.ring.state_record import PendingView, StateRecord
 from vsync.service import Service
-from vsync.types import NO_RING, ClusterConfig, RingId, View
+from vsync.status.problem import Problem
+from vsync.types import NO_RING, ClusterConfig, QuorumResult, RingId, View
 from vsync.wire.frames import pack
 
-__all__ = ["as_view", "compose", "decode_payload"]
+__all__ = ["as_view", "compose", "decode_payload", "without_bootstrap"]
 
 
 def compose(
@@ -90,3 +92,12 @@ def as_view(c: Configuration) -> View:
     return View(
         c.id, c.members, c.joined, c.left, evaluate(c.entries), c.transitional, c.reason, c.entries, c.previous
     )
+
+
+def without_bootstrap(view: View) -> View:
+    """Return the view for a node that was invited. Its cluster exists, so it must not be told to begin one."""
+    result = view.quorum
+    if result.problem is None or result.problem.code != "not_begun":
+        return view
+    problem = Problem("not_joined", "this node has not reached the members of its cluster yet")
+    return replace(view, quorum=QuorumResult.refused(result.votes, result.expected, problem, managed=True))

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from vsync.core.commit_entry import as_view, compose, decode_payload
+from vsync.core.commit_entry import as_view, compose, decode_payload, without_bootstrap
 from vsync.core.delivery_lag import DeliveryLag
 from vsync.core.flight_recorder import RecordedEngine, Recorder
 from vsync.core.under_way import UnderWay
@@ -476,6 +476,8 @@ class Core:
 
     def _install(self, c: Configuration, now: int) -> None:
         view = as_view(c)
+        if self.config.stored_peers:
+            view = without_bootstrap(view)
         fields = view_fields(view, self.view, self.engine.last_change, self.config.name)
         if not view.transitional:
             self.view = view

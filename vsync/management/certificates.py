@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import ssl
 from functools import lru_cache
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from vsync.ipc.remote.key_changes import self_signed
 from vsync.ipc.remote.tls import TlsSocket, load_own
+from vsync.keystore.folder import StoredNode
 from vsync.keystore.invitation import SECRET_BYTES
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
@@ -25,8 +26,40 @@ if TYPE_CHECKING:  # cryptography 38, which Debian 12 has, lacks this name
     from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 
 __all__ = [
-    "caller_context", "invitation_secret", "is_ahead", "member_secret", "pin_of", "pin_shown", "port_context",
+    "Roster", "caller_context", "invitation_secret", "is_ahead", "member_secret", "pin_of", "pin_shown",
+    "port_context", "roster_shown",
 ]  # fmt: skip
+
+
+class Roster(NamedTuple):
+    """What a certificate says about its cluster. A caller can read it even if its own key is no longer valid."""
+
+    cluster: str  #: a hash of the cluster's identity
+    version: int  #: of the node list
+    nodes: tuple[tuple[int, int], ...]  #: each id, with ``NodeList.added_in``
+
+    @classmethod
+    def of(cls, stored: StoredNode) -> Roster:
+        """Return the roster of this node."""
+        nodes = tuple(zip(stored.node_list.nodes, stored.node_list.added, strict=True))
+        return cls(hashlib.sha256(stored.store.cluster).hexdigest()[:16], stored.node_list.version, nodes)
+
+    @property
+    def uri(self) -> str:
+        """Its form in a certificate."""
+        return f"vsync:{self.cluster}:{self.version}:{','.join(f'{node}.{added}' for node, added in self.nodes)}"
+
+
+def roster_shown(certificate: bytes) -> Roster | None:
+    """Return the roster in a certificate that a port has shown, if it has one. Nothing proves it."""
+    try:
+        extensions = x509.load_der_x509_certificate(certificate).extensions
+        names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        _, cluster, version, nodes, *_ = names.get_values_for_type(x509.UniformResourceIdentifier)[0].split(":")
+        pairs = (pair.split(".") for pair in nodes.split(","))
+        return Roster(cluster, int(version), tuple((int(node), int(added)) for node, added in pairs))
+    except Exception:  # noqa: BLE001 - whatever a stranger's bytes do to the decoder
+        return None
 
 
 def member_secret(key: ClusterKey) -> bytes:
@@ -63,13 +96,13 @@ def is_ahead(certificate: bytes, serial: int, key: ClusterKey) -> bool:
 
 
 @lru_cache(maxsize=4)
-def port_context(keys: Keys, serial: int) -> ssl.SSLContext:
+def port_context(keys: Keys, serial: int, roster: Roster | None = None) -> ssl.SSLContext:
     """Return the context of a node that has these keys from the key store with this serial."""
     name = f"vsync {serial} {' '.join(key.fingerprint for key in keys.accepted)}"
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.sslsocket_class = TlsSocket
     context.minimum_version, context.num_tickets = ssl.TLSVersion.TLSv1_3, 0
-    load_own(context, "", self_signed(_private(keys.accepted[0]), name))
+    load_own(context, "", self_signed(_private(keys.accepted[0]), name, roster.uri if roster else ""))
     return context
 
 

@@ -1,21 +1,22 @@
-"""What a managed node does without a command: it follows the key store, gives due votes, and notices a missed key.
-"""
+"""What a managed node does without a command: it follows the key store, and gives due votes."""
 
 from __future__ import annotations
 
 import threading
 from dataclasses import replace
 
-from vsync.errors import NotConnected, RequestFailed, VsyncError
+from vsync.errors import NotConnected, RequestFailed, StateDirectoryError, VsyncError
 from vsync.helpers.logs import get_logger
 from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import REJOIN
 from vsync.management.changes import PASSING, Changes, Draft
 from vsync.management.local_store import LocalStore
+from vsync.management.lookout import Lookout
 from vsync.management.members import Members
 from vsync.management.own_node import OwnNode, Standing
 from vsync.management.port import JoinPort
 from vsync.quorum.due_votes import next_vote, still_due
+from vsync.status.problem import Problem
 
 __all__ = ["Follower"]
 
@@ -30,28 +31,33 @@ class Follower:
     """Has a thread, which sleeps until the next view while all is well."""
 
     def __init__(
-        self, node: OwnNode, members: Members, local: LocalStore, changes: Changes, port: JoinPort
+        self, node: OwnNode, members: Members, local: LocalStore, changes: Changes, port: JoinPort, lookout: Lookout
     ) -> None:
-        self.trouble = ""  #: cause and remedy, for people
+        self.problem: Problem | None = None
+        self._lookout = lookout
         self._node, self._members, self._local, self._changes, self._port = node, members, local, changes, port
         self._woken, self._closed = threading.Event(), False
 
     def start(self) -> None:
         threading.Thread(target=self._run, name="vsync-key-store", daemon=True).start()
+        self._lookout.start()
 
     def wake(self) -> None:
         """There is a new view."""
         self._woken.set()
+        self._lookout.wake()
 
     def close(self) -> None:
         self._closed = True
         self._woken.set()
+        self._lookout.close()
 
     def _run(self) -> None:
         failures = 0
         while not self._closed:
             self._woken.clear()
-            trouble, pause = self._port.listen(self._node.addresses), None
+            not_open, pause = self._port.listen(self._node.addresses), None
+            problem = Problem("join_port_unusable", not_open) if not_open else None
             try:
                 pause, failures = self._follow(), 0
             except NotConnected:
@@ -61,17 +67,18 @@ class Follower:
                 if failures <= QUIET_FAILURES and isinstance(e, RequestFailed) and e.code in PASSING:
                     pause = VOTE_S
                 else:
-                    trouble = str(e)
-            if trouble and trouble != self.trouble:
-                _log.error("key_store_trouble", why=trouble)
-            self.trouble = trouble
-            self._woken.wait(pause or (AGAIN_S if trouble else None))
+                    is_disk = isinstance(e, StateDirectoryError)
+                    problem = Problem.of(e, "key_store_unwritable" if is_disk else "key_store_stuck")
+            if problem and problem != self.problem:
+                _log.error("key_store_trouble", why=problem.text(managed=True))
+            self.problem = problem
+            self._woken.wait(pause or (AGAIN_S if problem else None))
 
     def _follow(self) -> float | None:
         """Return when to look again; ``None``: with the next view."""
         standing = self._node.standing()
         if not standing.primary:
-            self._look_for_missed_key(standing)
+            self._check_not_shut_out(standing)
             return AGAIN_S
         standing, store = self._local.follow()
         if store is None or not store.due or self._node.id != min(standing.present):
@@ -79,11 +86,17 @@ class Follower:
         standing, store = self._changes.make(self._next_vote, 0)
         return VOTE_S if next_vote(standing.node_list, store.due, standing.present, standing.present) else None
 
-    def _look_for_missed_key(self, standing: Standing) -> None:
-        store, own = self._local.present, standing.node_list.peer(self._node.id)
-        if store is not None and own is not None and (ahead := self._members.ahead(standing.absent, store)):
-            cause = f"this node has missed a change of the cluster key, which {ahead[0].name} has made"
-            raise RequestFailed("missed_key", f"{cause}; {REJOIN.format(node=own.name)}")
+    def _check_not_shut_out(self, standing: Standing) -> None:
+        """After a change of the key the ring cannot tell this node anything, but the join ports can."""
+        names = {peer.node: peer.name for peer in standing.node_list.peers}
+        witness = {row["seen"]: names.get(row["node"]) for row in reversed(self._lookout.rows(standing.view))}
+        if name := witness.get("removed"):
+            raise VsyncError(Problem("removed", f"this node was removed from the cluster, as {name} reports"))
+        if name := witness.get("replaced"):
+            raise VsyncError(Problem("replaced", f"another machine has replaced this node, as {name} reports"))
+        if (name := witness.get("ahead")) and self._node.id in names:
+            cause = f"this node has missed a change of the cluster key, which {name} has made"
+            raise VsyncError(Problem("missed_key", cause, REJOIN.format(node=names[self._node.id])))
 
     def _next_vote(self, standing: Standing, store: KeyStore) -> Draft | None:
         node_list, present = standing.node_list, standing.present

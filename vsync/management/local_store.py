@@ -46,6 +46,11 @@ class LocalStore:
         return self._stored.store if self._stored else None
 
     @property
+    def stored(self) -> StoredNode | None:
+        """That key store, with this node's id and the nodes that it knows."""
+        return self._stored
+
+    @property
     def has_disk(self) -> bool:
         """False if this node forgets its key stores when it ends."""
         return self._folder is not None

@@ -7,11 +7,12 @@ import ssl
 from vsync.ipc.remote.stored_lists import StoredLists
 from vsync.keystore.folder import Folder
 from vsync.management.answers import Answers
-from vsync.management.certificates import port_context
+from vsync.management.certificates import Roster, port_context
 from vsync.management.changes import Changes
 from vsync.management.commands import Commands
 from vsync.management.follower import Follower
 from vsync.management.local_store import LocalStore
+from vsync.management.lookout import Lookout
 from vsync.management.members import Members
 from vsync.management.own_node import OwnNode
 from vsync.management.port import JoinPort
@@ -29,7 +30,8 @@ class Management:
         self.commands = Commands(node, members, self.local, changes)
         self._node = node
         self._port = JoinPort(self._context, Answers(node, members, self.local, changes).answer)
-        self.follower = Follower(node, members, self.local, changes, self._port)
+        self.lookout = Lookout(node, members, self.local)
+        self.follower = Follower(node, members, self.local, changes, self._port, self.lookout)
 
     def close(self) -> None:
         self.follower.close()
@@ -37,5 +39,6 @@ class Management:
         self.local.close()
 
     def _context(self) -> ssl.SSLContext:
-        store = self.local.present
-        return port_context(self._node.keys, store.serial if store else 0)
+        if (stored := self.local.stored) is None:
+            return port_context(self._node.keys, 0)
+        return port_context(self._node.keys, stored.store.serial, Roster.of(stored))

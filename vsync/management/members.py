@@ -8,10 +8,13 @@ from typing import Any, TypeVar
 
 from vsync.errors import RequestFailed
 from vsync.keystore.contents import KeyStore
-from vsync.management.calls import call, certificate_at
-from vsync.management.certificates import is_ahead, member_secret, pin_of
+from vsync.keystore.folder import StoredNode
+from vsync.management.calls import call
+from vsync.management.certificates import member_secret, pin_of
 from vsync.management.own_node import OwnNode
+from vsync.management.sightings import sight
 from vsync.node_list import Peer
+from vsync.status.node import Sighting
 
 __all__ = ["Members"]
 
@@ -51,11 +54,17 @@ class Members:
         why = troubles[0] if troubles else "no member has it; start the absent nodes"
         raise RequestFailed("unreachable", f"this node lacks the present key store: {why}")
 
-    def ahead(self, peers: Iterable[Peer], store: KeyStore) -> list[Peer]:
-        """Return those that have gone on to a cluster key that shuts this node out."""
-        shown = self._each(peers, lambda peer: certificate_at(peer.addresses[0]))
-        key = store.keys.accepted[0]
-        return [peer for peer, der in shown.items() if isinstance(der, bytes) and is_ahead(der, store.serial, key)]
+    def sight(self, peers: Iterable[Peer], stored: StoredNode) -> dict[Peer, Sighting]:
+        """Return who answers at the join port of each of these nodes, over any link."""
+
+        def over_any_link(peer: Peer) -> Sighting:
+            for address in peer.addresses:
+                if (seen := sight(address, stored)) not in ("closed", "silent"):
+                    break
+            return seen
+
+        found = self._each(peers, over_any_link)
+        return {peer: seen for peer, seen in found.items() if not isinstance(seen, RequestFailed)}
 
     def _call(self, peer: Peer, verb: str, args: Mapping[str, Any]) -> dict[str, Any]:
         secrets = {pin_of(key): member_secret(key) for key in self._node.keys.accepted}

@@ -17,6 +17,7 @@ from vsync.management.own_node import OwnNode
 from vsync.node_list import NodeList
 from vsync.quorum.due_votes import next_vote, still_due
 from vsync.status.node import KeyStoreStatus
+from vsync.status.problem import Problem
 from vsync.transport.config import TransportConfig
 from vsync.transport.redundant import RedundantLinks
 from vsync.types import View
@@ -52,6 +53,7 @@ def attach(
         reload_keys(force)
 
     core.nodes.on_view, core.node.manage, core.reload_keys = management.view, manage, reload_unless_managed
+    links.refusals.is_managed = lambda: management.lists.managed
     core.io_status = lambda: {**io_status(), **management.status()}
     return management
 
@@ -66,7 +68,7 @@ class OnDemand:
         self._lock = threading.Lock()
         self._commands = threading.Semaphore(MOST_COMMANDS)
         self._following = self._closed = False
-        self._trouble = ""
+        self._problem: Problem | None = None
         self._seen: tuple[View, NodeList] | None = None
         if self.lists.managed:
             self._load()
@@ -97,13 +99,16 @@ class OnDemand:
             return {}
         management = self._management
         store = management.local.present if management else None
+        problem = management.follower.problem if management else self._problem
         status: KeyStoreStatus = {
             "serial": store.serial if store else 0,
             "present": False,
             "changing_key": bool(store and store.changes_key),
             "votes_due": [],
             "votes_settled": False,
-            "trouble": management.follower.trouble if management else self._trouble,
+            "trouble": problem.text(managed=True) if problem else "",
+            "problem": problem.row(managed=True) if problem else None,
+            "join_ports": management.lookout.rows(str(self._seen[0].id)) if management and self._seen else [],
         }
         if store is not None and self._seen is not None:
             view, node_list = self._seen
@@ -133,7 +138,7 @@ class OnDemand:
         try:
             self._load().follower.start()
         except VsyncError as e:
-            self._trouble = str(e)
+            self._problem = Problem.of(e, "key_store_stuck")
 
     def _run(self, verb: str, args: Mapping[str, Any], uid: int, reply: Reply) -> None:
         result: Mapping[str, Any] = {"code": "failed", "message": "the command has failed; read the daemon's log"}

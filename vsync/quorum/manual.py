@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from vsync.manual_membership import PROPOSAL, Proposal, Word
 from vsync.node_list import NodeList
 from vsync.settings import FILE_SETTINGS, Settings
+from vsync.status.problem import Problem
 from vsync.types import Entry, QuorumResult, RingId, VoterSet
 
 __all__ = ["invited", "is_guest", "judge", "names", "proposals", "was_guest", "word_of"]
@@ -71,18 +72,22 @@ def judge(entries: Mapping[int, Entry], voters: Collection[int], bases: Sequence
     margin = min((_margin(base, voters) for base in bases), default=-1)
     if away := set(word.nodes) - set(entries):
         remedy = _remedy(node_list, word, entries, margin > 0)
-        return QuorumResult(False, *votes, f"{said}; away: {names(node_list, away)}; {remedy}")
+        return _unmet(votes, f"{said}; away: {names(node_list, away)}", remedy)
     if flaw := _flaw(node_list, word, entries):
-        return QuorumResult(False, *votes, f"{said}; {flaw}")
+        return QuorumResult.refused(*votes, Problem("word_unmet", f"{said}; {flaw}"))
     if margin > 0:
         return QuorumResult(True, *votes, said)
     off = {node for each in proposals(entries, word.number) if each.word == word for node in each.off}
     if not absent <= off:
         remedy = _remedy(node_list, word, entries, False)
-        return QuorumResult(False, *votes, f"{said}; the members are no majority of the word before; {remedy}")
+        return _unmet(votes, f"{said}; the members are no majority of the word before", remedy)
     chained = margin == 0 or not voters  # with exactly half of the votes the others cannot have gone on either
     said += f"; an operator vouches that these are off: {names(node_list, absent)}" if absent else ""
     return QuorumResult(True, *votes, said if chained else f"{said}; what was held is lost", chained)
+
+
+def _unmet(votes: tuple[int, int], cause: str, remedy: str) -> QuorumResult:
+    return QuorumResult(False, *votes, f"{cause}; {remedy}", problem=Problem("word_unmet", cause, remedy))
 
 
 def _margin(base: VoterSet, voters: Collection[int]) -> int:

@@ -17,11 +17,13 @@ from dataclasses import replace
 from enum import IntFlag
 
 from vsync.quorum import manual
+from vsync.status.problem import Problem
 from vsync.types import NO_RING, Entry, QuorumConfig, QuorumResult, RingId, View, VoterSet
 
 __all__ = [
     "REMOVED", "MemberFlags", "PolicyFlags", "bootstrapped", "cluster_id_of", "eligible", "evaluate",
-    "evaluate_without", "known_cluster_id", "newest_primary", "policy_flags", "vetoed_at", "voter_set_of",
+    "evaluate_without", "known_cluster_id", "newest_primary", "policy_flags", "removal", "vetoed_at",
+    "voter_set_of",
 ]  # fmt: skip
 
 
@@ -50,8 +52,12 @@ class MemberFlags(IntFlag):
     BEGINS_ANEW = 128
 
 
-#: What a node is told that is no longer in the node list.
-REMOVED = "node {node} was removed from the cluster: stop it, or bring it back with vsync nodes add at a member"
+def removal(node: int | str) -> Problem:
+    """Return what a node is told that is no longer in the node list."""
+    return Problem("removed", f"node {node} was removed from the cluster")
+
+
+REMOVED = str(removal("{node}"))  #: the same as text, for a cluster with hand-written files
 
 _POLICIES = {
     "majority": PolicyFlags(0),
@@ -83,8 +89,8 @@ def evaluate(entries: Mapping[int, Entry]) -> QuorumResult:
             policy = int(policy_flags(node_list.settings.quorum))
             result = _evaluate({node: replace(entry, policy=policy) for node, entry in entries.items()})
     if result.primary and (vetoed := vetoed_at(entries)):
-        why = f"corosync gives no quorum at node {', '.join(map(str, vetoed))}: run corosync-quorumtool there"
-        return QuorumResult(False, result.votes, result.expected, why)
+        why = f"corosync gives no quorum at node {', '.join(map(str, vetoed))}"
+        return QuorumResult.refused(result.votes, result.expected, Problem("corosync_veto", why))
     return result
 
 
@@ -110,18 +116,22 @@ def _evaluate(entries: Mapping[int, Entry]) -> QuorumResult:
     votes, expected = sum(entry.votes for entry in every), max(entry.expected_votes for entry in every)
     all_present = _all_present(entries)
     if any(entry.policy != policy for entry in every):
-        return QuorumResult(False, votes, expected, "the [quorum] sections of these nodes differ: make them alike")
+        why = "the [quorum] sections of these nodes differ"
+        return QuorumResult.refused(votes, expected, Problem("files_differ", why))
     if policy & PolicyFlags.NONE:
         return QuorumResult(True, votes, expected, "policy none: every view is primary")
     node_list = every[0].node_list
     if node_list is not None and not any(node in entries for node in node_list.nodes):
-        return QuorumResult(False, 0, expected, REMOVED.format(node=every[0].member.node))
+        return QuorumResult.refused(0, expected, removal(every[0].member.node), node_list.is_managed)
     if every[0].differs:
-        return QuorumResult(False, votes, expected, every[0].differs)
+        return QuorumResult.refused(votes, expected, Problem("node_lists_differ", every[0].differs))
     if any(entry.flags & MemberFlags.OVERRIDE for entry in every):
-        return QuorumResult(True, votes, expected, "an operator has overridden the quorum", _keeps_state(entries))
+        why = "an operator has overridden the quorum"
+        problem = None if _without_override(entries).primary else Problem("overridden", why)
+        return QuorumResult(True, votes, expected, why, _keeps_state(entries), problem)
     if len({_certain_cluster_id(entry) for entry in every} - {0}) > 1:
-        return QuorumResult(False, votes, expected, "nodes of two lineages: one has the disk of another cluster")
+        why = "nodes of two lineages: one has the disk of another cluster"
+        return QuorumResult.refused(votes, expected, Problem("two_lineages", why))
     voters = eligible(every)
     if policy & PolicyFlags.MANUAL and manual.word_of(entries) is not None:
         bases = possible_voter_sets(voters) if any(entry.voter_sets for entry in voters) else []
@@ -129,8 +139,9 @@ def _evaluate(entries: Mapping[int, Entry]) -> QuorumResult:
     if not voters:
         if not all_present and not any(entry.flags & MemberFlags.BOOTSTRAP for entry in every):
             missing = max(entry.nodes for entry in every) - len(every)
-            why = f"no node here has been in this cluster yet: {missing} more must come, or run vsync bootstrap"
-            return QuorumResult(False, 0, expected, why)
+            why = "no node here has been in this cluster yet"
+            hint = f"{missing} more must come, or run vsync bootstrap"
+            return QuorumResult.refused(0, expected, Problem("not_begun", why, hint))
         voters = every
     result = _count(voters, policy, expected, all_present or _only_voteless_absent(entries))
     if all_present and not result.primary:
@@ -151,8 +162,12 @@ def _keeps_state(entries: Mapping[int, Entry]) -> bool:
     """
     if not all(entry.flags & MemberFlags.BEGINS_ANEW for entry in entries.values()):
         return True
-    by_votes = evaluate({n: replace(e, flags=e.flags & ~int(MemberFlags.OVERRIDE)) for n, e in entries.items()})
+    by_votes = _without_override(entries)
     return by_votes.primary and by_votes.chained
+
+
+def _without_override(entries: Mapping[int, Entry]) -> QuorumResult:
+    return evaluate({n: replace(e, flags=e.flags & ~int(MemberFlags.OVERRIDE)) for n, e in entries.items()})
 
 
 def _all_present(entries: Mapping[int, Entry]) -> bool:
@@ -177,7 +192,8 @@ def _count(voters: list[Entry], policy: PolicyFlags, expected: int, all_awaited_
         and all(entry.flags & MemberFlags.WAITING for entry in voters)
     ):
         votes = sum(entry.votes for entry in voters)
-        return QuorumResult(False, votes, expected, "wait_for_all: all nodes must come together once after a start")
+        why = "wait_for_all: all nodes must come together once after a start"
+        return QuorumResult.refused(votes, expected, Problem("waits_for_all", why))
     result = QuorumResult(False, 0, expected, "")
     for required in _required_majorities(voters, policy, expected):
         result = _count_votes(voters, required, policy)

@@ -38,6 +38,7 @@ from vsync.ring.states import (
     Timer,
 )
 from vsync.status.node import Refusal, RingStatus
+from vsync.status.problem import Problem
 from vsync.types import MAX_PAYLOAD, Member, RingId, VoterSet, VoterSets
 from vsync.wire.frames import (
     DATA,
@@ -316,8 +317,11 @@ class Engine(EngineState):
     def _refused(self) -> list[Refusal]:
         """Return which nodes are refused and why, by node. One that still runs asks again and again."""
         since = self.now - max(REFUSED_US, 4 * self.timing.merge)
-        latest = sorted((at, key) for key, at in self._refused_at.items() if at > since)[-REFUSED:]
-        return [{"node": node, "why": why} for node, why in sorted(key for _, key in latest)]
+        latest = sorted((at, key) for key, (at, _) in self._refused_at.items() if at > since)[-REFUSED:]
+        return [
+            {"node": node, "why": why, "problem": self._refused_at[node, why][1].row(self.is_managed)}
+            for node, why in sorted(key for _, key in latest)
+        ]
 
     # ------------------------------------------------------------ the gate
 
@@ -366,7 +370,7 @@ class Engine(EngineState):
                 if admission.acceptable(self, sender, probe.info, probe.ring.seq):
                     merge_detect.on_merge_detect(self, sender, now)
         except FrameError as error:
-            self.bad_frame(claimed_sender(frame), str(error))
+            self.bad_frame(claimed_sender(frame), Problem.of(error))
 
     def _part(self, now: int) -> None:
         """Form the ring without the members that the word does not name."""

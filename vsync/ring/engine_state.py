@@ -19,6 +19,7 @@ from vsync.ring.ordering.window import RingWindow
 from vsync.ring.outputs import LogEvent, Output, Persist, Send, UpdatePeers
 from vsync.ring.state_record import StateRecord
 from vsync.ring.states import TIMERS, TRANSITIONS, Reason, State, Timer
+from vsync.status.problem import Problem
 from vsync.types import NO_RING, ClusterConfig, Member, RingId
 from vsync.wire.frames import FrameType, Packet, cluster_tag, encode_header
 from vsync.wire.membership_frames import CommitEntry, NodeInfo, Row
@@ -155,7 +156,7 @@ class EngineState:
         self._tag = cluster_tag(config.cluster)
         self.headers = {kind: encode_header(kind, self._tag, self.me) for kind in FrameType}
         self._complained: dict[tuple[int, str], int] = {}
-        self._refused_at: dict[tuple[int, str], int] = {}  # the last time of each complaint, for the status
+        self._refused_at: dict[tuple[int, str], tuple[int, Problem]] = {}  # each complaint, with its last time
         self.change = ViewChangeLog()  #: the present view change
 
         self.update_settings()
@@ -306,8 +307,15 @@ class EngineState:
         """Tell operators."""
         self.outputs.append(LogEvent(name, fields))
 
-    def bad_frame(self, node: int, why: str) -> None:
+    @property
+    def is_managed(self) -> bool:
+        """True in a managed cluster, also at a node that has not been a member yet."""
+        return self.config.stored_peers or self.node_list.is_managed
+
+    def bad_frame(self, node: int, reason: Problem | str) -> None:
         """Drop a frame: count it and name the sender, but log the same complaint about a node only now and then."""
+        problem = reason if isinstance(reason, Problem) else Problem("bad_frame", reason)
+        why = problem.text(self.is_managed)
         self.counters["rx_bad_frames"] += 1
         said = self._complained.get((node, why))
         if said is None or self.now - said >= NOTE_EVERY:
@@ -316,7 +324,7 @@ class EngineState:
                 self._refused_at.clear()
             self._complained[node, why] = self.now
             self.log("bad_frame", node=node, why=why)
-        self._refused_at[node, why] = self.now
+        self._refused_at[node, why] = self.now, problem
 
     def jitter(self, limit: int) -> int:
         """Return 0 to ``limit`` µs: different for each node and time, the same in every replay."""

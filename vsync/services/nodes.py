@@ -23,7 +23,7 @@ from vsync.errors import ConfigError, RequestFailed
 from vsync.node_list import NodeList, differences
 from vsync.quorum.counted_node_list import assign_votes, file_settings, policy_is_due
 from vsync.quorum.node_changes import KINDS, Change, Situation, changed
-from vsync.quorum.policy import REMOVED, MemberFlags, evaluate, voter_set_of
+from vsync.quorum.policy import MemberFlags, evaluate, removal, voter_set_of
 from vsync.service import Host, Service
 from vsync.services.host import NodeHost, check_administrator
 from vsync.services.known_arguments import NODES
@@ -31,6 +31,7 @@ from vsync.services.manual_commands import WordCommands
 from vsync.services.settings import file_differences, settings_listing
 from vsync.settings import Settings
 from vsync.status.node import NodeListStatus
+from vsync.status.problem import Problem
 from vsync.types import ClusterConfig, Member, Peer, View
 
 __all__ = ["OUTSIDE", "NodesService"]
@@ -42,9 +43,12 @@ OVERTAKEN = "the set of nodes has changed meanwhile: look at vsync nodes, and re
 OWN_REMOVAL = "a node cannot see the end of its own removal: run the command at another node"
 LOST = "the view broke before the change was in force: nothing has been changed; repeat the command"
 NO_QUORUM = "the view is not primary, so nothing can be changed here: {why}"
-DIFFERS = "this host's file: {what}; the cluster's own word goes first: paste what vsync nodes export prints"
 CORRECT = "correct the file; or change it for all nodes, with vsync config set or in all files"
-OUTSIDE = "the cluster's nodes do not include this one: run vsync nodes add at a member, or stop it"
+OUTSIDE = Problem("unlisted", "the cluster's nodes do not include this one")
+USE_INVITE = (
+    "in a managed cluster this would add a node that cannot get the keys: run vsync invite instead; "
+    "for a machine that has the cluster key already, such as a removed node, give its --id"
+)
 
 
 @dataclass(slots=True)
@@ -89,7 +93,7 @@ class NodesService(Service):
         self.words.attach(self.host)
         self._in_force = self.host.node_list.version
         if self.host.node_list.version and (what := self._differs()):
-            self.host.event("nodes_differ", what=what, remedy=DIFFERS.format(what="; ".join(what)))
+            self.host.event("nodes_differ", what=what, remedy=str(_file_differs(what)))
 
     def asides(self, attempts: Sequence[View] = ()) -> Mapping[int, bytes]:
         """Report the settings of this node's file, and the word that an operator proposes."""
@@ -138,6 +142,7 @@ class NodesService(Service):
         node_list, named = self.host.node_list, args.get("node")
         if verb == "add" and named is None:
             named = max((*node_list.nodes, *node_list.removed_ids)) + 1
+            self._check_can_have_key(named)
         peer = next((p for p in node_list.peers if named in (p.node, p.name, str(p.node))), None)
         node = peer.node if peer is not None else named
         if verb == "add" and peer is None and isinstance(node, str) and node.isdecimal() and len(node) < 20:
@@ -149,6 +154,12 @@ class NodesService(Service):
         if change is None:
             raise RequestFailed("invalid", "node and votes are numbers, name is text, addresses is a list of texts")
         return change
+
+    def _check_can_have_key(self, node: int) -> None:
+        """A new node can have the key from hand-written files. One that asks to join the ring has proved it."""
+        is_asking = any(row["node"] == node for row in self.host.engine.status()["refused"])
+        if self.host.config.stored_peers and not is_asking:
+            raise RequestFailed("invalid", USE_INVITE)
 
     def _command(self, session: int, rid: int, change: Change) -> None:
         view, node_list = self.host.view, self.host.node_list
@@ -215,7 +226,7 @@ class NodesService(Service):
         self._changed_in = view.id
         self.host.event("nodes_changed", version=after.version, what=change.text(), by=origin.node, **who)
         if after.peer(self.host.me.node) is None:
-            self.host.event("removed", remedy=REMOVED.format(node=self.host.me.node))
+            self.host.event("removed", remedy=removal(self.host.me.node).text(after.is_managed))
         keep = any(entry.flags & MemberFlags.OVERRIDE for entry in view.entries.values())
         self.host.apply_node_list(after, keep)
 
@@ -295,17 +306,19 @@ class NodesService(Service):
         """Return the version of the node list, and what is wrong at this node."""
         node_list = self.host.node_list
         differs = self._differs() if node_list.version else []
-        remedy = DIFFERS.format(what="; ".join(differs)) if differs else ""
+        problem, managed = _file_differs(differs) if differs else None, self.host.engine.is_managed
         peers, me = self.host.engine.peers, self.host.me.node
         if peers.is_removed:
-            remedy = REMOVED.format(node=me) if me in peers.newest.removed_ids else OUTSIDE
+            problem = removal(me) if me in peers.newest.removed_ids else OUTSIDE
         status: NodeListStatus = {
             "version": node_list.version,
             "digest": node_list.digest.hex(),
             "under_way": len(self._commands),
             "outside": peers.is_removed,
             "differs": differs,
-            "remedy": remedy,
+            "remedy": problem.text(managed) if problem else "",
+            "problem": problem.row(managed) if problem else None,
+            "removed_ids": list(node_list.removed_ids),
             "settings": self._settings()["differ"],
         }
         return {**status, **self.words.status()}
@@ -334,6 +347,10 @@ class NodesService(Service):
         if here != there:
             return [f"has {here} {'link' if here == 1 else 'links'}, not {there}"]
         return differences(file, replace(node_list, peers=tuple(map(as_here, node_list.peers))))
+
+
+def _file_differs(what: Sequence[str]) -> Problem:
+    return Problem("nodes_differ", f"this host's file: {'; '.join(what)}; the cluster's own word goes first")
 
 
 def _link_addresses(node_list: NodeList, given: object) -> tuple[str, ...]:

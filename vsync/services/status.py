@@ -16,6 +16,7 @@ from vsync.services.known_arguments import NODE
 from vsync.services.nodes import OUTSIDE
 from vsync.services.view_history import ViewHistory
 from vsync.status.node import MemberRow, NodeRow, Quorum, Services, Status, ViewRow
+from vsync.status.problem import Problem
 from vsync.types import ClusterConfig, Member, QuorumResult, View
 
 __all__ = ["StatusService"]
@@ -54,6 +55,7 @@ class StatusService(Service):
         if not view.transitional:
             self.since = now
             self.history.add(view, self.host.config, now)
+            self.history.forget_replaced(self.host.node_list)
         for session in sorted(self._watchers):
             self._push(session, view)
 
@@ -142,7 +144,7 @@ class StatusService(Service):
             "since_us": host.now - self.since if view is not None else None,
             "votes": quorum.votes,
             "expected_votes": quorum.expected,
-            "quorum": self._quorum(quorum.why),
+            "quorum": self._quorum(quorum),
             "nodes": [self._node_row(peer.node) for peer in host.config.peers],
             "history": self.history.rows(host.now),
             "ring": host.engine.status(),
@@ -159,15 +161,20 @@ class StatusService(Service):
         else:
             self.host.reply(session, rid, groups)
 
-    def _quorum(self, why: str) -> Quorum:
-        if why.endswith("run vsync bootstrap") and self.host.engine.peers.is_removed:
-            why = OUTSIDE  # the cluster exists, and has told this node so
+    def _quorum(self, result: QuorumResult) -> Quorum:
+        why, problem, managed = result.why, result.problem, self.host.engine.is_managed
+        never_a_member = problem is not None and problem.code in ("not_begun", "not_joined")
+        if never_a_member and self.host.engine.peers.is_removed:  # the cluster exists, and has told this node so
+            why, problem = OUTSIDE.text(managed), OUTSIDE
+        elif problem is None and not result.primary:
+            problem = Problem("no_quorum", why)
         record, config = self.host.engine.record, self.host.config.quorum
         return {
             "policy": config.policy,
             "wait_for_all": bool(policy_flags(config) & PolicyFlags.WAIT_FOR_ALL),
             "auto_tie_breaker": config.auto_tie_breaker,
             "why": why,
+            "problem": problem.row(managed) if problem else None,
             "mark": str(record.last_primary) if record.last_primary.seq else None,
             "lineage": f"{record.cluster_id:016x}" if record.cluster_id else None,
         }

@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable
 
 from vsync.helpers.lately import LATELY_US
+from vsync.node_list import NodeList
 from vsync.quorum.manual import is_guest
 from vsync.quorum.policy import vetoed_at
 from vsync.ring.states import Reason
@@ -41,6 +42,7 @@ _SAME_MEMBERS = {
     Reason.ASKED: "an operator or a service asked for a new view",
     Reason.TOKEN_LOST: "the ring's token was lost; the members are the same",
 }
+_CODES = {Reason.TOKEN_LOST: "token_lost", Reason.NODES: "nodes_changed", Reason.ASKED: "asked"}
 
 
 class ViewHistory:
@@ -53,6 +55,7 @@ class ViewHistory:
         self._dropped: dict[int, tuple[int, str]] = {}  # from a primary view: when, and why
         self._primary = self._vetoed = False
         self._names: dict[int, str] = {}  # of removed nodes, too
+        self._added: dict[int, int] = {}  # ``NodeList.added_in`` of each node
 
     def add(self, view: View, config: ClusterConfig, now: int) -> None:
         """A regular view was installed."""
@@ -78,14 +81,23 @@ class ViewHistory:
             self.left.pop(node, None)
         causes = {m.node: "apart" for m in view.joined if m.node in before} | causes
         text = _in_words(causes, self._names.__getitem__, view.reason) if self._views else Reason.START.value
+        code = ("members_changed" if causes else _code(view.reason)) if self._views else "started"
         was_vetoed, self._vetoed = self._vetoed, bool(vetoed_at(view.entries))
         if self._views and not causes and (was_vetoed or self._vetoed):
             text = "corosync gives no quorum" if self._vetoed else "corosync has quorum again"
+            code = "corosync"
         row: PastView = {
             "id": str(view.id), "primary": view.primary, "members": list(view.nodes), "joined": joined,
-            "left": left, "reason": view.reason, "text": text, "ago_us": 0,
+            "left": left, "reason": view.reason, "code": code, "text": text, "ago_us": 0,
         }  # fmt: skip
         self._views.append((now, row))
+
+    def forget_replaced(self, node_list: NodeList) -> None:
+        """A machine does not inherit the failures of the one whose id it has got."""
+        before, self._added = self._added, dict(zip(node_list.nodes, node_list.added, strict=True))
+        for node, added in before.items():
+            if self._added.get(node) != added:
+                self._dropped.pop(node, None)
 
     def crashed(self, node: int, now: int) -> None:
         """The former process of this node has not said goodbye. It is unknown when it ended."""
@@ -103,6 +115,11 @@ class ViewHistory:
 def _cause(node: int, reason: str) -> str:
     """The reason may come from another node, so it is known only as text."""
     return next((cause for each, cause in _CAUSES.items() if f"{each.value} (node {node})" in reason), "silent")
+
+
+def _code(reason: str) -> str:
+    """Return why a view has the same members as the one before. A JOIN carries the reason as text."""
+    return next((code for each, code in _CODES.items() if each.value in reason), "other")
 
 
 def _in_words(causes: dict[int, str], name: Callable[[int], str], reason: str) -> str:

@@ -15,7 +15,9 @@ class ServiceFinding(TypedDict):
     level: str
     cause: str
     check: NotRequired[str]
+    code: NotRequired[str]
     remedy: NotRequired[str]
+    command: NotRequired[str]  #: if the remedy is a command for this node
 
 
 class Draining(TypedDict):

@@ -6,13 +6,40 @@ from collections.abc import Sequence
 from typing import Any, Literal, NotRequired, TypedDict
 
 from vsync.status.locks import LockStatus
+from vsync.status.problem import ProblemRow
 
 __all__ = [
     "NODES_CHANGED",
-    "Absent", "ClientPort", "Corosync", "Descriptors", "Disk", "Dropped", "FileSetting", "HostStatus", "KeyStatus",
-    "Link", "LinkHealth", "LinkStatus", "MemberRow", "NodeFacts", "NodeKeys", "NodeListStatus", "NodeRow",
-    "PastView", "PathLoss", "Pauses", "Quorum", "Refusal", "RingStatus", "SaidFacts", "Services", "Status",
-    "TransportStatus", "ViewRow",
+    "Absent",
+    "ClientPort",
+    "Corosync",
+    "Descriptors",
+    "Disk",
+    "Dropped",
+    "FileSetting",
+    "HostStatus",
+    "JoinPortRow",
+    "KeyStatus",
+    "Link",
+    "LinkHealth",
+    "LinkStatus",
+    "MemberRow",
+    "NodeFacts",
+    "NodeKeys",
+    "NodeListStatus",
+    "NodeRow",
+    "PastView",
+    "PathLoss",
+    "Pauses",
+    "Quorum",
+    "Refusal",
+    "RingStatus",
+    "SaidFacts",
+    "Services",
+    "Sighting",
+    "Status",
+    "TransportStatus",
+    "ViewRow",
 ]  # fmt: skip
 
 # -- membership
@@ -46,6 +73,7 @@ class PastView(TypedDict):
     joined: list[int]
     left: list[int]
     reason: str
+    code: NotRequired[str]  #: members_changed, nodes_changed, asked, token_lost, corosync, started or other
     text: str
     ago_us: int
 
@@ -68,6 +96,7 @@ class Quorum(TypedDict):
     wait_for_all: bool
     auto_tie_breaker: bool
     why: str
+    problem: NotRequired[ProblemRow | None]  #: unless the view is primary by its votes
     mark: str | None
     lineage: str | None
 
@@ -75,6 +104,7 @@ class Quorum(TypedDict):
 class Refusal(TypedDict):
     node: int | None
     why: str
+    problem: NotRequired[ProblemRow]
     source: NotRequired[str]  #: only the transport knows it
 
 
@@ -190,6 +220,26 @@ class ClientPort(TypedDict):
     last_refusal: dict[str, Any] | None
 
 
+#: Who answers at another node's join port.
+Sighting = Literal[
+    "same",  # a node of this cluster
+    "primary",  # such a node, which is in a primary view without this one
+    "ahead",  # it has a later cluster key
+    "behind",  # it has missed a change of the cluster key
+    "removed",  # its node list is later, and lacks this node
+    "replaced",  # its node list is later, and has another machine in this node's place
+    "foreign",  # a node of another cluster
+    "other_key",  # it has another key, and is too old to say of which cluster it is
+    "closed",  # the host refuses the connection
+    "silent",  # nothing answers
+]
+
+
+class JoinPortRow(TypedDict):
+    node: int
+    seen: Sighting
+
+
 class KeyStoreStatus(TypedDict):
     """Of a managed node."""
 
@@ -199,6 +249,8 @@ class KeyStoreStatus(TypedDict):
     votes_due: list[int]  #: nodes that have joined and wait for their votes
     votes_settled: bool  #: none of them can get its vote with the present members
     trouble: str
+    problem: NotRequired[ProblemRow | None]  #: the same, with its code
+    join_ports: NotRequired[list[JoinPortRow]]
 
 
 # -- what nodes say of their hosts
@@ -320,6 +372,8 @@ class NodeListStatus(TypedDict):
     outside: bool
     differs: list[str]
     remedy: str
+    problem: NotRequired[ProblemRow | None]  #: the same, with its code
+    removed_ids: NotRequired[list[int]]
     settings: list[FileSetting]
     manual: NotRequired[ManualMembership]
 

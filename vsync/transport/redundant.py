@@ -20,6 +20,7 @@ from vsync.helpers.clock import boot_us
 from vsync.helpers.logs import get_logger
 from vsync.node_list import parse_address
 from vsync.status.node import KeyStatus, Link, LinkStatus, NodeKeys
+from vsync.status.problem import Problem
 from vsync.transport import new_counters
 from vsync.transport.address import is_loopback
 from vsync.transport.bundles import Outgoing, by_receiver, decode_bundle, encode_bundle
@@ -67,7 +68,7 @@ class RedundantLinks(ABC):
         self._question = secrets.randbits(32)  # the number of the question about bundles
         self._listen_at = listen
         self._keys, self._fingerprints = keys, keys.fingerprints
-        self._refusals = Refusals()
+        self.refusals = Refusals()
         self._tag = cluster_tag(config.cluster)
         self.facts = FactExchange(self._tag, me.node)
         self.quality = PathWatch(me.node, self.facts)
@@ -88,7 +89,7 @@ class RedundantLinks(ABC):
         after = self._peer_addresses()
         for (node, link), _ in before.items() - after.items():
             self._said.pop((node, link), None)
-            self._refusals.forget(node)
+            self.refusals.forget(node)
         self._routes.update(self._own_addresses(), after, now)
         self._plan()
 
@@ -187,7 +188,7 @@ class RedundantLinks(ABC):
             for remote in self._peers.values()
             for row in remote.links.rows()
         ]
-        refused, routes = self._refusals.rows(boot_us()), self._routes
+        refused, routes = self.refusals.rows(boot_us()), self._routes
         lost = routes.lost_addresses() if self.links_down() else []
         return {"links": links, "refused": refused, "warnings": routes.warnings, "lost_addresses": lost}
 
@@ -257,7 +258,7 @@ class RedundantLinks(ABC):
             remote.knows_bundles = True
         elif kind == _PONG and not self._asked_another(remote, link, number):
             now = boot_us()
-            self._refusals.forget(node)
+            self.refusals.forget(node)
             self._routes.answered(node, link, now)
             remote.links.pong(link, number, now)
             self._moved(remote)
@@ -302,12 +303,12 @@ class RedundantLinks(ABC):
         """Send an extra ping now. No timeout depends on its reply."""
         self._put_link_frame(node, link, _PING)
 
-    def _refuse(self, event: str, source: str, why: str, node: int = 0) -> None:
+    def _refuse(self, event: str, source: str, why: Problem, node: int = 0) -> None:
         """Count and report who was refused. ``node``: the peer that has the address ``source``, if one does."""
         self.counters["auth_failures"] += 1
         if node:
             source = f"node {node} at {source}"
-        self._refusals.add(event, node, source, why, boot_us())
+        self.refusals.add(event, node, source, why, boot_us())
 
     # ------------------------------------------------------------ details
 

@@ -7,9 +7,11 @@ answers it. These two datagrams are not authenticated; they cause nothing but a 
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
 
 from vsync.helpers.logs import get_logger
 from vsync.status.node import Refusal
+from vsync.status.problem import Problem
 
 __all__ = ["USES_UDP", "USES_ZMQ", "Refusals", "other_transport", "transport_notice"]
 
@@ -27,20 +29,21 @@ def transport_notice(uses: bytes, tag: int, node: int) -> bytes:
     return _NOTICE.pack(uses, tag, node)
 
 
-def other_transport(theirs: str, ours: str) -> str:
+def other_transport(theirs: str, ours: str) -> Problem:
     """Return why a node with another transport is refused."""
-    return f"it uses transport {theirs}, this node {ours}: set the same [cluster] transport on all nodes"
+    return Problem("other_transport", f"it uses transport {theirs}, this node {ours}")
 
 
 class Refusals:
     """The last refusal of each node. Node 0 stands for all senders that are not known to be a node."""
 
     def __init__(self) -> None:
-        self._last: dict[int, tuple[int, str, str]] = {}  # when, source, why
+        self.is_managed: Callable[[], bool] = lambda: False  #: the hints depend on the kind of cluster
+        self._last: dict[int, tuple[int, str, Problem]] = {}  # when, source, why
         self._warned: set[tuple[str, str]] = set()
         self._warned_since = 0
 
-    def add(self, event: str, node: int, source: str, why: str, now: int) -> None:
+    def add(self, event: str, node: int, source: str, why: Problem, now: int) -> None:
         """Keep a refusal, and log it unless there are too many warnings."""
         self._last[node] = now, source, why
         if now - self._warned_since >= WARN_EVERY_US:
@@ -48,7 +51,7 @@ class Refusals:
             self._warned.clear()
         if (event, source) not in self._warned and len(self._warned) < WARNINGS:
             self._warned.add((event, source))
-            _log.warning(event, source=source, why=why)
+            _log.warning(event, source=source, why=why.text(self.is_managed()))
 
     def forget(self, node: int) -> None:
         """The node answers, or was removed. It was probably the unknown sender, too."""
@@ -57,8 +60,9 @@ class Refusals:
 
     def rows(self, now: int) -> list[Refusal]:
         """Return the recent refusals. An unknown sender is left out beside nodes, as it is probably one of them."""
+        managed = self.is_managed()
         rows: list[Refusal] = [
-            {"node": node or None, "source": source, "why": why}
+            {"node": node or None, "source": source, "why": why.text(managed), "problem": why.row(managed)}
             for node, (at, source, why) in sorted(self._last.items())
             if now - at < SHOWN_US
         ]

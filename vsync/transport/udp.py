@@ -27,6 +27,7 @@ from vsync.helpers.clock import boot_us
 from vsync.helpers.forked import close_in_child
 from vsync.helpers.logs import get_logger
 from vsync.node_list import parse_address
+from vsync.status.problem import Problem
 from vsync.transport.address import Target, join_address, not_bound, target_of
 from vsync.transport.bundles import BUNDLE_MAGIC
 from vsync.transport.config import TransportConfig
@@ -253,7 +254,7 @@ class UdpTransport(SocketLinks):
             try:
                 opened = decryptor.open(view[:size])
             except AuthenticationFailed as e:
-                self._stranger(endpoint, view[:size], source, str(e))
+                self._stranger(endpoint, view[:size], source, Problem.of(e))
                 continue
             if opened is None:
                 self.counters["frames_duplicate"] += 1
@@ -326,7 +327,7 @@ class UdpTransport(SocketLinks):
             self._life = node, remembered + 1, new_salt()
             self._encryptors.clear()  # the new ones have other keys, so their counters may begin again
 
-    def _stranger(self, endpoint: _Endpoint, datagram: memoryview, source: tuple[Any, ...], why: str) -> None:
+    def _stranger(self, endpoint: _Endpoint, datagram: memoryview, source: tuple[Any, ...], why: Problem) -> None:
         """Refuse a datagram that is not authentic. A peer that uses zmq is told that this node does not."""
         node, address = endpoint.node, endpoint.address if endpoint.node else join_address(*source[:2])
         for remote in self._peers.values():

@@ -32,6 +32,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
 from vsync.errors import FrameError
+from vsync.status.problem import Problem
 from vsync.transport.cluster_key import ClusterKey
 
 __all__ = ["CHANNEL_AT", "OVERHEAD", "AuthenticationFailed", "Decryptor", "Encryptor", "ReplayWindow", "new_salt"]
@@ -186,10 +187,7 @@ class Decryptor:
                 except InvalidTag:
                     continue
             else:
-                raise AuthenticationFailed(
-                    "it is not sealed with this cluster's key: every node needs the same key file; compare the "
-                    "fingerprints (vsync keygen --show FILE)"
-                )
+                raise AuthenticationFailed(Problem("other_key", "it is not sealed with this cluster's key"))
         life.window.take(counter)
         if prefix not in self._lives and not self._follow(life):
             return None
@@ -222,12 +220,12 @@ class Decryptor:
         self._by_node[life.node] = self._lives[life.prefix] = life
         return True
 
-    def _stranger(self, magic: bytes) -> str:
+    def _stranger(self, magic: bytes) -> Problem:
         if magic == ENCRYPTED:
-            return "it is sealed with a cluster key, and this node has none: set [cluster] key here, too"
+            return Problem("no_key_here", "it is sealed with a cluster key, and this node has none")
         if magic == PLAIN:
-            return "it is not sealed, as the sender has no cluster key: set [cluster] key there, too"
-        return "it is not a datagram of vsync's udp transport"
+            return Problem("no_key_there", "it is not sealed, as the sender has no cluster key")
+        return Problem("bad_frame", "it is not a datagram of vsync's udp transport")
 
 
 def new_salt() -> int:

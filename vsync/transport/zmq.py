@@ -335,7 +335,7 @@ class ZmqTransport(SocketLinks):
             elif kind == zmq.EVENT_HANDSHAKE_SUCCEEDED:
                 connection.made()
                 self._dead.discard(connection.node)
-                self._refusals.forget(connection.node)
+                self.refusals.forget(connection.node)
                 self._link_made(connection.node, connection.link, now)
             elif kind == zmq.EVENT_DISCONNECTED and connection.broke(now):
                 self._routes.broke(connection.node, connection.link, now)

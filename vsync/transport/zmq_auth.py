@@ -14,6 +14,7 @@ from __future__ import annotations
 import zmq
 from zmq.utils import z85
 
+from vsync.status.problem import Problem
 from vsync.transport.cluster_key import ClusterKey
 
 __all__ = ["FAILURES", "Curve", "open_handler", "other_key", "reason"]
@@ -27,7 +28,6 @@ _DOMAIN = b"vsync"
 _ZAP = "inproc://zeromq.zap.01"
 _CRYPTOGRAPHIC = 0x11000001
 _MECHANISM = 0x11000002
-_COMPARE = "every node needs the same key file: compare the fingerprints (vsync keygen --show FILE)"
 
 
 class Curve:
@@ -77,14 +77,16 @@ def other_key(kind: int, value: int) -> bool:
     return kind == zmq.EVENT_HANDSHAKE_FAILED_AUTH or value == _CRYPTOGRAPHIC
 
 
-def reason(kind: int, value: int, has_key: bool) -> str:
-    """Return what a failed handshake means, and what to do."""
+def reason(kind: int, value: int, has_key: bool) -> Problem:
+    """Return what a failed handshake means."""
     if kind == zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL and value == _MECHANISM:
         if not has_key:
-            return "it uses a cluster key and this node has none: set [cluster] key here, too"
-        return "it uses no cluster key, this node does: set [cluster] key there, too"
+            return Problem("no_key_here", "it uses a cluster key and this node has none")
+        return Problem("no_key_there", "it uses no cluster key, this node does")
     if other_key(kind, value):
-        return f"its cluster key is another one; {_COMPARE}"
+        return Problem("other_key", "its cluster key is another one")
     if kind == zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL:
-        return f"it ended the connection before it knew us: probably its cluster key is another one; {_COMPARE}"
-    return f"it does not speak ZMTP as we do (libzmq error {value:#x}): is it a vsync node with transport zmq?"
+        cause = "it ended the connection before it knew us: probably its cluster key is another one"
+        return Problem("other_key", cause)
+    cause = f"it does not speak ZMTP as we do (libzmq error {value:#x})"
+    return Problem("bad_frame", cause, "is it a vsync node with transport zmq?")

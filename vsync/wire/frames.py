@@ -26,6 +26,7 @@ import msgpack
 
 from vsync.errors import FrameError
 from vsync.node_list import MAX_NODE
+from vsync.status.problem import Problem
 from vsync.types import Member, RingId
 
 __all__ = [
@@ -140,12 +141,10 @@ def decode_header(frame: bytes, tag: int) -> tuple[FrameType, Member]:
     if magic != MAGIC:
         raise FrameError("not a vsync frame: something else sends to this node's port")
     if version != WIRE_VERSION:
-        raise FrameError(
-            f"wire version {version} from node {node}, this node speaks {WIRE_VERSION}: "
-            "run releases that fit together"
-        )
+        cause = f"wire version {version} from node {node}, this node speaks {WIRE_VERSION}"
+        raise FrameError(Problem("other_release", cause))
     if frame_tag != tag:
-        raise FrameError(f"frame of another cluster from node {node}: compare [cluster] name on both sides")
+        raise FrameError(Problem("other_name", f"frame of another cluster from node {node}"))
     if not node or not incarnation or kind not in _KINDS:
         raise FrameError(f"bad frame header from node {node}")
     return _KINDS[kind], Member(node, incarnation)

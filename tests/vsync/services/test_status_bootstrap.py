@@ -121,6 +121,11 @@ def test_the_status_says_what_is_missing() -> None:
         "wait_for_all": False,
         "auto_tie_breaker": False,
         "why": "no node here has been in this cluster yet: 2 more must come, or run vsync bootstrap",
+        "problem": {
+            "code": "not_begun",
+            "cause": "no node here has been in this cluster yet",
+            "hint": "2 more must come, or run vsync bootstrap",
+        },
         "mark": None,
         "lineage": None,
     }

@@ -11,6 +11,7 @@ import pytest
 from tests.vsync.transport.connections import closing, connected, turn, until
 from tests.vsync.transport.ports import free_ports
 from vsync.errors import TransportError
+from vsync.status.problem import Problem
 from vsync.transport import Transport
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig, open_transport
@@ -165,6 +166,6 @@ def test_a_node_that_stands_still_is_not_said_to_have_another_key():
 
 def test_a_refusal_is_shown_only_while_it_recurs():
     refusals = Refusals()
-    refusals.add("datagram_refused", 0, "127.0.0.1:9", "why", now=0)
-    assert refusals.rows(1) == [{"node": None, "source": "127.0.0.1:9", "why": "why"}]
+    refusals.add("datagram_refused", 0, "127.0.0.1:9", Problem("bad_frame", "why"), now=0)
+    assert [(row["node"], row["source"], row["why"]) for row in refusals.rows(1)] == [(None, "127.0.0.1:9", "why")]
     assert refusals.rows(SHOWN_US) == []

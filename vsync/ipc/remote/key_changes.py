@@ -123,10 +123,10 @@ def new_pem() -> str:
     return self_signed(Ed25519PrivateKey.generate(), f"vsync {x509.random_serial_number():x}")
 
 
-def self_signed(secret: Ed25519PrivateKey, name: str) -> str:
-    """Return a secret and a certificate for it, as PEM."""
+def self_signed(secret: Ed25519PrivateKey, name: str, uri: str = "") -> str:
+    """Return a secret and a certificate for it, as PEM. ``uri`` is an alternative name."""
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
-    certificate = (
+    builder = (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(subject)
@@ -135,8 +135,10 @@ def self_signed(secret: Ed25519PrivateKey, name: str) -> str:
         .not_valid_before(datetime(1970, 1, 1, tzinfo=UTC))
         .not_valid_after(datetime(9999, 12, 31, tzinfo=UTC))
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .sign(secret, None)
     )
+    if uri:
+        builder = builder.add_extension(x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri)]), False)
+    certificate = builder.sign(secret, None)
     private = secret.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     return (private + certificate.public_bytes(Encoding.PEM)).decode()
 

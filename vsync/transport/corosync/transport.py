@@ -17,6 +17,7 @@ from vsync.helpers.clock import boot_us
 from vsync.helpers.forked import close_in_child
 from vsync.helpers.logs import get_logger
 from vsync.status.node import Corosync
+from vsync.status.problem import Problem
 from vsync.timing import Timing
 from vsync.transport import Hosted
 from vsync.transport.bundles import Outgoing
@@ -222,7 +223,9 @@ class CorosyncTransport(RedundantLinks, Hosted):
         try:
             return self._envelopes.open(node, message, now)
         except FrameError as e:
-            self._refuse("datagram_refused", f"corosync's node {node}", str(e), node if node in self._peers else 0)
+            self._refuse(
+                "datagram_refused", f"corosync's node {node}", Problem.of(e), node if node in self._peers else 0
+            )
             return []
 
     def _proven(self, node: int) -> None:

@@ -1,0 +1,35 @@
+"""Finds out who answers at the join port of another node. The result is advice for people: nothing acts on it."""
+
+from __future__ import annotations
+
+from vsync.errors import RequestFailed
+from vsync.keystore.folder import StoredNode
+from vsync.management.calls import certificate_at
+from vsync.management.certificates import Roster, is_ahead, pin_of, pin_shown, roster_shown
+from vsync.status.node import Sighting
+
+__all__ = ["judge", "sight"]
+
+
+def sight(address: str, stored: StoredNode) -> Sighting:
+    """Return what the node with this address is to the ``stored`` one."""
+    try:
+        return judge(certificate_at(address), stored)
+    except RequestFailed as error:
+        return "closed" if isinstance(error.__context__, ConnectionRefusedError) else "silent"
+
+
+def judge(certificate: bytes, stored: StoredNode) -> Sighting:
+    """As ``sight``, for the certificate that the port has shown. That of an older release has no roster."""
+    ours, theirs, store = Roster.of(stored), roster_shown(certificate), stored.store
+    if theirs is not None:
+        if theirs.cluster != ours.cluster:
+            return "foreign"
+        added_here, added_there = dict(ours.nodes)[stored.node], dict(theirs.nodes).get(stored.node)
+        if theirs.version > ours.version and added_there != added_here:
+            return "removed" if added_there is None else "replaced"
+    if is_ahead(certificate, store.serial, store.keys.accepted[0]):
+        return "ahead"
+    if pin_shown(certificate) in map(pin_of, store.keys.accepted):
+        return "same"
+    return "other_key" if theirs is None else "behind"
