@@ -22,15 +22,18 @@ from functools import partial
 from pathlib import Path
 
 import vsync
-from vsync.config.file import DEFAULT_CONFIG, Settings, load, with_paths
+from vsync.config.file import DEFAULT_CONFIG, Settings, directory_option, load, with_paths
 from vsync.config_check import print_check
 from vsync.errors import ConfigError, VsyncError
 from vsync.helpers.logs import configure, get_logger, print_error
 from vsync.helpers.text import one_line
+from vsync.keystore.folder import Folder
+from vsync.lifecycle import Command, HostState, Names, decide
 from vsync.runtime.node import Node, post_to_ring
 from vsync.runtime.process_setup import set_up_process
 from vsync.runtime.reload import reload
 from vsync.runtime.systemd import Systemd
+from vsync.transport.address import is_local
 
 __all__ = ["main"]
 
@@ -56,6 +59,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             return print_check(args.config, settings, args.user)
         _open_log(settings.daemon.log_file)
         configure(args.log_level or settings.daemon.log_level, settings.daemon.log_format)
+        _refuse_clone(settings, args.config)
         return _serve(settings, args, systemd)
     except VsyncError as e:
         print_error(f"vsyncd: {e}")
@@ -105,6 +109,18 @@ def _parser() -> argparse.ArgumentParser:
 def _settings(args: argparse.Namespace) -> Settings:
     any_owner = args.check_config and os.geteuid() == 0
     return with_paths(load(args.config, args.node, any_owner=any_owner, state_dir=args.state_dir), args.socket)
+
+
+def _refuse_clone(settings: Settings, config: str) -> None:
+    """Raise ``ConfigError`` if this node runs on another host. A copy of the only voter would be primary, too."""
+    stored = Folder(settings.daemon.state_dir).read() if settings.managed else None
+    if stored is None or any(map(is_local, (*settings.transport.listen, *stored.own.addresses))):
+        return
+    from vsync.management.inquiry import ask_nodes, runs_elsewhere
+
+    others = [address for peer in stored.node_list.peers if peer != stored.own for address in peer.addresses]
+    state = HostState.CLONED if runs_elsewhere(stored, ask_nodes(stored, others)) else HostState.RENUMBERED
+    decide(Command.DAEMON, state, Names(stored.own.name, option=directory_option(config)))
 
 
 def _serve(settings: Settings, args: argparse.Namespace, systemd: Systemd) -> int:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping
 
 import click
 
@@ -49,10 +50,15 @@ def invite(
     if as_json:
         print_json(answer)
     elif only_list or revoke is not None:
-        table = [[row[key] for key in ("id", "state", "expires", "replaces", "node")] for row in rows]
+        table = [[row["id"], row["state"], row["expires"], _replaced(row), row["node"]] for row in rows]
         show(("ID", "STATE", "EXPIRES", "REPLACES", "USED BY"), table)
     else:
         host = "the new host" if replace is None else f"the host that replaces {rows[0]['replaces']}"
         say(f"Invitation {rows[0]['id']}: run this line on {host} before {rows[0]['expires']}.", err=True)
         say(f"vsync join {rows[0]['text']}")
     return 0
+
+
+def _replaced(row: Mapping[str, str | None]) -> str | None:
+    """After a replacement the cluster knows only the name of the successor."""
+    return "a former machine" if row["replaces"] and row["state"] == "used" else row["replaces"]

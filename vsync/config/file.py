@@ -11,6 +11,7 @@ The key store of a managed node goes before the file's keys. It also stands for 
 from __future__ import annotations
 
 import os
+import shlex
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
@@ -33,8 +34,9 @@ from vsync.transport.key_change import Keys
 from vsync.types import POLICIES, ClusterConfig, Peer, QuorumConfig
 
 __all__ = [
-    "DEFAULT_CONFIG", "DEFAULT_SOCKET", "MAX_SOCKET_PATH", "DaemonConfig", "Settings", "key_files", "listed_node",
-    "load", "load_daemon", "load_keys", "local_daemon", "with_paths",
+    "DEFAULT_CONFIG", "DEFAULT_SOCKET", "MAX_SOCKET_PATH", "DaemonConfig", "Settings", "directory_option",
+    "key_files", "listed_node", "listen_addresses", "load", "load_daemon", "load_keys", "local_daemon",
+    "transport_name", "with_paths",
 ]  # fmt: skip
 
 DEFAULT_CONFIG = Path("/etc/vsync/vsyncd.toml")
@@ -118,9 +120,20 @@ def local_daemon(file: str) -> DaemonConfig:
         raise
 
 
+def directory_option(file: str) -> str:
+    """Return what ``vsync start`` and the like need to find this configuration, with a leading space."""
+    path = Path(file).absolute()
+    return "" if path == DEFAULT_CONFIG else f" --dir {shlex.quote(str(path.parent))}"
+
+
 def cluster_name(file: str) -> str:
     """Return the name in ``[cluster]``. Raises ``ConfigError``."""
     return _root(file).table("cluster", required=True).name("name")
+
+
+def transport_name(file: str) -> str:
+    """Return the transport that ``[cluster]`` names. Raises ``ConfigError``."""
+    return _kind(_root(file).table("cluster", required=True))
 
 
 def listed_node(file: str) -> tuple[str, Peer] | None:
@@ -129,6 +142,12 @@ def listed_node(file: str) -> tuple[str, Peer] | None:
     if not root.tables("nodes"):
         return None
     return root.table("cluster", required=True).name("name"), _own_peer(root, _peers(root), None)[0]
+
+
+def listen_addresses(file: str) -> tuple[str, ...]:
+    """Return ``listen`` of ``[node]``. Raises ``ConfigError``."""
+    table = _root(file).table("node")
+    return table.addresses("listen") if "listen" in table.values else ()
 
 
 def key_files(file: str) -> list[Path]:

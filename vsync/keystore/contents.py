@@ -41,7 +41,7 @@ class Invited(NamedTuple):
     revoked: bool = False
     host: bytes = b""  #: the hash of the secret of the host that has used it
     node: int = 0  #: what that host has become
-    added: int = 0  #: ``NodeList.added_in`` of that node
+    added: int = 0  #: ``NodeList.added_in`` of that node; until then the version of the list that had ``replaces``
 
 
 def _is_key(value: object) -> bool:

@@ -14,13 +14,14 @@ from typing import Any, NoReturn
 
 from vsync.errors import RequestFailed
 from vsync.keystore.contents import Invited, KeyStore
+from vsync.lifecycle import Command, HostState, Names, refusal
 from vsync.management.changes import Draft
 from vsync.management.own_node import Standing
 from vsync.node_list import NodeList, Peer
 from vsync.quorum.due_votes import Due, still_due
 from vsync.quorum.node_changes import Change
 
-__all__ = ["NOT_VALID", "admit", "invited", "time_text"]
+__all__ = ["NOT_VALID", "admit", "check_quorum_lasts", "invited", "time_text"]
 
 _NEW = "run vsync invite at a member for a new one"
 NOT_VALID = f"the invitation is not valid: it has expired, or the cluster key has been changed; {_NEW}"
@@ -54,7 +55,10 @@ def admit(standing: Standing, store: KeyStore, cluster: str, host: Mapping[str, 
         old = node_list.peer(row.replaces)
         if row.replaces and old is None:
             _refuse(f"the node that this invitation replaces has been removed; {_NEW}")
+        if row.replaces and 0 < row.added < (node_list.added_in(row.replaces) or 0):
+            _refuse(f"the machine that this invitation replaces has been replaced already; {_NEW}")
     _check_place(host, old, standing)
+    check_quorum_lasts(standing, old.node if old else 0)
     node = old.node if old else max((*node_list.nodes, *node_list.removed_ids)) + 1
     # Only a single vote can be taken and given back by one change each, and not with the tie-breaker.
     breaks_ties = node_list.settings is not None and node_list.settings.quorum.auto_tie_breaker
@@ -65,10 +69,31 @@ def admit(standing: Standing, store: KeyStore, cluster: str, host: Mapping[str, 
     bound = row._replace(host=proof, node=node, added=added)
     after = replace(
         store,
-        invitations=tuple(bound if each == row else each for each in store.invitations),
+        invitations=tuple(bound if each == row else _dated(each, node_list) for each in store.invitations),
         due=(*(each for each in due if each.node != node), *([Due(node, added, votes, gets)] * (votes != gets))),
     )
     return Draft(after, Change("replace" if old else "add", node, host["name"], tuple(host["addresses"]), votes))
+
+
+def check_quorum_lasts(standing: Standing, replaces: int) -> None:
+    """Raise ``RequestFailed`` if a join would cost the quorum: a new member ends an override, and has no vote."""
+    settings = standing.node_list.settings
+    counts_absent_nodes = settings is None or settings.quorum.policy == "majority"
+    absent = [peer for peer in standing.absent if peer.votes]
+    absent_votes = sum(peer.votes for peer in absent if peer.node != replaces or peer.votes > 1)
+    present_votes = sum(peer.votes for peer in standing.members)
+    if standing.overridden and counts_absent_nodes and present_votes <= absent_votes:
+        steps = [] if present_votes else [f"vsync nodes set {standing.members[0].name} --votes 1"]
+        steps += [f"vsync nodes remove {peer.name}" for peer in absent]
+        _refuse(
+            "the quorum rests on an override, which a new member would end; "
+            f"first run {' and '.join(steps)}, and then vsync invite without --replace"
+        )
+
+
+def _dated(row: Invited, node_list: NodeList) -> Invited:
+    """The last release made invitations without the version of the node list."""
+    return row._replace(added=node_list.version) if row.replaces and not row.added else row
 
 
 def _valid(row: Invited | None, proof: bytes, now: float) -> Invited:
@@ -87,12 +112,14 @@ def _valid(row: Invited | None, proof: bytes, now: float) -> Invited:
 def _check_past(host: Mapping[str, Any], row: Invited, node_list: NodeList, store: KeyStore, cluster: str) -> None:
     """The host may have been a node. Its key store gives the cluster as bytes, a file by hand as a name."""
     if host["cluster"] not in (b"", store.cluster, cluster):
-        _refuse("this host is a node of another cluster; remove it there, and delete its configuration and state")
-    was = node_list.peer(host["was"])
+        raise RequestFailed("other_cluster", refusal(Command.JOIN, HostState.FOREIGN, Names()))
+    added = node_list.added_in(host["was"])
+    is_replaced = host.get("added", added) != added  # a host of the last release does not say
+    was = None if is_replaced else node_list.peer(host["was"])
     if was is not None and row.replaces != was.node:
         _refuse(f"this host is node {was.name} already; to let it join anew, use vsync invite --replace {was.name}")
     if was is None and host["was"] and isinstance(host["cluster"], str):
-        _refuse("the configuration of this host is for a node that the cluster lacks; remove that file")
+        _refuse("the configuration of this host is for a node that the cluster lacks; run vsync leave --force")
 
 
 def _check_place(host: Mapping[str, Any], old: Peer | None, standing: Standing) -> None:

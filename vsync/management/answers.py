@@ -44,6 +44,10 @@ class Answers:
             return self._join(args, source)
         if verb == "state":
             return self._state()
+        if verb == "standing":
+            return self._standing()
+        if verb == "leave":
+            return self._leave(args["node"], args["added"])
         standing = self._node.standing()
         caller = [peer for peer in standing.members if peer.node == args["node"]]
         if not caller:  # a node that was removed must not learn the next key
@@ -66,6 +70,25 @@ class Answers:
             "keys": [key.fingerprint for key in self._node.keys.accepted],
             "key_list": key_list.fingerprint if key_list else "",
         }
+
+    def _standing(self) -> dict[str, Any]:
+        standing, store = self._node.standing(), self._local.present
+        return {
+            "cluster": store.cluster if store else b"",
+            "node": self._node.id,
+            "primary": standing.primary,
+            "present": list(standing.present),
+            "node_list": standing.node_list.packed,
+        }
+
+    def _leave(self, node: int, added: int) -> dict[str, Any]:
+        """Remove a node that has stopped. A replaced machine removes nothing, and a clone no running original."""
+        standing = self._node.primary()
+        if standing.node_list.added_in(node) == added:
+            if node in standing.present:
+                raise RequestFailed("busy", f"node {node} is still a member")
+            self._node.change_nodes("remove", {"node": node})
+        return {}
 
     def _join(self, host: Mapping[str, Any], source: str) -> dict[str, Any]:
         cluster, number = self._node.cluster, host["number"]

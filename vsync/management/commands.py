@@ -17,7 +17,7 @@ from vsync.ipc.remote.key_list import MAX_ID
 from vsync.keystore.backup import Backup, FormerNode
 from vsync.keystore.contents import Client, Invited, KeyStore
 from vsync.keystore.invitation import MAX_VALID_S, NUMBER_BYTES, Invitation
-from vsync.management.admission import invited, time_text
+from vsync.management.admission import check_quorum_lasts, invited, time_text
 from vsync.management.adoption import adopt
 from vsync.management.certificates import invitation_secret, pin_of
 from vsync.management.changes import Changes, Draft, persist
@@ -108,12 +108,14 @@ class Commands:
                 return None
             _check_inviting(standing, store)
             node = _node_named(standing, replaces) if replaces is not None else 0
+            check_quorum_lasts(standing, node)
+            version = standing.node_list.version if node else 0
             fresh = [number for number in numbers if not invited(store, number)][: count - len(rows)]
             kept = [row for row in store.invitations if now < row.expires + REMEMBERED_S]
             kept = kept if len(kept) < MAX_INVITATIONS else [row for row in kept if _state(row, now) == "open"]
             if len(kept) >= MAX_INVITATIONS or not fresh:
                 raise RequestFailed("invalid", "too many invitations are open; revoke some")
-            new = (Invited(number, now + seconds, node, votes) for number in fresh)
+            new = (Invited(number, now + seconds, node, votes, added=version) for number in fresh)
             return Draft(replace(store, invitations=(*kept, *new)))
 
         standing, store = self._changes.make(next_draft)
@@ -205,7 +207,7 @@ def _row(row: Invited, standing: Standing) -> dict[str, Any]:
         "state": _state(row, time.time()),
         "expires": time_text(row.expires),
         "replaces": names.get(row.replaces),
-        "node": names.get(row.node),
+        "node": names.get(row.node) if standing.node_list.added_in(row.node) == row.added else None,
     }
 
 

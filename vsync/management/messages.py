@@ -29,6 +29,8 @@ SHAPES: dict[str, tuple[Any, Any]] = {
         {},
         {"view": str, "digest": bytes, "has_state": bool, "has_disk": bool, "keys": [str], "key_list": str},
     ),
+    "standing": ({}, {"cluster": bytes, "node": COUNT, "primary": bool, "present": [COUNT], "node_list": bytes}),
+    "leave": ({"node": COUNT, "added": COUNT}, {}),
     "get": ({"digest": bytes, "node": COUNT}, {"store": bytes}),
     "fetch": ({"digest": bytes, "node": COUNT}, {}),
 }

@@ -11,6 +11,7 @@ from vsync.core.core import Core
 from vsync.errors import RequestFailed, VsyncError
 from vsync.ipc.channel import Channel
 from vsync.node_list import NodeList, Peer
+from vsync.quorum.policy import MemberFlags
 from vsync.settings import Settings
 from vsync.transport.key_change import Keys
 from vsync.transport.redundant import RedundantLinks
@@ -33,6 +34,7 @@ class Standing(NamedTuple):
     has_state: bool  #: of all services
     changing: bool  #: the ring is being formed again
     ring_seq: int = 0  #: of the view
+    overridden: bool = False  #: an operator has made the view primary, which lasts until its members change
 
     @property
     def members(self) -> list[Peer]:
@@ -114,8 +116,17 @@ class OwnNode:
         has_state = all(service.has_state() for service in core.services)
         changing = not core.in_view() or core.engine.record.new_list
         why = view.quorum.why
+        overridden = any(entry.flags & MemberFlags.OVERRIDE for entry in view.entries.values())
         return Standing(
-            str(view.id), view.primary, why, view.nodes, core.node_list, has_state, changing, view.id.seq
+            str(view.id),
+            view.primary,
+            why,
+            view.nodes,
+            core.node_list,
+            has_state,
+            changing,
+            view.id.seq,
+            overridden,
         )
 
     def _on_ring(self, call: Callable[[], _T]) -> _T:

@@ -317,22 +317,31 @@ class StateReader(StateDirectory):
 
     def check(self) -> None:
         """Raises ``StateDirectoryError``."""
-        try:
-            with open(self.path / "record", "rb") as file:
-                record = RecordFile(file.fileno(), only_read=True)
-        except FileNotFoundError:
-            self._check_new()
+        if (record := self._record_as_it_is()) is None:
             return
-        except OSError as e:
-            raise self._error(f"record cannot be used: {e.strerror}") from e
-        except Damaged as e:
-            raise self._torn("record") from e
         if record.body is not None:
             self._owned("record", record.body)
         self._load_number("incarnation")
         self._written(record.number)
         self._load_leases()
         self.former_keep()
+
+    def read_record(self) -> bytes | None:
+        """Return the last record, also while a daemon runs. Raises ``StateDirectoryError``."""
+        record = self._record_as_it_is()
+        return None if record is None or record.body is None else self._owned("record", record.body)
+
+    def _record_as_it_is(self) -> RecordFile | None:
+        try:
+            with open(self.path / "record", "rb") as file:
+                return RecordFile(file.fileno(), only_read=True)
+        except FileNotFoundError:
+            self._check_new()
+            return None
+        except OSError as e:
+            raise self._error(f"record cannot be used: {e.strerror}") from e
+        except Damaged as e:
+            raise self._torn("record") from e
 
 
 Storage = StateDirectory | MemoryStorage  #: used by one thread

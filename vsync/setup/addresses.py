@@ -16,8 +16,9 @@ from vsync.errors import ConfigError
 from vsync.helpers.url import host_text
 from vsync.keystore import ports
 from vsync.node_list import NAME, parse_address
+from vsync.transport.address import is_local
 
-__all__ = ["Choice", "checked_name", "choose", "host_name", "is_local"]
+__all__ = ["Choice", "checked_name", "choose", "host_name", "is_local", "usual_addresses"]
 
 _ANYWHERE = ("192.0.2.1", "2001:db8::1")  #: reserved for examples, so only the default route leads there
 _SIOCGIFADDR = 0x8915
@@ -42,9 +43,9 @@ def choose(given: Sequence[str], members: Sequence[str] = (), taken: Collection[
     return Choice((_with_free_ports(host, None, {*members, *taken}),), why)
 
 
-def is_local(address: str) -> bool:
-    """True if a node of this host could have this address."""
-    return _obstacle(parse_address(address)[0], [0]) is None
+def usual_addresses() -> list[str]:
+    """Return where a former node of this host would have listened without ``--address``."""
+    return [host_text(host, ports.FIRST) for _, host in _interfaces()]
 
 
 def host_name() -> str:

@@ -17,11 +17,11 @@ def node_of_file(place: Place) -> tuple[str, Peer] | None:
     return listed_node(str(place.config)) if place.config.exists() else None
 
 
-def check_unchanged(own: Peer, name: str, addresses: Sequence[str]) -> None:
+def check_unchanged(own: Peer, name: str, addresses: Sequence[str], option: str = "") -> None:
     """Raise ``ConfigError`` if the options ask for another node than this one."""
     spellings = {text for each in own.addresses for text in (each, each.rpartition(":")[0], parse_address(each)[0])}
     if name not in ("", own.name) or not set(addresses) <= spellings:
         raise ConfigError(
             f"this host has become node {own.name} at {', '.join(own.addresses)}; leave out --name and --address, "
-            "or let it join anew with vsync invite --replace"
+            f"or change them with vsync nodes set {own.name} --name NAME and vsync move --address ADDRESS{option}"
         )

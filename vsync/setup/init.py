@@ -7,19 +7,21 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from vsync.client.client import connect
-from vsync.errors import ConfigError
-from vsync.keystore.folder import REJOIN, StoredNode
+from vsync.keystore.folder import StoredNode
+from vsync.lifecycle import Action, Command, HostState, decide
 from vsync.management.adoption import first_store
 from vsync.node_list import NodeList, Peer, parse_address
 from vsync.settings import INIT_SETTINGS
 from vsync.setup import addresses, readiness
-from vsync.setup.former import check_unchanged, node_of_file
+from vsync.setup.callers import first_call
+from vsync.setup.former import check_unchanged
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon
+from vsync.setup.survey import Host, survey
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
 
-__all__ = ["Wishes", "init"]
+__all__ = ["Wishes", "check_nobody_calls", "init"]
 
 NODES = 3  #: the smallest cluster that goes on when one fails
 VALID_S = 3600
@@ -33,29 +35,32 @@ class Wishes(NamedTuple):
     name: str
     addresses: Sequence[str]
     transport: str
+    force: bool = False  #: create a cluster although another one calls at this host
 
 
 def init(
     place: Place, wishes: Wishes, seconds: float, tell: Callable[[str], None]
 ) -> tuple[Mapping[str, Any], list[dict[str, Any]]]:
     """Return the status of the ready node, and an invitation for each missing host. Raises ``VsyncError``."""
-    stored = place.stored()
-    if stored is None:
-        _check_new(place)
-        stored = _first_node(wishes, tell)
+    host = survey(place)
+    if host.stored is not None and wishes.cluster not in ("", host.stored.cluster):
+        host = replace(host, state=HostState.FOREIGN)
+    if host.decide(Command.INIT) is Action.CREATE:
         Daemon(place).stop()
+        stored = _first_node(wishes, tell)
+        check_nobody_calls(Command.INIT, host, stored.own, wishes)
         place.write_state(stored)
-    elif stored.invitation and not place.config.exists():
-        raise ConfigError(f"this host has begun to join cluster {stored.cluster}; finish that with vsync join")
     else:
-        check_unchanged(stored.own, wishes.name, wishes.addresses)
-        if wishes.cluster not in ("", stored.cluster):
-            raise ConfigError(f"this host is a node of cluster {stored.cluster}; leave out --cluster")
+        assert host.stored is not None
+        stored = host.stored
+        check_unchanged(stored.own, wishes.name, wishes.addresses, place.option)
     if not place.config.exists():
         place.write_config(stored.cluster, {"transport": wishes.transport})
     daemon = Daemon(place)
     daemon.start()
-    daemon.wait(readiness.for_a_primary_view, seconds)
+    transport = daemon.wait(readiness.for_a_primary_view, seconds)["transport"]["name"]
+    if wishes.transport not in ("", transport):
+        tell(f"--transport is ignored: the cluster exists already, and uses {transport}.")
     with connect(place.socket, "vsync") as client:
         client.channel.call("node", "adopt", {"anew": False}, _CALL_S)
         request = {"seconds": VALID_S, "replaces": None, "votes": 1, "up_to": NODES}
@@ -63,16 +68,13 @@ def init(
     return daemon.wait(readiness.for_work, seconds), invitations
 
 
-def _check_new(place: Place) -> None:
-    if not place.config.exists():
+def check_nobody_calls(command: Command, host: Host, own: Peer, wishes: Wishes) -> None:
+    """Raise ``ConfigError`` if members of a cluster expect a node where ``own`` is about to create another."""
+    if wishes.force:
         return
-    if node_of_file(place) is not None:
-        raise ConfigError(f"{place.config} has a cluster already; vsync adopt lets that one manage itself")
-    raise ConfigError(
-        f"this host was a node, and has lost {place.state_dir}; {REJOIN.format(node='NODE')}, "
-        f"or remove {place.config} to begin another cluster, "
-        "once all old nodes have been off for a lease and the keep time"
-    )
+    others = () if wishes.addresses else addresses.usual_addresses()
+    if call := first_call([*own.addresses, *others]):
+        decide(command, HostState.REBUILT, host.names._replace(caller=call.caller, address=call.address))
 
 
 def _first_node(wishes: Wishes, tell: Callable[[str], None]) -> StoredNode:

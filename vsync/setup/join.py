@@ -6,9 +6,11 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from vsync.config.file import cluster_name, transport_name
 from vsync.errors import ConfigError, RequestFailed
 from vsync.keystore.folder import StoredNode
 from vsync.keystore.invitation import Invitation
+from vsync.lifecycle import Action, Command, HostState, decide
 from vsync.management.calls import call
 from vsync.management.changes import PASSING
 from vsync.node_list import NAME, Peer, parse_address
@@ -16,6 +18,7 @@ from vsync.setup import addresses, readiness
 from vsync.setup.former import check_unchanged, node_of_file
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon
+from vsync.setup.survey import Host, survey
 
 __all__ = ["join"]
 
@@ -33,19 +36,33 @@ def join(
     place: Place, invitation: Invitation, name: str, given: Sequence[str], seconds: float, tell: Tell
 ) -> Mapping[str, Any]:
     """Return the status of the ready node. ``name`` and ``given`` may be empty. Raises ``VsyncError``."""
-    stored, daemon = place.stored(), Daemon(place)
-    own = stored.own if stored and stored.invitation == invitation.number else None
-    if own is not None and place.config.exists() and not _moves(own, given):
-        check_unchanged(own, name, given)
+    host, daemon = survey(place), Daemon(place)
+    own = host.stored.own if host.stored and host.stored.invitation == invitation.number else None
+    tries_other_address = own is not None and _moves(own, given) and host.state is not HostState.CLONED
+    action = host.decide(Command.JOIN if own is None or tries_other_address else Command.JOIN_AGAIN)
+    if action is Action.RUN:
+        assert own is not None
+        check_unchanged(own, name, given, place.option)
     else:
-        new, transport = _admitted(place, stored, invitation, name, given, seconds, tell)
+        daemon.stop_orphan()
+        new, transport = _admitted(place, host, action, invitation, name, given, seconds, tell)
         if own is None or own.addresses != new.own.addresses:
             daemon.stop()
+            if action is Action.ENTER and place.config.exists() and not _file_fits(place, new, transport):
+                place.set_config_aside()
+                tell(f"The former configuration does not fit this node, and is now {place.config}.old.")
             place.write_state(new)
         if not place.config.exists():
             place.write_config(new.cluster, transport)
     daemon.start()
     return daemon.wait(readiness.for_work, seconds)
+
+
+def _file_fits(place: Place, new: StoredNode, transport: Mapping[str, Any]) -> bool:
+    """True if the configuration of a former node can serve the new one."""
+    file = str(place.config)
+    is_of_this_cluster = (cluster_name(file), transport_name(file)) == (new.cluster, transport["transport"])
+    return is_of_this_cluster and node_of_file(place) is None
 
 
 def _moves(own: Peer, given: Sequence[str]) -> bool:
@@ -59,7 +76,8 @@ def _moves(own: Peer, given: Sequence[str]) -> bool:
 
 def _admitted(
     place: Place,
-    stored: StoredNode | None,
+    host: Host,
+    action: Action,
     invitation: Invitation,
     name: str,
     given: Sequence[str],
@@ -67,25 +85,30 @@ def _admitted(
     tell: Tell,
 ) -> tuple[StoredNode, Mapping[str, Any]]:
     """Return what the cluster gives this host: its node, and the keys of ``[cluster]``."""
-    listed = node_of_file(place)
+    stored = None if host.state is HostState.CLONED else host.stored
+    listed = node_of_file(place) if action is Action.REENTER else None
     cluster: bytes | str
     cluster, was = (stored.store.cluster, stored.own) if stored else (b"", None)
     if listed is not None:  # the daemon will go by that file
         cluster, was = listed
-        check_unchanged(was, name, given)
+        check_unchanged(was, name, given, place.option)
     beside = not place.is_system and any(map(addresses.is_local, invitation.addresses))
     name = addresses.checked_name(name or (was.name if was else _name(place, beside)), "--name")
     stays = was and (listed or (not _moves(was, given) and all(map(addresses.is_local, was.addresses))))
-    host = {"number": invitation.number, "host": place.host_secret(), "name": name, "cluster": cluster}
+    about = {"number": invitation.number, "host": place.host_secret(), "name": name, "cluster": b"", "was": 0}
+    if action is Action.REENTER and was is not None:
+        about |= {"cluster": cluster, "was": was.node} | ({"added": host.added} if stored else {})
     taken: set[str] = set()
     while True:
         choice = addresses.Choice(was.addresses, "") if was and stays else None
         choice = choice or addresses.choose(given, invitation.addresses, taken)
-        request = {**host, "addresses": list(choice.addresses), "was": was.node if was else 0}
+        request = {**about, "addresses": list(choice.addresses)}
         try:
             reply = _ask(invitation, request, seconds, tell)
             break
         except RequestFailed as e:
+            if e.code == "other_cluster":
+                decide(Command.JOIN, HostState.FOREIGN, host.names)
             if e.code != "address_taken" or not beside or taken.issuperset(choice.addresses):
                 raise
             taken.update(choice.addresses)  # by a node of this host that does not run

@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from vsync.config.file import DEFAULT_CONFIG, DEFAULT_SOCKET, MAX_SOCKET_PATH, load_daemon
+from vsync.config.file import DEFAULT_CONFIG, DEFAULT_SOCKET, MAX_SOCKET_PATH, directory_option, load_daemon
 from vsync.config.service_user import as_user
 from vsync.errors import ConfigError
 from vsync.helpers.files import read_file, replace_file
@@ -26,6 +26,8 @@ __all__ = ["USER", "Place", "writing"]
 USER = "vsync"  #: of the service
 _SYSTEM_STATE = Path("/var/lib/vsync")
 _SECRET_BYTES = 16
+_SECRET_FILE = "host.secret"
+_STATE_FILES = ("incarnation", "leases", "keep", "running", "written", "record", "lock")
 _HEAD = "# The cluster manages its nodes, keys and timers: see vsync nodes, keys, clients and config.\n"
 
 
@@ -58,10 +60,25 @@ class Place:
     def is_system(self) -> bool:
         return self.log is None
 
+    @property
+    def option(self) -> str:
+        """What a command line needs to name this place, with a leading space."""
+        return directory_option(str(self.config))
+
+    def configured(self) -> Place:
+        """Return the place with the paths of its configuration, if it has one."""
+        if not self.config.exists():
+            return self
+        daemon = load_daemon(str(self.config), None)
+        return replace(self, state_dir=daemon.state_dir, socket=daemon.socket)
+
     @contextlib.contextmanager
-    def opened(self) -> Iterator[Place]:
+    def opened(self, create: bool = True) -> Iterator[Place]:
         """Keep other commands out. Yield the place with the paths of its configuration, if it has one."""
         folder = self.config.parent
+        if not create and not os.path.exists(folder):
+            yield self
+            return
         with writing(folder):
             folder.mkdir(mode=0o755, parents=True, exist_ok=True)
             descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
@@ -69,9 +86,8 @@ class Place:
             try:
                 fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except OSError:
-                raise ConfigError(f"another vsync init or join is at work in {folder}; wait for it") from None
-            daemon = load_daemon(str(self.config), None) if self.config.exists() else None
-            yield replace(self, state_dir=daemon.state_dir, socket=daemon.socket) if daemon else self
+                raise ConfigError(f"another vsync command is at work in {folder}; wait for it") from None
+            yield self.configured()
         finally:
             os.close(descriptor)
 
@@ -81,7 +97,7 @@ class Place:
 
     def host_secret(self) -> bytes:
         """Return that by which the cluster knows this host again when it repeats its join."""
-        path = self.config.with_name("host.secret")
+        path = self.config.with_name(_SECRET_FILE)
         with writing(path):
             if not path.exists():
                 replace_file(path, secrets.token_bytes(_SECRET_BYTES), 0o600)
@@ -92,14 +108,13 @@ class Place:
 
         ``prepare`` writes further files. It runs before the key store exists, so no daemon can start without them.
         """
-        old = self.state_dir.with_name(f"{self.state_dir.name}.old")
         with writing(self.state_dir):
             if self.is_system:
                 _SYSTEM_STATE.mkdir(mode=0o700, parents=True, exist_ok=True)
                 shutil.chown(_SYSTEM_STATE, USER, USER)
             with self._as_owner():
                 if (self.state_dir / "record").exists():
-                    self._move_aside(old)
+                    self._move_aside(self._former_state_dir)
                 with contextlib.closing(StateDirectory(self.state_dir, stored.cluster, stored.node)) as directory:
                     if prepare is not None:
                         prepare(directory)
@@ -107,7 +122,8 @@ class Place:
 
     def write_config(self, cluster: str, transport: Mapping[str, Any]) -> None:
         """Write the file of a new node. ``transport``: further keys of ``[cluster]``."""
-        paths = {} if self.is_system else {"socket": self.socket, "log_file": self.log}
+        paths = {} if self.socket == DEFAULT_SOCKET else {"socket": self.socket}
+        paths |= {"log_file": self.log} if self.log else {}
         tables = {
             "cluster": {"name": cluster, **{key: value for key, value in transport.items() if value}},
             "daemon": {key: str(path) for key, path in ({"state_dir": self.state_dir} | paths).items()},
@@ -118,6 +134,34 @@ class Place:
             text += f"\n[{name}]\n{''.join(rows)}"
         with writing(self.config):
             replace_file(self.config, text.encode(), 0o640)
+
+    def clear(self) -> None:
+        """Delete the keys and the state of a node whose daemon has ended, and rename its configuration.
+
+        The key store goes first and the configuration last, so an interruption leaves a wiped host. The state
+        directory may be a mount point or hold other files, so only the daemon's files are deleted.
+        """
+        for directory in (self.state_dir, self._former_state_dir):
+            with writing(directory):
+                if (keys := Folder(directory).path).exists():
+                    shutil.rmtree(keys)
+                for name in _STATE_FILES:
+                    (directory / name).unlink(missing_ok=True)
+            with contextlib.suppress(OSError):
+                directory.rmdir()
+        with writing(self.config):
+            self.config.with_name(_SECRET_FILE).unlink(missing_ok=True)
+        if self.config.exists():
+            self.set_config_aside()
+
+    def set_config_aside(self) -> None:
+        """Give the configuration the ending ``.old``. It may have tables that the operator wrote."""
+        with writing(self.config):
+            self.config.replace(self.config.with_name(f"{self.config.name}.old"))
+
+    @property
+    def _former_state_dir(self) -> Path:
+        return self.state_dir.with_name(f"{self.state_dir.name}.old")
 
     def _move_aside(self, old: Path) -> None:
         if os.path.ismount(self.state_dir):

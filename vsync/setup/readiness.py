@@ -13,13 +13,15 @@ __all__ = ["for_a_primary_view", "for_work"]
 def for_a_primary_view(status: Mapping[str, Any]) -> str:
     if trouble := status.get("key_store", {}).get("trouble"):
         return str(trouble)
+    if (nodes := status["services"]["nodes"])["outside"]:
+        return str(nodes["remedy"])
     if status["view"] is not None and status["view"]["primary"]:
         return ""
     if refusals := status["ring"]["refused"]:
         return str(refusals[0]["why"])
     if sum(row["member"] for row in status["nodes"]) > 1:
         return f"its view is not primary ({status['quorum']['why']})"
-    return f"it reaches no member; open the {ports.COUNT} ports of each node between all hosts"
+    return f"it reaches no member; start them, or open the {ports.COUNT} ports of each node between all hosts"
 
 
 def for_work(status: Mapping[str, Any]) -> str:

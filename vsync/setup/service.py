@@ -9,7 +9,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -18,12 +18,21 @@ from vsync.errors import NotConnected, VsyncError
 from vsync.install.system import run
 from vsync.setup.place import Place, writing
 
-__all__ = ["Daemon"]
+__all__ = ["Daemon", "NotReady"]
 
-STOP_S = 30.0
+STOP_S = 60.0  #: as in the unit
 LOOK_S = 0.05
+_HOST = ("root", "ns/net")  #: a container has others, and its paths mean other files
 
 Status = Mapping[str, Any]
+
+
+class NotReady(VsyncError):
+    """The node did not become ready in time."""
+
+    def __init__(self, why: str) -> None:
+        super().__init__(f"the node is not ready: {why}; the same command goes on from here")
+        self.why = why
 
 
 class Daemon:
@@ -33,31 +42,48 @@ class Daemon:
         self._place = place
         self._child: subprocess.Popen[bytes] | None = None
 
-    def start(self) -> None:
-        """Do nothing if it runs."""
+    def is_running(self) -> bool:
+        return self._pid() is not None
+
+    def start(self, enable: bool = True) -> None:
+        """Do nothing if it runs. ``enable``: the service also starts at each boot."""
         place = self._place
         if place.log is None:
             run(["systemd-tmpfiles", "--create", "vsync.conf"])  # lets the service read its configuration
-            run(["systemctl", "enable", "--now", "vsyncd"], remedy="; see journalctl -u vsyncd")
+            verb = ["enable", "--now"] if enable else ["start"]
+            run(["systemctl", *verb, "vsyncd"], remedy="; see journalctl -u vsyncd")
         elif self._pid() is None:
+            self.stop_orphan()
             command = [sys.executable, "-P", "-m", "vsync.daemon", "--config", str(place.config)]
             with writing(place.log), open(os.open(place.log, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o640)) as log:
                 self._child = subprocess.Popen(
                     command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/", start_new_session=True
                 )
 
-    def stop(self) -> None:
-        """Return when it has ended."""
+    def stop(self) -> bool:
+        """Return when it has ended; false if it was not running."""
+        was_running = self._pid() is not None or self._orphan() is not None
         if self._place.is_system:
             run(["systemctl", "stop", "vsyncd"])
-        elif pid := self._pid():
-            with contextlib.suppress(ProcessLookupError, PermissionError):
-                os.kill(pid, signal.SIGTERM)
-        end = time.monotonic() + STOP_S
-        while self._pid() is not None:
+        signalled, end = set(), time.monotonic() + STOP_S
+        while (pid := self._pid()) is not None or (pid := self._orphan()) is not None:
+            if pid and pid not in signalled:  # a second signal would cut the orderly stop short
+                signalled.add(pid)
+                self._terminate(pid)
             if time.monotonic() > end:
                 raise VsyncError(f"a vsyncd still uses {self._place.state_dir}; stop it, and repeat the command")
             time.sleep(LOOK_S)
+        return was_running
+
+    def stop_orphan(self) -> None:
+        """Stop a daemon whose state directory was deleted. It would answer in the place of a new node."""
+        if self._pid() is None and self._orphan() is not None:
+            self.stop()
+
+    def disable(self) -> None:
+        """Keep the service from starting at the next boot."""
+        if self._place.is_system:
+            run(["systemctl", "disable", "vsyncd"])
 
     def wait(self, lacks: Callable[[Status], str], seconds: float) -> Status:
         """Return the status as soon as ``lacks`` finds nothing in it."""
@@ -73,7 +99,7 @@ class Daemon:
                 why = f"vsyncd does not answer; read {self._place.log or 'journalctl -u vsyncd'}"
                 self._check_child()
             if time.monotonic() >= end:
-                raise VsyncError(f"the node is not ready: {why}; the same command goes on from here")
+                raise NotReady(why)
             time.sleep(LOOK_S)
 
     def _check_child(self) -> None:
@@ -84,6 +110,30 @@ class Daemon:
             why = said.removeprefix("vsyncd: ") if said.startswith("vsyncd: ") else f"read {self._place.log}"
             raise VsyncError(f"vsyncd has ended: {why}; the same command starts it again")
 
+    def _terminate(self, pid: int) -> None:
+        """The number in the lock file may be of another process namespace, where it means another process."""
+        if str(pid) not in _lock_holders():
+            return
+        try:
+            os.kill(pid, signal.SIGTERM)
+        except ProcessLookupError:
+            pass
+        except PermissionError:
+            raise VsyncError(f"vsyncd (process {pid}) belongs to another user; run this as that user") from None
+
+    def _orphan(self) -> int | None:
+        """Return the process that runs this place's node although its state directory was deleted or renamed."""
+        deleted = f"{os.path.realpath(self._place.state_dir)}/lock (deleted)"
+        arguments = b"\0--config\0" + os.fsencode(self._place.config) + b"\0"
+        for pid in _lock_holders() - {str(os.getpid())}:
+            with contextlib.suppress(OSError):
+                process = Path("/proc", pid)
+                is_on_this_host = all(os.path.samefile(process / each, f"/proc/self/{each}") for each in _HOST)
+                has_same_file = (process / "cmdline").read_bytes().endswith(arguments)
+                if is_on_this_host and (has_same_file or deleted in _open_files(process)):
+                    return int(pid)
+        return None
+
     def _pid(self) -> int | None:
         """Return that of the process that has the state directory; 0 if it has not written that yet."""
         with contextlib.suppress(OSError), open(self._place.state_dir / "lock", "rb") as file:
@@ -93,6 +143,21 @@ class Daemon:
                 text = file.read(32).strip()
                 return int(text) if text.isdigit() else 0
         return None
+
+
+def _lock_holders() -> set[str]:
+    """Return the processes that have locked any file."""
+    try:
+        rows = [line.split() for line in Path("/proc/locks").read_text().splitlines()]
+    except OSError:  # some sandboxes lack the file
+        return {name for name in os.listdir("/proc") if name.isdigit()}
+    return {row[4] for row in rows if row[1] == "FLOCK"}
+
+
+def _open_files(process: Path) -> Iterator[str]:
+    for descriptor in (process / "fd").iterdir():
+        with contextlib.suppress(OSError):
+            yield os.readlink(descriptor)
 
 
 def _last_line(path: Path) -> str:

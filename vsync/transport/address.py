@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import ipaddress
 import re
@@ -14,8 +15,8 @@ from vsync.node_list import parse_address
 from vsync.types import Peer
 
 __all__ = [
-    "Target", "check_loopback", "doubt_about", "ip_version", "is_loopback", "is_lost", "join_address", "not_bound",
-    "target_of",
+    "Target", "check_loopback", "doubt_about", "ip_version", "is_local", "is_loopback", "is_lost", "join_address",
+    "not_bound", "target_of",
 ]  # fmt: skip
 
 Target = tuple[socket.AddressFamily, tuple[Any, ...]]  #: what ``socket.connect`` wants
@@ -69,6 +70,19 @@ def target_of(address: str) -> Target:
     host, port = parse_address(address)
     family, _, _, _, target = socket.getaddrinfo(host.encode(), port, flags=socket.AI_NUMERICHOST)[0]
     return family, target
+
+
+def is_local(address: str) -> bool:
+    """True if a node of this host could have this address. A name is looked up, which may block."""
+    try:
+        found = socket.getaddrinfo(parse_address(address)[0], 0, type=socket.SOCK_DGRAM)
+    except (OSError, UnicodeError):
+        return False
+    for family, kind, _, _, where in found:
+        with contextlib.suppress(OSError), socket.socket(family, kind) as probe:
+            probe.bind(where)
+            return True
+    return False
 
 
 def is_lost(address: str) -> bool:

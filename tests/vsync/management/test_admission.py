@@ -47,7 +47,8 @@ class Cluster:
     def refusal(self, now: float = 0, **host: Any) -> str:
         with pytest.raises(RequestFailed) as refused:
             admit(standing(self.nodes, *self.absent), self.store, "name", HOST | host, now)
-        assert refused.value.code == ("address_taken" if "is the address of" in str(refused.value) else "refused")
+        codes = {"is the address of": "address_taken", "of another cluster": "other_cluster", "": "refused"}
+        assert refused.value.code == next(code for words, code in codes.items() if words in str(refused.value))
         return refused.value.message
 
 

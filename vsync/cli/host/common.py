@@ -83,8 +83,7 @@ def report_node(place: Place, status: Mapping[str, Any], as_json: bool, **more: 
         tell(f"Other hosts must reach its {kinds} ports {first} to {first + ports.COUNT - 1}.")
     if not place.is_system:
         tell(f"For programs and commands: export VSYNC_URL={shlex.quote(str(place.socket))}")
-        lock = shlex.quote(str(place.state_dir / "lock"))
-        tell(f"To stop the node: kill $(cat {lock}). This command starts it again.")
+        tell(f"To stop the node: vsync stop{place.option}. To start it again: vsync start{place.option}")
 
 
 def report_invitations(place: Place, invitations: list[dict[str, Any]]) -> None:

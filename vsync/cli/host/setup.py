@@ -22,10 +22,12 @@ _MOST_INPUT = 1 << 16
 @node_options
 @click.option("--cluster", default="", metavar="NAME", help="Of the cluster. Default: vsync.")
 @click.option("--transport", type=click.Choice(["zmq", "udp"]), help="Default: zmq.")
+@click.option("--force", is_flag=True, help="Do not listen for a cluster that expects a node on this host.")
 def init(folder: str | None, wait: float, as_json: bool, transport: str | None, **wishes: Any) -> int:
     """Begin a cluster on this host, and print a line for each of two further hosts.
 
     It makes key and configuration, and installs and starts the service. Run again, it finishes what is left.
+    It refuses to create a cluster while members of another one are calling at its port.
     """
     from vsync.setup.init import Wishes, init
 

@@ -1,0 +1,107 @@
+"""Finds the state of this host from its files, its daemon and the other nodes. It changes nothing."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from vsync.config.file import listen_addresses
+from vsync.errors import StateDirectoryError
+from vsync.keystore.folder import StoredNode
+from vsync.lifecycle import Action, Command, HostState, Names, decide
+from vsync.management.inquiry import Answer, ask_nodes, runs_elsewhere
+from vsync.node_list import NodeList
+from vsync.ring.state_record import StateRecord
+from vsync.runtime.state_directory import StateReader
+from vsync.setup.addresses import is_local
+from vsync.setup.former import node_of_file
+from vsync.setup.place import Place
+from vsync.setup.service import Daemon
+
+__all__ = ["Host", "survey"]
+
+
+@dataclass(frozen=True, slots=True)
+class Host:
+    """What is known about this host."""
+
+    state: HostState
+    names: Names
+    stored: StoredNode | None = None
+    added: int = 0  #: ``NodeList.added_in`` of its node, which tells it from a successor
+    answers: tuple[Answer, ...] = ()  #: of the other nodes that were reached
+    is_only_node: bool = False
+
+    @property
+    def members(self) -> list[Answer]:
+        """The answers that come from a primary view."""
+        return [answer for answer in self.answers if answer.primary]
+
+    def decide(self, command: Command) -> Action:
+        """Return what the command does here. Raises ``ConfigError`` if it is refused."""
+        return decide(command, self.state, self.names)
+
+
+def survey(place: Place) -> Host:
+    """Raises ``VsyncError`` if the configuration or the key store cannot be read.
+
+    The state is never ``FOREIGN`` or ``REBUILT``: only a command knows which cluster and which port it is about.
+    """
+    names = Names(config=str(place.config), state_dir=str(place.state_dir), option=place.option)
+    stored = place.stored()
+    if stored is None:
+        if listed := node_of_file(place):
+            return Host(HostState.HAND_WRITTEN, names._replace(cluster=listed[0], node=listed[1].name))
+        return Host(HostState.WIPED if place.config.exists() else HostState.NEW, names)
+    record = _record(place, stored)
+    newest = record.node_list or stored.node_list
+    own_list = newest if newest.peer(stored.node) else stored.node_list
+    others = [address for peer in newest.peers if peer.node != stored.node for address in peer.addresses]
+    host = Host(
+        HostState.STOPPED,
+        names._replace(cluster=stored.cluster, node=stored.own.name, address=stored.own.addresses[0]),
+        stored,
+        own_list.added_in(stored.node) or 0,
+        tuple(answer for answer in ask_nodes(stored, others) if answer.node != stored.node),
+        is_only_node=not others,
+    )
+    return replace(host, state=_removal(host, stored.node, record) or _state_of_node(place, host, stored, record))
+
+
+def _record(place: Place, stored: StoredNode) -> StateRecord:
+    """A damaged record counts as empty, because a command may be about to replace it. The daemon refuses it."""
+    try:
+        data = StateReader(place.state_dir, stored.cluster, stored.node).read_record()
+        return StateRecord(0) if data is None else StateRecord.decode(data)
+    except (StateDirectoryError, ValueError):
+        return StateRecord(0)
+
+
+def _removal(host: Host, node: int, record: StateRecord) -> HostState | None:
+    """Members know better than the record, because a removed node can be added again."""
+    knows_removal = record.node_list is not None and node in record.node_list.removed_ids
+    known_version = record.node_list.version if record.node_list else 0
+    lists: list[NodeList] = [answer.node_list for answer in host.members]
+    if any(node in each.removed_ids for each in lists):
+        return HostState.REMOVED
+    if knows_removal and any(each.peer(node) and each.version > known_version for each in lists):
+        return None
+    if any((each.added_in(node) or 0) > host.added for each in lists):
+        return HostState.REPLACED
+    if record.tells_removal_of(node):
+        return HostState.REMOVED if knows_removal else HostState.REPLACED
+    return None
+
+
+def _state_of_node(place: Place, host: Host, stored: StoredNode, record: StateRecord) -> HostState:
+    listen = listen_addresses(str(place.config)) if place.config.exists() else ()
+    has_address = any(map(is_local, (*listen, *stored.own.addresses)))
+    if not has_address and runs_elsewhere(stored, host.answers):
+        return HostState.CLONED
+    if not place.config.exists():
+        if stored.invitation:
+            return HostState.JOINING
+        if record.node_list is None:
+            return HostState.INITIALIZING
+    if not has_address:
+        return HostState.RENUMBERED
+    return HostState.MEMBER if Daemon(place).is_running() else HostState.STOPPED
