@@ -108,6 +108,11 @@ class NodeList:
         """Return the version in which the node got its id. It tells a replaced node from the one before."""
         return next((added for peer, added in zip(self.peers, self.added, strict=True) if peer.node == node), None)
 
+    def without(self, node: int) -> NodeList:
+        """Return the same version without this node, and without a word, which might name it."""
+        rows = [row for row in zip(self.peers, self.added, strict=True) if row[0].node != node]
+        return replace(self, peers=tuple(row[0] for row in rows), added=tuple(row[1] for row in rows), word=None)
+
     def agreed(self) -> NodeList:
         """Return the list as the cluster's own, if it came from a file."""
         return self if self.version else replace(self, version=1)

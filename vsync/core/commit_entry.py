@@ -64,7 +64,8 @@ def compose(
     for service in services:
         announcements |= service.asides(views)
     voting = [peer for peer in config.peers if peer.votes]
-    configured = len(config.peers), min(peer.node for peer in voting), int(policy_flags(config.quorum))
+    first_voter = min((peer.node for peer in voting), default=0)  # a replaced machine may know none
+    configured = len(config.peers), first_voter, int(policy_flags(config.quorum))
     votes = own.votes, announcements, sum(peer.votes for peer in voting)
     return pack((*votes, last_primary, cluster_id, voter_sets, *configured, int(flags), names, int(pending)))
 

@@ -52,8 +52,10 @@ class MemberFlags(IntFlag):
     BEGINS_ANEW = 128
 
 
-def removal(node: int | str) -> Problem:
+def removal(node: int | str, replaced: bool = False) -> Problem:
     """Return what a node is told that is no longer in the node list."""
+    if replaced:
+        return Problem("replaced", f"this machine was replaced as node {node}, so it is removed from the cluster")
     return Problem("removed", f"node {node} was removed from the cluster")
 
 

@@ -175,7 +175,7 @@ class EngineState:
         peers = self.peers
         if peers.update(self.node_list):
             self.config = replace(self.config, peers=peers.known)
-            self.output(UpdatePeers(peers.known))
+            self.output(UpdatePeers(peers.linked))
             newest = peers.newest
             self.log("nodes_known", version=newest.version, nodes=list(newest.nodes), removed=peers.is_removed)
 

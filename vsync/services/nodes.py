@@ -309,12 +309,14 @@ class NodesService(Service):
         problem, managed = _file_differs(differs) if differs else None, self.host.engine.is_managed
         peers, me = self.host.engine.peers, self.host.me.node
         if peers.is_removed:
-            problem = removal(me) if me in peers.newest.removed_ids else OUTSIDE
+            was_listed = peers.is_replaced or me in peers.newest.removed_ids
+            problem = removal(me, peers.is_replaced) if was_listed else OUTSIDE
         status: NodeListStatus = {
             "version": node_list.version,
             "digest": node_list.digest.hex(),
             "under_way": len(self._commands),
             "outside": peers.is_removed,
+            "replaced": peers.is_replaced,
             "differs": differs,
             "remedy": problem.text(managed) if problem else "",
             "problem": problem.row(managed) if problem else None,

@@ -8,7 +8,7 @@ from typing import Any, cast
 
 from vsync.errors import RequestFailed
 from vsync.quorum.manual import word_of
-from vsync.quorum.policy import PolicyFlags, bootstrapped, evaluate, policy_flags
+from vsync.quorum.policy import PolicyFlags, bootstrapped, evaluate, policy_flags, removal
 from vsync.ring import State
 from vsync.service import Service
 from vsync.services.host import NodeHost, check_administrator
@@ -166,6 +166,9 @@ class StatusService(Service):
         never_a_member = problem is not None and problem.code in ("not_begun", "not_joined")
         if never_a_member and self.host.engine.peers.is_removed:  # the cluster exists, and has told this node so
             why, problem = OUTSIDE.text(managed), OUTSIDE
+        elif self.host.engine.peers.is_replaced and not result.primary:
+            problem = removal(self.host.me.node, replaced=True)
+            why = problem.text(managed)
         elif problem is None and not result.primary:
             problem = Problem("no_quorum", why)
         record, config = self.host.engine.record, self.host.config.quorum

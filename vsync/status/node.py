@@ -370,6 +370,7 @@ class NodeListStatus(TypedDict):
     digest: str
     under_way: int
     outside: bool
+    replaced: NotRequired[bool]  #: it is outside because another machine has its id
     differs: list[str]
     remedy: str
     problem: NotRequired[ProblemRow | None]  #: the same, with its code

@@ -47,6 +47,7 @@ from vsync.transport.udp_encryption import (
 )
 from vsync.types import ClusterConfig, Peer
 from vsync.wire.frames import MAX_U64, FrameType
+from vsync.wire.membership_frames import claimed_address
 
 __all__ = ["ENCAPSULATION", "UdpTransport"]
 
@@ -120,6 +121,7 @@ class UdpTransport(SocketLinks):
         self._encryptors: dict[int, Encryptor] = {}
         self._decryptor = Decryptor(options.key, config.node, frozenset(self._peers))
         self._decryptor.accept(self._keys.accepted)
+        self._decryptor.answers = lambda node: node in self._peers and self._peers[node].links.alive
         self._buffer = bytearray(1 << 16)
         self._view = memoryview(self._buffer)
         self._endpoints: dict[int, _Endpoint] = {}  # by descriptor
@@ -252,13 +254,14 @@ class UdpTransport(SocketLinks):
             except OSError:  # unreachable, and the like: the pings will tell
                 continue
             try:
-                opened = decryptor.open(view[:size])
+                opened = decryptor.open(view[:size], endpoint.node)
             except AuthenticationFailed as e:
                 self._stranger(endpoint, view[:size], source, Problem.of(e))
                 continue
             if opened is None:
                 self.counters["frames_duplicate"] += 1
                 self._tell_outdated()
+                frames += self._introduction_of_other_machine()
                 continue
             node, frame = opened
             if decryptor.unproven is not None and not self._passes_unproven(endpoint, source, node, frame):
@@ -278,6 +281,16 @@ class UdpTransport(SocketLinks):
                 self._raise_incarnation(_OUTDATED.unpack(frame)[1])
             else:
                 self._link_frame(frame)
+
+    def _introduction_of_other_machine(self) -> list[bytes]:
+        """Return an ignored frame if it claims a node's id for another address.
+
+        It may be a replay, but the ring only refuses it, and tells that machine the node list.
+        """
+        ignored, self._decryptor.ignored = self._decryptor.ignored, None
+        if ignored is None or (remote := self._peers.get(ignored[0])) is None:
+            return []
+        return [] if claimed_address(ignored[1]) in (None, *remote.peer.addresses) else [ignored[1]]
 
     def _passes_unproven(self, endpoint: _Endpoint, source: tuple[Any, ...], node: int, frame: bytes) -> bool:
         """A frame may have been recorded before this node started. True if it is new after all, or harmless.

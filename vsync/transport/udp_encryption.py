@@ -11,6 +11,7 @@ Each direction has a key of its own, derived from the cluster key, the receiver 
 The header names the sender's incarnation *and* 64 random bits. So even a node that lost its state directory, and
 whose clock was set back, does not use a key again. The counter is the nonce; it never repeats within an
 incarnation. A receiver follows the youngest incarnation of each sender, and drops datagrams of older ones.
+While a node answers at its own address, it is not given up for a younger one elsewhere, such as a replaced machine.
 
 Counters and windows go on when the cluster key is changed. So a change that is taken back repeats no nonce, and
 lets no datagram in again.
@@ -26,7 +27,7 @@ from __future__ import annotations
 
 import secrets
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
@@ -118,12 +119,13 @@ class Encryptor:
 
 
 class _Sender:
-    __slots__ = ("ciphers", "incarnation", "node", "prefix", "proven_from", "window")
+    __slots__ = ("ciphers", "incarnation", "is_direct", "node", "prefix", "proven_from", "window")
 
     def __init__(self, prefix: bytes, ciphers: list[ChaCha20Poly1305]) -> None:
         self.prefix = prefix
         self.node, self.incarnation, _ = _LIFE.unpack(prefix)
         self.ciphers = ciphers  #: one for each accepted key
+        self.is_direct = False  #: its first datagram came from the address of its node
         self.window = ReplayWindow()
         self.proven_from = 1 << 64 if ciphers else 0  #: the first counter that is known not to be recorded
 
@@ -140,6 +142,9 @@ class Decryptor:
         self._by_node: dict[int, _Sender] = {}
         #: by node: its youngest incarnation, if a datagram of an older one has come. The caller takes them out
         self.outdated: dict[int, int] = {}
+        #: sender and frame of the last datagram whose incarnation is not followed. The caller takes it out
+        self.ignored: tuple[int, bytes] | None = None
+        self.answers: Callable[[int], bool] = lambda node: False  #: true if a link to that node works
         #: sender and counter of the datagram that was opened last, if it may be older than this receiver
         self.unproven: tuple[_Sender, int] | None = None
 
@@ -164,9 +169,10 @@ class Decryptor:
         for life in self._lives.values():
             life.ciphers = self._ciphers(life.prefix)
 
-    def open(self, datagram: memoryview) -> tuple[int, bytes] | None:
+    def open(self, datagram: memoryview, at_address_of: int = 0) -> tuple[int, bytes] | None:
         """Return (sender, frame), or ``None`` for a datagram that came twice or is of an older incarnation.
 
+        ``at_address_of``: the node from whose address it came, or 0.
         Raises ``AuthenticationFailed`` with the reason for anything that is not authentic.
         """
         if datagram[:2] != self._magic or len(datagram) < _BODY:
@@ -189,7 +195,8 @@ class Decryptor:
             else:
                 raise AuthenticationFailed(Problem("other_key", "it is not sealed with this cluster's key"))
         life.window.take(counter)
-        if prefix not in self._lives and not self._follow(life):
+        if prefix not in self._lives and not self._follow(life, at_address_of == life.node):
+            self.ignored = life.node, frame
             return None
         self.unproven = (life, counter) if counter < life.proven_from else None
         return life.node, frame
@@ -205,12 +212,15 @@ class Decryptor:
     def _ciphers(self, prefix: bytes) -> list[ChaCha20Poly1305]:
         return [_aead(key, prefix, self._me) for key in self._keys]
 
-    def _follow(self, life: _Sender) -> bool:
+    def _follow(self, life: _Sender, is_direct: bool) -> bool:
         """Keep an authentic sender, unless a younger incarnation of its node is known.
 
         Of two starts with the same incarnation it is unknown which is the later one, so both keep their windows.
         """
-        youngest = self._by_node.get(life.node, life).incarnation
+        followed = self._by_node.get(life.node, life)
+        if followed.is_direct and not is_direct and self.answers(life.node):
+            return False
+        youngest, life.is_direct = followed.incarnation, is_direct
         if life.incarnation < youngest:
             self.outdated[life.node] = youngest
             return False

@@ -6,19 +6,21 @@ introduce their sender, as any node may have sent them. ``frames`` says how fram
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any, NamedTuple
 
+from vsync.errors import FrameError
 from vsync.node_list import MAX_NODE
 from vsync.types import NO_RING, Member, RingId
-from vsync.wire.frames import HEADER_SIZE, MAX_RING_SEQ, MAX_U64, bad, pack, read_ring, unpack
+from vsync.wire.frames import HEADER_SIZE, MAGIC, MAX_RING_SEQ, MAX_U64, FrameType, bad, pack, read_ring, unpack
 
 __all__ = [
     "Commit", "CommitEntry", "Join", "MergeDetect", "NodeInfo", "NodeListFrame", "PathsFrame", "RecoveredView",
-    "Row", "decode_commit", "decode_join", "decode_merge_detect", "decode_node_list", "decode_paths",
-    "encode_commit", "encode_join", "encode_merge_detect", "encode_node_list", "encode_paths",
+    "Row", "claimed_address", "decode_commit", "decode_join", "decode_merge_detect", "decode_node_list",
+    "decode_paths", "encode_commit", "encode_join", "encode_merge_detect", "encode_node_list", "encode_paths",
 ]  # fmt: skip
 
 MAX_MEMBERS = 1024
@@ -169,6 +171,17 @@ def decode_merge_detect(frame: bytes) -> MergeDetect:
         case [list(info), list(ring)]:
             return MergeDetect(_node_info(info), read_ring(ring))
     bad("malformed MERGE_DETECT")
+
+
+def claimed_address(frame: bytes) -> str | None:
+    """Return the address with which a JOIN or a MERGE_DETECT introduces its sender; ``None`` for other bytes."""
+    kind = frame[3] if frame[:2] == MAGIC and len(frame) > HEADER_SIZE else None
+    with contextlib.suppress(FrameError):
+        if kind == FrameType.JOIN:
+            return decode_join(frame).info.address
+        if kind == FrameType.MERGE_DETECT:
+            return decode_merge_detect(frame).info.address
+    return None
 
 
 def encode_node_list(header: bytes, news: NodeListFrame) -> bytes:

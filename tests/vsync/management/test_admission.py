@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from dataclasses import replace
 from typing import Any
 
@@ -157,3 +158,36 @@ def test_the_vote_that_was_due_goes_to_the_host_that_takes_the_place(joined: Clu
     joined.store = replace(joined.store, invitations=(Invited(b"2", EXPIRES, replaces=4),))
     joined.join(number=b"2", host=b"another")
     assert joined.store.due == (Due(4, 7, 0, 1),)
+
+
+@pytest.mark.parametrize("made_at", [5, 0], ids=["this release", "the last release"])
+def test_an_invitation_does_not_replace_the_successor_of_its_machine(made_at: int) -> None:
+    cluster = Cluster(absent=(3,))
+    rows = tuple(Invited(number, EXPIRES, replaces=3, added=made_at) for number in (b"0", b"1"))
+    cluster.store = replace(PLAIN, invitations=rows)
+    cluster.join()
+    assert "has been replaced already" in cluster.refusal(number=b"0", host=b"another")
+
+
+def test_a_replaced_machine_is_not_taken_for_its_successor() -> None:
+    cluster = Cluster(absent=(3,))
+    added = cluster.nodes.added_in(3)
+    assert "is node n3 already" in cluster.refusal(was=3, added=added)
+    cluster.change(Change("replace", 3))
+    assert cluster.join(was=3, added=added) == Change("add", 4, "new", ("10.0.0.9:7410",), 0)
+
+
+@pytest.mark.parametrize(
+    ("votes", "replaces", "advice"),
+    [
+        ((1, 1, 1), 0, "first run vsync nodes remove n2 and vsync nodes remove n3,"),
+        ((1, 1, 1), 2, "first run vsync nodes remove n2 and vsync nodes remove n3,"),
+        ((0, 1, 0), 2, "first run vsync nodes set n1 --votes 1 and vsync nodes remove n2,"),
+        ((1, 1, 0), 2, None),
+    ],
+)
+def test_a_join_is_refused_if_it_would_end_an_override_that_the_quorum_needs(votes, replaces, advice) -> None:
+    cluster = Cluster(*votes, replaces=replaces)
+    overridden = standing(cluster.nodes, 2, 3)._replace(overridden=True)
+    with pytest.raises(RequestFailed, match=advice) if advice else contextlib.nullcontext():
+        assert admit(overridden, cluster.store, "name", HOST, 0)

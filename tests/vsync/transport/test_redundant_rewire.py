@@ -5,16 +5,20 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from functools import partial
 
 import pytest
 import zmq
 
+from tests.vsync.transport.networks import settle
 from tests.vsync.transport.ports import free_ports
 from vsync.helpers.clock import boot_us
 from vsync.transport import Transport
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig, open_transport
-from vsync.types import ClusterConfig, Peer
+from vsync.types import ClusterConfig, Member, Peer, RingId
+from vsync.wire.frames import FrameType, cluster_tag, encode_header
+from vsync.wire.membership_frames import MergeDetect, NodeInfo, encode_merge_detect
 
 KEY = ClusterKey(bytes(range(32)))
 
@@ -97,6 +101,22 @@ def test_a_node_moves_and_comes_back(net: Net) -> None:
     assert net.comes(moved, b"there", lambda: a.send((2,), b"there"))
     a.update_peers((one, two))
     assert net.comes(b, b"here again", lambda: a.send((2,), b"here again"))
+
+
+@pytest.mark.parametrize("step", [1000, -1000], ids=["younger", "older"])
+def test_another_machine_with_a_members_id_is_heard_and_does_not_silence_the_member(net: Net, step: int) -> None:
+    first, second, third = free_ports(3)
+    one, two, former = net.peer(1, first), net.peer(2, second), net.peer(2, third)
+    a, b = net.start(1, (one, two)), net.start(2, (one, two), incarnation=10_000)
+    settle(a, b)
+    for start in range(1, 6):
+        header = encode_header(FrameType.MERGE_DETECT, cluster_tag("test"), Member(2, start))
+        probe = MergeDetect(NodeInfo("test", former.addresses[0], 4, 4, ()), RingId(1, 2))
+        frame, hello = encode_merge_detect(header, probe), b"hello %d" % start
+        other = net.start(2, (one, former), incarnation=10_000 + step * start)
+        assert net.comes(a, frame, partial(other.send, (1,), frame))
+        assert net.comes(a, hello, partial(b.send, (1,), hello))
+        net.open.pop().close()
 
 
 def test_a_name_is_looked_up_aside(net: Net) -> None:

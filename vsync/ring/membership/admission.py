@@ -6,6 +6,7 @@ from vsync.errors import FrameError
 from vsync.ring.engine_state import EngineState
 from vsync.ring.membership import node_lists, outdated
 from vsync.settings import FILE_KEEP, FILE_SETTINGS
+from vsync.status.problem import Problem
 from vsync.types import Member
 from vsync.wire.frames import MAX_RING_SEQ
 from vsync.wire.membership_frames import Commit, NodeInfo
@@ -59,6 +60,8 @@ def acceptable(e: EngineState, sender: Member, info: NodeInfo, ring_seq: int) ->
 
     Raises ``FrameError`` for a node that people have to look after.
     """
+    if e.peers.is_replaced and sender != e.me:
+        return False
     peer = e.config.peer(sender.node)
     if peer is None:
         raise FrameError(node_lists.refuse_unlisted(e, sender, info))
@@ -77,7 +80,13 @@ def acceptable(e: EngineState, sender: Member, info: NodeInfo, ring_seq: int) ->
             f"{info.cluster_id:x}, here {e.info.cluster_id:x}): a foreign disk, or bootstrapped apart; clear "
             "the state directory of the one whose locks are not wanted"
         )
-    if info.address not in peer.addresses:
+    is_elsewhere = info.address not in peer.addresses
+    if (is_elsewhere or e.node_list.is_managed) and node_lists.is_predecessor(e, sender, info):
+        node_lists.send_to_stranger(e, sender, info)
+        cause = f"the machine at {info.address} was replaced as node {sender.node}"
+        raise FrameError(Problem("replaced", cause, address=info.address))
+    if is_elsewhere:
+        node_lists.send_to_stranger(e, sender, info)  # after an override, versions do not show who is older
         raise FrameError(
             f"node id {sender.node} is used twice: {info.address} claims it, "
             f"but it is configured at {peer.addresses[0]}; stop the wrong one, or correct id or address"

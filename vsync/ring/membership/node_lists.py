@@ -5,7 +5,8 @@ The list by which votes are counted is stored with the last primary view. It cha
 
 A node that introduces itself with an older list is sent the newest one. So a node that was off while the others
 moved finds them again, and one that was removed learns why the others refuse it. It stores that, and
-has no vote from then on: several removed nodes may be a majority of the list that they knew.
+has no vote from then on: several removed nodes may be a majority of the list that they knew. A machine
+that was replaced counts as removed.
 """
 
 from __future__ import annotations
@@ -15,17 +16,18 @@ from dataclasses import replace
 
 from vsync.errors import FrameError
 from vsync.node_list import NodeList
-from vsync.quorum.policy import REMOVED, known_cluster_id, newest_primary
+from vsync.quorum.policy import known_cluster_id, newest_primary, removal
 from vsync.ring.engine_state import EngineState
 from vsync.ring.outputs import Send, SendOnce
 from vsync.ring.state_record import StateRecord
-from vsync.types import Entry, Member, RingId
+from vsync.types import NO_RING, Entry, Member, RingId
 from vsync.wire.frames import FrameType
 from vsync.wire.membership_frames import NodeInfo, NodeListFrame, encode_node_list
 
 __all__ = [
-    "apply", "exclude_removed", "learn", "learn_from_entries", "may_not_probe", "named_by", "on_node_list",
-    "refuse_unlisted", "removal_is_news", "send", "send_if_newer", "send_now_and_then", "store_removal",
+    "apply", "exclude_removed", "is_predecessor", "learn", "learn_from_entries", "may_not_probe", "named_by",
+    "on_node_list", "refuse_unlisted", "removal_is_news", "send", "send_if_newer", "send_now_and_then",
+    "send_to_stranger", "store_removal",
 ]  # fmt: skip
 
 REMIND = 8  #: MERGE_DETECT frames to absent nodes between two that come with the node list
@@ -55,8 +57,11 @@ def exclude_removed(e: EngineState, node_list: NodeList) -> bool:
 
 def learn(e: EngineState, node_list: NodeList, last_primary: RingId, cluster_id: int) -> None:
     """There is this list, which goes with ``last_primary``: send to its nodes, if no newer one is known."""
-    if e.peers.learn(node_list, last_primary, cluster_id):
+    if e.peers.learn(node_list, last_primary, cluster_id, e.record):
         e.update_peers()
+        is_added_again = e.node_list.peer(e.me.node) is None and not e.peers.is_removed
+        if is_added_again and node_list.is_managed:  # otherwise it would be taken for its own predecessor
+            e.info = replace(e.info, node_list=node_list.version)
 
 
 def learn_from_entries(e: EngineState, node_list: NodeList | None, entries: Mapping[int, Entry]) -> None:
@@ -101,7 +106,7 @@ def store_removal(e: EngineState) -> None:
     node_list, last_primary = e.peers.newest, e.peers.newest_frame.last_primary
     e.record = StateRecord(e.record.ring_seq, (), last_primary, e.record.cluster_id, node_list=node_list)
     e.persist(e.record.encode())
-    e.log("removed", remedy=REMOVED.format(node=e.me.node))
+    e.log("removed", remedy=removal(e.me.node, e.peers.is_replaced).text(e.is_managed))
     e.update_peers()
     e.introduce()
     exclude_removed(e, node_list)
@@ -113,10 +118,22 @@ def send_if_newer(e: EngineState, sender: Member, info: NodeInfo) -> None:
         e.output(Send((sender.node,), _frame(e)))
 
 
-def refuse_unlisted(e: EngineState, sender: Member, info: NodeInfo) -> str:
-    """Send the newest list to a node that is not in it. Return why it is refused."""
+def send_to_stranger(e: EngineState, sender: Member, info: NodeInfo) -> None:
+    """As ``send_if_newer``, for a machine that is refused. It goes to the address that the machine names."""
     if info.cluster == e.config.cluster and _behind(e, sender, info):
         e.output(SendOnce(sender.node, info.address, _frame(e)))
+
+
+def is_predecessor(e: EngineState, sender: Member, info: NodeInfo) -> bool:
+    """True if the sender was a member only before its id was given to the machine that has it now."""
+    if not NO_RING < info.last_primary < e.record.last_primary:
+        return False
+    return info.node_list < (e.node_list.added_in(sender.node) or 0)
+
+
+def refuse_unlisted(e: EngineState, sender: Member, info: NodeInfo) -> str:
+    """Send the newest list to a node that is not in it. Return why it is refused."""
+    send_to_stranger(e, sender, info)
     if sender.node in e.peers.newest.removed_ids:
         return (
             f"node {sender.node} at {info.address} was removed from the cluster: stop it, or bring it back with "
@@ -134,7 +151,7 @@ def send_now_and_then(e: EngineState, absent: tuple[int, ...]) -> None:
 
 def send(e: EngineState, nodes: tuple[int, ...]) -> None:
     """Send the newest list to these nodes."""
-    if nodes and e.peers.newest_frame.cluster_id and e.peers.newest.version > 1:
+    if nodes and e.peers.newest_frame.cluster_id and e.peers.newest.version > 1 and not e.peers.is_replaced:
         e.output(Send(nodes, _frame(e)))
 
 

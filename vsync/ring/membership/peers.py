@@ -20,14 +20,17 @@ __all__ = ["Peers"]
 class Peers:
     """Decides to which nodes this one sends. ``node_lists`` sends what follows from that."""
 
-    __slots__ = ("file", "known", "newest_frame", "own", "sent_at")
+    __slots__ = ("file", "is_replaced", "known", "linked", "newest_frame", "own", "sent_at")
 
     newest_frame: NodeListFrame  #: the newest list, and the primary view that it goes with
+    #: Another machine has this node's id. ``newest`` then lacks that id, as after a removal, and is never sent.
+    is_replaced: bool
 
     def __init__(self, own: Peer, configured: tuple[Peer, ...], record: StateRecord) -> None:
         self.own = own  #: this node, as its configuration file has it
         self.file = NodeList.of_file(configured)  #: the whole list of the file
         self.known = configured  #: the nodes to send to, and this one
+        self.linked = configured  #: those that the transport has: a replaced machine would speak for its successor
         self.sent_at: dict[int, int] = {}  #: by node: when it was last sent the newest list
         self.forget(record)
 
@@ -42,17 +45,37 @@ class Peers:
         newest = self.newest
         return newest.version > 0 and newest.peer(self.own.node) is None
 
-    def learn(self, node_list: NodeList, last_primary: RingId, cluster_id: int) -> bool:
+    def learn(self, node_list: NodeList, last_primary: RingId, cluster_id: int, record: StateRecord) -> bool:
         """There is this list, which goes with ``last_primary``. True if no newer one was known."""
-        if (last_primary, node_list.version) <= (self.newest_frame.last_primary, self.newest.version):
+        age, known = (last_primary, node_list.version), (self.newest_frame.last_primary, self.newest.version)
+        is_replaced = self._names_successor(node_list, record.node_list)
+        has_taken_listed_address = self.is_replaced and not is_replaced
+        if age < known or (age == known and not has_taken_listed_address):
             return False
-        self.newest_frame = NodeListFrame(cluster_id, last_primary, node_list.packed)
+        self.is_replaced = is_replaced
+        seen_here = node_list.without(self.own.node) if is_replaced else node_list
+        self.newest_frame = NodeListFrame(cluster_id, last_primary, seen_here.packed)
         return True
 
     def forget(self, record: StateRecord) -> None:
         """Take the stored list for the newest; that of the configuration file, if none is stored."""
         packed = (record.node_list or self.file).packed
         self.newest_frame = NodeListFrame(record.cluster_id, record.last_primary, packed)
+        self.is_replaced = record.tells_removal_of(self.own.node) and self.own.node not in self.newest.removed_ids
+
+    def _names_successor(self, node_list: NodeList, stored: NodeList | None) -> bool:
+        """True if the list has given this node's id to another machine since the ``stored`` one.
+
+        With hand-written files, whichever machine has the listed address is the successor.
+        """
+        me = self.own.node
+        listed = node_list.peer(me)
+        if listed is None or stored is None or len(node_list.peers) == 1:
+            return False
+        is_added_again = me in stored.removed_ids
+        if is_added_again or stored.added_in(me) == node_list.added_in(me):
+            return False
+        return node_list.is_managed or self.own.addresses[0] not in listed.addresses
 
     def update(self, voting: NodeList) -> bool:
         """Choose the nodes to send to. True if they have changed.
@@ -65,8 +88,10 @@ class Peers:
         listed = peers.get(me) or replace(self.own, votes=0)
         own = self.own.addresses[:1] if voting.is_managed else self.own.addresses  # no file corrects a link there
         peers[me] = replace(listed, addresses=own_addresses(own, listed.addresses))
-        before, self.known = self.known, tuple(peers[node] for node in sorted(peers))
-        return self.known != before
+        before = self.known, self.linked
+        self.known = tuple(peers[node] for node in sorted(peers))
+        self.linked = (peers[me],) if self.is_replaced else self.known
+        return (self.known, self.linked) != before
 
     def removed(self, members: Iterable[Member]) -> set[Member]:
         """Return the members that the newest list does not name, as others refuse them.

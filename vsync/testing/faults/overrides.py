@@ -1,12 +1,13 @@
 """Most machines are gone for good, and an operator goes on with the rest as ``docs/operating.md`` says.
 
 A minority is cut off while the others go on for a few views. These are switched off, and the operator overrides the
-quorum and removes them. Later they are switched on again one by one, and then lose their way to the members.
+quorum and removes or replaces them. Later they are switched on again one by one, and are then partitioned away.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from random import Random
 
 from vsync.testing.simulator.cluster import SimCluster
@@ -16,6 +17,7 @@ __all__ = ["lose_the_majority"]
 
 PATIENCE_S = 60
 FIRST_RID = 1 << 21
+SUCCESSOR_PORTS = 8000  #: no successor starts, because the simulator has one host for each id
 
 
 def lose_the_majority(cluster: SimCluster, rng: Random) -> None:
@@ -28,6 +30,9 @@ def lose_the_majority(cluster: SimCluster, rng: Random) -> None:
     def until(condition: Callable[[], bool]) -> None:
         cluster.run_until(condition, PATIENCE_S)
         cluster.advance(rng.uniform(0, 2 * lease_s))
+
+    def is_out(node: int) -> bool:
+        return desk.core.node_list.added_in(node) != 0
 
     def insist(done: Callable[[], bool], service: str, verb: str, **args: object) -> None:
         """Repeat a command, as it may be lost with its view."""
@@ -51,7 +56,11 @@ def lose_the_majority(cluster: SimCluster, rng: Random) -> None:
     cluster.heal()
     insist(lambda: desk.view is not None and desk.view.primary, "node", "bootstrap", override=True)
     for node in gone:
-        insist(lambda: node not in desk.core.node_list.nodes, "nodes", "remove", node=node)  # noqa: B023
+        if rng.random() < 0.5:
+            insist(partial(is_out, node), "nodes", "remove", node=node)
+        else:
+            successor = f"127.0.0.1:{SUCCESSOR_PORTS + node}"
+            insist(partial(is_out, node), "nodes", "replace", node=node, addresses=[successor], votes=0)
     for node in gone:
         cluster.restart(node)
         until(lambda: cluster[node].core.nodes.status()["outside"])  # noqa: B023
