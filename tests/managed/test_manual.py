@@ -1,5 +1,4 @@
-"""The life of a cluster by the commands of the manual: hosts with systemd, each in a network namespace of its own.
-"""
+"""The life of a cluster by the commands of the manual: hosts with systemd, each in a network namespace of its own."""
 
 import contextlib
 import json
@@ -116,7 +115,13 @@ def test_from_three_empty_hosts_to_a_revoked_client_key(new_host):
     by_manual(delta, "vsync clients revoke NAME", NAME="web")
     assert all("key" in remote(number, "other").stderr for number in (1, 5))
 
-    by_manual(delta, "systemctl disable --now vsyncd")
+    by_manual(delta, "vsync stop")
+    assert delta.attempt("systemctl is-active vsyncd").stdout.strip() == "inactive"
+    by_manual(delta, "vsync start")
+    by_manual(delta, "vsync leave")
+    assert delta.attempt("systemctl is-enabled vsyncd; ls -A /var/lib/vsync").stdout.strip() == "disabled"
+    delta(alpha("vsync invite"))
+    by_manual(delta, "vsync stop")
     by_manual(alpha, "vsync nodes remove NODE", NODE="delta")
     assert [row[1] for row in nodes(beta)] == ["alpha", "beta", "epsilon"]
     assert beta("cat /etc/vsync/vsyncd.toml") == configuration

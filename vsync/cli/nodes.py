@@ -72,7 +72,11 @@ def add(url: str | None, as_json: bool, node: int | None, **what: Any) -> int:
 @click.argument("node")
 @click.option("--yes", is_flag=True, help="Do not ask.")
 def remove(url: str | None, as_json: bool, node: str, yes: bool) -> int:
-    """Take NODE (name or id) out of the cluster. Stop its vsyncd first, so that its locks go at once."""
+    """Take NODE (name or id) out of the cluster.
+
+    If its host still works, run vsync leave there instead. With hand-written files, set its votes to 0 and stop its
+    vsyncd first.
+    """
     if not yes:
         click.confirm(f"Take {as_word(node)} out of the cluster?", abort=True, err=True)
     return _change(url, as_json, "remove", node)

@@ -23,8 +23,9 @@ from vsync.config.table import Section, meant
 from vsync.config.toml import read_toml
 from vsync.errors import ConfigError
 from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
-from vsync.keystore.folder import REJOIN, Folder, StoredNode
+from vsync.keystore.folder import Folder, StoredNode
 from vsync.keystore.ports import client_address
+from vsync.lifecycle import Command, HostState, Names, refusal
 from vsync.node_list import MAX_BYTES, MAX_NODE, MAX_VOTES, NodeList, parse_address
 from vsync.settings import Settings as SharedSettings
 from vsync.timing import Timing, limits_ms
@@ -203,11 +204,8 @@ def _stored(root: Section, cluster: str, state_dir: Path) -> StoredNode | None:
         return stored if stored and stored.cluster == cluster else None
     stored = folder.read()
     if stored is None:
-        root.fail(
-            "nodes",
-            f"no node is listed, and {state_dir} has no key store; if this node has lost its disk, "
-            f"{REJOIN.format(node='NODE')}; otherwise add a [[nodes]] table with id, name and address for each",
-        )
+        names = Names(state_dir=str(state_dir), option=directory_option(root.file))
+        root.fail("nodes", refusal(Command.DAEMON, HostState.WIPED, names))
     if stored.cluster != cluster:
         root.table("cluster").fail("name", f"{state_dir} is of cluster {stored.cluster!r}; write that name")
     return stored
