@@ -18,7 +18,7 @@ from vsync.runtime.state_directory import StateReader
 from vsync.service import complete
 from vsync.transport.config import name_warnings
 
-__all__ = ["print_check"]
+__all__ = ["print_check", "start_obstacles"]
 
 #: At each start systemd makes folders there and gives them to the user. The installed unit names them ``vsync``.
 _OF_SYSTEMD = (Path("/run"), Path("/var/lib"), Path("/var/log"))
@@ -61,6 +61,13 @@ def print_check(file: str, settings: Settings, user: str | None) -> int:
     for advice in name_warnings(cluster, settings.transport) + of_services:
         print(one_line(f"{file}: {advice}"))
     return 0
+
+
+def start_obstacles(file: str, settings: Settings) -> list[str]:
+    """Return what on this host would end the start, for the service's user. Raises ``ConfigError``."""
+    load_corosync = _corosync_loader(settings)
+    with as_service(file, settings.daemon.state_dir, None, settings.managed):
+        return [each.text for each in _obstacles(settings, load_corosync) if each.certain]
 
 
 def _corosync_loader(settings: Settings) -> Callable[[], object] | None:

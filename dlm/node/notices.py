@@ -17,6 +17,7 @@ from dlm.table.lockspace_options import ANSWERS, Options
 from vsync.helpers.text import as_word, duration, shell_words
 from vsync.quorum.counted_node_list import node_list_of
 from vsync.status.locks import ServiceFinding
+from vsync.status.problem import Problem
 
 if TYPE_CHECKING:
     from dlm.node.node import LockNode
@@ -25,36 +26,46 @@ __all__ = ["EVENTS", "findings", "notices", "without_agent"]
 
 KEEP_LEASES = 4  #: a move needs two for the silence of the former node, one for the grace period, and some spare
 LEASES, OPTIONS, AGENTS = EVENTS = "dlm.leases_differ", "dlm.options_differ", "dlm.no_fence_agent"
+_REMEDIES = {
+    "leases_differ": "write the same lease_ms in all files, and restart node by node",
+    "no_fence_agent": "add [dlm.fencing.NODE] to the files, and restart node by node",
+}
 
 
 def notices(service: LockNode) -> dict[str, str]:
     """Return all that there is to correct now, by the name of the event for the log."""
+    return {event: "; ".join(map(str, problems)) for event, problems in _problems(service).items() if problems}
+
+
+def _problems(service: LockNode) -> dict[str, list[Problem]]:
     found = {}
     if service.last_view is not None:
         entries, node_list = service.last_view.entries, node_list_of(service.last_view.entries)
-        if node_list is None or not node_list.is_managed:  # else the lease is not from a file
-            found[LEASES] = leases_of(entries.values()).notice(service.host.config.name)
+        lease_is_from_file = node_list is None or not node_list.is_managed
+        if lease_is_from_file and (text := leases_of(entries.values()).notice(service.host.config.name)):
+            found[LEASES] = [Problem("leases_differ", text)]
     if service.replica.complete:
         owners = other_owners(service.configured, service.table.spaces)
         missing = without_room(service.configured, service.table.spaces)
-        found[OPTIONS] = "; ".join([*owners, *missing, *_other_options(service)])
+        found[OPTIONS] = [*owners, *missing, *_other_options(service)]
         wanting = [space.name for space in service.table.spaces if space.options.fencing]
-        found[AGENTS] = without_agent(wanting, service.fencing.uncovered_by_all())
-    return {event: text for event, text in found.items() if text}
+        if text := without_agent(wanting, service.fencing.uncovered_by_all()):
+            found[AGENTS] = [Problem("no_fence_agent", text)]
+    return found
 
 
 def findings(service: LockNode) -> list[ServiceFinding]:
     """Return the same for ``vsync check``, whether locks were lost or are at risk, and whether all are refused."""
-    rows = [_finding("warning", text, event) for event, text in notices(service).items()]
+    rows = [_finding("warning", problem) for problems in _problems(service).values() for problem in problems]
     quorum = service.host.config.quorum
     if not quorum.excludes and (nodes := ", ".join(service.fencing.uncovered())):
         cause = f"all locks are refused: policy {quorum.policy} needs STONITH, and there is no agent for {nodes}"
-        rows.append(_finding("critical", cause, AGENTS))
+        rows.append(_finding("critical", Problem("no_fence_agent", cause)))
     timing = service.host.config.timing
     if 0 < service.replica.keep.setting < KEEP_LEASES * timing.lease:
         cause = f"[timing] keep_ms = {timing.keep // 1000} is too short for a client to leave a silent node"
         remedy = f"vsync config set timing.keep_ms={(KEEP_LEASES + 1) * timing.lease // 1000}"
-        rows.append({"level": "warning", "cause": cause, "check": "configuration", "remedy": remedy})
+        rows.append({**_finding("warning", Problem("keep_too_short", cause, remedy)), "command": remedy})
     rows += _lost("programs at this node", service.losses.here, service.replica.now)
     rows += _lost("programs in the cluster", service.losses.elsewhere, service.replica.now)
     return rows + restart_warnings(service.sessions, service.replica.keep.setting)
@@ -69,17 +80,16 @@ def _lost(who: str, recent: RecentLosses, now: int) -> list[ServiceFinding]:
     causes = ", ".join(f"{why} ({count})" if len(counts) > 1 else why for why, count in counts.most_common())
     cause = f"{who} have lost {locks}, the last time {duration(now - recent.last_at)} ago: {causes}"
     remedy = f"check that their work was finished or repeated; {LOST} in the log names programs and locks"
-    return [{"level": "warning", "cause": cause, "check": "locks", "remedy": remedy}]
+    return [{"level": "warning", "code": "locks_lost", "cause": cause, "check": "locks", "remedy": remedy}]
 
 
-def _finding(level: str, cause: str, event: str) -> ServiceFinding:
-    if event != AGENTS:
-        return {"level": level, "cause": cause, "check": "configuration"}
-    remedy = "add [dlm.fencing.NODE] to the files, and restart node by node"
-    return {"level": level, "cause": cause, "check": "fencing", "remedy": remedy}
+def _finding(level: str, problem: Problem) -> ServiceFinding:
+    check = "fencing" if problem.code == "no_fence_agent" else "configuration"
+    remedy = problem.hint or _REMEDIES[problem.code]
+    return {"level": level, "code": problem.code, "cause": problem.cause, "check": check, "remedy": remedy}
 
 
-def _other_options(service: LockNode) -> Iterator[str]:
+def _other_options(service: LockNode) -> Iterator[Problem]:
     """What this node's file says about lockspaces, and is not in force."""
     for name in service.configured.names:
         space = service.table.spaces.get(name)
@@ -90,7 +100,9 @@ def _other_options(service: LockNode) -> Iterator[str]:
             file, force = (", ".join(f"{row[0]} = {row[at]}" for row in rows) for at in (1, 2))
             command = "dlm space set " + shell_words(name, " ".join(row[3] for row in rows))
             differs = f"lockspace {as_word(name)} has {force}, this node's file says {file}"
-            yield f"{differs}: {command}, or correct the file and restart this node"
+            yield Problem(
+                "lockspace_options_differ", differs, f"{command}, or correct the file and restart this node"
+            )
 
 
 def _differences(file: Options, force: Options) -> Iterator[tuple[str, Any, Any, str]]:

@@ -28,7 +28,10 @@ def status():
         "node": {"id": 1, "name": "a"},
         "view": {"primary": True},
         "quorum": {"why": "3 of 3 votes"},
-        "nodes": [{"id": node, "name": name, "member": True} for node, name in NODES.items()],
+        "nodes": [
+            {"id": node, "name": name, "member": True, "votes": 1, "address": f"10.0.0.{node}:7410"}
+            for node, name in NODES.items()
+        ],
         "ring": {"refused": []},
         "transport": {"links": [{"node": n, "link": link, "state": "up"} for n in (2, 3) for link in range(3)]},
         "services": {"dlm": {}},
@@ -90,7 +93,7 @@ def test_what_grants_wait_for(status, reason, seconds, code):
     assert level(findings(status)) == code
 
 
-def test_the_worst_comes_first_and_no_override_is_advised(status):
+def test_the_worst_comes_first_and_no_override_is_advised_while_the_others_run(status):
     status["view"]["primary"] = status["nodes"][1]["member"] = status["nodes"][2]["member"] = False
     status["transport"]["keys"] = [{"node": 1, "next_key": "k", "previous_key": None}]
     assert [(each.level, each.check) for each in findings(status)] == [(2, "quorum"), (1, "members"), (1, "keys")]

@@ -13,6 +13,9 @@ from vsync.cli.options import daemon_options, print_json
 from vsync.client.probe import probe
 from vsync.errors import VsyncError
 from vsync.health import Finding, Level, findings, level, longest_wait, unreachable
+from vsync.health.finding import Diagnosis
+from vsync.health.remedies import with_remedy
+from vsync.health.steps import Site, Step, alternatives
 from vsync.helpers.option_types import time_type
 from vsync.helpers.text import one_line
 from vsync.status.node import Status
@@ -39,6 +42,10 @@ class _Plugin(click.Command):
 @click.command(cls=_Plugin)
 @daemon_options
 @click.option(
+    "--dir", "folder", metavar="DIR",
+    help="The directory with all files of the node. Default: that of the socket, or the systemd service.",
+)  # fmt: skip
+@click.option(
     "--max-wait", type=time_type(0.001, 1_000_000_000),
     help="Warn if a request has waited longer for a lock, such as 2m.",
 )  # fmt: skip
@@ -46,13 +53,13 @@ class _Plugin(click.Command):
     "-t", "--timeout", type=time_type(0.001, 3600), default="3s", show_default=True,
     help="A daemon that does not answer in this time is critical.",
 )  # fmt: skip
-def check(url: str | None, as_json: bool, max_wait: float | None, timeout: float) -> int:
+def check(url: str | None, as_json: bool, folder: str | None, max_wait: float | None, timeout: float) -> int:
     """Say what is wrong with the cluster, and what to do.
 
     Exit codes: 0 fine, 1 warning, 2 critical (also: no daemon), 3 unknown (also: wrong usage).
     """
     try:
-        summary, found = _examine(url, max_wait, timeout)
+        summary, found = _examine(url, folder, max_wait, timeout)
     except (VsyncError, UnicodeError) as error:
         return _unknown(str(error), "see vsync check --help", as_json)
     except Exception as error:  # noqa: BLE001 - a traceback ends with 1, which would mean WARNING
@@ -60,17 +67,24 @@ def check(url: str | None, as_json: bool, max_wait: float | None, timeout: float
     return _report(summary, found, as_json)
 
 
-def _examine(url: str | None, max_wait: float | None, timeout: float) -> tuple[str, list[Finding]]:
-    answer = probe(url, timeout=min(timeout, 1), patience=max(timeout - 1, 0))
+def _examine(
+    url: str | None, folder: str | None, max_wait: float | None, timeout: float
+) -> tuple[str, list[Finding]]:
+    from vsync.setup.diagnosis import LocalHost
+
+    host = LocalHost.find(url, folder)
+    answer = probe(host.url, timeout=min(timeout, 1), patience=max(timeout - 1, 0))
     status = answer.status
     if status is None:
         assert answer.trouble is not None
-        return "the daemon gives no status", [unreachable(answer.trouble)]
-    found = findings(status)
-    if wait := longest_wait(status, max_wait and max_wait * 1_000_000):
+        finding = host.why_not_running() if answer.trouble.kind == "not_running" else None
+        return "the daemon gives no status", [finding or unreachable(answer.trouble, host.site(Site()))]
+    site = host.site(Site.of(status))
+    found = findings(status, site, host.beside_daemon(status))
+    if wait := longest_wait(status, max_wait and max_wait * 1_000_000, site):
         found.append(wait)
     if "facts" not in status:
-        found.append(Finding(Level.OK, "versions", OLD, "upgrade and restart it"))
+        found.append(with_remedy(Diagnosis(Level.OK, "versions", "daemon_too_old", OLD), site))
     return _summary(status, found), found
 
 
@@ -82,7 +96,8 @@ def _summary(status: Status, found: Sequence[Finding]) -> str:
 
 
 def _unknown(cause: str, remedy: str, as_json: bool) -> int:
-    return _report("nothing was checked", [Finding(Level.UNKNOWN, "daemon", cause, remedy)], as_json)
+    found = Diagnosis(Level.UNKNOWN, "daemon", "not_checked", cause, (), {"hint": remedy})
+    return _report("nothing was checked", [with_remedy(found, Site())], as_json)
 
 
 def _report(summary: str, found: Sequence[Finding], as_json: bool) -> int:
@@ -102,13 +117,24 @@ def _text(head: str, found: Sequence[Finding]) -> str:
     lines = [one_line(head)]
     for each in found:
         label = each.level.name if each.level else "NOTE"
-        lines += ["", _paragraph(label, each.cause), _paragraph("  remedy", each.remedy)]
+        lines += ["", _paragraph(label, each.cause), *_remedy(each.steps)]
     return "\n".join(lines).replace("|", r"\x7c")  # monitoring systems take what follows a bar for measurements
 
 
-def _paragraph(label: str, text: str) -> str:
+def _remedy(steps: Sequence[Step]) -> list[str]:
+    """Return one paragraph for each step. Those of an alternative stand indented under its condition."""
+    rows: list[tuple[str, str, int]] = []
+    for condition, group in alternatives(steps):
+        if condition:
+            rows.append((f"or {condition}:" if rows else f"{condition}:", "", 0))
+        rows += [(step.lead, step.command, 2 if condition else 0) for step in group]
+    return [_paragraph("" if number else "  remedy", *row) for number, row in enumerate(rows)]
+
+
+def _paragraph(label: str, text: str, command: str = "", indent: int = 0) -> str:
     whole = _UNBROKEN.sub(lambda words: words[0].replace(" ", "\0"), one_line(text))
+    whole += " " + one_line(command).replace(" ", "\0")
     return textwrap.fill(
-        whole, WIDTH, initial_indent=f"{label:<10}", subsequent_indent=" " * 10,
+        whole, WIDTH, initial_indent=label.ljust(10 + indent), subsequent_indent=" " * (10 + indent),
         break_long_words=False, break_on_hyphens=False,
     ).replace("\0", " ")  # fmt: skip

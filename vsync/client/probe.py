@@ -38,6 +38,7 @@ class Trouble:
     text: str
     remedy: str
     pid: int | None = None
+    command: str = ""  #: if the remedy is one
 
     def __str__(self) -> str:
         return f"{self.text}; {self.remedy}"
@@ -92,6 +93,7 @@ class _Question:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         self._decoder = Decoder()
         self._connected = False
+        self._command = ""
         self._pid: int | None = None
 
     def close(self) -> None:
@@ -106,7 +108,7 @@ class _Question:
             kind, text, remedy = self._why_silent()
         except (OSError, ProtocolError) as error:
             kind, text, remedy = self._why_refused(error)
-        return Probe(trouble=Trouble(kind, f"the daemon at {self._url} {text}", remedy, self._pid))
+        return Probe(trouble=Trouble(kind, f"the daemon at {self._url} {text}", remedy, self._pid, self._command))
 
     def _status(self, deadline: float) -> Status:
         if not self._connected:
@@ -146,7 +148,8 @@ class _Question:
         pid, states = self._pid, process_state.thread_states(self._pid)
         process = f"does not answer: process {pid}"
         if "T" in states:
-            return "stopped", f"{process} is stopped (SIGSTOP or Ctrl-Z)", f"continue it: kill -CONT {pid}"
+            self._command = f"kill -CONT {pid}"
+            return "stopped", f"{process} is stopped (SIGSTOP or Ctrl-Z)", f"continue it: {self._command}"
         if states == {"t"}:
             return "stopped", f"{process} is stopped by a debugger", "end the debugger"
         if process_state.is_frozen(pid):

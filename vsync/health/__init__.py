@@ -1,21 +1,50 @@
 """What is wrong with a cluster, and what to do: the status of a node goes in, findings come out. Pure.
 
-A status of an older release has fewer facts, and gives fewer findings.
+The checks make diagnoses, each with a code, and ``remedies`` adds the steps. A status of an older release has fewer
+facts and no codes, and gives fewer and more general findings.
 """
 
 from __future__ import annotations
 
-from vsync.health import hosts, membership, network, remote, services, versions
-from vsync.health.finding import CHECKS, Finding, Level, level
+from collections.abc import Sequence
+from dataclasses import replace
+
+from vsync.health import hosts, join_ports, membership, network, remote, services, versions
+from vsync.health.finding import CHECKS, Diagnosis, Finding, Level, level
 from vsync.health.hosts import unreachable
+from vsync.health.remedies import with_remedy
 from vsync.health.services import longest_wait
+from vsync.health.steps import Site
 from vsync.status.node import Status
 
 __all__ = ["CHECKS", "Finding", "Level", "findings", "level", "longest_wait", "unreachable"]
 
+#: Faults of this host that keep it from all other nodes. An earlier one explains the later ones.
+_OWN_FAULTS = ("cloned", "replaced", "removed", "unlisted", "files_deleted", "address_lost", "missed_key")
+_EFFECTS = ("address_unusable", "join_port_unusable", "next_start_fails", "key_change_unfinished", *_OWN_FAULTS)
 
-def findings(status: Status) -> list[Finding]:
-    """Return all that needs an operator now, the worst first."""
-    found = [*membership.check(status), *network.check(status), *hosts.check(status), *services.check(status)]
-    found += [*remote.check(status), *versions.check(status)]
-    return sorted(dict.fromkeys(found), key=lambda each: (-each.level, CHECKS.index(each.check)))
+
+def findings(status: Status, site: Site | None = None, local: Sequence[Diagnosis] = ()) -> list[Finding]:
+    """Return all that needs an operator now, the worst first. ``local``: what the files of the host show."""
+    checks = (membership, join_ports, network, hosts, services, remote, versions)
+    found = _without_effects([*local, *(each for module in checks for each in module.check(status))])
+    site = site or Site.of(status)
+    distinct = dict.fromkeys(with_remedy(each, site) for each in found)
+    return sorted(distinct, key=lambda each: (-each.level, CHECKS.index(each.check)))
+
+
+def _without_effects(found: list[Diagnosis]) -> list[Diagnosis]:
+    """If this host is at fault, nobody must be sent to repair the others, or to override the quorum."""
+    faults = [each for each in found if each.code in _OWN_FAULTS and each.level is Level.CRITICAL]
+    if not faults:
+        return found
+    fault = min(faults, key=lambda each: (_OWN_FAULTS.index(each.code), not each.details.get("member")))
+    kept = [fault]
+    for each in found:
+        if each.code in _EFFECTS or each.check in ("members", "refused", "paths"):
+            continue
+        if each.check != "quorum":
+            kept.append(each)
+        elif fault.check != "quorum":
+            kept.append(replace(each, code="no_quorum_here") if each.level is Level.CRITICAL else each)
+    return kept

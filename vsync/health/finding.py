@@ -2,25 +2,24 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping
+from dataclasses import asdict, dataclass, field
 from enum import IntEnum
+from typing import Any
 
+from vsync.health.steps import Step
 from vsync.status.node import NodeFacts, Status
 
-__all__ = ["CHECKS", "LOG", "Finding", "Level", "advice", "fresh_facts", "level", "names", "warning"]
+__all__ = [
+    "CHECKS", "Diagnosis", "Finding", "Level", "critical", "fresh_facts", "is_primary", "level", "names",
+    "quorum_code", "warning",
+]  # fmt: skip
 
 #: What findings are about. Causes stand before their effects.
 CHECKS = (
     "daemon", "corosync", "quorum", "refused", "disk", "paths", "members", "links", "descriptors", "pauses",
     "ring", "clock", "configuration", "versions", "keys", "fencing", "recovery", "locks",
 )  # fmt: skip
-LOG = "journalctl -u vsyncd"
-#: Where the remedy begins in a message of the daemon.
-_IMPERATIVE = re.compile(
-    r"[:;] (?=(?:set|stop|compare|clear|run|install|give|list|make|correct|paste|every node needs|dlm space set) )"
-)
 
 
 class Level(IntEnum):
@@ -33,17 +32,41 @@ class Level(IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
+class Diagnosis:
+    """What a check has found, without a remedy yet."""
+
+    level: Level
+    check: str  #: one of ``CHECKS``
+    code: str
+    cause: str
+    nodes: tuple[str, ...] = ()  #: the names of those that the remedy is about
+    details: Mapping[str, Any] = field(default_factory=dict)  #: what else the remedy needs
+
+    @property
+    def node(self) -> str:
+        """The first of the nodes, or nothing."""
+        return self.nodes[0] if self.nodes else ""
+
+    @property
+    def names(self) -> str:
+        """The nodes, for a sentence."""
+        return ", ".join(self.nodes)
+
+
+@dataclass(frozen=True, slots=True)
 class Finding:
     """One thing that is wrong. The texts may contain users' names, and are not escaped."""
 
     level: Level
     check: str  #: one of ``CHECKS``
     cause: str
-    remedy: str
+    remedy: str  #: the steps in one line
+    code: str = ""  #: stays the same when the texts change
+    steps: tuple[Step, ...] = ()
 
-    def as_dict(self) -> dict[str, str]:
+    def as_dict(self) -> dict[str, Any]:
         """As ``vsync check --json`` has it."""
-        return {"level": self.level.name.lower(), "check": self.check, "cause": self.cause, "remedy": self.remedy}
+        return {**asdict(self), "level": self.level.name.lower(), "steps": list(map(asdict, self.steps))}
 
 
 def level(found: Iterable[Finding]) -> Level:
@@ -51,15 +74,32 @@ def level(found: Iterable[Finding]) -> Level:
     return max((each.level for each in found), default=Level.OK)
 
 
-def warning(check: str, cause: str, remedy: str) -> Finding:
-    """Return a finding that does not keep this node from granting locks."""
-    return Finding(Level.WARNING, check, cause, remedy)
+def warning(check: str, code: str, cause: str, *nodes: str, **details: Any) -> Diagnosis:
+    """Return a diagnosis that does not keep this node from granting locks."""
+    return Diagnosis(Level.WARNING, check, code, cause, nodes, details)
 
 
-def advice(message: str, otherwise: str) -> tuple[str, str]:
-    """Return cause and remedy of a message. ``otherwise`` is the remedy for one that has none."""
-    cause, *remedy = _IMPERATIVE.split(message, maxsplit=1)
-    return cause, remedy[0] if remedy else otherwise
+def critical(check: str, code: str, cause: str, *nodes: str, **details: Any) -> Diagnosis:
+    """Return a diagnosis that stops locks, or makes them unsafe."""
+    return Diagnosis(Level.CRITICAL, check, code, cause, nodes, details)
+
+
+def is_primary(status: Status) -> bool:
+    """True if the node is in a primary view."""
+    return status["view"] is not None and status["view"]["primary"]
+
+
+def quorum_code(status: Status) -> str:
+    """Return why the view is not primary by its votes, or nothing. For an older daemon other fields tell that."""
+    quorum = status["quorum"]
+    if "problem" in quorum:
+        return quorum["problem"]["code"] if quorum["problem"] else ""
+    if not is_primary(status):
+        return "removed" if status["services"].get("nodes", {}).get("outside") else "no_quorum"
+    if quorum.get("policy") not in ("majority", "last_man_standing"):
+        return ""
+    has_majority = 2 * status["votes"] + quorum["auto_tie_breaker"] > status["expected_votes"]
+    return "" if has_majority else "overridden"
 
 
 def names(status: Status, nodes: Iterable[int]) -> str:

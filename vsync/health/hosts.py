@@ -3,9 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Protocol
 
-from vsync.health.finding import LOG, Finding, Level, fresh_facts, warning
+from vsync.health.finding import (
+    Diagnosis,
+    Finding,
+    Level,
+    fresh_facts,
+    warning,
+)
+from vsync.health.remedies import with_remedy
+from vsync.health.steps import Site
 from vsync.helpers.lately import LATELY_US
 from vsync.helpers.text import duration
 from vsync.status.node import NodeFacts, Status
@@ -24,23 +33,24 @@ class Trouble(Protocol):
     def text(self) -> str: ...
     @property
     def remedy(self) -> str: ...
+    @property
+    def command(self) -> str: ...
 
 
-def unreachable(why: Exception | Trouble) -> Finding:
+def unreachable(why: Exception | Trouble, site: Site | None = None) -> Finding:
     """Return the finding for a daemon that gives no status. Of one that this user may not ask nothing is known."""
     if isinstance(why, Exception):
-        cause, _, remedy = str(why).partition("; ")
-        denied = isinstance(why.__cause__, PermissionError)
+        kind = "denied" if isinstance(why.__cause__, PermissionError) else "no_answer"
+        cause, details = str(why) or "the daemon does not answer", {}
     else:
-        cause, remedy, denied = why.text, why.remedy, why.kind == "denied"
-        if why.kind == "not_running":
-            remedy = f"read why it ended ({LOG}); {remedy}"
-    level = Level.UNKNOWN if denied else Level.CRITICAL
-    return Finding(level, "daemon", cause or "the daemon does not answer", remedy or f"read its log ({LOG})")
+        kind, cause, details = why.kind, why.text, {"hint": why.remedy, "command": why.command}
+    level = Level.UNKNOWN if kind == "denied" else Level.CRITICAL
+    found = Diagnosis(level, "daemon", f"daemon_{kind}", cause, (), details)
+    return with_remedy(found, replace(site or Site(), needs_url=False))
 
 
-def check(status: Status) -> Iterator[Finding]:
-    """Return the findings."""
+def check(status: Status) -> Iterator[Diagnosis]:
+    """Return the diagnoses."""
     facts = fresh_facts(status)
     for row in facts:
         yield from _pauses(row)
@@ -48,52 +58,51 @@ def check(status: Status) -> Iterator[Finding]:
         yield from _descriptors(row)
         yield from _next_start(row)
         if row.get("drains") and not row["local"]:  # its own lock service says more
-            remedy = f"restart vsyncd on {row['name']}, or run vsync drain --undo there"
-            yield warning("locks", f"{row['name']} drains and grants no new locks", remedy)
+            yield warning("locks", "draining", f"{row['name']} drains and grants no new locks", row["name"])
     yield from _clocks(facts)
 
 
-def _pauses(row: NodeFacts) -> Iterator[Finding]:
+def _pauses(row: NodeFacts) -> Iterator[Diagnosis]:
     name, pauses = row["name"], row["pauses"]
     if pauses["last_ago_us"] is not None and pauses["last_ago_us"] < LATELY_US:
         cause = f"{name} stood still for {duration(pauses['last_us'])}, {duration(pauses['last_ago_us'])} ago"
-        yield warning("pauses", cause, f"look on {name} for overload, swapping, a CPU quota or a paused machine")
+        yield warning("pauses", "paused", cause, name)
 
 
-def _disk(row: NodeFacts) -> Iterator[Finding]:
+def _disk(row: NodeFacts) -> Iterator[Diagnosis]:
     name, disk = row["name"], row["disk"]
     which = f"the disk of {name}'s state directory"
     if disk["state"] == "slow":
         cause = f"{which} is slow: a write took {duration(disk['slow_us'])}"
-        yield warning("disk", cause, "move state_dir to a disk that is faster or less busy")
+        yield warning("disk", "disk_slow", cause, name)
     elif disk["state"] == "full":
-        yield warning("disk", f"{which} is full", f"free space on {name}: vsyncd cannot start without it")
+        yield warning("disk", "disk_full", f"{which} is full", name)
     elif disk["state"] == "hung":
         cause = f"{which} hangs: a write has not returned for {duration(disk['slow_us'])}"
-        yield warning("disk", cause, f"repair that disk or its mount (dmesg on {name})")
+        yield warning("disk", "disk_hung", cause, name)
     elif disk["state"] == "failed":
-        yield warning("disk", f"{which} has failed", f"repair that disk (dmesg on {name}), and start vsyncd")
+        yield warning("disk", "disk_failed", f"{which} has failed", name)
 
 
-def _descriptors(row: NodeFacts) -> Iterator[Finding]:
+def _descriptors(row: NodeFacts) -> Iterator[Diagnosis]:
     name, descriptors = row["name"], row["descriptors"]
     if descriptors["short"]:
         used = f"{descriptors['open']} of {descriptors['limit']} are open"
-        remedy = f"raise LimitNOFILE of vsyncd on {name}, or end programs that leak connections (ss -xp)"
-        yield warning("descriptors", f"{name} is short of file descriptors for new clients: {used}", remedy)
+        cause = f"{name} is short of file descriptors for new clients: {used}"
+        yield warning("descriptors", "descriptors_short", cause, name)
 
 
-def _next_start(row: NodeFacts) -> Iterator[Finding]:
+def _next_start(row: NodeFacts) -> Iterator[Diagnosis]:
     name = row["name"]
     if row.get("start_fails"):
         cause = f"{name} would not start again: its configuration or a key file cannot be used"
-        yield warning("configuration", cause, f"run vsyncd --check-config on {name}, and correct what it names")
-    for keys, remedy in row.get("not_applied", ()):
+        yield warning("configuration", "next_start_fails", cause, name)
+    for keys, how in row.get("not_applied", ()):
         cause = f"the file of {name} has changes that are not in force: {keys}"
-        yield warning("configuration", cause, f"undo them, or on {name}: {remedy}")
+        yield warning("configuration", "file_not_applied", cause, name, how=how)
 
 
-def _clocks(facts: list[NodeFacts]) -> Iterator[Finding]:
+def _clocks(facts: list[NodeFacts]) -> Iterator[Diagnosis]:
     """The median counts as right, so a node whose own clock is wrong does not blame the others."""
     ordered = sorted(facts, key=lambda row: row["clock_offset_us"])
     for row in ordered:
@@ -102,4 +111,4 @@ def _clocks(facts: list[NodeFacts]) -> Iterator[Finding]:
         if abs(offset) > CLOCK_US:
             how = f"{duration(abs(offset))} {'ahead of' if offset > 0 else 'behind'}"
             cause = f"the clock of {row['name']} is {how} that of {middle['name']}"
-            yield warning("clock", cause, "synchronize the clocks (timedatectl); leases do not depend on them")
+            yield warning("clock", "clock_differs", cause, row["name"])

@@ -2,32 +2,36 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
+from typing import Any
 
-from vsync.health.finding import LOG, Finding, Level, advice, fresh_facts, names, warning
+from vsync.health.finding import (
+    Diagnosis,
+    critical,
+    fresh_facts,
+    is_primary,
+    names,
+    quorum_code,
+    warning,
+)
+from vsync.health.join_ports import explained_nodes, sightings
 from vsync.health.network import broken_paths, refused_nodes, troubled_nodes
 from vsync.helpers.text import duration
-from vsync.status.node import NODES_CHANGED, Dropped, Status
+from vsync.status.node import NODES_CHANGED, Dropped, NodeRow, PastView, Status
 
 __all__ = ["check", "dropped"]
 
 LATELY_US = 60_000_000
 BREAKS = 4  #: of the ring in that time, if they cost the same node or none
 
-_LOOK = "run vsync check on {}; if the host is down, see to its power; if vsyncd runs there, repair the network"
-_REPAIR_PATH = "repair what the finding about paths names"
-_REMEDIES = {
-    "left": "start vsyncd on {}; or vsync nodes remove, if it is gone for good",
-    "died": f"read why it ended ({LOG}), and start vsyncd on {{}}",
-    "failed": "remove that cause, and start vsyncd on {}",
-    "disk_hung": "repair the disk of the state directory on {}",
-    "never_heard": "run vsync check on {}; if vsyncd runs there, compare the addresses and open the firewall",
-    "apart": "wait a moment; if it lasts, run vsync check on {}",
-}
+_ABSENT = ("left", "died", "failed", "disk_hung", "apart")  #: causes that have a code of their own
+_RUNNING = ("cut", "apart", "disk_hung")  #: causes for which a node is absent although its daemon runs
+_NOT_OURS = ("closed", "silent", "foreign")  #: at a join port: no daemon of this cluster answers
 
 
-def check(status: Status) -> Iterator[Finding]:
-    """Return the findings."""
+def check(status: Status) -> Iterator[Diagnosis]:
+    """Return the diagnoses."""
     yield from _quorum(status)
     yield from _absent(status)
     yield from _dropped(status)
@@ -40,72 +44,107 @@ def dropped(status: Status) -> dict[int, Dropped]:
     return {each["id"]: each for _, each in sorted(rows, key=lambda row: (row[0], -row[1]["ago_us"]))}
 
 
-def _dropped(status: Status) -> Iterator[Finding]:
+def _dropped(status: Status) -> Iterator[Diagnosis]:
     """One that is still absent has another finding."""
     members = {row["id"] for row in status["nodes"] if row["member"]}
     for node, row in sorted(dropped(status).items()):
         if node in members and status["view"] is not None and status["view"]["primary"]:
             name = names(status, [node])
             cause = f"{name} dropped out of the cluster {duration(row['ago_us'])} ago, and is back: {row['why']}"
-            remedy = f"read the log of {name} ({LOG}), and check the programs that held locks there"
-            yield warning("members", cause, remedy)
+            yield warning("members", "dropped_out", cause, name)
 
 
-def _quorum(status: Status) -> Iterator[Finding]:
-    view, why, me = status["view"], status["quorum"]["why"], status["node"]["name"]
-    missing = names(status, (row["id"] for row in status["nodes"] if not row["member"]))
-    if view is None:
-        remedy = f"wait a moment; if it lasts, read the log ({LOG})"
-        yield Finding(Level.CRITICAL, "quorum", f"{me} grants no locks: it has no view yet", remedy)
-    elif not view["primary"]:
-        # An override is never advised: this node cannot know whether the others go on without it.
-        otherwise = f"restore contact with {missing}" if missing else "docs/quorum.md explains this result"
-        cause, remedy = advice(why, _REPAIR_PATH if status["node"]["id"] in troubled_nodes(status) else otherwise)
-        yield Finding(Level.CRITICAL, "quorum", f"{me} has no quorum and grants no locks: {cause}", remedy)
-    elif missing and "overridden" in why:
-        yield warning("quorum", why, f"keep {missing} off until the network to this node works")
+def _quorum(status: Status) -> Iterator[Diagnosis]:
+    me, code, problem = status["node"]["name"], quorum_code(status), status["quorum"].get("problem")
+    missing = [row["name"] for row in status["nodes"] if not row["member"]]
+    nodes = status["services"].get("nodes")
+    if nodes and nodes.get("outside") and (outside := nodes.get("problem")):
+        code, problem = outside["code"], outside
+    why, hint = (problem["cause"], problem["hint"]) if problem else (status["quorum"]["why"], "")
+    if status["view"] is None:
+        yield critical("quorum", "no_view", f"{me} grants no locks: it has no view yet")
+    elif not is_primary(status):
+        if code == "no_quorum" and status["node"]["id"] in troubled_nodes(status):
+            code = "no_quorum_lossy"
+        details = {"as_node": _as_node(status)} if code in ("removed", "unlisted") else _if_all_are_gone(status)
+        cause = f"{me} has no quorum and grants no locks: {why}"
+        yield critical(
+            "quorum", code, cause, *missing, hint=hint or "docs/quorum.md explains this result", **details
+        )
+    elif missing and code == "overridden":
+        cause = "an operator has overridden the quorum: the members lack the votes, and a restart or a join ends it"
+        yield warning("quorum", code, cause, *missing, **_if_all_are_gone(status))
 
 
-def _absent(status: Status) -> Iterator[Finding]:
+def _as_node(status: Status) -> str:
+    """Return the arguments of ``vsync nodes add`` for this node."""
+    own = next(row for row in status["nodes"] if row["id"] == status["node"]["id"])
+    return shlex.join([own["name"], *own["address"].split(", "), "--id", str(own["id"])])
+
+
+def _if_all_are_gone(status: Status) -> dict[str, Any]:
+    """Return what going on without the absent nodes takes; nothing if one of them shows a sign of life."""
+    absent = [row for row in status["nodes"] if not row["member"]]
+    seen = sightings(status)
+    alive = {row["id"] for row in fresh_facts(status)}
+    alive |= {row["id"] for row in status.get("absent", ()) if row["cause"] in _RUNNING}
+    alive |= {node for node, sighting in seen.items() if sighting not in _NOT_OURS}
+    alive |= {node for node in refused_nodes(status) if seen.get(node) != "foreign"}
+    is_still_looking = "join_ports" in status.get("key_store", {}) and any(row["id"] not in seen for row in absent)
+    if is_still_looking or status["quorum"].get("policy") == "manual" or any(row["id"] in alive for row in absent):
+        return {}
+    has_voter = any(row["votes"] for row in status["nodes"] if row["member"])
+    return {"removable": {row["name"]: row["votes"] for row in absent}, "needs_vote": not has_voter}
+
+
+def _absent(status: Status) -> Iterator[Diagnosis]:
     """One finding for all nodes that are absent for one cause."""
     if status["view"] is None:
         return
-    told = {row["id"]: (row["cause"], row["text"]) for row in status.get("absent", ())}
-    refused, cut = refused_nodes(status), broken_paths(status)
-    by_remedy: dict[str, dict[int, str]] = {}
     spare = status["services"].get("nodes", {}).get("manual", {}).get("not_named", ())  # absent on purpose
-    if status["node"]["name"] in spare or _own_fault(status):
+    if status["node"]["name"] in spare:
         return
-    for node in (row["id"] for row in status["nodes"] if not row["member"] and row["name"] not in spare):
-        cause, text = told.get(node, ("silent", "for a cause that this daemon does not tell"))
-        remedy = _REMEDIES.get(cause, _LOOK)
-        if node in refused:
-            remedy, text = "correct the side that differs from the rest, and restart it", "refused"
-        elif cut and cause in ("cut", "apart"):
-            remedy = "repair the broken path; the nodes then join by themselves"
-        elif cause == "apart" and node in troubled_nodes(status):
-            remedy, text = f"{_REPAIR_PATH}; the nodes then join by themselves", "kept out for its bad paths"
-        elif cause == "never_heard" and "corosync" in status.get("transport", {}):
-            remedy = "run vsync check on {}; if vsyncd runs there, compare the names of the cluster"
-        by_remedy.setdefault(remedy, {})[node] = f"{names(status, [node])}, {text}"
-    for remedy, texts in by_remedy.items():
-        yield warning("members", f"absent: {'; '.join(texts.values())}", remedy.format(names(status, texts)))
+    explained = explained_nodes(status)
+    by_code: dict[str, list[tuple[NodeRow, str]]] = {}
+    for row in status["nodes"]:
+        if not row["member"] and row["name"] not in spare and row["id"] not in explained:
+            code, text = _why_absent(status, row["id"])
+            by_code.setdefault(code, []).append((row, f"{row['name']}, {text}"))
+    can_remove = is_primary(status) and not quorum_code(status)
+    for code, rows in by_code.items():
+        removable = {row["name"]: row["votes"] for row, _ in rows} if can_remove else {}
+        cause = f"absent: {'; '.join(text for _, text in rows)}"
+        yield warning("members", code, cause, *(row["name"] for row, _ in rows), removable=removable)
 
 
-def _own_fault(status: Status) -> bool:
-    """True if all others are absent for a cause at this node, which has its own finding."""
-    outside = status["services"].get("nodes", {}).get("outside")
-    alone = sum(row["member"] for row in status["nodes"]) == 1
-    return alone and bool(outside or status.get("transport", {}).get("lost_addresses"))
+def _why_absent(status: Status, node: int) -> tuple[str, str]:
+    """Return the code, and the words that follow the node's name."""
+    told = {row["id"]: (row["cause"], row["text"]) for row in status.get("absent", ())}
+    cause, text = told.get(node, ("silent", "for a cause that this daemon does not tell"))
+    if node in refused_nodes(status):
+        return "absent_refused", "refused"
+    if cause in ("cut", "apart") and broken_paths(status):
+        return "absent_cut", text
+    if cause == "apart" and node in troubled_nodes(status):
+        return "absent_lossy", "kept out for its bad paths"
+    if cause == "never_heard" and "corosync" in status.get("transport", {}):
+        return "absent_from_group", text
+    if cause in ("silent", "never_heard") and sightings(status).get(node) == "closed":
+        return "absent_not_running", "its host is up, but refuses connections to vsyncd"
+    return f"absent_{cause}" if cause in _ABSENT else "absent_silent", text
 
 
-def _breaks(status: Status) -> Iterator[Finding]:
+def _is_by_command(view: PastView) -> bool:
+    """An older daemon gives only the reason that the JOINs have carried."""
+    return view["code"] in ("nodes_changed", "started") if "code" in view else NODES_CHANGED in view["reason"]
+
+
+def _breaks(status: Status) -> Iterator[Diagnosis]:
     """A rolling restart costs each node once, and is no finding. Nor are the views that commands cause."""
     lately = [row for row in status.get("history", ()) if row["ago_us"] < LATELY_US]
-    lately = [row for row in lately if row["left"] or row["reason"] != NODES_CHANGED]
+    lately = [row for row in lately if row["left"] or not _is_by_command(row)]
     breaks = [[row for row in lately if node["id"] in row["left"]] for node in status["nodes"]]
     most = max([*breaks, [row for row in lately if not row["left"] and not row["joined"]]], key=len)
     if len(most) >= BREAKS:
         cause = f"the ring was formed anew {len(most)} times in the last minute; last: {most[-1]['text']}"
-        remedy = "look for pauses and loss in vsync status; or raise token_ms and lease_ms"
-        yield warning("ring", cause, _REPAIR_PATH if troubled_nodes(status) else remedy)
+        yield warning("ring", "ring_unstable_lossy" if troubled_nodes(status) else "ring_unstable", cause)

@@ -5,16 +5,26 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from vsync.health.finding import Finding, Level, advice, fresh_facts, names, warning
+from vsync.health.finding import (
+    Diagnosis,
+    Level,
+    critical,
+    fresh_facts,
+    is_primary,
+    names,
+    warning,
+)
+from vsync.health.join_ports import explained_nodes, sightings
 from vsync.status.node import Corosync, Refusal, Status
+from vsync.status.problem import Problem
 
 __all__ = ["broken_paths", "check", "refused_nodes", "troubled_nodes"]
 
 STARTED_US = 5_000_000  #: a younger daemon may not have its connections yet
 
 
-def check(status: Status) -> Iterator[Finding]:
-    """Return the findings."""
+def check(status: Status) -> Iterator[Diagnosis]:
+    """Return the diagnoses."""
     transport = status.get("transport", {})
     if "corosync" in transport:
         yield from _corosync(transport["corosync"])
@@ -25,10 +35,12 @@ def check(status: Status) -> Iterator[Finding]:
     yield from _loss(status)
     yield from _links(status)
     for text in transport.get("warnings", ()):
-        yield warning("links", *advice(text, "correct the address, or repair the name server or the route"))
-    if changing := [row["node"] for row in transport.get("keys", ()) if row["next_key"] or row["previous_key"]]:
-        cause = f"two cluster keys are accepted at {names(status, changing)}"
-        yield warning("keys", cause, "finish the change of the key: see vsync keys show")
+        yield warning("links", "address_unusable", text)
+    changing = [row["node"] for row in transport.get("keys", ()) if row["next_key"] or row["previous_key"]]
+    if changing and "key_store" not in status:  # the key store tells that itself
+        yield warning(
+            "keys", "key_change_unfinished", f"two cluster keys are accepted at {names(status, changing)}"
+        )
 
 
 def refused_nodes(status: Status) -> set[int]:
@@ -60,16 +72,18 @@ def _narrow_paths(status: Status) -> set[tuple[int, int, int]]:
     return {(row["id"], node, link) for row in fresh_facts(status) for node, link in row.get("small_only", ())}
 
 
-def _lost_addresses(status: Status) -> Iterator[Finding]:
-    alone = not (status["view"] and status["view"]["primary"])
+def _lost_addresses(status: Status) -> Iterator[Diagnosis]:
+    level = Level.WARNING if is_primary(status) else Level.CRITICAL
+    reaches_others = not set(sightings(status).values()) <= {"silent"}
+    everyone = [] if reaches_others else [row["name"] for row in status["nodes"]]
     for address in status.get("transport", {}).get("lost_addresses", ()):
         me = status["node"]["name"]
         cause = f"the host of {me} no longer has the address {address}, at which the other nodes expect it"
-        remedy = "give it that address again (ip address); or change the node's address (vsync nodes set)"
-        yield Finding(Level.CRITICAL if alone else Level.WARNING, "daemon", cause, remedy)
+        details = {"everyone": everyone, "links": len(status["nodes"][0]["address"].split(", "))}
+        yield Diagnosis(level, "daemon", "address_lost", cause, (me,), details)
 
 
-def _small_only(status: Status) -> Iterator[Finding]:
+def _small_only(status: Status) -> Iterator[Diagnosis]:
     narrow, udp = _narrow_paths(status), status.get("transport", {}).get("name") == "udp"
     for link in sorted({link for _, _, link in narrow}):
         for node, others in _by_common_end({(min(a, b), max(a, b)) for a, b, each in narrow if each == link}):
@@ -77,12 +91,11 @@ def _small_only(status: Status) -> Iterator[Finding]:
             senders = [other for other in others if (other, node, link) in narrow]
             cause = f"{one} gets small packets from {names(status, senders)}" if senders else ""
             cause = cause or f"{rest} {'get' if len(others) > 1 else 'gets'} small packets from {one}"
-            remedy = f"give the switch ports and tunnels between {one} and {rest} the MTU of the hosts"
-            remedy += "; or set [cluster] mtu to the smallest one" if udp else ""
-            yield warning("paths", f"{cause} but no large ones{f' over link {link}' if link else ''}", remedy)
+            cause += f" but no large ones{f' over link {link}' if link else ''}"
+            yield warning("paths", "small_packets_only", cause, ends=f"{one} and {rest}", udp=udp)
 
 
-def _loss(status: Status) -> Iterator[Finding]:
+def _loss(status: Status) -> Iterator[Diagnosis]:
     """Large packets that are dropped count as loss, too, but have their own finding."""
     narrow = {frozenset(path[:2]) for path in _narrow_paths(status)}
     loss = {path: percent for path, percent in _lossy_paths(status).items() if frozenset(path) not in narrow}
@@ -94,42 +107,60 @@ def _loss(status: Status) -> Iterator[Finding]:
         else:
             where = f"{one} and {rest}"
             cause = f"the path between {where} loses {most:.0f} % of its packets"
-        yield warning("paths", cause, f"check cable, interface and switch port of {where} (ip -s link)")
+        yield warning("paths", "packet_loss", cause, where=where)
 
 
-def _corosync(said: Corosync) -> Iterator[Finding]:
-    for text, level in ((said["problem"], Level.CRITICAL), (said["timers"], Level.WARNING)):
-        if text:
-            yield Finding(level, "corosync", *advice(text, "read its log (journalctl -u corosync), or restart it"))
+def _corosync(said: Corosync) -> Iterator[Diagnosis]:
+    if said["problem"]:
+        yield critical("corosync", "corosync_unusable", said["problem"])
+    if said["timers"]:
+        yield warning("corosync", "corosync_timers", said["timers"])
 
 
 def _refusals(status: Status) -> list[Refusal]:
     return [*status["ring"]["refused"], *status.get("transport", {}).get("refused", ())]
 
 
-def _refused(status: Status) -> Iterator[Finding]:
+def _refused(status: Status) -> Iterator[Diagnosis]:
     absent = {row["id"]: row["name"] for row in status["nodes"] if not row["member"]}
+    explained = explained_nodes(status)
     for row in _refusals(status):
-        cause, remedy = advice(row["why"], "correct the configuration of the sender, or stop it")
+        problem = row.get("problem") or Problem("bad_frame", row["why"]).row(managed=False)
+        code = problem["code"]
+        if code == "other_key" and explained and row["node"] in (None, *explained):
+            continue
         # A sender with the id of a member is another process: nobody must be sent to stop the member.
         who = absent.get(row["node"] or 0) or row.get("source", "a sender")
-        yield warning("refused", f"{who} is refused: {cause}", remedy)
+        if code == "other_key" and _was_always_alone(status):
+            cause = f"another cluster counts this address as one of its nodes, and can grant the same locks: {who}"
+            yield critical("refused", "called_by_other_cluster", f"{cause} has another cluster key")
+            continue
+        level = Level.CRITICAL if code == "other_lineage" else Level.WARNING
+        address = problem.get("address")
+        is_ambiguous = not address or any(address in node["address"].split(", ") for node in status["nodes"])
+        details = {"hint": problem["hint"], "address": "the refused machine" if is_ambiguous else address}
+        yield Diagnosis(level, "refused", code, f"{who} is refused: {problem['cause']}", (), details)
 
 
-def _paths(status: Status) -> Iterator[Finding]:
+def _was_always_alone(status: Status) -> bool:
+    """True for a managed cluster that has never had a second node, so that no caller can be a former one."""
+    has_removed_nodes = status["services"].get("nodes", {}).get("removed_ids")
+    return "key_store" in status and len(status["nodes"]) == 1 and not has_removed_nodes
+
+
+def _paths(status: Status) -> Iterator[Diagnosis]:
     broken = broken_paths(status)
     for node, others in _by_common_end({(a, b) for a, b in broken if a < b and (b, a) in broken}):
         ends = f"{names(status, [node])} and {names(status, others)}"
-        remedy = f"repair the path between {ends}: firewall, route or switch"
-        yield warning("paths", f"{ends} do not hear each other, though they run", remedy)
+        yield warning("paths", "path_broken", f"{ends} do not hear each other, though they run", ends=ends)
     one_way = {(a, b) for a, b in broken if (b, a) not in broken}
     for node in sorted({b for _, b in one_way}):
         receiver, senders = names(status, [node]), names(status, (a for a, b in one_way if b == node))
-        remedy = f"repair the path from {senders} to {receiver}: firewall, route or ARP entry"
-        yield warning("paths", f"{receiver} does not hear {senders}, but the other direction works", remedy)
+        cause = f"{receiver} does not hear {senders}, but the other direction works"
+        yield warning("paths", "path_one_way", cause, receiver, senders=senders)
 
 
-def _links(status: Status) -> Iterator[Finding]:
+def _links(status: Status) -> Iterator[Diagnosis]:
     """Links between members. Those of an absent node are down as a matter of course."""
     me, members = status["node"]["id"], {row["id"] for row in status["nodes"] if row["member"]}
     own = [row for row in status.get("transport", {}).get("links", ()) if row["node"] in members]
@@ -144,8 +175,8 @@ def _links(status: Status) -> Iterator[Finding]:
             left = len(links) - max(max(count[node, other], count[other, node]) for other in others)
             rest = "no redundancy is left" if left <= 1 else f"{left} links are left"
             cause = f"link {link} is down between {names(status, [node])} and {names(status, others)}: {rest}"
-            where = names(status, [node] if len(others) > 1 else [node, *others])
-            yield warning("links", cause, f"check cable, interface and switch port of link {link} at {where}")
+            ends = [node] if len(others) > 1 else sorted([node, *others])
+            yield warning("links", "link_down", cause, *(names(status, [end]) for end in ends), link=link)
 
 
 def _by_common_end(pairs: set[tuple[int, int]]) -> Iterator[tuple[int, list[int]]]:

@@ -4,26 +4,28 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from vsync.health.finding import LOG, Finding, advice, fresh_facts, names, warning
-from vsync.status.node import Status
+from vsync.health.finding import (
+    Diagnosis,
+    fresh_facts,
+    names,
+    warning,
+)
+from vsync.status.node import KeyStoreStatus, Status
 
 __all__ = ["check"]
 
+_SEEN_AT_JOIN_PORTS = ("removed", "replaced", "missed_key")  #: ``join_ports`` reports these, and names a member
 
-def check(status: Status) -> Iterator[Finding]:
-    """Return the findings. A refused connection is none: anybody who reaches the port could raise the alarm."""
+
+def check(status: Status) -> Iterator[Diagnosis]:
+    """Return the diagnoses. A refused connection is none: anybody who reaches the port could raise the alarm."""
     if store := status.get("key_store"):
-        if store["trouble"]:
-            cause, _, remedy = store["trouble"].rpartition("; ")
-            yield warning("keys", cause or remedy, remedy if cause else f"read the log ({LOG})")
-        if store["changing_key"]:
-            yield warning("keys", "a change of the cluster key is not finished", "run vsync keys rotate")
+        yield from _key_store(status, store)
     remote = status.get("remote")
     if remote and remote["keys_error"]:
-        cause, remedy = advice(remote["keys_error"], "copy it from another node")
-        yield warning("keys", f"the former client keys stay in force: {cause}", remedy)
+        yield warning("keys", "key_list_unusable", f"the former client keys stay in force: {remote['keys_error']}")
     if remote and remote["off"]:
-        yield warning("configuration", remote["off"], "choose another policy, or remove [remote]")
+        yield warning("configuration", "remote_off", remote["off"])
     by_list: dict[str, list[int]] = {}
     for row in fresh_facts(status):
         if row.get("key_list"):
@@ -31,4 +33,14 @@ def check(status: Status) -> Iterator[Finding]:
     if len(by_list) > 1 and not store:  # a managed node serves by no list but the present one
         each = "; ".join(f"{which} at {names(status, nodes)}" for which, nodes in by_list.items())
         cause = f"the key lists differ, so a revoked client key may still work: {each}"
-        yield warning("keys", cause, "copy the newest list to all nodes (vsync clients ls shows its fingerprint)")
+        yield warning("keys", "key_lists_differ", cause)
+
+
+def _key_store(status: Status, store: KeyStoreStatus) -> Iterator[Diagnosis]:
+    if problem := store.get("problem"):
+        if problem["code"] not in _SEEN_AT_JOIN_PORTS:
+            yield warning("keys", problem["code"], problem["cause"], status["node"]["name"], hint=problem["hint"])
+    elif store["trouble"]:
+        yield warning("keys", "key_store_stuck", store["trouble"])
+    if store["changing_key"]:
+        yield warning("keys", "key_change_unfinished", "a change of the cluster key is not finished")

@@ -1,7 +1,7 @@
 """Checks of what services report: files that differ, and what grants wait for.
 
-Any service may have ``findings`` in its status: rows with ``level``, ``cause``, and perhaps ``remedy`` and
-``check``. Without them its ``notice`` is a warning.
+Any service may have ``findings`` in its status: rows with ``level``, ``cause``, and perhaps ``code``,
+``check``, ``remedy`` and ``command``. Without them its ``notice`` is a warning.
 """
 
 from __future__ import annotations
@@ -9,7 +9,16 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, cast
 
-from vsync.health.finding import CHECKS, LOG, Finding, Level, advice, names, warning
+from vsync.health.finding import (
+    CHECKS,
+    Diagnosis,
+    Finding,
+    Level,
+    names,
+    warning,
+)
+from vsync.health.remedies import CODES, with_remedy
+from vsync.health.steps import Site
 from vsync.helpers.text import as_word, duration, setting, shell_words
 from vsync.status.locks import LockStatus, ServiceFinding
 from vsync.status.node import NodeListStatus, Status
@@ -28,21 +37,20 @@ _WAITS = {
     "delay": ("locks", Level.WARNING, 5),
     "leaving": ("locks", Level.WARNING, 0),
 }
-_READ_LOG = f"read the log ({LOG})"
 
 
-def check(status: Status) -> Iterator[Finding]:
-    """Return the findings."""
+def check(status: Status) -> Iterator[Diagnosis]:
+    """Return the diagnoses."""
     if "nodes" in status["services"]:
         yield from _files(status, status["services"]["nodes"])
     # Any service may use these keys of the lock service.
     for name, service in cast("dict[str, LockStatus]", status["services"]).items():
         if name != "group":  # its keys are users' names
             yield from _reported(service)
-            yield from _waiting(service)
+            yield from _waiting(status, service)
 
 
-def longest_wait(status: Status, limit_us: float | None = None) -> Finding | None:
+def longest_wait(status: Status, limit_us: float | None = None, site: Site | None = None) -> Finding | None:
     """Return the request that has waited longest, if that is a second or more, or above the limit.
 
     It is a warning only above the limit: the candidate of an election waits for months, and all is well.
@@ -54,43 +62,51 @@ def longest_wait(status: Status, limit_us: float | None = None) -> Finding | Non
     waited = f"a request has waited {duration(wait['waited_us'])}"
     holder = next((row for row in wait.get("by", ()) if row["how"] == "holds"), None)
     if holder is None:
-        remedy = f"dlm ls --waiting --space {shell_words(wait['space'])} shows for whom"
-        return Finding(level, "locks", f"{waited} in lockspace {as_word(wait['space'])}", remedy)
-    place = f"on {names(status, [holder['node']])}" if holder["node"] else "with a parked lock"
-    who = f"process {holder['pid']} ({holder['program']}) {place}"
-    remedy = f"if that process is stuck, end it, or take its lock: dlm break {shell_words(wait['name'])}"
-    return Finding(level, "locks", f"{waited} for {as_word(wait['name'])}, held by {who}", remedy)
+        cause, details = f"{waited} in lockspace {as_word(wait['space'])}", {"space": shell_words(wait["space"])}
+    else:
+        place = f"on {names(status, [holder['node']])}" if holder["node"] else "with a parked lock"
+        who = f"process {holder['pid']} ({holder['program']}) {place}"
+        cause, details = f"{waited} for {as_word(wait['name'])}, held by {who}", {"lock": shell_words(wait["name"])}
+    return with_remedy(Diagnosis(level, "locks", "long_wait", cause, (), details), site or Site.of(status))
 
 
-def _files(status: Status, nodes: NodeListStatus) -> Iterator[Finding]:
-    if nodes.get("remedy") and nodes["remedy"] != status["quorum"]["why"]:
-        yield warning("configuration", *advice(nodes["remedy"], "see vsync nodes"))
+def _files(status: Status, nodes: NodeListStatus) -> Iterator[Diagnosis]:
+    """A node that is outside the node list has a finding about its quorum."""
+    if nodes.get("remedy") and not nodes.get("outside"):
+        problem = nodes.get("problem")
+        cause, hint = (problem["cause"], problem["hint"]) if problem else (nodes["remedy"], "see vsync nodes")
+        yield warning("configuration", "nodes_differ", cause, hint=hint)
     alike: dict[tuple[str, str, str], list[int]] = {}
     for row in nodes.get("settings", ()):
         alike.setdefault((row["key"], setting(row["file"]), setting(row["in_force"])), []).append(row["id"])
     for (key, file, in_force), ids in alike.items():
         cause = f"the file of {names(status, ids)} says {key} = {file}, but {in_force} is in force"
-        remedy = f"correct the file and restart vsyncd there; or, for all nodes: vsync config set {key}={file}"
-        yield warning("configuration", cause, remedy)
+        yield warning("configuration", "setting_differs", cause, names(status, ids[:1]), setting=f"{key}={file}")
 
 
-def _reported(service: LockStatus) -> Iterator[Finding]:
+def _reported(service: LockStatus) -> Iterator[Diagnosis]:
     rows: list[ServiceFinding] = _rows(service.get("findings"), "level", "cause")
     for row in rows:
         level = Level.CRITICAL if row["level"] == "critical" else Level.WARNING
-        cause, remedy = (row["cause"], row["remedy"]) if row.get("remedy") else advice(row["cause"], _READ_LOG)
-        yield Finding(level, row["check"] if row.get("check") in CHECKS else "locks", cause, remedy)
+        about = row["check"] if row.get("check") in CHECKS else "locks"
+        code = row.get("code", "service_notice")
+        if not isinstance(code, str) or code in CODES:  # the remedies of those need details that a service lacks
+            code = "service_notice"
+        details = {"hint": row.get("remedy"), "command": row.get("command")}
+        yield Diagnosis(level, about, code, row["cause"], (), details)
     if "findings" not in service and isinstance(notice := service.get("notice"), str) and notice:
-        yield warning("configuration", *advice(notice, _READ_LOG))
+        yield warning("configuration", "service_notice", notice)
 
 
-def _waiting(service: LockStatus) -> Iterator[Finding]:
+def _waiting(status: Status, service: LockStatus) -> Iterator[Diagnosis]:
     rows: list[WaitReason] = _rows(service.get("waiting"), "for", "since_us", "text", "remedy")
     for row in rows:
         if row["for"] in _WAITS:
             about, level, normal_s = _WAITS[row["for"]]
             if (row["since_us"] or 0) >= normal_s * 1_000_000:
-                yield Finding(level, about, row["text"], row["remedy"])
+                code = f"waits_for_{row['for'].replace('-', '_')}"
+                nodes = (names(status, [node]),) if (node := row.get("node")) else ()
+                yield Diagnosis(level, about, code, row["text"], nodes, {"hint": row["remedy"]})
 
 
 def _rows(rows: object, *fields: str) -> list[Any]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from vsync.health.finding import Finding, fresh_facts, warning
+from vsync.health.finding import Diagnosis, fresh_facts, warning
 from vsync.status.node import Status
 
 __all__ = ["check", "pending_upgrade"]
@@ -14,11 +14,11 @@ _STAGES = ("dev", "a", "b", "rc", None, "post")
 _VERSION = re.compile(r"(\d{1,9}(?:\.\d{1,9})*)(?:\.?(dev|a|b|rc|post)(\d{1,9}))?")
 
 
-def check(status: Status) -> Iterator[Finding]:
+def check(status: Status) -> Iterator[Diagnosis]:
     """Return a finding while the nodes run different versions."""
     if pending := pending_upgrade(status):
         each = (f"{version} at {', '.join(nodes)}" for version, nodes in _by_version(status))
-        yield warning("versions", f"versions differ: {'; '.join(each)}", f"upgrade {pending}, one node at a time")
+        yield warning("versions", "versions_differ", f"versions differ: {'; '.join(each)}", pending=pending)
 
 
 def pending_upgrade(status: Status) -> str:

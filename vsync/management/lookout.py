@@ -8,6 +8,7 @@ from vsync.errors import NotConnected, RequestFailed
 from vsync.management.local_store import LocalStore
 from vsync.management.members import Members
 from vsync.management.own_node import OwnNode
+from vsync.management.sightings import sight_all
 from vsync.status.node import JoinPortRow, Sighting
 
 __all__ = ["Lookout"]
@@ -56,7 +57,7 @@ class Lookout:
         standing, stored = self._node.standing(), self._local.stored
         if stored is None:
             return False
-        seen = self._members.sight(standing.node_list.peers, stored)
+        seen = sight_all(standing.node_list.peers, stored)
         running_apart = [peer for peer in standing.absent if seen.get(peer) == "same"]
         for peer, state in self._members.ask(running_apart, "state").items():
             if not isinstance(state, RequestFailed):  # only a node in a primary view tells its state

@@ -8,13 +8,10 @@ from typing import Any, TypeVar
 
 from vsync.errors import RequestFailed
 from vsync.keystore.contents import KeyStore
-from vsync.keystore.folder import StoredNode
 from vsync.management.calls import call
 from vsync.management.certificates import member_secret, pin_of
 from vsync.management.own_node import OwnNode
-from vsync.management.sightings import sight
 from vsync.node_list import Peer
-from vsync.status.node import Sighting
 
 __all__ = ["Members"]
 
@@ -53,18 +50,6 @@ class Members:
                     return store
         why = troubles[0] if troubles else "no member has it; start the absent nodes"
         raise RequestFailed("unreachable", f"this node lacks the present key store: {why}")
-
-    def sight(self, peers: Iterable[Peer], stored: StoredNode) -> dict[Peer, Sighting]:
-        """Return who answers at the join port of each of these nodes, over any link."""
-
-        def over_any_link(peer: Peer) -> Sighting:
-            for address in peer.addresses:
-                if (seen := sight(address, stored)) not in ("closed", "silent"):
-                    break
-            return seen
-
-        found = self._each(peers, over_any_link)
-        return {peer: seen for peer, seen in found.items() if not isinstance(seen, RequestFailed)}
 
     def _call(self, peer: Peer, verb: str, args: Mapping[str, Any]) -> dict[str, Any]:
         secrets = {pin_of(key): member_secret(key) for key in self._node.keys.accepted}

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import threading
+from collections.abc import Iterable
+
 from vsync.errors import RequestFailed
 from vsync.keystore.folder import StoredNode
 from vsync.management.calls import certificate_at
 from vsync.management.certificates import Roster, is_ahead, pin_of, pin_shown, roster_shown
+from vsync.node_list import Peer
 from vsync.status.node import Sighting
 
-__all__ = ["judge", "sight"]
+__all__ = ["judge", "sight", "sight_all"]
 
 
 def sight(address: str, stored: StoredNode) -> Sighting:
@@ -17,6 +21,25 @@ def sight(address: str, stored: StoredNode) -> Sighting:
         return judge(certificate_at(address), stored)
     except RequestFailed as error:
         return "closed" if isinstance(error.__context__, ConnectionRefusedError) else "silent"
+
+
+def sight_all(peers: Iterable[Peer], stored: StoredNode) -> dict[Peer, Sighting]:
+    """Look at the other nodes in parallel, each over the first link that answers."""
+    others = [peer for peer in peers if peer.node != stored.node]
+    found: dict[Peer, Sighting] = {}
+
+    def look(peer: Peer) -> None:
+        for address in peer.addresses:
+            found[peer] = sight(address, stored)
+            if found[peer] not in ("closed", "silent"):
+                return
+
+    threads = [threading.Thread(target=look, args=(peer,), name="vsync-sight", daemon=True) for peer in others]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    return {peer: found[peer] for peer in others}
 
 
 def judge(certificate: bytes, stored: StoredNode) -> Sighting:

@@ -18,7 +18,7 @@ from vsync.keystore import ports
 from vsync.node_list import NAME, parse_address
 from vsync.transport.address import is_local
 
-__all__ = ["Choice", "checked_name", "choose", "host_name", "is_local", "usual_addresses"]
+__all__ = ["Choice", "checked_name", "choose", "host_name", "is_local", "port_in_use", "usual_addresses"]
 
 _ANYWHERE = ("192.0.2.1", "2001:db8::1")  #: reserved for examples, so only the default route leads there
 _SIOCGIFADDR = 0x8915
@@ -46,6 +46,13 @@ def choose(given: Sequence[str], members: Sequence[str] = (), taken: Collection[
 def usual_addresses() -> list[str]:
     """Return where a former node of this host would have listened without ``--address``."""
     return [host_text(host, ports.FIRST) for _, host in _interfaces()]
+
+
+def port_in_use(address: str, count: int) -> int | None:
+    """Return the first of ``count`` ports from this address on that another program has."""
+    host, first = parse_address(address)
+    errors = ((port, _obstacle(host, [port])) for port in range(first, min(first + count, 65536)))
+    return next((port for port, error in errors if error and error.errno == errno.EADDRINUSE), None)
 
 
 def host_name() -> str:

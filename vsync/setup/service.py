@@ -18,7 +18,7 @@ from vsync.errors import NotConnected, VsyncError
 from vsync.install.system import run
 from vsync.setup.place import Place, writing
 
-__all__ = ["Daemon", "NotReady"]
+__all__ = ["Daemon", "NotReady", "last_line"]
 
 STOP_S = 60.0  #: as in the unit
 LOOK_S = 0.05
@@ -106,7 +106,7 @@ class Daemon:
         """It may have ended because that of an earlier command was faster."""
         if self._child is not None and self._child.poll() is not None and self._pid() is None:
             assert self._place.log is not None
-            said = _last_line(self._place.log)
+            said = last_line(self._place.log)
             why = said.removeprefix("vsyncd: ") if said.startswith("vsyncd: ") else f"read {self._place.log}"
             raise VsyncError(f"vsyncd has ended: {why}; the same command starts it again")
 
@@ -160,7 +160,7 @@ def _open_files(process: Path) -> Iterator[str]:
             yield os.readlink(descriptor)
 
 
-def _last_line(path: Path) -> str:
+def last_line(path: Path) -> str:
     with contextlib.suppress(OSError), path.open("rb") as file:
         file.seek(max(path.stat().st_size - 4096, 0))
         return file.read().decode(errors="replace").strip().rpartition("\n")[2]

@@ -14,6 +14,7 @@ from dlm.table import protocol
 from dlm.table.lockspace_options import Configured, Ownership
 from dlm.table.lockspaces import CREATE, Spaces
 from vsync.helpers.text import as_word, shell_words
+from vsync.status.problem import Problem
 
 __all__ = ["creation", "other_owners", "without_room"]
 
@@ -24,18 +25,19 @@ def creation(configured: Configured, name: str) -> tuple[Any, ...] | None:
     return None if owner is None else (CREATE, *owner, configured.options(name))
 
 
-def other_owners(configured: Configured, spaces: Spaces) -> Iterator[str]:
+def other_owners(configured: Configured, spaces: Spaces) -> Iterator[Problem]:
     """What this node's file says about owners, and is not in force."""
     for name, file in sorted(configured.owners.items()):
         space = spaces.get(name)
         if space and (force := Ownership(space.uid, space.gid, space.permissions, space.value_limit)) != file:
-            yield (
-                f"lockspace {as_word(name)} has {force}, this node's file says {file}: make all files alike, "
-                f"then dlm space release {shell_words(name)} creates it anew"
+            yield Problem(
+                "lockspace_owner_differs",
+                f"lockspace {as_word(name)} has {force}, this node's file says {file}",
+                f"make all files alike, then dlm space release {shell_words(name)} creates it anew",
             )
 
 
-def without_room(configured: Configured, spaces: Spaces) -> Iterator[str]:
+def without_room(configured: Configured, spaces: Spaces) -> Iterator[Problem]:
     """Name the first lockspace of this node's file that a limit keeps out of the table."""
     missing = {name: file.uid for name, file in configured.owners.items() if spaces.get(name) is None}
     owned = Counter(space.uid for space in spaces) if missing else Counter()
@@ -46,8 +48,9 @@ def without_room(configured: Configured, spaces: Spaces) -> Iterator[str]:
             why = f"user {uid} has {protocol.MAX_PER_USER}"
         else:
             continue
-        yield (
-            f"lockspace {as_word(name)} of this node's file is missing, as {why} lockspaces already: "
-            "correct the files, or make room with dlm space release"
+        yield Problem(
+            "lockspace_without_room",
+            f"lockspace {as_word(name)} of this node's file is missing, as {why} lockspaces already",
+            "correct the files, or make room with dlm space release",
         )
         return

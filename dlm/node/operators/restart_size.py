@@ -40,7 +40,8 @@ def _many_locks(sessions: Sessions, keep_us: int) -> ServiceFinding | None:
     cause = f"the clients of this node hold {count} locks, and the limit is {limit}"
     if count <= restart_limits.MAX_KEPT_PER_NODE:
         keep_ms = 1000 * math.ceil(count / restart_limits.RESUMED_PER_S)
-        return _warning(f"{cause} with this keep time", f"vsync config set timing.keep_ms={keep_ms}")
+        command = f"vsync config set timing.keep_ms={keep_ms}"
+        return {**_warning(f"{cause} with this keep time", command), "command": command}
     return _warning(cause, "end some programs before a restart, or move them to other nodes")
 
 
@@ -58,4 +59,5 @@ def _held(session: Session) -> int:
 
 
 def _warning(cause: str, remedy: str) -> ServiceFinding:
-    return {"level": "warning", "cause": f"a restart may lose locks: {cause}", "check": "locks", "remedy": remedy}
+    cause = f"a restart may lose locks: {cause}"
+    return {"level": "warning", "code": "restart_too_large", "cause": cause, "check": "locks", "remedy": remedy}

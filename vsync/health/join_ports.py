@@ -1,0 +1,88 @@
+"""Checks of who answers at the join ports of the other nodes. Only a managed node knows that."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from vsync.health.finding import Diagnosis, critical, is_primary, names, quorum_code, warning
+from vsync.node_list import parse_address
+from vsync.status.node import NodeRow, Sighting, Status
+
+__all__ = ["check", "explained_nodes", "sightings"]
+
+_JOIN_PORT = 3  #: its distance from the ring's port
+_NO_ANSWER = ("closed", "silent")
+
+
+def sightings(status: Status) -> dict[int, Sighting]:
+    """Return by node who answers at its join port."""
+    store = status.get("key_store")
+    return {row["node"]: row["seen"] for row in store.get("join_ports", ())} if store else {}
+
+
+def explained_nodes(status: Status) -> set[int]:
+    """Return the absent nodes that get a finding here, and need no other."""
+    seen = sightings(status)
+    return {row["id"] for row in status["nodes"] if row["id"] in seen and _absent(status, row, seen[row["id"]])}
+
+
+def check(status: Status) -> Iterator[Diagnosis]:
+    """Return the diagnoses."""
+    seen = sightings(status)
+    for row in (row for row in status["nodes"] if row["id"] in seen):
+        if row["member"] and seen[row["id"]] in _NO_ANSWER:
+            port = _first_port(row) + _JOIN_PORT
+            cause = (
+                f"the join port {port} of {row['name']} does not answer, so no key can change and no host can join"
+            )
+            yield warning("keys", "join_port_closed", cause, row["name"], port=port)
+        elif found := _absent(status, row, seen[row["id"]]):
+            yield found
+
+
+def _absent(status: Status, row: NodeRow, seen: Sighting) -> Diagnosis | None:
+    me, name = status["node"]["name"], row["name"]
+    if row["member"]:
+        return None
+    if seen == "foreign":
+        cause = f"a node of another cluster runs at the address of {name}, so both can grant the same lock"
+        return critical("refused", "foreign_cluster", cause, name, removable={name: row["votes"]})
+    if seen == "behind":
+        return warning("keys", "missed_key", f"{name} is absent: it has missed a change of the cluster key", name)
+    if seen in ("removed", "replaced"):
+        effect = "is in a second primary view" if is_primary(status) else "grants no locks"
+        event = "removed from the cluster" if seen == "removed" else "replaced by another machine"
+        return critical("quorum", seen, f"{me} was {event}, and {effect}", member=name)
+    if seen in ("primary", "ahead") and is_primary(status):
+        return _second_primary(status)
+    if seen == "ahead":
+        cause = f"this node has missed a change of the cluster key, which {name} has made"
+        return critical("keys", "missed_key", cause, me, member=name)
+    if seen in ("same", "primary") and _is_unheard(status, row["id"]):
+        first = _first_port(row)
+        is_udp = status["transport"]["name"] == "udp"
+        ports = f"UDP ports {first} and {first + 1}" if is_udp else f"TCP port {first}"
+        cause = f"absent: {name} runs and answers at its join port, but the ring's traffic does not get through"
+        return warning("members", "ring_port_closed", cause, name, ports=ports)
+    return None
+
+
+def _second_primary(status: Status) -> Diagnosis:
+    """The side that rests on an override, or has the older key, has to yield."""
+    seen = sightings(status)
+    others = [node for node, sighting in seen.items() if sighting in ("primary", "ahead")]
+    here = [row["id"] for row in status["nodes"] if row["member"]]
+    this_side_yields = quorum_code(status) == "overridden" or "ahead" in seen.values()
+    cause = f"there are two primary views, which can grant the same lock: {names(status, here)}, and "
+    yielding = (names(status, [node]) for node in (here if this_side_yields else others))
+    return critical("quorum", "second_primary", cause + names(status, others), *yielding)
+
+
+def _is_unheard(status: Status, node: int) -> bool:
+    """True if frames are lost in at least one direction, and not refused or kept out on purpose."""
+    causes = {row["id"]: row["cause"] for row in status.get("absent", ())}
+    return causes.get(node) not in ("refused", "apart", "disk_hung")
+
+
+def _first_port(row: NodeRow) -> int:
+    return parse_address(row["address"].partition(", ")[0])[1]

@@ -1,0 +1,359 @@
+"""The one place that chooses remedies: by the code of a diagnosis and the kind of cluster.
+
+A code that is not listed here gets the hint that came with it: from a service, or from a daemon of a later release.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+
+from vsync.health.finding import Diagnosis, Finding
+from vsync.health.steps import ANY_MEMBER, Site, Step, as_text, only_if
+
+__all__ = ["CODES", "with_remedy"]
+
+_REPAIR_PATH = "repair what the finding about paths names"
+
+#: Remedies of one step by hand: its action and its words. They may name ``nodes``, ``log`` and the details.
+_BY_HAND = {
+    "absent_cut": ("wait", "repair the broken path; the nodes then join by themselves"),
+    "absent_disk_hung": ("repair_disk", "repair the disk of the state directory on {nodes}"),
+    "absent_lossy": ("wait", f"{_REPAIR_PATH}; the nodes then join by themselves"),
+    "absent_apart": ("wait", "wait a moment; if it lasts, run vsync check on {nodes}"),
+    "absent_refused": ("look", "correct the side that differs from the rest, and restart it"),
+    "absent_from_group": (
+        "look",
+        "run vsync check on {nodes}; if vsyncd runs there, compare the names of the cluster",
+    ),
+    "address_unusable": ("repair_network", "correct the address, or repair the name server or the route"),
+    "bad_frame": ("look", "correct the configuration of the sender, or stop it"),
+    "clock_differs": ("set_clock", "synchronize the clocks (timedatectl); leases do not depend on them"),
+    "corosync_timers": ("look", "raise the timers as shown, or lower those of corosync"),
+    "corosync_unusable": ("look", "read its log (journalctl -u corosync), or restart it"),
+    "daemon_too_old": ("upgrade", "upgrade and restart it"),
+    "descriptors_short": (
+        "look",
+        "raise LimitNOFILE of vsyncd on {nodes}, or end programs that leak connections (ss -xp)",
+    ),
+    "disk_full": ("free_space", "free space on {nodes}: vsyncd cannot start without it"),
+    "disk_hung": ("repair_disk", "repair that disk or its mount (dmesg on {nodes})"),
+    "disk_slow": ("look", "move state_dir to a disk that is faster or less busy"),
+    "dropped_out": ("look", "read the log of {nodes} ({log}), and check the programs that held locks there"),
+    "file_not_applied": ("edit_file", "undo them, or on {nodes}: {how}"),
+    "join_port_closed": ("open_port", "open TCP port {port} of {nodes} for all nodes and for hosts that join"),
+    "join_port_unusable": ("free_port", "stop the program that has that port (ss -ltnp); vsyncd then opens it"),
+    "key_list_unusable": ("edit_file", "copy it from another node"),
+    "key_lists_differ": ("edit_file", "copy the newest list to all nodes (vsync clients ls shows its fingerprint)"),
+    "key_store_unwritable": ("repair_disk", "make the state directory of {nodes} writable, and free space there"),
+    "link_down": ("repair_network", "check cable, interface and switch port of link {link} at {nodes}"),
+    "no_quorum_here": ("wait", "see the other finding about this host"),
+    "no_quorum_lossy": ("wait", _REPAIR_PATH),
+    "no_view": ("wait", "wait a moment; if it lasts, read the log ({log})"),
+    "node_lists_differ": ("edit_file", "give all files the same [[nodes]], and restart those that were changed"),
+    "not_joined": ("wait", "restore contact with {nodes}"),
+    "packet_loss": ("repair_network", "check cable, interface and switch port of {where} (ip -s link)"),
+    "path_broken": ("repair_network", "repair the path between {ends}: firewall, route or switch"),
+    "path_one_way": ("repair_network", "repair the path from {senders} to {nodes}: firewall, route or ARP entry"),
+    "paused": ("look", "look on {nodes} for overload, swapping, a CPU quota or a paused machine"),
+    "remote_off": ("edit_file", "choose another policy, or remove [remote]"),
+    "ring_port_closed": ("open_port", "open {ports} between {nodes} and the other nodes, in both directions"),
+    "ring_unstable": ("look", "look for pauses and loss in vsync status; or raise token_ms and lease_ms"),
+    "ring_unstable_lossy": ("wait", _REPAIR_PATH),
+    "versions_differ": ("upgrade", "upgrade {pending}, one node at a time"),
+}
+
+#: What keeps a daemon from running, in the same form. Its start follows.
+_BEFORE_START = {
+    "absent_died": ("look", "read why it ended ({log})"),
+    "absent_failed": ("look", "remove that cause"),
+    "disk_failed": ("repair_disk", "repair that disk (dmesg on {nodes})"),
+    "start_bad_file": ("edit_file", "correct that in {config}"),
+    "start_disk_full": ("free_space", "free space on the disk of {state_dir}"),
+    "start_disk_read_only": ("repair_disk", "repair the disk of {state_dir} (dmesg), and mount it for writing"),
+    "start_no_access": ("repair_disk", "give the daemon's user access to that path"),
+    "start_port_in_use": ("free_port", "stop the program that has port {port} (ss -ltunp)"),
+}
+
+_Remedy = Callable[[Diagnosis, Site], list[Step]]
+_PROCEDURES: dict[str, _Remedy] = {}
+
+
+def with_remedy(found: Diagnosis, site: Site) -> Finding:
+    """Return the finding for a diagnosis."""
+    if witness := found.details.get("member"):
+        site = replace(site, member=witness)
+    if found.code in _BY_HAND:
+        steps = [_by_hand(*_BY_HAND[found.code], found, site)]
+    else:
+        steps = _PROCEDURES.get(found.code, _as_reported)(found, site)
+    return Finding(found.level, found.check, found.cause, as_text(steps), found.code, tuple(steps))
+
+
+def _remedy_of(*codes: str) -> Callable[[_Remedy], _Remedy]:
+    def register(remedy: _Remedy) -> _Remedy:
+        _PROCEDURES.update(dict.fromkeys(codes, remedy))
+        return remedy
+
+    return register
+
+
+def _by_hand(action: str, words: str, found: Diagnosis, site: Site) -> Step:
+    text = words.format(nodes=found.names, log=site.log(found.node), **found.details)
+    return Step(action, text, found.node if len(found.nodes) == 1 else "")
+
+
+def _as_reported(found: Diagnosis, site: Site) -> list[Step]:
+    if command := found.details.get("command"):
+        return [site.at_daemon(site.node, command)]
+    return [Step("look", found.details.get("hint") or f"read the log ({site.log()})")]
+
+
+# -- parts of several remedies
+
+
+def _join(site: Site, host: str, name: str, replaces: bool) -> list[Step]:
+    """An empty ``name`` is not known."""
+    invite = f"vsync invite --replace {name or 'NODE'}" if replaces else "vsync invite"
+    purpose = "with the name that vsync nodes shows for this host" if replaces and not name else ""
+    join = f"vsync join INVITATION --name {name}" if name else "vsync join INVITATION"
+    return [site.at_daemon(site.member, invite, purpose), site.on_host(host, join)]
+
+
+def _clear(site: Site, host: str) -> Step:
+    return site.on_host(host, "vsync leave --force")
+
+
+def _if_gone(found: Diagnosis, steps: Iterable[Step]) -> list[Step]:
+    return only_if("gone", f"if {found.names} {'are' if len(found.nodes) > 1 else 'is'} gone for good", steps)
+
+
+def _removals(found: Diagnosis, site: Site) -> list[Step]:
+    """One change moves one vote, and the last voter cannot be removed."""
+    commands = [f"vsync nodes set {site.node} --votes 1"] if found.details.get("needs_vote") else []
+    for name, votes in found.details.get("removable", {}).items():
+        commands += [f"vsync nodes set {name} --votes {fewer}" for fewer in range(min(votes, 10) - 1, 0, -1)]
+        commands.append(f"vsync nodes remove {name}")
+    return [site.at_daemon(site.node, command) for command in commands]
+
+
+# -- daemons that do not run
+
+
+@_remedy_of("absent_left", "absent_not_running", "stopped", *_BEFORE_START)
+def _start(found: Diagnosis, site: Site) -> list[Step]:
+    first = [_by_hand(*_BEFORE_START[found.code], found, site)] if found.code in _BEFORE_START else []
+    starts = [site.daemon("start", name) for name in found.nodes or [site.node]]
+    return [*first, *starts, *_if_gone(found, _removals(found, site))]
+
+
+@_remedy_of("daemon_not_running")
+def _not_there(found: Diagnosis, site: Site) -> list[Step]:
+    elsewhere = only_if("elsewhere", "if it runs", [Step("look", "set VSYNC_URL or --url to its socket")])
+    return [Step("look", f"read why it ended ({site.log()})"), site.daemon("start", ""), *elsewhere]
+
+
+@_remedy_of("socket_missing")
+def _restart(found: Diagnosis, site: Site) -> list[Step]:
+    return [
+        Step("wait", "wait a moment; if it lasts, restart it"),
+        site.daemon("stop", ""),
+        site.daemon("start", ""),
+    ]
+
+
+@_remedy_of("absent_silent")
+def _silent(found: Diagnosis, site: Site) -> list[Step]:
+    steps = [Step("power_on", f"if the host of {name} is down, switch it on", name) for name in found.nodes]
+    steps += [Step("repair_network", f"run vsync check on {found.names}; if vsyncd runs there, repair the network")]
+    return steps + _if_gone(found, _removals(found, site))
+
+
+@_remedy_of("next_start_fails")
+def _next_start(found: Diagnosis, site: Site) -> list[Step]:
+    command = "vsync check" if site.directory else "vsyncd --check-config"
+    return [Step("edit_file", f"run {command} on {found.node}, and correct what it names", found.node)]
+
+
+@_remedy_of("file_unusable")
+def _correct_file(found: Diagnosis, site: Site) -> list[Step]:
+    return [_by_hand(*_BEFORE_START["start_bad_file"], found, site)]
+
+
+# -- the quorum
+
+
+@_remedy_of("no_quorum", "waits_for_all")
+def _no_quorum(found: Diagnosis, site: Site) -> list[Step]:
+    if not found.nodes:
+        return [Step("look", "docs/quorum.md explains this result")]
+    steps = [Step("wait", f"restore contact with {found.names}")]
+    if found.details.get("removable"):
+        keep_off = Step("keep_off", "make sure that they are off and stay off, or locks can have two holders")
+        override = site.at_daemon(site.node, "vsync bootstrap --override")
+        steps += _if_gone(found, [keep_off, override, *_removals(found, site)])
+    return steps
+
+
+@_remedy_of("overridden")
+def _overridden(found: Diagnosis, site: Site) -> list[Step]:
+    keep_off = Step("keep_off", f"keep {found.names} off until the network to this node works")
+    return [keep_off, *_if_gone(found, _removals(found, site))]
+
+
+@_remedy_of("second_primary")
+def _second_primary(found: Diagnosis, site: Site) -> list[Step]:
+    """``nodes`` are the side that has to yield."""
+    return [
+        *(site.daemon("stop", name) for name in found.nodes),
+        Step("repair_network", "repair the network between both sides, and check the data that the locks protect"),
+        *(site.daemon("start", name) for name in found.nodes),
+    ]
+
+
+# -- hosts with a past
+
+
+@_remedy_of("removed", "replaced", "cloned", "unlisted")
+def _outside(found: Diagnosis, site: Site) -> list[Step]:
+    """The name of a replaced or cloned node belongs to another machine, so the steps must not name it."""
+    host = found.details.get("address", "")
+    if not site.managed:
+        return _add_by_hand(found, site, host)
+    if host or found.code in ("replaced", "cloned"):
+        again = [_clear(site, host), *_join(site, host, "", replaces=False)]
+        return [_clear(site, host), *only_if("wanted", "if that machine is to be a further node", again)]
+    unwanted = only_if("unwanted", "if it is to stay out", [_clear(site, host)])
+    return [_clear(site, host), *_join(site, host, site.node, replaces=False), *unwanted]
+
+
+def _add_by_hand(found: Diagnosis, site: Site, host: str) -> list[Step]:
+    arguments = found.details.get("as_node")
+    if not arguments or found.code == "replaced":
+        return _as_reported(found, site)
+    unwanted = only_if("unwanted", "if it is to stay out", [site.daemon("stop", host)])
+    return [site.at_daemon(site.member, f"vsync nodes add {arguments}"), *unwanted]
+
+
+@_remedy_of("missed_key")
+def _missed_key(found: Diagnosis, site: Site) -> list[Step]:
+    return _join(site, found.node, found.node, replaces=True)
+
+
+@_remedy_of("foreign_cluster")
+def _foreign_cluster(found: Diagnosis, site: Site) -> list[Step]:
+    """Without a quorum this side cannot invite, and may be what is left of a cluster that was restored."""
+    name = found.node
+    if site.member == site.node:
+        keep = only_if("gone", "if that host is to stay in the other cluster", _removals(found, site))
+        return [_clear(site, name), *_join(site, name, name, replaces=True), *keep]
+    change_sides = [_clear(site, ""), *_join(replace(site, member=name), "", site.node, replaces=False)]
+    return [
+        *only_if("wanted", "if this cluster is the right one", [_clear(site, name)]),
+        *only_if("unwanted", "if the other one is", change_sides),
+    ]
+
+
+@_remedy_of("called_by_other_cluster")
+def _called(found: Diagnosis, site: Site) -> list[Step]:
+    rejoin = [_clear(site, ""), *_join(replace(site, member=ANY_MEMBER), "", "", replaces=True)]
+    look = Step("look", "run vsync check on the hosts of the cluster that had a node at this address")
+    return [look, *only_if("unwanted", "if this host belongs to that cluster", rejoin)]
+
+
+@_remedy_of("disk_lost", "disk_damaged", "files_deleted", "setup_unfinished", "not_a_node")
+def _without_state(found: Diagnosis, site: Site) -> list[Step]:
+    if not site.managed:
+        remove = Step("edit_file", f"delete {found.details['state_dir']}; the node then starts with an empty disk")
+        return [remove, site.daemon("start", "")]
+    steps = [site.daemon("stop", "")] if found.code == "files_deleted" else []
+    if found.code == "disk_damaged":
+        steps.append(_clear(site, ""))
+    site = replace(site, member=found.details.get("member") or ANY_MEMBER)
+    as_new = only_if("new", "if the cluster has no node for this host", steps + _join(site, "", "", replaces=False))
+    restore = only_if("all_lost", "if no node has its disk", [*steps, site.on_host("", "vsync restore FILE")])
+    if found.details.get("only_node"):
+        return as_new + restore
+    rejoin = steps + _join(site, "", site.node, replaces=True)
+    if found.code == "disk_lost":
+        mount = [Step("repair_disk", "mount it"), site.daemon("start", "")]
+        return rejoin + only_if("unmounted", "if the disk is intact", mount) + restore
+    return rejoin + as_new if found.code == "not_a_node" else rejoin
+
+
+@_remedy_of("init_unfinished")
+def _finish_init(found: Diagnosis, site: Site) -> list[Step]:
+    return [site.on_host("", "vsync init")]
+
+
+@_remedy_of("address_lost")
+def _address_lost(found: Diagnosis, site: Site) -> list[Step]:
+    me, everyone = site.node, found.details.get("everyone", ())
+    steps = [Step("restore_address", "give it that address again (ip address)", me)]
+    steps += [site.daemon("start", me)] if found.details.get("stopped") else []
+    if site.managed:
+        move = [site.on_host(me, "vsync move" + " --address ADDRESS" * found.details.get("links", 1))]
+    else:
+        move = [
+            site.daemon("stop", me),
+            site.at_daemon(ANY_MEMBER, f"vsync nodes set {me} --address ADDRESS"),
+            Step("edit_file", "paste what vsync nodes export prints into all files"),
+            site.daemon("start", me),
+        ]
+    steps += only_if("moved", "if it is to keep its new address", move)
+    if site.managed and len(everyone) > 1:
+        command = f"vsync move {' '.join(f'{name}=ADDRESS' for name in everyone)}"
+        moves = [site.on_host(name, command) for name in everyone]
+        steps += only_if("all_moved", "if all hosts have new addresses", moves)
+    return steps
+
+
+# -- keys, settings and locks
+
+
+@_remedy_of("key_change_unfinished")
+def _finish_key_change(found: Diagnosis, site: Site) -> list[Step]:
+    if site.managed:
+        return [site.at_daemon(site.member, "vsync keys rotate")]
+    return [Step("edit_file", "finish the change of the key: see vsync keys show")]
+
+
+@_remedy_of("setting_differs")
+def _setting(found: Diagnosis, site: Site) -> list[Step]:
+    for_all = site.at_daemon(site.member, f"vsync config set {found.details['setting']}")
+    correct = Step("edit_file", "correct the file and restart vsyncd there", found.node)
+    return [correct, *only_if("wanted", "if all nodes are to use that value", [for_all])]
+
+
+@_remedy_of("small_packets_only")
+def _mtu(found: Diagnosis, site: Site) -> list[Step]:
+    text = f"give the switch ports and tunnels between {found.details['ends']} the MTU of the hosts"
+    text += "; or set [cluster] mtu to the smallest one" if found.details["udp"] else ""
+    return [Step("repair_network", text)]
+
+
+@_remedy_of("draining", "waits_for_draining")
+def _draining(found: Diagnosis, site: Site) -> list[Step]:
+    name = found.node or site.node
+    undo = only_if("unwanted", "if no restart is planned", [site.at_daemon(name, "vsync drain --undo")])
+    return [site.daemon("stop", name), site.daemon("start", name), *undo]
+
+
+@_remedy_of("waits_for_fencing")
+def _fencing(found: Diagnosis, site: Site) -> list[Step]:
+    if not found.node:
+        return _as_reported(found, site)
+    agent = f"wait for the agent in [dlm.fencing.{found.node}]; if it is missing or fails, configure or repair it"
+    confirm = site.at_daemon(site.node, f"dlm fence-ack {found.node}")
+    return [Step("wait", agent), *only_if("down", f"if {found.node} is certainly down", [confirm])]
+
+
+@_remedy_of("long_wait")
+def _long_wait(found: Diagnosis, site: Site) -> list[Step]:
+    if "lock" not in found.details:
+        return [site.at_daemon(site.node, f"dlm ls --waiting --space {found.details['space']}", "to see for whom")]
+    take = site.at_daemon(site.node, f"dlm break {found.details['lock']}")
+    return [Step("look", "if that process is stuck, end it"), *only_if("stuck", "if it cannot be ended", [take])]
+
+
+CODES = frozenset((*_BY_HAND, *_PROCEDURES))  #: those that have a remedy here

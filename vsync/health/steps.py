@@ -1,0 +1,102 @@
+"""The steps of a remedy, and how a command is written for one kind of cluster."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from itertools import groupby
+
+from vsync.status.node import Status
+
+__all__ = ["ANY_MEMBER", "Site", "Step", "alternatives", "as_text", "only_if"]
+
+ANY_MEMBER = "a member"  #: the host of a step if no member is known by name
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """One thing to do: a command, or work by hand."""
+
+    action: str  #: ``run``, or the kind of work
+    text: str = ""  #: the work in words; for a command perhaps its purpose
+    host: str = ""  #: the name or address of a node, or ``ANY_MEMBER``; empty for the host that was checked
+    command: str = ""
+    when: str = ""  #: the code of a condition that only the operator can judge; empty for the ordinary way
+    condition: str = ""  #: that condition in words
+
+    @property
+    def lead(self) -> str:
+        """The words before the command, or all of them if there is none."""
+        if not self.command:
+            return self.text
+        place = f"on {self.host}:" if self.host else "on this host:"
+        return f"{self.text}, {place}" if self.text else place
+
+    def __str__(self) -> str:
+        return f"{self.lead} {self.command}".rstrip()
+
+
+def only_if(when: str, condition: str, steps: Iterable[Step]) -> list[Step]:
+    """Return the steps as an alternative to the ordinary way."""
+    return [replace(step, when=when, condition=condition) for step in steps]
+
+
+def alternatives(steps: Iterable[Step]) -> list[tuple[str, list[Step]]]:
+    """Return the steps by their condition."""
+    return [(condition, list(group)) for condition, group in groupby(steps, lambda step: step.condition)]
+
+
+def as_text(steps: Iterable[Step]) -> str:
+    """Return a remedy in one line."""
+    ways = ((condition, "; ".join(map(str, group))) for condition, group in alternatives(steps))
+    return "; or ".join(f"{condition}: {way}" if condition else way for condition, way in ways)
+
+
+@dataclass(frozen=True, slots=True)
+class Site:
+    """The kind of cluster, as seen from one host. The other hosts are assumed to be set up alike."""
+
+    managed: bool = False
+    systemd: bool = False
+    directory: str = ""  #: ``--dir`` of this host
+    needs_url: bool = False  #: commands do not find the daemon in that directory by themselves
+    node: str = ""  #: the name of this host's node, if it is known
+    member: str = ANY_MEMBER  #: where a command that needs the quorum can run
+
+    @classmethod
+    def of(cls, status: Status) -> Site:
+        """Return what the status tells. The path of the state directory shows how a managed node was set up."""
+        managed, name, state_dir = "key_store" in status, status["node"]["name"], status.get("state_dir") or ""
+        parent, _, last = state_dir.rpartition("/")
+        return cls(
+            managed,
+            systemd=managed and parent == "/var/lib/vsync" and last != "state",
+            directory=parent if managed and last == "state" else "",
+            node=name,
+            member=name if status["view"] and status["view"]["primary"] else ANY_MEMBER,
+        )
+
+    def on_host(self, host: str, command: str, text: str = "") -> Step:
+        """Return a command that acts on the files of a host."""
+        return Step("run", text, host, f"{command} --dir {self._directory(host)}" if self.directory else command)
+
+    def at_daemon(self, host: str, command: str, text: str = "") -> Step:
+        """Return a command that talks to the daemon of a host."""
+        variable = f"VSYNC_URL={self._directory(host)}/vsyncd.sock " if self.needs_url else ""
+        return Step("run", text, host, variable + command)
+
+    def daemon(self, verb: str, host: str) -> Step:
+        """Return how to ``start`` or ``stop`` the daemon of a host."""
+        if self.directory or (self.systemd and self.managed):
+            return self.on_host(host, f"vsync {verb}")
+        if self.systemd:
+            return Step("run", "", host, f"systemctl {verb} vsyncd")
+        return Step(verb, f"{verb} vsyncd on {host or 'this host'}", host)
+
+    def log(self, host: str = "") -> str:
+        """Return where the log of a host is."""
+        return f"{self._directory(host)}/vsyncd.log" if self.directory else "journalctl -u vsyncd"
+
+    def _directory(self, host: str) -> str:
+        return shlex.quote(self.directory) if host in ("", self.node) else "DIR"

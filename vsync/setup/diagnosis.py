@@ -1,0 +1,103 @@
+"""What the files of this host tell ``vsync check``: why its daemon does not run, or must not."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TypeVar
+
+from vsync.config.file import DEFAULT_SOCKET
+from vsync.errors import VsyncError
+from vsync.health.finding import Diagnosis, Finding, fresh_facts, is_primary
+from vsync.health.remedies import with_remedy
+from vsync.health.steps import Site
+from vsync.helpers.url import parse
+from vsync.ipc.socket_channel import url_of
+from vsync.setup.place import Place
+from vsync.status.node import Status
+
+__all__ = ["LocalHost"]
+
+PATIENCE_S = 8.0  #: for the disk and the other nodes; monitoring systems end a plugin after 10 s
+
+_T = TypeVar("_T")
+
+
+@dataclass(frozen=True, slots=True)
+class LocalHost:
+    """The daemon that is checked. ``place`` is ``None`` if its files are unknown or on another host."""
+
+    url: str
+    place: Place | None = None
+    systemd: bool = False
+
+    @classmethod
+    def find(cls, url: str | None, folder: str | None) -> LocalHost:
+        """Find the files by ``--dir``, or else by the socket. Raises ``VsyncError``."""
+        if folder is not None:
+            place = Place.of(folder)
+            return cls(str((_in_time(place.configured) or place).socket), place)
+        url = url_of(url)
+        address = parse(url)
+        socket = Path() if address.hosts else Path(address.path)
+        systemd = socket == DEFAULT_SOCKET and os.path.isdir("/run/systemd/system")
+        with contextlib.suppress(VsyncError):  # this user is not root, or the path cannot be a --dir
+            if systemd:
+                return cls(url, Place.of(None), systemd)
+            place = Place.of(str(socket.parent))
+            has_files = any(path and os.path.exists(path) for path in (place.config, place.log))
+            if socket.name == place.socket.name and has_files:
+                return cls(url, place)
+        return cls(url, None, systemd)
+
+    def site(self, told: Site) -> Site:
+        """Return ``told`` with what this host shows about how its daemon is run."""
+        if self.systemd:
+            return replace(told, systemd=True, directory="")
+        if self.place is None:
+            return told
+        is_default = url_of(None).removeprefix("unix://") == self.url.removeprefix("unix://")
+        return replace(told, systemd=False, directory=str(self.place.config.parent), needs_url=not is_default)
+
+    def why_not_running(self) -> Finding | None:
+        """Return why there is no daemon, if this user can find that out."""
+        if (place := self.place) is None:
+            return None
+        from vsync.setup.faults import of_stopped_node  # loads TLS, which a healthy node does not need
+
+        found = _in_time(lambda: of_stopped_node(place))
+        return found and with_remedy(found[0], self.site(found[1]))
+
+    def beside_daemon(self, status: Status) -> list[Diagnosis]:
+        """Return what the running daemon cannot know, or does not tell every user."""
+        own = [row for row in fresh_facts(status) if row["local"]]
+        has_address_trouble = any(map(status.get("transport", {}).get, ("warnings", "lost_addresses")))
+        is_well = is_primary(status) and not has_address_trouble and not any(row.get("start_fails") for row in own)
+        if (place := self.place) is None or is_well:
+            return []
+        from vsync.setup.faults import of_running_node
+
+        found = _in_time(lambda: of_running_node(place, status))
+        return [found] if found else []
+
+
+def _in_time(look: Callable[[], _T]) -> _T | None:
+    """Return the result, or ``None`` if the files cannot be read or their disk hangs."""
+    result: Future[_T] = Future()
+
+    def run() -> None:
+        try:
+            result.set_result(look())
+        except Exception as error:  # noqa: BLE001 - the caller's thread raises it
+            result.set_exception(error)
+
+    threading.Thread(target=run, name="vsync-check", daemon=True).start()
+    try:
+        return result.result(PATIENCE_S)
+    except (VsyncError, OSError):
+        return None

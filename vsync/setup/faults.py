@@ -1,0 +1,195 @@
+"""Finds the fault of a host in its files, its disk, its ports and its state in the life cycle."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from vsync.config.file import Settings, load
+from vsync.config.plugins import load_services
+from vsync.config_check import start_obstacles
+from vsync.errors import ConfigError, StateDirectoryError
+from vsync.health.finding import Diagnosis, critical, warning
+from vsync.health.steps import Site
+from vsync.keystore import ports
+from vsync.lifecycle import HostState
+from vsync.management.sightings import sight_all
+from vsync.runtime.state_directory import StateReader
+from vsync.setup.addresses import is_local, port_in_use
+from vsync.setup.former import node_of_file
+from vsync.setup.place import Place
+from vsync.setup.service import Daemon, last_line
+from vsync.setup.survey import Host, survey
+from vsync.status.node import Status
+
+__all__ = ["of_running_node", "of_stopped_node"]
+
+_CANNOT_START = "vsyncd cannot start"
+
+#: The states that need more than a start: the code, and the cause with the names of ``lifecycle.Names``.
+_STATES = {
+    HostState.NEW: ("not_a_node", "this host is not a node: {config} does not exist"),
+    HostState.INITIALIZING: ("init_unfinished", "the creation of cluster {cluster} was interrupted"),
+    HostState.JOINING: ("setup_unfinished", "{config} is missing: it was deleted, or a join was interrupted"),
+    HostState.REMOVED: ("removed", "{node} was removed from the cluster"),
+    HostState.REPLACED: ("replaced", "{node} was replaced by another machine"),
+    HostState.WIPED: ("disk_lost", "this node has lost its disk, or it is not mounted: {state_dir} has no keys"),
+    HostState.CLONED: ("cloned", "this host is a clone: it has the files of {node}, which runs on another host"),
+    HostState.RENUMBERED: ("address_lost", "this host no longer has the address {address} of node {node}"),
+}
+
+
+def of_stopped_node(place: Place) -> tuple[Diagnosis, Site]:
+    """Return why the daemon does not run, and the kind of cluster. Raises ``OSError`` if this user may not look."""
+    _check_access(place.config)
+    try:
+        place = place.configured()
+        _check_access(place.state_dir)
+        site = Site(managed=node_of_file(place) is None)
+    except ConfigError as error:
+        return _bad_file(place, error), Site(managed=True)
+    if found := _disk_fault(place.state_dir):
+        return found, site
+    try:
+        host = survey(place)
+    except ConfigError as error:
+        return _bad_file(place, error), site
+    except StateDirectoryError:
+        return _damaged(place, f"the key store in {place.state_dir} is damaged"), Site(managed=True)
+    is_named = host.stored is not None or host.state is HostState.HAND_WRITTEN
+    site = Site(managed=host.state is not HostState.HAND_WRITTEN, node=host.names.node if is_named else "")
+    return _state_fault(host, stopped=True) or _start_fault(place, host) or _shut_out(host) or _ended(place), site
+
+
+def of_running_node(place: Place, status: Status) -> Diagnosis | None:
+    """Return what is wrong with the files of a running daemon. Raises ``OSError`` if this user may not look."""
+    _check_access(place.config)
+    try:
+        place = place.configured()
+        _check_access(place.state_dir)
+        if str(place.state_dir) != status.get("state_dir"):
+            return None  # the daemon was started with other files
+        if "key_store" in status and (found := _managed_fault(place, status)):
+            return found
+        _load(place, status["node"]["name"])
+    except ConfigError as error:
+        return warning("configuration", "file_unusable", f"the next start would fail: {error}", config=place.config)
+    return None
+
+
+def _managed_fault(place: Place, status: Status) -> Diagnosis | None:
+    others = [row["name"] for row in status["nodes"] if row["member"] and not row["local"]]
+    details = {"only_node": len(status["nodes"]) == 1, "member": others[0] if others else ""}
+    try:
+        stored = place.stored()
+    except StateDirectoryError:
+        return _damaged(place, f"the key store in {place.state_dir} is damaged", **details)
+    if stored is None or not Daemon(place).is_running():
+        cause = f"vsyncd (process {status['pid']}) still runs, although its files in {place.state_dir} were deleted"
+        return critical("daemon", "files_deleted", cause, **details)
+    return None if any(map(is_local, stored.own.addresses)) else _state_fault(survey(place), stopped=False)
+
+
+def _check_access(path: Path) -> None:
+    """A file that this user may not read must not be taken for a lost or damaged one."""
+    if path.exists() and not os.access(path, os.R_OK, effective_ids=True):
+        raise PermissionError(path)
+
+
+def _disk_fault(state_dir: Path) -> Diagnosis | None:
+    disk = os.statvfs(next(path for path in (state_dir, *state_dir.parents) if path.exists()))
+    which = f"{_CANNOT_START}: the disk of {state_dir}"
+    if disk.f_flag & os.ST_RDONLY:
+        return critical("daemon", "start_disk_read_only", f"{which} is read-only", state_dir=state_dir)
+    lacks_blocks, lacks_inodes = disk.f_blocks and not disk.f_bavail, disk.f_files and not disk.f_favail
+    if lacks_blocks or lacks_inodes:
+        return critical("daemon", "start_disk_full", f"{which} is full", state_dir=state_dir)
+    return None
+
+
+def _state_fault(host: Host, stopped: bool) -> Diagnosis | None:
+    if host.state not in _STATES:
+        return None
+    code, cause = _STATES[host.state]
+    peers = host.stored.node_list.peers if host.stored else ()
+    return critical(
+        "daemon",
+        code,
+        cause.format(**host.names._asdict()),
+        member=_a_member(host),
+        stopped=stopped,
+        links=len(peers[0].addresses) if peers else 1,
+        everyone=[] if host.answers else [peer.name for peer in peers],
+    )
+
+
+def _start_fault(place: Place, host: Host) -> Diagnosis | None:
+    """Go through what the start does, in its order."""
+    details = {"member": _a_member(host), "only_node": host.is_only_node}
+    if not place.config.exists():
+        code = "init_unfinished" if host.is_only_node else "setup_unfinished"
+        return critical("daemon", code, f"{_CANNOT_START}: {place.config} is missing", **details)
+    if Daemon(place).is_running():
+        cause = f"vsyncd runs, but not at {place.socket}: it is starting or stopping, or the socket was deleted"
+        return critical("daemon", "socket_missing", cause)
+    try:
+        settings = _load(place)
+        StateReader(place.state_dir, settings.cluster.cluster, settings.cluster.node).check()
+        obstacles = start_obstacles(str(place.config), settings)
+    except ConfigError as error:
+        return _bad_file(place, error)
+    except StateDirectoryError:
+        return _damaged(place, f"the files in {place.state_dir} are damaged, or not this node's", **details)
+    if obstacles:
+        return critical("daemon", "start_no_access", f"{_CANNOT_START}: {obstacles[0]}")
+    own = settings.cluster.peer(settings.cluster.node)
+    assert own is not None
+    count = ports.COUNT if settings.managed else {"zmq": 1, "udp": 2}.get(settings.transport.kind, 0)
+    for address in settings.transport.listen or own.addresses:
+        if count and (port := port_in_use(address, count)):
+            return critical("daemon", "start_port_in_use", f"{_CANNOT_START}: its port {port} is in use", port=port)
+    return None
+
+
+def _shut_out(host: Host) -> Diagnosis | None:
+    """After a change of the key the other nodes answer no question, but their certificates tell why."""
+    if host.stored is None or host.answers:
+        return None
+    name = host.names.node
+    causes = {
+        "removed": ("removed", f"{name} was removed from the cluster"),
+        "replaced": ("replaced", f"{name} was replaced by another machine"),
+        "ahead": ("missed_key", f"{name} is stopped, and has missed a change of the cluster key"),
+    }
+    for peer, seen in sight_all(host.stored.node_list.peers, host.stored).items():
+        if seen in causes:
+            return critical("daemon", *causes[seen], name, member=peer.name)
+    return None
+
+
+def _ended(place: Place) -> Diagnosis:
+    crashed = (place.state_dir / "running").exists()
+    cause = "vsyncd has ended without a goodbye" if crashed else "vsyncd is stopped"
+    said = last_line(place.log) if place.log else ""
+    return critical(
+        "daemon", "stopped", f"{cause}; its last words: {said}" if said.startswith("vsyncd: ") else cause
+    )
+
+
+def _load(place: Place, node: str | None = None) -> Settings:
+    settings = load(place.config, node, any_owner=os.geteuid() == 0)
+    load_services(settings.cluster)
+    return settings
+
+
+def _a_member(host: Host) -> str:
+    peers = (answer.node_list.peer(answer.node) for answer in host.members)
+    return next((peer.name for peer in peers if peer is not None), "")
+
+
+def _bad_file(place: Place, error: ConfigError) -> Diagnosis:
+    return critical("daemon", "start_bad_file", f"{_CANNOT_START}: {error}", config=place.config)
+
+
+def _damaged(place: Place, cause: str, **details: object) -> Diagnosis:
+    return critical("daemon", "disk_damaged", f"{_CANNOT_START}: {cause}", state_dir=place.state_dir, **details)
