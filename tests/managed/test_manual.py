@@ -1,4 +1,4 @@
-"""The life of a cluster by the commands of the manual: hosts with systemd, each in a network namespace of its own."""
+"""The life of a cluster by the commands of the manual, on hosts with systemd in network namespaces."""
 
 import contextlib
 import json
