@@ -11,6 +11,7 @@ If it is ignored from the start, as under nohup, it stays ignored. Exit codes: 0
 from __future__ import annotations
 
 import argparse
+import contextlib
 import faulthandler
 import os
 import signal
@@ -28,11 +29,11 @@ from vsync.errors import ConfigError, VsyncError
 from vsync.helpers.logs import configure, get_logger, print_error
 from vsync.helpers.text import one_line
 from vsync.keystore.folder import Folder
-from vsync.lifecycle import Command, HostState, Names, decide
 from vsync.runtime.node import Node, post_to_ring
 from vsync.runtime.process_setup import set_up_process
 from vsync.runtime.reload import reload
 from vsync.runtime.systemd import Systemd
+from vsync.status.lifecycle import Command, HostState, Names, decide
 from vsync.transport.address import is_local
 
 __all__ = ["main"]
@@ -54,6 +55,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         parser.error("--user belongs to --check-config: start the daemon itself as that user")
     systemd = Systemd()
     try:
+        _refuse_new_host(args.config)
         settings = _settings(args)
         if args.check_config:
             return print_check(args.config, settings, args.user)
@@ -109,6 +111,13 @@ def _parser() -> argparse.ArgumentParser:
 def _settings(args: argparse.Namespace) -> Settings:
     any_owner = args.check_config and os.geteuid() == 0
     return with_paths(load(args.config, args.node, any_owner=any_owner, state_dir=args.state_dir), args.socket)
+
+
+def _refuse_new_host(config: str) -> None:
+    """Raise ``ConfigError`` if the file that ``vsync init`` and ``vsync join`` write does not exist."""
+    with contextlib.suppress(OSError):  # reading the file reports all other errors
+        if Path(config).name == DEFAULT_CONFIG.name and not Path(config).exists():
+            decide(Command.DAEMON, HostState.NEW, Names(config=config, option=directory_option(config)))
 
 
 def _refuse_clone(settings: Settings, config: str) -> None:

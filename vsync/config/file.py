@@ -25,9 +25,9 @@ from vsync.errors import ConfigError
 from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
 from vsync.keystore.folder import Folder, StoredNode
 from vsync.keystore.ports import client_address
-from vsync.lifecycle import Command, HostState, Names, refusal
 from vsync.node_list import MAX_BYTES, MAX_NODE, MAX_VOTES, NodeList, parse_address
 from vsync.settings import Settings as SharedSettings
+from vsync.status.lifecycle import Command, HostState, Names, refusal
 from vsync.timing import Timing, limits_ms
 from vsync.transport.cluster_key import load_key
 from vsync.transport.config import NEEDS_KEY, TRANSPORTS, TransportConfig, check_addresses

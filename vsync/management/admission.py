@@ -14,12 +14,12 @@ from typing import Any, NoReturn
 
 from vsync.errors import RequestFailed
 from vsync.keystore.contents import Invited, KeyStore
-from vsync.lifecycle import Command, HostState, Names, refusal
 from vsync.management.changes import Draft
 from vsync.management.own_node import Standing
 from vsync.node_list import NodeList, Peer
 from vsync.quorum.due_votes import Due, still_due
 from vsync.quorum.node_changes import Change
+from vsync.status.lifecycle import Command, HostState, Names, refusal
 
 __all__ = ["NOT_VALID", "admit", "check_quorum_lasts", "invited", "time_text"]
 

@@ -12,7 +12,6 @@ from vsync.errors import ConfigError, StateDirectoryError
 from vsync.health.finding import Diagnosis, critical, warning
 from vsync.health.steps import Site
 from vsync.keystore import ports
-from vsync.lifecycle import HostState
 from vsync.management.sightings import sight_all
 from vsync.runtime.state_directory import StateReader
 from vsync.setup.addresses import is_local, port_in_use
@@ -20,6 +19,7 @@ from vsync.setup.former import node_of_file
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon, last_line
 from vsync.setup.survey import Host, survey
+from vsync.status.lifecycle import HostState
 from vsync.status.node import Status
 
 __all__ = ["of_running_node", "of_stopped_node"]

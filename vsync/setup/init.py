@@ -8,7 +8,6 @@ from typing import Any, NamedTuple
 
 from vsync.client.client import connect
 from vsync.keystore.folder import StoredNode
-from vsync.lifecycle import Action, Command, HostState, decide
 from vsync.management.adoption import first_store
 from vsync.node_list import NodeList, Peer, parse_address
 from vsync.settings import INIT_SETTINGS
@@ -18,6 +17,7 @@ from vsync.setup.former import check_unchanged
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon
 from vsync.setup.survey import Host, survey
+from vsync.status.lifecycle import Action, Command, HostState, decide
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
 

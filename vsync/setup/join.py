@@ -10,7 +10,6 @@ from vsync.config.file import cluster_name, transport_name
 from vsync.errors import ConfigError, RequestFailed
 from vsync.keystore.folder import StoredNode
 from vsync.keystore.invitation import Invitation
-from vsync.lifecycle import Action, Command, HostState, decide
 from vsync.management.calls import call
 from vsync.management.changes import PASSING
 from vsync.node_list import NAME, Peer, parse_address
@@ -19,6 +18,7 @@ from vsync.setup.former import check_unchanged, node_of_file
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon
 from vsync.setup.survey import Host, survey
+from vsync.status.lifecycle import Action, Command, HostState, decide
 
 __all__ = ["join"]
 

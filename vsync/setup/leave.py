@@ -11,13 +11,13 @@ from enum import Enum
 
 from vsync.client.client import Client, connect
 from vsync.errors import ConfigError, RequestFailed, VsyncError
-from vsync.lifecycle import Action, Command, HostState
 from vsync.management.changes import PASSING, persist
 from vsync.management.inquiry import call_as_node
 from vsync.setup import readiness
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon
 from vsync.setup.survey import Host, survey
+from vsync.status.lifecycle import Action, Command, HostState
 
 __all__ = ["Outcome", "leave"]
 

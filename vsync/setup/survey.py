@@ -7,7 +7,6 @@ from dataclasses import dataclass, replace
 from vsync.config.file import listen_addresses
 from vsync.errors import StateDirectoryError
 from vsync.keystore.folder import StoredNode
-from vsync.lifecycle import Action, Command, HostState, Names, decide
 from vsync.management.inquiry import Answer, ask_nodes, runs_elsewhere
 from vsync.node_list import NodeList
 from vsync.ring.state_record import StateRecord
@@ -16,6 +15,7 @@ from vsync.setup.addresses import is_local
 from vsync.setup.former import node_of_file
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon
+from vsync.status.lifecycle import Action, Command, HostState, Names, decide
 
 __all__ = ["Host", "survey"]
 
