@@ -19,6 +19,7 @@ from dlm.cli import main as dlm_main
 from tests.waiting import until
 from vsync import cli
 from vsync.health import Level
+from vsync.health.steps import ANY_MEMBER
 from vsync.testing.local_cluster import start_child
 from vsync.testing.network_namespaces import NetnsCluster
 
@@ -150,6 +151,23 @@ class Stage(NetnsCluster):
     def _prints(self, host, line, quoted):
         printed = eventually(lambda: self.output(host, line), lambda text: says(text, quoted))
         print(f"{host}# {line}\n{printed}")
+
+    def follow(self, host, code, when=""):
+        """Run the commands and starts in the remedy of this finding, and answer their questions with yes."""
+
+        def with_code():
+            found = json.loads(self.output(host, "vsync check --json"))["findings"]
+            return [row for row in found if row["code"] == code]
+
+        steps = [step for step in eventually(with_code, bool)[0]["steps"] if step["when"] == when]
+        assert any(step["action"] in ("run", "start") for step in steps), steps
+        for step in steps:
+            where = {"": host, ANY_MEMBER: "a"}.get(step["host"], step["host"])
+            if step["action"] == "start":
+                self.restart(where)
+            elif step["action"] == "run":
+                command = self.spawn(where, "remedy.log", "sh", "-c", f"echo y | {step['command']}")
+                assert command.wait(PATIENCE_S) == 0, self.read("remedy.log")
 
     def well(self, hosts=None):
         """Wait until no node finds anything wrong."""

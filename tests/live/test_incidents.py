@@ -137,7 +137,7 @@ def test_port_in_use(stage):
     stage.as_on_the_page()
     other.kill()
     other.wait()
-    stage.restart("c")
+    stage.follow("c", "daemon_not_running")
     stage.well()
 
 
@@ -168,7 +168,7 @@ def test_disk_hung(new):
 def test_stopped_daemon(stage):
     stage.stop("c")
     stage.as_on_the_page()
-    stage.cont("c")
+    stage.follow("c", "daemon_stopped")
     stage.well()
     until(lambda: "c stood still for" in stage.output("a", "vsync check"), "the pause is named", PATIENCE_S)
 
@@ -223,8 +223,20 @@ def test_no_quorum(stage):
     stage.wait_view("ac")
     stage.kill("c")
     stage.as_on_the_page()
-    stage.restart("b")
-    stage.restart("c")
+    stage.follow("a", "absent_left")
+    stage.follow("a", "absent_died")
+    stage.well()
+
+
+def test_a_removed_node_with_hand_written_files_is_added_again(stage):
+    stage.output("a", "vsync nodes remove c --yes")
+    stage.follow("c", "removed")
+    stage.well()
+
+
+def test_a_draining_node_goes_back_to_work(stage):
+    stage.output("c", "vsync drain")
+    stage.follow("a", "draining", when="unwanted")
     stage.well()
 
 
@@ -244,7 +256,7 @@ def test_stuck_client(new):
         stuck.send_signal(signal.SIGSTOP)
         waiter = stage.spawn("b", "waiter.log", "dlm", "run", "backup", "--", "true")
         stage.as_on_the_page()
-        stage.output("a", "dlm break backup")
+        stage.follow("a", "long_wait", when="stuck")
         assert waiter.wait(PATIENCE_S) == 0
         stage.well()
 
@@ -274,7 +286,7 @@ def test_unanswered_stonith(new):
     with stage, holder(stage["c"], "journal"), dlm.connect(stage["a"].url) as locks:
         power_off(stage, "c")
         stage.as_on_the_page()
-        stage.output("a", "dlm fence-ack c --yes")
+        stage.follow("a", "waits_for_fencing", when="down")
         locks.acquire("journal", timeout=PATIENCE_S).release()
         power_on(stage, "c")
         stage.well()
