@@ -166,8 +166,16 @@ class Stage(NetnsCluster):
             if step["action"] == "start":
                 self.restart(where)
             elif step["action"] == "run":
-                command = self.spawn(where, "remedy.log", "sh", "-c", f"echo y | {step['command']}")
-                assert command.wait(PATIENCE_S) == 0, self.read("remedy.log")
+                self._type(where, step["command"])
+
+    def _type(self, host, line):
+        """Run a command whose input is a terminal, as some ask only there."""
+        keyboard, terminal = os.openpty()
+        self.ending.callback(os.close, keyboard)
+        self.ending.callback(os.close, terminal)
+        os.write(keyboard, b"y\n")
+        command = self.spawn(host, "remedy.log", "sh", "-c", f"{line} < {os.ttyname(terminal)}")
+        assert command.wait(PATIENCE_S) == 0, self.read("remedy.log")
 
     def well(self, hosts=None):
         """Wait until no node finds anything wrong."""

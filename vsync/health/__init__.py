@@ -30,7 +30,7 @@ def findings(status: Status, site: Site | None = None, local: Sequence[Diagnosis
     found = _without_effects([*local, *(each for module in checks for each in module.check(status))])
     site = site or Site.of(status)
     distinct = dict.fromkeys(with_remedy(each, site) for each in found)
-    return sorted(distinct, key=lambda each: (-each.level, CHECKS.index(each.check)))
+    return sorted(distinct, key=lambda each: (-each.level, each.code not in _OWN_FAULTS, CHECKS.index(each.check)))
 
 
 def _without_effects(found: list[Diagnosis]) -> list[Diagnosis]:

@@ -39,7 +39,7 @@ def refused_members(e: EngineState, token: Commit) -> set[Member]:
     return {member for member, keys in announced.items() if FILE_SETTINGS in keys and FILE_KEEP not in keys}
 
 
-def _too_old(wire_max: int) -> str:
+def _too_old(who: str, wire_max: int) -> Problem:
     """Return the cause and the remedy for a node that speaks no newer wire version than this.
 
     A node that was upgraded too early has no lock table. If it got the quorum, the others would lose their locks.
@@ -48,10 +48,12 @@ def _too_old(wire_max: int) -> str:
         release, following = "release 0.1.0", "the first build of 0.2.0"
     else:
         release, following = "the first build of 0.2.0 (without vsync init)", "the second build of 0.2.0"
-    return (
-        f"runs {release}, which forms no ring with this release: install this release on that node, before any "
+    return Problem(
+        "release_too_old",
+        f"{who} runs {release}, which forms no ring with this release",
+        "install this release on that node, before any "
         f"other restart, if this node has the quorum; otherwise install {following} on this node first, and then "
-        "on the old nodes, one at a time (see the changelog)"
+        "on the old nodes, one at a time (see the changelog)",
     )
 
 
@@ -65,21 +67,18 @@ def acceptable(e: EngineState, sender: Member, info: NodeInfo, ring_seq: int) ->
     peer = e.config.peer(sender.node)
     if peer is None:
         raise FrameError(node_lists.refuse_unlisted(e, sender, info))
+    who = f"node {sender.node} at {info.address}"
     if sender.node == e.me.node and sender != e.me:
-        raise FrameError(
-            f"node id {sender.node} is used twice: by this node and at {info.address}; give each its own id"
-        )
+        cause = f"node id {sender.node} is used twice: by this node and at {info.address}"
+        raise FrameError(Problem("id_twice", cause, address=info.address))
     if info.cluster != e.config.cluster:
-        raise FrameError(
-            f"node {sender.node} at {info.address} is of cluster {info.cluster!r}, "
-            f"not {e.config.cluster!r}: compare [cluster] name on both sides"
-        )
+        raise FrameError(Problem("other_name", f"{who} is of cluster {info.cluster!r}, not {e.config.cluster!r}"))
     if info.cluster_id and e.info.cluster_id and info.cluster_id != e.info.cluster_id:
-        raise FrameError(
-            f"node {sender.node} at {info.address} comes from another cluster of this name (lineage "
-            f"{info.cluster_id:x}, here {e.info.cluster_id:x}): a foreign disk, or bootstrapped apart; clear "
-            "the state directory of the one whose locks are not wanted"
+        cause = (
+            f"{who} comes from another cluster of this name (lineage {info.cluster_id:x}, "
+            f"here {e.info.cluster_id:x}): a foreign disk, or bootstrapped apart"
         )
+        raise FrameError(Problem("other_lineage", cause, address=info.address))
     is_elsewhere = info.address not in peer.addresses
     if (is_elsewhere or e.node_list.is_managed) and node_lists.is_predecessor(e, sender, info):
         node_lists.send_to_stranger(e, sender, info)
@@ -87,22 +86,17 @@ def acceptable(e: EngineState, sender: Member, info: NodeInfo, ring_seq: int) ->
         raise FrameError(Problem("replaced", cause, address=info.address))
     if is_elsewhere:
         node_lists.send_to_stranger(e, sender, info)  # after an override, versions do not show who is older
+        claims = f"{info.address} claims it, but it is configured at {peer.addresses[0]}"
         raise FrameError(
-            f"node id {sender.node} is used twice: {info.address} claims it, "
-            f"but it is configured at {peer.addresses[0]}; stop the wrong one, or correct id or address"
+            Problem("id_twice", f"node id {sender.node} is used twice: {claims}", address=info.address)
         )
     if info.wire_max < e.info.wire_min:
-        raise FrameError(f"node {sender.node} at {info.address} {_too_old(info.wire_max)}")
+        raise FrameError(_too_old(who, info.wire_max))
     if e.info.wire_max < info.wire_min:
-        raise FrameError(
-            f"node {sender.node} at {info.address} speaks wire versions {info.wire_min}..{info.wire_max}, "
-            f"not {e.info.wire_min}..{e.info.wire_max}: run releases that fit together"
-        )
+        versions = f"{info.wire_min}..{info.wire_max}, not {e.info.wire_min}..{e.info.wire_max}"
+        raise FrameError(Problem("other_release", f"{who} speaks wire versions {versions}"))
     if e.info.rules and info.rules != e.info.rules:
-        raise FrameError(
-            f"node {sender.node} at {info.address} has services {info.rules}, this node {e.info.rules}: "
-            "install the same ones everywhere"
-        )
+        raise FrameError(Problem("other_services", f"{who} has services {info.rules}, this node {e.info.rules}"))
     check_ring_seq(e, sender, ring_seq)
     node_lists.send_if_newer(e, sender, info)
     if sender.incarnation < e.youngest.get(sender.node, 0):

@@ -20,6 +20,7 @@ from vsync.quorum.policy import known_cluster_id, newest_primary, removal
 from vsync.ring.engine_state import EngineState
 from vsync.ring.outputs import Send, SendOnce
 from vsync.ring.state_record import StateRecord
+from vsync.status.problem import Problem
 from vsync.types import NO_RING, Entry, Member, RingId
 from vsync.wire.frames import FrameType
 from vsync.wire.membership_frames import NodeInfo, NodeListFrame, encode_node_list
@@ -131,16 +132,14 @@ def is_predecessor(e: EngineState, sender: Member, info: NodeInfo) -> bool:
     return info.node_list < (e.node_list.added_in(sender.node) or 0)
 
 
-def refuse_unlisted(e: EngineState, sender: Member, info: NodeInfo) -> str:
+def refuse_unlisted(e: EngineState, sender: Member, info: NodeInfo) -> Problem:
     """Send the newest list to a node that is not in it. Return why it is refused."""
     send_to_stranger(e, sender, info)
+    who = f"node {sender.node} at {info.address}"
     if sender.node in e.peers.newest.removed_ids:
-        return (
-            f"node {sender.node} at {info.address} was removed from the cluster: stop it, or bring it back with "
-            "vsync nodes add"
-        )
-    remedy = "run vsync nodes add" if e.record.node_list else "list it under [[nodes]] everywhere"
-    return f"node {sender.node} at {info.address} is not in this node's configuration: {remedy}, or stop it"
+        return Problem("removed", f"{who} was removed from the cluster", address=info.address)
+    code = "unlisted" if e.record.node_list else "not_in_files"
+    return Problem(code, f"{who} is not in this node's configuration", address=info.address)
 
 
 def send_now_and_then(e: EngineState, absent: tuple[int, ...]) -> None:
@@ -176,7 +175,8 @@ def _frame(e: EngineState) -> bytes:
 def on_node_list(e: EngineState, sender: Member, news: NodeListFrame) -> None:
     """Another node has sent its newest list. Raises ``FrameError``."""
     if e.info.cluster_id not in (0, news.cluster_id):
-        raise FrameError(f"node {sender.node} tells the node list of another cluster of this name")
+        cause = f"node {sender.node} tells the node list of another cluster of this name"
+        raise FrameError(Problem("other_lineage", cause))
     try:
         node_list = NodeList.unpack(news.node_list)
     except ValueError as error:
