@@ -152,8 +152,8 @@ class Stage(NetnsCluster):
         printed = eventually(lambda: self.output(host, line), lambda text: says(text, quoted))
         print(f"{host}# {line}\n{printed}")
 
-    def follow(self, host, code, when=""):
-        """Run the commands and starts in the remedy of this finding, and answer their questions with yes."""
+    def follow(self, host, code, when="", answer="y"):
+        """Run the commands and starts in the remedy of this finding, and answer their questions."""
 
         def with_code():
             found = json.loads(self.output(host, "vsync check --json"))["findings"]
@@ -166,14 +166,14 @@ class Stage(NetnsCluster):
             if step["action"] == "start":
                 self.restart(where)
             elif step["action"] == "run":
-                self._type(where, step["command"])
+                self._type(where, step["command"], answer)
 
-    def _type(self, host, line):
+    def _type(self, host, line, answer):
         """Run a command whose input is a terminal, as some ask only there."""
         keyboard, terminal = os.openpty()
         self.ending.callback(os.close, keyboard)
         self.ending.callback(os.close, terminal)
-        os.write(keyboard, b"y\n")
+        os.write(keyboard, f"{answer}\n".encode())
         command = self.spawn(host, "remedy.log", "sh", "-c", f"{line} < {os.ttyname(terminal)}")
         assert command.wait(PATIENCE_S) == 0, self.read("remedy.log")
 

@@ -286,7 +286,7 @@ def test_unanswered_stonith(new):
     with stage, holder(stage["c"], "journal"), dlm.connect(stage["a"].url) as locks:
         power_off(stage, "c")
         stage.as_on_the_page()
-        stage.follow("a", "waits_for_fencing", when="down")
+        stage.follow("a", "waits_for_fencing", when="down", answer="c")
         locks.acquire("journal", timeout=PATIENCE_S).release()
         power_on(stage, "c")
         stage.well()
