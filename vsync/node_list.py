@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
@@ -21,8 +21,8 @@ from vsync.manual_membership import Word
 from vsync.settings import Settings
 
 __all__ = [
-    "ADOPTING", "DIGEST_BYTES", "MAX_BYTES", "MAX_LINKS", "MAX_NODE", "MAX_VOTES", "NAME", "NodeList", "Peer",
-    "differences", "own_addresses", "parse_address",
+    "ADOPTING", "DIGEST_BYTES", "MAX_BYTES", "MAX_LINKS", "MAX_NODE", "MAX_VOTES", "NAME", "Moves", "NodeList",
+    "Peer", "differences", "own_addresses", "parse_address",
 ]  # fmt: skip
 
 MAX_NODE = 2**32 - 1
@@ -33,6 +33,8 @@ _ADDRESS = re.compile(r"(?:\[([^\]\s]+)\]|([^\s:\[\]]+)):([0-9]{1,5})")
 MAX_BYTES = 8 * 1024  #: of a packed list: several of them must fit into a state record
 DIGEST_BYTES = 16  #: of a key store
 ADOPTING = b"?"  #: in the place of that digest: the nodes open their join ports, and their files still count
+
+Moves = Mapping[int, tuple[str, ...]]  #: new addresses by node id, one for each link
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +93,11 @@ class NodeList:
         return tuple(peer.node for peer in self.peers)
 
     @property
+    def addresses(self) -> tuple[str, ...]:
+        """All addresses of all nodes, in their order."""
+        return tuple(address for peer in self.peers for address in peer.addresses)
+
+    @property
     def votes(self) -> dict[int, int]:
         """Votes by id."""
         return {peer.node: peer.votes for peer in self.peers}
@@ -116,6 +123,14 @@ class NodeList:
     def agreed(self) -> NodeList:
         """Return the list as the cluster's own, if it came from a file."""
         return self if self.version else replace(self, version=1)
+
+    def moved(self, moves: Moves) -> NodeList:
+        """Return the same version with other addresses. It keeps its nodes and its number of links."""
+        peers = []
+        for peer in self.peers:
+            new = moves.get(peer.node, ())[: len(peer.addresses)]
+            peers.append(replace(peer, addresses=(*new, *peer.addresses[len(new) :])))
+        return replace(self, peers=tuple(peers))
 
     def under_policy(self, manual: bool) -> NodeList:
         """Return the list with a word if the policy is ``manual``, and else without. The first names all nodes."""

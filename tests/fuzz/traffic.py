@@ -77,6 +77,7 @@ REQUESTS = [
     ("group", "flush", {}),
     ("group", "leave", {"group": "g"}),
     *(("node", verb, {}) for verb in ("status", "members", "groups", "watch", "record")),
+    ("nodes", "move", {"after": bytes(8), "addresses": ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7013"]}),
     *(("nodes", verb, {}) for verb in ("ls", "settings", "remove_link", "word")),
     ("nodes", "set_view", {"nodes": ["n1", 2], "off": ["3"], "after": 1, "wait_ms": 100}),
     ("nodes", "configure", {"settings": {"timing.lease_ms": 3000, "quorum.policy": "majority"}}),

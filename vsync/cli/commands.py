@@ -17,6 +17,7 @@ from vsync.cli.clients import clients
 from vsync.cli.config import config
 from vsync.cli.drain import drain
 from vsync.cli.host.backup import backup, restore
+from vsync.cli.host.move import move
 from vsync.cli.host.service import leave, start, stop
 from vsync.cli.host.setup import adopt, init, join
 from vsync.cli.install import install
@@ -53,6 +54,7 @@ cli.add_command(join)
 cli.add_command(start)
 cli.add_command(stop)
 cli.add_command(leave)
+cli.add_command(move)
 cli.add_command(invite)
 cli.add_command(adopt)
 cli.add_command(backup)

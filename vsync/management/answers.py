@@ -48,6 +48,8 @@ class Answers:
             return self._standing()
         if verb == "leave":
             return self._leave(args["node"], args["added"])
+        if verb == "move":
+            return self._move(args)
         standing = self._node.standing()
         caller = [peer for peer in standing.members if peer.node == args["node"]]
         if not caller:  # a node that was removed must not learn the next key
@@ -88,6 +90,13 @@ class Answers:
             if node in standing.present:
                 raise RequestFailed("busy", f"node {node} is still a member")
             self._node.change_nodes("remove", {"node": node})
+        return {}
+
+    def _move(self, args: Mapping[str, Any]) -> dict[str, Any]:
+        """A replaced machine moves nothing. The rules of the change keep a clone from moving a member."""
+        if self._node.primary().node_list.added_in(args["node"]) != args["added"]:
+            raise RequestFailed("refused", "this node has been removed or replaced; run vsync leave on its host")
+        self._node.change_nodes("move", {"after": args["after"], "addresses": list(args["addresses"])})
         return {}
 
     def _join(self, host: Mapping[str, Any], source: str) -> dict[str, Any]:

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, NamedTuple
 
-from vsync.errors import RequestFailed
+from vsync.errors import ConfigError, RequestFailed
 from vsync.keystore.folder import StoredNode
 from vsync.management.calls import call
 from vsync.management.certificates import member_secret, pin_of
@@ -36,11 +36,14 @@ def call_as_node(
     return call(address, secrets, verb, args, seconds)
 
 
-def ask_nodes(stored: StoredNode, addresses: Iterable[str]) -> list[Answer]:
-    """Ask at these addresses in parallel. Nodes that are off, too old or have another key give no answer."""
+def ask_nodes(stored: StoredNode, addresses: Iterable[str], refuse_old: bool = False) -> list[Answer]:
+    """Ask at these addresses in parallel. Nodes that are off, too old or have another key give no answer.
+
+    ``refuse_old``: raise ``ConfigError`` if one is too old.
+    """
     distinct = list(dict.fromkeys(addresses))
     with ThreadPoolExecutor(len(distinct) or 1) as pool:
-        return [answer for answer in pool.map(partial(_ask, stored), distinct) if answer is not None]
+        return [answer for answer in pool.map(partial(_ask, stored, refuse_old), distinct) if answer is not None]
 
 
 def runs_elsewhere(stored: StoredNode, answers: Iterable[Answer]) -> bool:
@@ -50,11 +53,13 @@ def runs_elsewhere(stored: StoredNode, answers: Iterable[Answer]) -> bool:
     return any(answer.node == stored.node for answer in ask_nodes(stored, addresses))
 
 
-def _ask(stored: StoredNode, address: str) -> Answer | None:
+def _ask(stored: StoredNode, refuse_old: bool, address: str) -> Answer | None:
     try:
         reply = call_as_node(stored, address, "standing", {})
         node_list = NodeList.unpack(reply["node_list"])
-    except (RequestFailed, ValueError):
+    except (RequestFailed, ValueError) as e:
+        if refuse_old and isinstance(e, RequestFailed) and e.code == "invalid":
+            raise ConfigError(f"the node at {address} runs an older release; upgrade all nodes first") from None
         return None
     if reply["cluster"] != stored.store.cluster:
         return None

@@ -31,6 +31,7 @@ SHAPES: dict[str, tuple[Any, Any]] = {
     ),
     "standing": ({}, {"cluster": bytes, "node": COUNT, "primary": bool, "present": [COUNT], "node_list": bytes}),
     "leave": ({"node": COUNT, "added": COUNT}, {}),
+    "move": ({"node": COUNT, "added": COUNT, "after": bytes, "addresses": [str]}, {}),
     "get": ({"digest": bytes, "node": COUNT}, {"store": bytes}),
     "fetch": ({"digest": bytes, "node": COUNT}, {}),
 }

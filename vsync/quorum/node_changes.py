@@ -13,6 +13,8 @@ All members must have stored the new key store by then, so that a later primary 
 A link is added to all nodes at once, behind the others, and only the last one can be removed. So the first link
 stays, and a node that has missed the change still reaches the others.
 
+A ``move`` gives absent nodes new addresses. It can name several, so that two nodes can swap theirs.
+
 At most one change is made in each primary view. The next view is counted with the change if a member that is
 present knows of it, and without it otherwise. ``overlap`` makes sure that any majority before the change shares a
 node with any majority after it. So of the next views with and without the change only one can be primary. Once one
@@ -45,13 +47,14 @@ from vsync.node_list import (
     parse_address,
 )
 
-__all__ = ["KINDS", "RULES", "Change", "Situation", "changed", "overlap"]
+__all__ = ["KINDS", "MOVES_ASIDE", "RULES", "Change", "Situation", "changed", "overlap"]
 
 NOT_AGREED = "the nodes have not agreed on their settings yet: all of them must be members at once"
 REMEMBERED = 64  #: removed ids, so that their nodes can be told why they are refused
 NODE_KINDS = ("add", "remove", "replace", "set")
 LINK_KINDS = ("add_link", "remove_link")
-KINDS = (*NODE_KINDS, "configure", *LINK_KINDS, "key_store")
+KINDS = (*NODE_KINDS, "configure", *LINK_KINDS, "key_store", "move")
+MOVES_ASIDE = 0x403  #: in the commit token: this member applies a ``move``
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +64,8 @@ class Change:
     kind: str
     node: int
     name: str = ""
-    addresses: tuple[str, ...] = ()  #: one for each link; for ``add_link`` one for each node, ascending by id
+    #: One for each link. For ``add_link`` one for each node, ascending by id; for ``move`` all of each node.
+    addresses: tuple[str, ...] = ()
     votes: int | None = None
     settings: Mapping[str, Any] = field(default_factory=dict)  #: new values by key, for ``configure``
     key_store: bytes = b""  #: the digest of a new key store, or ``ADOPTING``
@@ -90,7 +94,7 @@ class Change:
                 if not any(isinstance(value, list | dict) for value in settings.values()):  # of any depth
                     return cls("configure", 0, settings=settings)
             case [str(kind), int(node), str(name), [*addresses], None | int() as votes] if (
-                kind in NODE_KINDS + LINK_KINDS
+                kind in (*NODE_KINDS, *LINK_KINDS, "move")
                 and all(type(text) is str for text in addresses)
                 and type(votes) is not bool
             ):
@@ -105,6 +109,8 @@ class Change:
             return "begin to manage the keys" if self.key_store == ADOPTING else "change the key store"
         if self.kind in LINK_KINDS:
             return f"add a link at {', '.join(self.addresses)}" if self.addresses else "remove the last link"
+        if self.kind == "move":
+            return f"set the addresses of the nodes to {', '.join(self.addresses)}"
         words = [self.kind, f"node {self.node}"]
         words += [f"({self.name})"] if self.name else []
         words += ["at", ", ".join(self.addresses)] if self.addresses else []
@@ -126,6 +132,7 @@ class Situation:
     excludes: bool = True
     lone: bool = False
     manual_files: bool = False  #: the files of all members say ``manual``
+    all_apply_moves: bool = True  #: no member runs a release that ignores a ``move``
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,6 +174,10 @@ def _all_differ(c: _Case) -> bool:
     return len(set(addresses)) == len(addresses)
 
 
+def _members_stay(c: _Case) -> bool:
+    return all(c.after.peer(node) == c.node_list.peer(node) for node in c.situation.present)
+
+
 def _may_split(node_list: NodeList) -> bool:
     return node_list.settings is not None and node_list.settings.quorum.policy in ("two_node", "none")
 
@@ -196,7 +207,7 @@ RULES: tuple[tuple[tuple[str, ...], Callable[[_Case], object], str], ...] = (
      "there is no node {node}: vsync nodes lists them"),
     (("add", "replace", "set"), lambda c: 0 < c.new.node <= MAX_NODE and NAME.fullmatch(c.new.name),
      "node {node} needs an id up to 4294967295 and a name: up to 63 letters, digits and . _ -"),
-    (("add", "replace", "set", "add_link"), lambda c: all(map(_is_address, c.change.addresses)),
+    (("add", "replace", "set", "add_link", "move"), lambda c: all(map(_is_address, c.change.addresses)),
      "an address is host:port, as in 10.0.0.4:7410 or [fd00::4]:7410"),
     (("add", "replace", "set"), lambda c: not c.clash(lambda peer: [peer.name]),
      "the name {name} is another node's; each needs its own"),
@@ -207,7 +218,11 @@ RULES: tuple[tuple[tuple[str, ...], Callable[[_Case], object], str], ...] = (
     (("add", "replace", "set"), _same_links,
      "every node needs the same number of addresses, in the same order of links: here {links}"),
     (("add", "replace", "set"), lambda c: 0 <= c.new.votes <= MAX_VOTES, "votes are 0 to 1000"),
-    (("add_link",), _all_differ, "an address would be used twice; each node needs its own on each link"),
+    (("add_link", "move"), _all_differ, "an address would be used twice; each node needs its own on each link"),
+    (("move",), lambda c: c.situation.all_apply_moves,
+     "a member runs a release without vsync move: upgrade all nodes first"),
+    (("move",), _members_stay, "a member of the view cannot be moved: run vsync move on its host"),
+    (("move",), lambda c: c.after.peers != c.node_list.peers, "the nodes have these addresses already"),
     (LINK_KINDS, lambda c: all(0 < len(peer.addresses) <= MAX_LINKS for peer in c.after.peers),
      "a cluster has 1 to 8 links"),
     (LINK_KINDS, lambda c: c.node_list.settings is not None, NOT_AGREED),
@@ -234,10 +249,11 @@ RULES: tuple[tuple[tuple[str, ...], Callable[[_Case], object], str], ...] = (
     (("replace",), lambda c: c.change.node not in c.situation.present,
      "node {node} is a member of the view: stop its vsyncd first; to change only its votes: vsync nodes set"),
     (("set",), lambda c: not c.node_list.is_managed or (c.old and c.new.addresses[0] == c.old.addresses[0]),
-     "node {node} would not learn its new address: in a managed cluster run vsync invite --replace {node}, and "
-     "on its host the line that this prints, with --address"),
+     "node {node} would not learn its new address: in a managed cluster run vsync move --address ADDRESS on "
+     "its host"),
     (("set",), lambda c: c.change.node not in c.situation.present or (c.old and c.new.addresses == c.old.addresses),
-     "node {node} is a member of the view, and would be looked for where it is not: stop its vsyncd first"),
+     "node {node} is a member of the view, and would be looked for where it is not: stop its vsyncd first, or in a "
+     "managed cluster run vsync move on its host"),
     (KINDS, lambda c: len(c.after.packed) <= MAX_BYTES, "there is no room for so many nodes and addresses"),
     (KINDS, _overlaps,
      "a majority before and a majority after it could have no node in common, and both act: change the votes of "
@@ -286,6 +302,8 @@ def _next(node_list: NodeList, change: Change) -> NodeList:
         )
     if change.kind in LINK_KINDS:
         return replace(node_list, version=version, peers=_with_links(node_list.peers, change))
+    if change.kind == "move":
+        return replace(_moved(node_list, change.addresses), version=version)
     rows = {peer.node: (peer, added) for peer, added in zip(node_list.peers, node_list.added, strict=True)}
     removed_ids = tuple(node for node in node_list.removed_ids if node != change.node)
     old, added = rows.pop(change.node, (Peer(change.node, "", ()), version))
@@ -298,6 +316,13 @@ def _next(node_list: NodeList, change: Change) -> NodeList:
     ordered = [rows[node] for node in sorted(rows)]
     peers, added_in = tuple(peer for peer, _ in ordered), tuple(added for _, added in ordered)
     return replace(node_list, version=version, peers=peers, added=added_in, removed_ids=removed_ids)
+
+
+def _moved(node_list: NodeList, addresses: tuple[str, ...]) -> NodeList:
+    links = len(node_list.peers[0].addresses)
+    if len(addresses) != links * len(node_list.peers):
+        raise RequestFailed("invalid", "a move needs one address for each node and link")
+    return node_list.moved({node: addresses[n * links : (n + 1) * links] for n, node in enumerate(node_list.nodes)})
 
 
 def _with_links(peers: tuple[Peer, ...], change: Change) -> tuple[Peer, ...]:

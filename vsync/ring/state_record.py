@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import reprlib
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
 import msgpack
 
 from vsync.helpers.shapes import COUNT, PAIR, either, fits
-from vsync.node_list import NodeList
+from vsync.node_list import Moves, NodeList
 from vsync.types import NO_RING, ClusterConfig, RingId, VoterSet, VoterSets
 from vsync.wire.frames import MAX_RING_SEQ, pack
 
@@ -68,6 +68,11 @@ class StateRecord:
         """True if one of its node lists has a keep time or a key store."""
         node_lists = self.node_list, *(view.node_list for view in self.pending_views)
         return any(each and each.has_new_format for each in node_lists)
+
+    def moved(self, moves: Moves) -> StateRecord:
+        """Return the record with other addresses in all its node lists. Nothing that votes depend on changes."""
+        views = [v._replace(node_list=v.node_list and v.node_list.moved(moves)) for v in self.pending_views]
+        return replace(self, node_list=self.node_list and self.node_list.moved(moves), pending_views=tuple(views))
 
     def encode(self) -> bytes:
         """Return the bytes to store. Each node list is in them once."""

@@ -23,6 +23,7 @@ NODES = {
     **dict.fromkeys(("ls", "settings", "word", "remove_link"), Arguments()),
     **dict.fromkeys(("add", "remove", "replace", "set"), Arguments("node name addresses votes")),
     "add_link": Arguments("addresses"),
+    "move": Arguments("after addresses"),
     "configure": Arguments("settings"),
     "key_store": Arguments("after digest stored_at beside"),
     "set_view": Arguments("nodes off after wait_ms"),

@@ -22,7 +22,7 @@ import msgpack
 from vsync.errors import ConfigError, RequestFailed
 from vsync.node_list import NodeList, differences
 from vsync.quorum.counted_node_list import assign_votes, file_settings, policy_is_due
-from vsync.quorum.node_changes import KINDS, Change, Situation, changed
+from vsync.quorum.node_changes import KINDS, MOVES_ASIDE, Change, Situation, changed
 from vsync.quorum.policy import MemberFlags, evaluate, removal, voter_set_of
 from vsync.service import Host, Service
 from vsync.services.host import NodeHost, check_administrator
@@ -97,7 +97,7 @@ class NodesService(Service):
 
     def asides(self, attempts: Sequence[View] = ()) -> Mapping[int, bytes]:
         """Report the settings of this node's file, and the word that an operator proposes."""
-        return {**self.host.file_settings.reports(), **self.words.asides()}
+        return {**self.host.file_settings.reports(), **self.words.asides(), MOVES_ASIDE: b""}
 
     def close(self, session: int, now: int) -> None:
         """A client has gone."""
@@ -132,6 +132,13 @@ class NodesService(Service):
             change = Change.of([verb, args.get("digest"), args.get("stored_at"), args.get("beside")])
             if change is None:
                 raise RequestFailed("invalid", "a key store changes by vsync adopt, invite, keys and clients")
+            if args.get("after") != self.host.node_list.digest:
+                raise RequestFailed("overtaken", OVERTAKEN)
+            return change
+        if verb == "move":
+            change = Change.of([verb, 0, "", args.get("addresses"), None])
+            if change is None:
+                raise RequestFailed("invalid", "addresses is a list of texts")
             if args.get("after") != self.host.node_list.digest:
                 raise RequestFailed("overtaken", OVERTAKEN)
             return change
@@ -190,6 +197,7 @@ class NodesService(Service):
             stays=(lambda after: True) if overridden else partial(_stays, view),
             excludes=quorum.policy not in ("two_node", "none"),
             lone=quorum.auto_tie_breaker,
+            all_apply_moves=all(MOVES_ASIDE in entry.announcements for entry in view.entries.values()),
             manual_files=all(
                 file and file.quorum.policy == "manual" for file in file_settings(view.entries).values()
             ),

@@ -18,7 +18,17 @@ from vsync.keystore import ports
 from vsync.node_list import NAME, parse_address
 from vsync.transport.address import is_local
 
-__all__ = ["Choice", "checked_name", "choose", "host_name", "is_local", "port_in_use", "usual_addresses"]
+__all__ = [
+    "Choice",
+    "check_local",
+    "checked_name",
+    "choose",
+    "host_name",
+    "is_local",
+    "port_in_use",
+    "usual_addresses",
+    "with_port",
+]
 
 _ANYWHERE = ("192.0.2.1", "2001:db8::1")  #: reserved for examples, so only the default route leads there
 _SIOCGIFADDR = 0x8915
@@ -41,6 +51,19 @@ def choose(given: Sequence[str], members: Sequence[str] = (), taken: Collection[
         return Choice(tuple(_with_free_ports(*_parse(text), {*members, *taken}) for text in given), "")
     host, why = _toward(members) if members else _of_first_host()
     return Choice((_with_free_ports(host, None, {*members, *taken}),), why)
+
+
+def with_port(text: str, default: int) -> str:
+    """Return ``HOST[:PORT]`` as an address that a node may have, on any host. Raises ``ConfigError``."""
+    host, port = _parse(text)
+    _check_form(host)
+    _check_room(port or default)
+    return host_text(host, port or default)
+
+
+def check_local(address: str) -> None:
+    """Raise ``ConfigError`` unless this host has the address. Its ports may be in use."""
+    _check_host(parse_address(address)[0])
 
 
 def usual_addresses() -> list[str]:
@@ -118,8 +141,7 @@ def _with_free_ports(host: str, port: int | None, taken: Collection[str]) -> str
     _check_host(host)
     if port is not None:
         last = port + ports.COUNT - 1
-        if last > 65535:
-            raise ConfigError(f"a node needs {ports.COUNT} ports in a row; choose a lower one than {port}")
+        _check_room(port)
         if error := _obstacle(host, range(port, last + 1)):
             raise ConfigError(f"ports {port} to {last} of {host} cannot be used: {error.strerror}; choose others")
         return host_text(host, port)
@@ -129,7 +151,12 @@ def _with_free_ports(host: str, port: int | None, taken: Collection[str]) -> str
     raise ConfigError(f"no ports from {ports.FIRST} on are free at {host}; give --address HOST:PORT")
 
 
-def _check_host(host: str) -> None:
+def _check_room(port: int) -> None:
+    if port + ports.COUNT - 1 > 65535:
+        raise ConfigError(f"a node needs {ports.COUNT} ports in a row; choose a lower one than {port}")
+
+
+def _check_form(host: str) -> None:
     with contextlib.suppress(ValueError, OSError):  # it is a name
         if ":" not in host and socket.inet_ntoa(socket.inet_aton(host)) != host:
             host = "0.0.0.0"
@@ -139,6 +166,10 @@ def _check_host(host: str) -> None:
         unfit = False
     if unfit:
         raise ConfigError("--address is where other hosts reach this one; write it in full, as in 10.0.0.1")
+
+
+def _check_host(host: str) -> None:
+    _check_form(host)
     if (error := _obstacle(host, [0])) is not None:
         why = "is no address of this host" if error.errno == errno.EADDRNOTAVAIL else "cannot be looked up"
         raise ConfigError(f"{host} {why}; ip address lists those that --address may name")

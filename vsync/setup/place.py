@@ -19,6 +19,8 @@ from vsync.config.service_user import as_user
 from vsync.errors import ConfigError
 from vsync.helpers.files import read_file, replace_file
 from vsync.keystore.folder import Folder, StoredNode
+from vsync.node_list import Moves
+from vsync.ring.state_record import StateRecord
 from vsync.runtime.state_directory import StateDirectory
 
 __all__ = ["USER", "Place", "writing"]
@@ -119,6 +121,18 @@ class Place:
                     if prepare is not None:
                         prepare(directory)
                     Folder(self.state_dir).write(stored)
+
+    def write_moves(self, stored: StoredNode, moves: Moves) -> None:
+        """Change addresses in the state directory of a node whose daemon has ended."""
+        with (
+            writing(self.state_dir),
+            self._as_owner(),
+            contextlib.closing(StateDirectory(self.state_dir, stored.cluster, stored.node)) as directory,
+        ):
+            if directory.record is not None:
+                directory.write(StateRecord.decode(directory.record).moved(moves).encode())
+            latest = self.stored() or stored  # the daemon may have stored new keys before it ended
+            Folder(self.state_dir).write(latest._replace(node_list=latest.node_list.moved(moves)))
 
     def write_config(self, cluster: str, transport: Mapping[str, Any]) -> None:
         """Write the file of a new node. ``transport``: further keys of ``[cluster]``."""

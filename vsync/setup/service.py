@@ -18,7 +18,7 @@ from vsync.errors import NotConnected, VsyncError
 from vsync.install.system import run
 from vsync.setup.place import Place, writing
 
-__all__ = ["Daemon", "NotReady", "last_line"]
+__all__ = ["Daemon", "NotReady", "Status", "last_line"]
 
 STOP_S = 60.0  #: as in the unit
 LOOK_S = 0.05

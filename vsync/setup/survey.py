@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from vsync.config.file import listen_addresses
@@ -41,10 +42,11 @@ class Host:
         return decide(command, self.state, self.names)
 
 
-def survey(place: Place) -> Host:
+def survey(place: Place, new_addresses: Sequence[str] = ()) -> Host:
     """Raises ``VsyncError`` if the configuration or the key store cannot be read.
 
     The state is never ``FOREIGN`` or ``REBUILT``: only a command knows which cluster and which port it is about.
+    ``new_addresses`` are those of a move. Nodes may answer there already, and none may be too old to answer.
     """
     names = Names(config=str(place.config), state_dir=str(place.state_dir), option=place.option)
     stored = place.stored()
@@ -56,12 +58,13 @@ def survey(place: Place) -> Host:
     newest = record.node_list or stored.node_list
     own_list = newest if newest.peer(stored.node) else stored.node_list
     others = [address for peer in newest.peers if peer.node != stored.node for address in peer.addresses]
+    answers = ask_nodes(stored, [*others, *new_addresses], refuse_old=bool(new_addresses))
     host = Host(
         HostState.STOPPED,
         names._replace(cluster=stored.cluster, node=stored.own.name, address=stored.own.addresses[0]),
         stored,
         own_list.added_in(stored.node) or 0,
-        tuple(answer for answer in ask_nodes(stored, others) if answer.node != stored.node),
+        tuple(answer for answer in answers if answer.node != stored.node),
         is_only_node=not others,
     )
     return replace(host, state=_removal(host, stored.node, record) or _state_of_node(place, host, stored, record))

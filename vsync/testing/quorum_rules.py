@@ -48,6 +48,12 @@ class QuorumRules:
         self._in_force: dict[RingId, _Primary] = {}
         self._chain: list[RingId] = []
         self.on_primary: list[Callable[[View], None]] = []  #: called with each primary view that is in force
+        self.addresses_are_rewritten = False  #: on disks, so one version of the list may have different ones
+
+    @property
+    def has_begun(self) -> bool:
+        """True if a primary view has been in force."""
+        return bool(self._chain)
 
     @property
     def chain(self) -> list[RingId]:
@@ -216,6 +222,8 @@ class QuorumRules:
 
     def _step(self, before: NodeList, after: NodeList, between: str) -> None:
         """CHAIN-C8: compare the node lists of two neighbours in the chain."""
+        if self.addresses_are_rewritten and before.version == after.version:
+            before = before.moved({peer.node: peer.addresses for peer in after.peers})
         if _nodes_of(before) == _nodes_of(after):
             return
         if after.version != before.version + 1:

@@ -66,7 +66,7 @@ REFUSED = [
         replace(node_list(1, 1, 1), key_store=bytes(16)),
         change("set", 3, addresses=("10.0.0.9:7410",)),
         Situation((1, 2)),
-        "invite --replace 3",
+        "vsync move --address",
     ),
     (node_list(1, 1, 1), add(2), Situation(), "node 2 belongs to the cluster already"),
     (node_list(1, 1, 1), change("remove", 4), Situation(), "there is no node 4"),
@@ -113,6 +113,11 @@ REFUSED = [
     (AGREED, change("add_link", 0, addresses=("a:1", "10.0.0.1:7410")), Situation(), "would be used twice"),
     (AGREED, change("remove_link", 0), Situation(), "a cluster has 1 to 8 links"),
     (LINKS, change("add_link", 0, addresses=("a:1", "b:1")), Situation(), "must be members at once"),
+    (AGREED, change("move", 0, addresses=("a:1",)), Situation(), "one address for each node and link"),
+    (AGREED, change("move", 0, addresses=("a:1", "a:1")), Situation(), "would be used twice"),
+    (AGREED, change("move", 0, addresses=AGREED.addresses), Situation(), "have these addresses already"),
+    (AGREED, change("move", 0, addresses=("a:1", "b:1")), Situation((1,)), "run vsync move on its host"),
+    (AGREED, change("move", 0, addresses=("a:1", "b:1")), Situation(all_apply_moves=False), "upgrade all nodes"),
     (LARGE, add(999, name="x" * 63, addresses=("y" * 6000 + ":1",)), Situation(), "there is no room"),
 ]
 

@@ -7,6 +7,8 @@ out. That time may be of an earlier tick, so the door opens wider while all who 
 
 from __future__ import annotations
 
+import contextlib
+import errno
 import resource
 import select
 import socket
@@ -24,6 +26,7 @@ from vsync.ipc.remote.key_list import ClientKey
 from vsync.ipc.remote.key_watch import ClientKeys
 from vsync.ipc.remote.tls import reason
 from vsync.ipc.room import KEPT_DESCRIPTORS, NO_DESCRIPTORS, OWN_DESCRIPTORS
+from vsync.transport.host_names import HostNames
 
 __all__ = ["STRANGERS", "TICK_US", "Door"]
 
@@ -33,6 +36,7 @@ TICK_US = 100_000
 BUDGET_US = 20_000  #: of each tick, for all strangers
 STEPS_PER_TURN = 4
 LOG_US = 10_000_000  #: between two lines about refusals
+_MISSING_ADDRESS = errno.EADDRNOTAVAIL, socket.EAI_AGAIN, socket.EAI_NONAME, socket.EAI_NODATA
 
 _log = get_logger("vsync.ipc")
 
@@ -43,25 +47,41 @@ class _Stranger(NamedTuple):
     since: int
 
 
+def _listen(address: str) -> socket.socket:
+    host, port = host_and_port(address)
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    listener = socket.create_server((host, port), family=family, backlog=BACKLOG, dualstack_ipv6=host == "::")
+    listener.setblocking(False)
+    return listener
+
+
 class Door:
-    """Listens at ``address``, and calls ``admit`` with connection, key and source. Raises ``TransportError``."""
+    """Listens at ``address``, and calls ``admit`` with connection, key and source. Raises ``TransportError``.
+
+    A managed node also starts while its host lacks the address, or cannot look it up. Its port opens later.
+    """
 
     def __init__(
         self, address: str, keys: ClientKeys, admit: Callable[[ssl.SSLSocket, ClientKey, str], None]
     ) -> None:
-        host, port = host_and_port(address)
-        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        self._address, self._names = address, HostNames()
+        self._listener: socket.socket | None = None
         try:
-            self._listener = socket.create_server(
-                (host, port), family=family, backlog=BACKLOG, dualstack_ipv6=host == "::"
-            )
+            self._listener = _listen(address)
         except (OSError, ValueError) as e:
-            raise TransportError(f"cannot listen on {address}: {reason(e)}; correct [remote] listen") from e
-        self._listener.setblocking(False)
+            why = f"cannot listen on {address}: {reason(e)}"
+            may_come_later = isinstance(e, OSError) and e.errno in _MISSING_ADDRESS
+            if not (keys.stored.managed and may_come_later):
+                remedy = "free that port, or set" if keys.stored.managed else "correct"
+                raise TransportError(f"{why}; {remedy} [remote] listen") from e
+            _log.warning(
+                "not_listening", address=address, why=f"{why}; the client port opens when that is possible"
+            )
         self._keys = keys
         self._admit = admit
         self.epoll = select.epoll()  #: readable when ``turn`` has something to do
-        self.epoll.register(self._listener, select.EPOLLIN)
+        if self._listener is not None:
+            self.epoll.register(self._listener, select.EPOLLIN)
         self.strangers: dict[int, _Stranger] = {}  #: by descriptor, the oldest first
         self.budget = BUDGET_US  #: what is left until the next ``tick``
         self._spent: dict[int, int] = {}  # µs, by the descriptor of a stranger whose handshake has begun
@@ -73,8 +93,8 @@ class Door:
         """Accept connections and go on with handshakes. Never blocks."""
         for descriptor, events in self.epoll.poll(0, STEPS_PER_TURN):
             began, spent, proved = boot_us(), self._spent.get(descriptor), False
-            if descriptor == self._listener.fileno():
-                self._accept(began)
+            if self._listener is not None and descriptor == self._listener.fileno():
+                self._accept(self._listener, began)
             elif descriptor in self.strangers and events & select.EPOLLRDHUP and spent is None:
                 self._forget(descriptor).connection.close()  # its client has given up, or has another node
             elif descriptor in self.strangers:
@@ -87,6 +107,8 @@ class Door:
     def tick(self, now: int) -> None:
         """Renew the budget, and close the strangers that are too old."""
         self.budget = BUDGET_US
+        if self._listener is None:
+            self._try_to_listen()
         for descriptor, stranger in list(self.strangers.items()):
             if now - stranger.since >= limits.GREETING_S * 1_000_000:
                 self._refuse(descriptor, f"it has proved no key within {limits.GREETING_S} s")
@@ -95,12 +117,22 @@ class Door:
         """Close all descriptors. Nothing is sent or unregistered, so a forked child may call it."""
         while self.strangers:
             self.strangers.popitem()[1].connection.close()
-        self._listener.close()
+        if self._listener is not None:
+            self._listener.close()
         self.epoll.close()
 
-    def _accept(self, now: int) -> None:
+    def _try_to_listen(self) -> None:
+        """Another thread looks a name up, so the ring never waits for a name server."""
+        self._names.ask(self._address)
+        for address in self._names.numeric(self._address):
+            with contextlib.suppress(OSError, ValueError):
+                self._listener = _listen(address)
+                self.epoll.register(self._listener, select.EPOLLIN)
+                return
+
+    def _accept(self, listener: socket.socket, now: int) -> None:
         try:
-            plain, (source, *_) = self._listener.accept()
+            plain, (source, *_) = listener.accept()
         except OSError:  # without descriptors the listener stays ready
             self.budget = 0
             return

@@ -14,6 +14,7 @@ from random import Random
 from vsync.testing.bounds import check_installed, delivery, idle, idle_safe, views
 from vsync.testing.faults.key_stores import KeyStores
 from vsync.testing.faults.manual_membership import Words
+from vsync.testing.faults.moves import AddressChanges
 from vsync.testing.faults.nemesis import Nemesis, Traffic
 from vsync.testing.faults.node_changes import NodeChanges
 from vsync.testing.faults.setting_changes import SettingChanges
@@ -156,7 +157,7 @@ def _calm(cluster: SimCluster, nemesis: Nemesis, traffic: Traffic, measured: Mea
     cluster.network.options = replace(options.links, loss=0.0, reorder=0.0)
     nodes = cluster.nodes.values()
     for plugin in cluster.plugins:
-        if isinstance(plugin, NodeChanges | Words | KeyStores):
+        if isinstance(plugin, NodeChanges | Words | KeyStores | AddressChanges):
             _put_in_order(cluster, plugin)
     cluster.run_until(lambda: all(n.up and not n.leaving for n in nodes), 10.0, "the end of every leave")
     cluster.options = replace(options, nodes=len(nodes))  # the bounds are for those who are there
@@ -170,7 +171,7 @@ def _calm(cluster: SimCluster, nemesis: Nemesis, traffic: Traffic, measured: Mea
         raise Violation("QUO-Q1", "no view has ever been primary")
 
 
-def _put_in_order(cluster: SimCluster, registrar: NodeChanges | Words | KeyStores) -> None:
+def _put_in_order(cluster: SimCluster, registrar: NodeChanges | Words | KeyStores | AddressChanges) -> None:
     """Commands end, and exactly the nodes of the node list run. Each step may cost a view or two."""
     until = cluster.scheduler.now + 4 * cluster.patience
     while missing := registrar.disorder():

@@ -1,0 +1,188 @@
+"""``vsync move``: gives nodes new addresses. After an interruption the same command continues.
+
+If other nodes have a quorum, they order the change. In any case it is written into this node's files. That is safe
+without a quorum, because votes are counted by node ids and stored views, and never by addresses.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from vsync.config.file import listen_addresses, load
+from vsync.errors import ConfigError, RequestFailed, VsyncError
+from vsync.keystore.folder import StoredNode
+from vsync.lifecycle import Command, HostState, refusal
+from vsync.management.changes import PATIENCE_S, persist
+from vsync.management.inquiry import ask_nodes, call_as_node, runs_elsewhere
+from vsync.node_list import MAX_BYTES, Moves, NodeList, parse_address
+from vsync.setup.addresses import check_local, choose, is_local, with_port
+from vsync.setup.former import node_of_file
+from vsync.setup.moved_config import MovedConfig
+from vsync.setup.place import Place
+from vsync.setup.service import Daemon, NotReady, Status
+from vsync.setup.survey import Host, survey
+from vsync.transport.config import check_addresses
+
+__all__ = ["THIS_NODE", "Moved", "move"]
+
+THIS_NODE = ""  #: in the place of a name
+START_S = 60.0  #: until the daemon answers
+
+Wishes = Mapping[str, Sequence[str]]  #: by name or id of a node: ``HOST[:PORT]`` for each link
+
+
+class Moved(NamedTuple):
+    """What has happened."""
+
+    node: str  #: the name of this host's
+    addresses: dict[str, tuple[str, ...]]  #: the wishes in full, by name
+    remaining: list[str]  #: nodes that have not moved, because they are members at their old addresses
+
+
+def move(place: Place, wishes: Wishes) -> Moved:
+    """Return when the daemon runs with the new addresses, with or without a quorum. Raises ``VsyncError``."""
+    host = survey(place, _likely_addresses(place.stored(), wishes))
+    host.decide(Command.MOVE)
+    stored, daemon = host.stored, Daemon(place)
+    assert stored is not None
+    known = host.members[0].node_list if host.members else stored.node_list
+    moves = _resolve(known, stored.node, wishes)
+    _check(place, stored, known.moved(moves))
+    was_running = daemon.is_running()
+    try:
+        result = _apply(place, host, known, moves)
+    except VsyncError:
+        if was_running:
+            with contextlib.suppress(VsyncError):
+                daemon.start(enable=False)
+        raise
+    daemon.start(enable=False)
+    daemon.wait(lambda status: "", START_S)
+    named = [peer for peer in known.peers if peer.node in moves]
+    remaining = [peer.name for peer in named if result.get(peer.node) != moves[peer.node]]
+    return Moved(host.names.node, {peer.name: moves[peer.node] for peer in named}, remaining)
+
+
+def _apply(place: Place, host: Host, known: NodeList, moves: Moves) -> Moves:
+    """Return the addresses that the nodes have now. The daemon is stopped only if that is necessary."""
+    stored, daemon = host.stored, Daemon(place)
+    assert stored is not None
+    wanted = _by_node(known.moved(moves))
+    listen = MovedConfig(place.config, stored, wanted).listen
+    if _addresses_in_use(daemon).get(stored.node) != wanted[stored.node]:
+        daemon.stop()
+        is_copy_on_same_host = host.state is HostState.STOPPED and runs_elsewhere(stored, ())
+        if is_copy_on_same_host:
+            raise ConfigError(refusal(Command.MOVE, HostState.CLONED, host.names))
+        choose([address for address in listen if address not in _listened_at(place, stored)])  # checks the ports
+    asked = [*(answer.address for answer in host.answers), *(listen if daemon.is_running() else ())]
+    agreed = persist(lambda: _ask_members(host, asked, moves))
+    result = wanted if agreed is None else _by_node(agreed)
+    MovedConfig(place.config, stored, result).write()
+    if not daemon.is_running() or not _learns(daemon, result, is_ordered=agreed is not None):
+        daemon.stop()
+        place.write_moves(stored, result)
+    return result
+
+
+def _ask_members(host: Host, addresses: Sequence[str], moves: Moves) -> NodeList | None:
+    """Have a primary view order the moves, and return its new list; ``None`` if no such view answers."""
+    stored = host.stored
+    assert stored is not None
+    member = next((answer for answer in ask_nodes(stored, addresses) if answer.primary), None)
+    if member is None:
+        return None
+    before = member.node_list
+    after = before.moved({node: new for node, new in moves.items() if node not in member.present})
+    is_held_back = after.moved(moves).peer(stored.node) != after.peer(stored.node)
+    if is_held_back:  # the members have not noticed this daemon's end yet, or the node runs elsewhere
+        raise RequestFailed("busy", refusal(Command.MOVE, HostState.CLONED, host.names))
+    if clash := _clash(after):
+        raise RequestFailed("busy", f"{clash}, because one of them is still a member; stop it first")
+    if after != before:
+        request = {"node": stored.node, "added": host.added, "after": before.digest, "addresses": after.addresses}
+        call_as_node(stored, member.address, "move", request, PATIENCE_S)
+    return after
+
+
+def _learns(daemon: Daemon, addresses: Moves, is_ordered: bool) -> bool:
+    """True if the running daemon has these addresses, or gets them from the members."""
+    try:
+        daemon.wait(lambda status: "" if _of_status(status) == addresses else "old", PATIENCE_S * is_ordered)
+    except NotReady:
+        return False
+    return True
+
+
+def _addresses_in_use(daemon: Daemon) -> Moves:
+    return _of_status(daemon.wait(lambda status: "", START_S)) if daemon.is_running() else {}
+
+
+def _of_status(status: Status) -> Moves:
+    return {row["id"]: tuple(row["address"].split(", ")) for row in status["nodes"]}
+
+
+def _by_node(node_list: NodeList) -> Moves:
+    return {peer.node: peer.addresses for peer in node_list.peers}
+
+
+def _listened_at(place: Place, stored: StoredNode) -> tuple[str, ...]:
+    return *listen_addresses(str(place.config)), *stored.own.addresses
+
+
+def _likely_addresses(stored: StoredNode | None, wishes: Wishes) -> list[str]:
+    """Return where nodes may answer already. This node may not know all of them, or their ports."""
+    known_ports = {parse_address(address)[1] for address in stored.node_list.addresses} if stored else set()
+    texts = [text for each in wishes.values() for text in each]
+    return [with_port(text, port) for text in texts for port in sorted(known_ports)]
+
+
+def _resolve(known: NodeList, own: int, wishes: Wishes) -> Moves:
+    """An address without a port keeps the one that it had."""
+    peers = {str(peer.node): peer for peer in known.peers} | {peer.name: peer for peer in known.peers}
+    moves: dict[int, tuple[str, ...]] = {}
+    for name, texts in wishes.items():
+        peer = known.peer(own) if name == THIS_NODE else peers.get(name)
+        if peer is None:
+            names = ", ".join(each.name for each in known.peers)
+            raise ConfigError(f"this host knows no node {name!r}, only {names}; correct the name, or leave it out")
+        if peer.node in moves:
+            raise ConfigError(f"node {peer.name} is named twice; give its addresses once")
+        if len(texts) != len(peer.addresses):
+            order = ", ".join(peer.addresses)
+            raise ConfigError(f"give node {peer.name} one address for each network, in the order of {order}")
+        pairs = zip(texts, peer.addresses, strict=True)
+        moves[peer.node] = tuple(with_port(text, parse_address(old)[1]) for text, old in pairs)
+    return moves
+
+
+def _check(place: Place, stored: StoredNode, after: NodeList) -> None:
+    """Refuse what can be refused before the daemon is stopped."""
+    if clash := _clash(after):
+        raise ConfigError(
+            f"{clash}; choose another address, or move both with vsync move NODE=ADDRESS NODE=ADDRESS"
+        )
+    if len(after.packed) > MAX_BYTES:
+        raise ConfigError("the node list has no room for these addresses; choose shorter ones")
+    settings = load(place.config, stored.node if node_of_file(place) else None)
+    check_addresses(replace(settings.cluster, peers=after.peers), replace(settings.transport, listen=()))
+    listen = MovedConfig(place.config, stored, _by_node(after)).listen
+    for address in listen:
+        if address not in _listened_at(place, stored):
+            check_local(address)
+    if not any(map(is_local, listen)):
+        raise ConfigError(f"this host does not have {listen[0]}; give its new address as {stored.own.name}=ADDRESS")
+
+
+def _clash(node_list: NodeList) -> str:
+    """Say which address would be used twice, if any."""
+    users: dict[str, str] = {}
+    for peer in node_list.peers:
+        for address in peer.addresses:
+            if address in users:
+                return f"{address} would be the address of both {users[address]} and {peer.name}"
+            users[address] = peer.name
+    return ""
