@@ -14,7 +14,6 @@ from typing import NamedTuple
 from vsync.config.file import listen_addresses, load
 from vsync.errors import ConfigError, RequestFailed, VsyncError
 from vsync.keystore.folder import StoredNode
-from vsync.lifecycle import Command, HostState, refusal
 from vsync.management.changes import PATIENCE_S, persist
 from vsync.management.inquiry import ask_nodes, call_as_node, runs_elsewhere
 from vsync.node_list import MAX_BYTES, Moves, NodeList, parse_address
@@ -24,6 +23,7 @@ from vsync.setup.moved_config import MovedConfig
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon, NotReady, Status
 from vsync.setup.survey import Host, survey
+from vsync.status.lifecycle import Command, HostState, refusal
 from vsync.transport.config import check_addresses
 
 __all__ = ["THIS_NODE", "Moved", "move"]
