@@ -57,7 +57,8 @@ def reload(url: str | None, as_json: bool, force: bool) -> int:
 def rotate(url: str | None, as_json: bool, force: bool) -> int:
     """Give all nodes of a managed cluster a new key. No lock is lost.
 
-    Run again, at any member, it finishes a change that was cut off. Open invitations become invalid.
+    Run again, at any member, it finishes a change that was cut off, and then makes another key. Open invitations
+    become invalid.
     """
     with connect(url, "vsync") as client:
         answer = manage(client, "rotate_key", force=force)

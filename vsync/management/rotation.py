@@ -1,6 +1,8 @@
 """``vsync keys rotate``: the three steps of ``vsync.transport.key_change``, each a change of the key store.
 
-The key store shows which step is next, so any member can finish a rotation that another one began.
+The key store shows which step is next, so any member can finish a rotation that another one began. But a node
+that has been removed since may have the key of that rotation. So a command ends only when a key of its own has been
+in force, and no node that it was sent to has left the cluster.
 """
 
 from __future__ import annotations
@@ -22,12 +24,18 @@ class Rotation:
 
     def __init__(self, force: bool) -> None:
         self.resumed = False  #: it has found another command's rotation under way
-        self._force, self._new, self._begun = force, ClusterKey.generate(), False
+        self._force = force
+        self._choose_key(None)
 
     def next_draft(self, standing: Standing, store: KeyStore) -> Draft | None:
         """Return the next step, or ``None`` after the last one. Raises ``RequestFailed``."""
         keys = store.keys
-        if not store.changes_key and (self._begun or keys.key == self._new):
+        machines = set(zip(standing.node_list.nodes, standing.node_list.added, strict=True))
+        if not self._sent_to <= machines:
+            self._choose_key(None)
+        self._sent_to |= machines
+        self._accepted |= self._new in keys.accepted
+        if self._accepted and not store.changes_key:
             return None
         if standing.absent and not self._force:
             names = ", ".join(peer.name for peer in standing.absent)
@@ -37,8 +45,16 @@ class Rotation:
                 "the command, or shut it out with --force",
             )
         if not store.changes_key:
+            if keys.key != self._replaces:  # other commands may have put this one's key in force and retired it
+                self._choose_key(keys.key)
+                self._sent_to = machines
             # Whoever knew the former key may have made invitations.
             return Draft(replace(store, keys=Keys(keys.key, next_key=self._new), invitations=()))
-        self._begun, self.resumed = True, self._new not in keys.accepted
+        self.resumed |= not self._accepted
         after = Keys(keys.next_key, previous_key=keys.key) if keys.next_key else Keys(keys.key)
         return Draft(replace(store, keys=after))
+
+    def _choose_key(self, replaces: ClusterKey | None) -> None:
+        self._new, self._replaces = ClusterKey.generate(), replaces
+        self._accepted = False  # by a key store that was in force
+        self._sent_to: set[tuple[int, int]] = set()  # id and ``added_in`` of each node that may have it

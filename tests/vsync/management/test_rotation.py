@@ -24,7 +24,7 @@ def steps(rotation: Rotation, store: KeyStore, view: Standing = ALL) -> list[Key
     while (draft := rotation.next_draft(view, stores[-1])) is not None:
         assert rotation.next_draft(view, stores[-1]) == draft
         assert draft.beside is None
-        assert len(stores) < 4
+        assert len(stores) < 6
         stores.append(draft.store)
     return stores
 
@@ -49,9 +49,11 @@ def test_invitations_end_with_the_first_step_and_all_else_stays() -> None:
 
 
 @pytest.mark.parametrize("done", [1, 2])
-def test_another_command_finishes_with_the_same_key(done: int) -> None:
+def test_another_command_finishes_the_change_and_then_makes_its_own_key(done: int) -> None:
     stores, second = steps(Rotation(force=False), BEFORE), Rotation(force=False)
-    assert steps(second, stores[done]) == stores[done:]
+    further = steps(second, stores[done])
+    assert further[:-3] == stores[done:]
+    assert not set(further[-1].keys.accepted) & set(stores[done].keys.accepted)
     assert second.resumed
 
 
@@ -65,7 +67,29 @@ def test_a_command_ends_if_another_has_finished_for_it(done: int) -> None:
     first, store = Rotation(force=False), BEFORE
     for _ in range(done):
         store = first.next_draft(ALL, store).store
+    first.next_draft(ALL, store)  # it sees its step in force, and loses the next one
     assert first.next_draft(WITHOUT_3, steps(Rotation(force=False), store)[-1]) is None
+
+
+def test_a_key_that_another_command_has_retired_is_not_proposed_again() -> None:
+    first = Rotation(force=False)
+    begun = first.next_draft(ALL, BEFORE).store
+    finished = steps(Rotation(force=False), begun)[-1]
+    assert steps(first, finished)[-1].keys.key not in begun.keys.accepted
+
+
+@pytest.mark.parametrize("done", [0, 1, 2])
+@pytest.mark.parametrize("same_command", [False, True])
+@pytest.mark.parametrize(
+    "nodes", [managed_list(1, 1), replace(ALL.node_list, added=(1, 1, 6))], ids=["removed", "replaced"]
+)
+def test_a_node_that_leaves_has_the_final_key_not_even_in_a_draft(done, same_command, nodes) -> None:
+    first, store = Rotation(force=False), BEFORE
+    for _ in range(done):
+        store = first.next_draft(ALL, store).store
+    known = {*store.keys.accepted, *first.next_draft(ALL, store).store.keys.accepted}
+    final = steps(first if same_command else Rotation(force=False), store, standing(nodes))[-1]
+    assert not known & set(final.keys.accepted)
 
 
 @pytest.mark.parametrize("done", [0, 1, 2])
