@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import ssl
+import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
@@ -15,9 +16,13 @@ from vsync.keystore.ports import join_address
 from vsync.management import messages
 from vsync.management.certificates import caller_context, pin_shown
 
-__all__ = ["call", "certificate_at"]
+__all__ = ["HandshakeFailed", "call", "certificate_at"]
 
-CONNECT_S = 2.0
+CONNECT_S = 2.0  #: for the connection, and again for the handshake
+
+
+class HandshakeFailed(RequestFailed):
+    """The port is open, but TLS has failed. The code is ``unreachable``, and the text includes the remedy."""
 
 
 def call(
@@ -26,30 +31,42 @@ def call(
     """Make a request at the node with this address. ``secrets``: what to show, by the pins that are trusted.
 
     Raises ``RequestFailed``; with the code ``unreachable`` or ``foreign`` if no trusted node has answered.
+    ``seconds`` limits the whole call.
     """
-    with _connection(address) as connection:
+    deadline = time.monotonic() + seconds
+    with _connection(address, deadline) as connection:
         secret = secrets.get(pin_shown(connection.getpeercert(binary_form=True) or b""))
         if secret is None:
             raise RequestFailed("foreign", f"{join_address(address)} has another cluster key")
-        connection.settimeout(seconds)
-        messages.send(connection, messages.Request(verb, secret, args).encode())
-        return messages.decode_reply(verb, messages.receive(connection, messages.MAX_REPLY))
+        messages.send(connection, messages.Request(verb, secret, args).encode(), deadline)
+        return messages.decode_reply(verb, messages.receive(connection, messages.MAX_REPLY, deadline))
 
 
 def certificate_at(address: str) -> bytes:
     """Return the certificate that a node shows. Raises ``RequestFailed``."""
-    with _connection(address) as connection:
+    with _connection(address, time.monotonic() + 2 * CONNECT_S) as connection:
         return connection.getpeercert(binary_form=True) or b""
 
 
 @contextmanager
-def _connection(address: str) -> Iterator[ssl.SSLSocket]:
+def _connection(address: str, deadline: float) -> Iterator[ssl.SSLSocket]:
     port = join_address(address)
     try:
-        with socket.create_connection(host_and_port(port), CONNECT_S) as plain:
+        with socket.create_connection(host_and_port(port), min(CONNECT_S, messages.time_left(deadline))) as plain:
             plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            with caller_context().wrap_socket(plain) as connection:
+            plain.settimeout(min(CONNECT_S, messages.time_left(deadline)))
+            with _handshake(plain, port) as connection:
                 yield connection
     except (OSError, ValueError) as e:
         why = "timed out" if isinstance(e, TimeoutError) else reason(e).lower()
         raise RequestFailed("unreachable", f"{port} does not answer ({why})") from None
+
+
+def _handshake(plain: socket.socket, port: str) -> ssl.SSLSocket:
+    try:
+        return caller_context().wrap_socket(plain)
+    except (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError):  # the node has closed the connection
+        raise
+    except ssl.SSLError as e:
+        remedy = "if vsyncd has that port, allow TLS 1.3 with Ed25519 in the OpenSSL policy of both hosts"
+        raise HandshakeFailed("unreachable", f"{port} fails the TLS handshake ({reason(e)}); {remedy}") from None

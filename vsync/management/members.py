@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 from vsync.errors import RequestFailed
 from vsync.keystore.contents import KeyStore
-from vsync.management.calls import call
+from vsync.management.calls import HandshakeFailed, call
 from vsync.management.certificates import member_secret, pin_of
 from vsync.management.own_node import OwnNode
 from vsync.node_list import Peer
@@ -60,6 +60,8 @@ class Members:
                 if e.code not in ("unreachable", "foreign"):
                     raise RequestFailed(e.code, f"node {peer.name}: {e}") from None
                 failure = e
+        if isinstance(failure, HandshakeFailed):
+            raise HandshakeFailed("unreachable", f"node {peer.name} at {failure}")
         raise RequestFailed("unreachable", f"node {peer.name} at {failure}; open that TCP port between the nodes")
 
     def _each(self, peers: Iterable[Peer], work: Callable[[Peer], _T]) -> dict[Peer, _T | RequestFailed]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import time
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
@@ -12,7 +13,7 @@ from vsync.errors import RequestFailed
 from vsync.helpers.shapes import COUNT, either, fits, unpacked
 from vsync.keystore import contents
 
-__all__ = ["MAX_REPLY", "MAX_REQUEST", "Request", "decode_reply", "encode_reply", "receive", "send"]
+__all__ = ["MAX_REPLY", "MAX_REQUEST", "Request", "decode_reply", "encode_reply", "receive", "send", "time_left"]
 
 VERSION = 1
 MAX_REQUEST = 8192  #: anybody may send one
@@ -80,22 +81,33 @@ def decode_reply(verb: str, data: bytes) -> dict[str, Any]:
     return dict(reply)
 
 
-def send(connection: socket.socket, data: bytes) -> None:
-    """Raises ``OSError``."""
-    connection.sendall(len(data).to_bytes(4, "big") + data)
+def time_left(deadline: float) -> float:
+    """Return the seconds until a time of the monotonic clock. Raises ``TimeoutError`` if it has passed."""
+    if (seconds := deadline - time.monotonic()) <= 0:
+        raise TimeoutError("timed out")
+    return seconds
 
 
-def receive(connection: socket.socket, limit: int) -> bytes:
+def send(connection: socket.socket, data: bytes, deadline: float) -> None:
     """Raises ``OSError``."""
-    length = int.from_bytes(_exactly(connection, 4), "big")
+    rest = memoryview(len(data).to_bytes(4, "big") + data)
+    while rest:  # with TLS, ``sendall`` begins the timeout again for each piece
+        connection.settimeout(time_left(deadline))
+        rest = rest[connection.send(rest) :]
+
+
+def receive(connection: socket.socket, limit: int, deadline: float) -> bytes:
+    """Raises ``OSError``."""
+    length = int.from_bytes(_exactly(connection, 4, deadline), "big")
     if length > limit:
         raise ConnectionAbortedError("the message is too long")
-    return _exactly(connection, length)
+    return _exactly(connection, length, deadline)
 
 
-def _exactly(connection: socket.socket, length: int) -> bytes:
+def _exactly(connection: socket.socket, length: int, deadline: float) -> bytes:
     data = bytearray()
     while len(data) < length:
+        connection.settimeout(time_left(deadline))
         if not (more := connection.recv(length - len(data))):
             raise ConnectionAbortedError("the connection was closed")
         data += more

@@ -6,6 +6,7 @@ import contextlib
 import socket
 import ssl
 import threading
+import time
 from collections.abc import Callable, Iterable, Mapping
 from socketserver import BaseRequestHandler
 from typing import Any
@@ -20,7 +21,7 @@ from vsync.management import messages
 
 __all__ = ["JoinPort"]
 
-SILENT_S = 5.0
+CALL_S = 5.0  #: for handshake, request and reply together; the node's own work does not count
 
 Answer = Callable[[messages.Request, str], Mapping[str, Any]]  #: gets the caller's IP address, too
 
@@ -54,11 +55,14 @@ class _Listener(BoundedServer):
     def finish_request(self, request: Any, client_address: Any) -> None:
         # TLS takes a socket over, and the server needs its own to end the oldest connection.
         with contextlib.suppress(OSError), request.dup() as plain:
-            plain.settimeout(SILENT_S)
+            deadline = time.monotonic() + CALL_S
+            plain.settimeout(CALL_S)
             plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             with self._context().wrap_socket(plain, server_side=True) as connection:
-                data = messages.receive(connection, messages.MAX_REQUEST)
-                messages.send(connection, messages.encode_reply(self._result(data, client_address[0])))
+                data = messages.receive(connection, messages.MAX_REQUEST, deadline)
+                unused = messages.time_left(deadline)
+                reply = messages.encode_reply(self._result(data, client_address[0]))
+                messages.send(connection, reply, time.monotonic() + unused)
 
     def _result(self, data: bytes, source: str) -> Mapping[str, Any] | RequestFailed:
         try:

@@ -25,7 +25,10 @@ class Rotation:
     def __init__(self, force: bool) -> None:
         self.resumed = False  #: it has found another command's rotation under way
         self._force = force
-        self._choose_key(None)
+        self._new = ClusterKey.generate()
+        self._replaces: ClusterKey | None = None
+        self._accepted = False  # by a key store that was in force
+        self._sent_to: set[tuple[int, int]] = set()  # id and ``added_in`` of each node that may have the new key
 
     def next_draft(self, standing: Standing, store: KeyStore) -> Draft | None:
         """Return the next step, or ``None`` after the last one. Raises ``RequestFailed``."""
@@ -56,5 +59,4 @@ class Rotation:
 
     def _choose_key(self, replaces: ClusterKey | None) -> None:
         self._new, self._replaces = ClusterKey.generate(), replaces
-        self._accepted = False  # by a key store that was in force
-        self._sent_to: set[tuple[int, int]] = set()  # id and ``added_in`` of each node that may have it
+        self._accepted, self._sent_to = False, set()

@@ -17,6 +17,7 @@ NODE = {
     "rotate_key": Arguments(flags="force"),
     "add_client": Arguments("name uid gid certificate", "operator"),
     "revoke_client": Arguments("name"),
+    "backup": Arguments(),
 }
 
 NODES = {

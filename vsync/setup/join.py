@@ -10,7 +10,7 @@ from vsync.config.file import cluster_name, transport_name
 from vsync.errors import ConfigError, RequestFailed
 from vsync.keystore.folder import StoredNode
 from vsync.keystore.invitation import Invitation
-from vsync.management.calls import call
+from vsync.management.calls import HandshakeFailed, call
 from vsync.management.changes import PASSING
 from vsync.node_list import NAME, Peer, parse_address
 from vsync.setup import addresses, readiness
@@ -141,6 +141,7 @@ def _ask(invitation: Invitation, request: Mapping[str, Any], seconds: float, tel
         answers = [e for e in failures.values() if e.code not in ("foreign", "unreachable")]
         if not answers and (foreign := [address for address, e in failures.items() if e.code == "foreign"]):
             raise RequestFailed("foreign", FOREIGN.format(where=foreign[0]))
+        answers += [e for e in failures.values() if isinstance(e, HandshakeFailed)]
         failure = (*answers, *failures.values())[0]
         if time.monotonic() >= end:
             if answers:
