@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import re
 import ssl
+import time
 from collections.abc import Iterable
 from typing import Any
 
@@ -75,7 +76,7 @@ def load_own(context: ssl.SSLContext, path: str, pem: str) -> None:
         context.load_cert_chain(path, password="")
 
 
-def _context(protocol: int, path: str, own: str, trusted: str | bytes) -> ssl.SSLContext:
+def _context(protocol: int, path: str, own: str, trusted: str) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.sslsocket_class = TlsSocket
     context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -89,7 +90,10 @@ def _context(protocol: int, path: str, own: str, trusted: str | bytes) -> ssl.SS
 
 def node_context(key_list: str, pem: str, clients: Iterable[bytes]) -> ssl.SSLContext:
     """Return the context of a node that admits these certificates. Raises ``OSError``."""
-    context = _context(ssl.PROTOCOL_TLS_SERVER, key_list, pem, b"".join(clients))
+    context = _context(ssl.PROTOCOL_TLS_SERVER, key_list, pem, "")
+    for certificate in clients:
+        context.load_verify_locations(cadata=certificate)
+        time.sleep(0)  # that call holds the GIL, which the ring's thread needs
     context.num_tickets = 0  # every connection proves its key
     return context
 
