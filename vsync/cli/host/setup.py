@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import sys
 from typing import Any
 
@@ -10,6 +11,7 @@ import click
 from vsync.cli.host.common import node_options, opened_place, report_invitations, report_node, tell
 from vsync.cli.options import daemon_options, manage, print_json
 from vsync.client.client import connect
+from vsync.errors import ConfigError
 from vsync.helpers.files import as_text
 from vsync.helpers.text_table import say
 
@@ -84,6 +86,19 @@ def _standard_input() -> str:
     if sys.stdin is None:
         return ""
     if sys.stdin.isatty():
-        tell("Paste the invitation:")
-        return as_text(sys.stdin.buffer.readline(_MOST_INPUT))
+        return _pasted_lines()
     return as_text(sys.stdin.buffer.read(_MOST_INPUT))
+
+
+def _pasted_lines() -> str:
+    """Read until the invitation is complete, because a mail program may have wrapped it."""
+    from vsync.keystore.invitation import Invitation
+
+    tell("Paste the invitation (an empty line ends the input):")
+    text = ""
+    while len(text) < _MOST_INPUT and (line := as_text(sys.stdin.buffer.readline(_MOST_INPUT))).strip():
+        text += line
+        with contextlib.suppress(ConfigError):
+            Invitation.parse(text)
+            break
+    return text
