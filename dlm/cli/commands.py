@@ -49,13 +49,21 @@ def main(arguments: Sequence[str]) -> int:
     except dlm.NoQuorum as error:
         return _fail(str(error), NO_QUORUM)
     except dlm.NotConnected as error:
-        return _fail(f"{error}; `vsync demo --keep` starts a cluster to try", UNREACHABLE)
+        hint = "; `vsync demo --keep` starts a cluster to try" if _has_no_local_daemon(error) else ""
+        return _fail(f"{error}{hint}", UNREACHABLE)
     except dlm.DLMError as error:
         return _fail(str(error), 1)
     except BrokenPipeError:
         sys.stderr.close()  # the reader has gone: print nothing more, not even at exit
         return 1
     return int(code or 0)
+
+
+def _has_no_local_daemon(error: BaseException) -> bool:
+    """True if nothing listens at the socket. Whoever is refused by a daemon has a cluster already."""
+    while error.__cause__ is not None:
+        error = error.__cause__
+    return isinstance(error, FileNotFoundError | ConnectionRefusedError)
 
 
 def _fail(text: str, code: int) -> int:

@@ -48,6 +48,26 @@ def test_the_guard_lets_a_command_run_for_longer_than_a_lease(site):
     assert run.wait(30) == 0
 
 
+def test_the_owner_of_a_revoked_key_is_told_so(site):
+    url = site.url("a", key=site.new_key("former"))
+    site.wait_for_keys()
+    run, _ = started(site, url, "--kill-after", "0", "told")
+    revoke_key(site.key_list, "former")
+    assert run.wait(60) == 76
+    said = run.stderr.read()
+    assert b"is revoked" in said
+    assert b"daemon_gone" not in said
+
+    def listing(url):
+        return subprocess.run([sys.executable, "-m", "dlm", "ls", "--url", url], capture_output=True, text=True)
+
+    refused, without_daemon = listing(url), listing(str(site.cluster.folder / "missing.sock"))
+    assert "is revoked" in refused.stderr
+    assert "vsync demo" not in refused.stderr
+    assert "vsync demo" in without_daemon.stderr
+    assert refused.returncode == without_daemon.returncode
+
+
 def test_a_revocation_is_not_confirmed_while_the_command_runs(site):
     key = site.new_key("job")
     site.wait_for_keys()

@@ -29,7 +29,7 @@ from dlm.cli.run.long_wait import explaining
 from dlm.cli.run.processes import reserve_standard_descriptors
 from dlm.cli.run.terminal import STOPS
 from dlm.session.loss_log import keep_off_stderr
-from dlm.session.replies import LOST_TEXT
+from dlm.session.replies import LOST_TEXT, cause
 from dlm.types.deadlock import cycle_text
 from dlm.types.locks import Mode
 from dlm.types.names import NO_NAMES, name_bytes
@@ -266,6 +266,8 @@ class LockedCommand:
         lost = f"lock {options.name!r} is lost ({held.lost.reason})"
         if session.channel.remote and held._session.channel.has_stalled():
             lost += " because this process stalled"
+        elif session.channel.remote and held.lost.reason == "daemon_gone":  # also if the key was revoked
+            lost = f"lock {options.name!r} is lost ({cause('daemon_gone', held._session)})"
         if options.on_lost == "warn":
             say(f"{lost}; the command goes on")
             return
