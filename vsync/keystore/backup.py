@@ -1,6 +1,6 @@
 """The file that ``vsync backup`` writes: what a managed cluster cannot make again.
 
-It has neither the cluster key nor votes nor invitations. A restored cluster gets a new cluster key, so a node of the
+It has no cluster key, no votes and no invitations. A restored cluster gets a new cluster key, so a node of the
 old cluster cannot talk to it. The file is text, so that password managers and editors do not damage it.
 """
 
