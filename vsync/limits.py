@@ -13,6 +13,7 @@ from vsync.errors import RequestFailed
 __all__ = [
     "CONNECTIONS", "FREE_REQUESTS", "GREETING_S", "GROUPS", "KEPT_CONNECTIONS", "LOCKS", "LOCK_MEMORY", "MEMORY",
     "MESSAGES", "MESSAGE_BYTES", "POSTPONED", "REQUESTS", "SLOW_S", "WATCHES", "Limit", "Shares",
+    "account_of", "user_of",
 ]  # fmt: skip
 
 
@@ -42,6 +43,19 @@ GREETING_S = 5  #: a connection that has not sent its greeting by then is closed
 SLOW_S = 2  #: a connection is slow if its buffers have not been empty for so long
 
 
+def account_of(uid: int, operator_key: bool | None, owner: int) -> int:
+    """Return the *account* under which ``Shares`` counts a session. It is the user id, with one exception.
+
+    An ordinary client key may happen to have the id of the daemon's user, who has no quota. It gets the negated id.
+    """
+    return -uid if operator_key is False and uid == owner else uid
+
+
+def user_of(account: int) -> int:
+    """Reverse ``account_of``."""
+    return abs(account)
+
+
 class Shares:
     """Counts what each user has of one limit. Operators are not counted, so no user can keep them out."""
 
@@ -49,29 +63,31 @@ class Shares:
 
     def __init__(self, limit: Limit, owner: int) -> None:
         self.limit = limit
-        self.used: dict[int, int] = {}  #: by user id; no entry is 0
+        self.used: dict[int, int] = {}  #: by account; no entry is 0
         self.total = 0
         self._operators = (0, owner)
 
-    def refusal(self, uid: int, count: int = 1) -> str:
+    def refusal(self, account: int, count: int = 1) -> str:
         """Return why this user may not have ``count`` more; nothing if there is room."""
         limit = self.limit
-        if uid in self._operators:
+        if account in self._operators:
             return ""
-        if self.used.get(uid, 0) + count > limit.user:
-            return f"user {uid} may have at most {limit.user} {limit.what} at this node (docs/limits.md)"
+        if self.used.get(account, 0) + count > limit.user:
+            return (
+                f"user {user_of(account)} may have at most {limit.user} {limit.what} at this node (docs/limits.md)"
+            )
         if self.total + count > limit.node:
             return f"all users together may have at most {limit.node} {limit.what} at this node (docs/limits.md)"
         return ""
 
-    def check(self, uid: int, count: int = 1) -> None:
+    def check(self, account: int, count: int = 1) -> None:
         """Raise ``RequestFailed`` with the code ``too_many`` if this user may not have ``count`` more."""
-        if why := self.refusal(uid, count):
+        if why := self.refusal(account, count):
             raise RequestFailed("too_many", why)
 
-    def add(self, uid: int, count: int = 1) -> None:
+    def add(self, account: int, count: int = 1) -> None:
         """The user has ``count`` more, or fewer if it is negative."""
-        if uid not in self._operators:
+        if account not in self._operators:
             self.total += count
-            if used := self.used.pop(uid, 0) + count:
-                self.used[uid] = used
+            if used := self.used.pop(account, 0) + count:
+                self.used[account] = used

@@ -15,6 +15,7 @@ from typing import Any, Protocol
 
 from vsync.errors import RequestFailed
 from vsync.helpers.arguments import Arguments
+from vsync.limits import account_of
 from vsync.types import ClusterConfig, Member, View
 
 __all__ = [
@@ -55,6 +56,22 @@ class Credentials:
     strict: bool = False  #: it wants its requests checked against ``Service.verb_arguments``
     #: For a remote session: returns when its last frame arrived, in µs, or ``None`` if the connection has closed.
     last_heard: Callable[[], int | None] | None = field(default=None, compare=False, repr=False)
+    #: For a remote session: whether its client key was made for an operator. ``None``: the user decides.
+    operator_key: bool | None = field(default=None, repr=False)
+
+    def is_operator(self, owner: int) -> bool:
+        """True if the session may change the cluster. ``owner`` is the user that the daemon runs as."""
+        return self.uid in (0, owner) if self.operator_key is None else self.operator_key
+
+    def operators_only(self, action: str) -> str:
+        """Return the text that refuses an operator's action to this session."""
+        if self.operator_key is None:
+            return f"only root and the user that the daemon runs as may {action}"
+        return f"only an operator's client key may {action}; make one with vsync clients add --operator"
+
+    def account(self, owner: int) -> int:
+        """Return the number under which quotas count the session."""
+        return account_of(self.uid, self.operator_key, owner)
 
 
 class Host(Protocol):

@@ -178,7 +178,8 @@ class DlmService(LockNode, Service):
     def open(self, session: int, who: Credentials, now: int) -> None:
         """A local client connected."""
         self._at(now)
-        self.sessions[session] = Session(session, replace(who, name=who.name[:MAX_PROGRAM]))
+        who = replace(who, name=who.name[:MAX_PROGRAM])
+        self.sessions[session] = Session(session, who, who.account(self.host.config.uid))
 
     def hung_up(self, session: int, now: int) -> None:
         """A local client has closed its socket. Its page says so, which ends its kept handles (M2)."""

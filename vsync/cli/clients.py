@@ -40,7 +40,9 @@ def clients() -> None:
 @click.argument("name")
 @click.option("--user", required=True, metavar="USER", help="Whose rights and quotas it has: a name or a number.")
 @click.option("--group", metavar="GROUP", help="Its group. Default: that of the user, else the user's number.")
-@click.option("--operator", is_flag=True, help="Allow root or the daemon's user, who may change the cluster.")
+@click.option(
+    "--operator", is_flag=True, help="Let the key change the cluster. Root and the daemon's user need it."
+)
 @click.option("-o", "--output", metavar="FILE", help="Where to write the key. Default: NAME.key.")
 @_config
 @url_option
@@ -67,7 +69,7 @@ def add(
     like = next((each for each in (path, *key_files(file)) if os.path.exists(each)), None)
     if _may_be_operator(user, like) and not operator:
         raise ConfigError(f"user {user} may change the whole cluster; choose another user, or add --operator")
-    keys = add_key(path, name, uid, gid, target, like)
+    keys = add_key(path, name, uid, gid, target, like, operator)
     say(f"Wrote {target} for user {uid}, group {gid}. Give it to the program, and keep it secret.")
     say(f"Copy {path} to all other nodes. Its fingerprint is {keys.fingerprint}.")
     return 0
@@ -88,11 +90,13 @@ def ls(as_json: bool, file: str, url: str | None) -> int:
     else:
         keys, _ = read_key_list(str(_key_list(file)))
         fingerprint = keys.fingerprint
-        rows = [{"name": key.name, "uid": key.uid, "gid": key.gid, "made": key.made} for key in keys.clients]
+        rows = [key.row() for key in keys.clients]
     if as_json:
         print_json({"fingerprint": fingerprint, "clients": rows})
     else:
-        show(("NAME", "USER", "GROUP", "MADE"), [tuple(row.values()) for row in rows])
+        words = {True: "yes", False: "no", None: "unknown"}  # a daemon of 0.2.0 does not say it
+        table = [(row["name"], row["uid"], row["gid"], row["made"], words[row.get("operator")]) for row in rows]
+        show(("NAME", "USER", "GROUP", "MADE", "OPERATOR"), table)
         say(f"The fingerprint of the list is {fingerprint}.", err=True)
     return 0
 
@@ -146,14 +150,14 @@ def _manager(url: str | None, file: str) -> Client | None:
     return None
 
 
-def _add_to_cluster(client: Client, name: str, target: Path, **rights: object) -> dict[str, Any]:
+def _add_to_cluster(client: Client, name: str, target: Path, **rights: Any) -> dict[str, Any]:
     """The secret is made here, and never leaves this host."""
     from vsync.ipc.remote.key_changes import check_name, write_key
 
     check_name(name)
     node_certificate = manage(client, "clients")["node_certificate"]
     try:
-        certificate = write_key(target, name, node_certificate)
+        certificate = write_key(target, name, node_certificate, rights["operator"])
     except OSError as e:
         raise ConfigError(f"{target} cannot be written: {e.strerror}; name another file with --output") from None
     try:

@@ -31,19 +31,19 @@ class Room:
 
     def enter(self, session: SocketSession, now: int) -> str:
         """Count a new connection. Return why it must go; nothing if there is room for it."""
-        why = self._connections.refusal(session.uid) or self._crowded(session)
+        why = self._connections.refusal(session.account) or self._crowded(session)
         if why and len(self.silent) > FEW:
             why += f"; {len(self.silent)} connections have sent no greeting, and end within {limits.GREETING_S} s"
         self._all += 1
-        self._connections.add(session.uid)
+        self._connections.add(session.account)
         self.silent[session] = now
         return why
 
     def leave(self, session: SocketSession) -> None:
         """A connection has ended."""
         self._all -= 1
-        self._connections.add(session.uid, -1)
-        self.requests.add(session.uid, -session.counted)
+        self._connections.add(session.account, -1)
+        self.requests.add(session.account, -session.counted)
         self.silent.pop(session, None)
         self.lagging.pop(session, None)
 
@@ -51,8 +51,8 @@ class Room:
         if self._all >= limits.CONNECTIONS.node + limits.KEPT_CONNECTIONS:
             return f"it has {self._all} connections already (docs/limits.md)"
         kept = OWN_DESCRIPTORS
-        if session.uid not in (0, self._owner):
-            kept += KEPT_DESCRIPTORS * (1 if self._connections.used.get(session.uid, 0) < FEW else 2)
+        if session.account not in (0, self._owner):
+            kept += KEPT_DESCRIPTORS * (1 if self._connections.used.get(session.account, 0) < FEW else 2)
         # All numbers below that of a new descriptor are in use. Each session takes one more for its lease page.
         in_use = max(session.connection.fileno() + len(self.silent) + 1, 2 * self._all)
         if in_use >= resource.getrlimit(resource.RLIMIT_NOFILE)[0] - kept:
@@ -62,7 +62,7 @@ class Room:
     def count_requests(self, session: SocketSession) -> None:
         """Bring the user's count of waiting requests up to date with this session's."""
         counted = max(session.waiting - limits.FREE_REQUESTS, 0)
-        self.requests.add(session.uid, counted - session.counted)
+        self.requests.add(session.account, counted - session.counted)
         session.counted = counted
 
     def overdue(self, now: int) -> list[SocketSession]:
@@ -79,8 +79,8 @@ class Room:
         slow = [session for session, since in self.lagging.items() if now - since >= limits.SLOW_S * 1_000_000]
         memory, found = Shares(limits.MEMORY, self._owner), []
         for session in sorted(slow, key=lambda session: session.buffered):
-            if why := memory.refusal(session.uid, session.buffered):
+            if why := memory.refusal(session.account, session.buffered):
                 found.append((session, why))
             else:
-                memory.add(session.uid, session.buffered)
+                memory.add(session.account, session.buffered)
         return found

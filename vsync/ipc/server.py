@@ -386,7 +386,7 @@ class Server:
     def _may_wait(self, session: SocketSession, rid: int, service: str, verb: str) -> bool:
         """Count a request for its user. Refuse it and return false if that user has too many without a reply."""
         self._room.count_requests(session)
-        why = self._room.requests.refusal(session.uid, 0)
+        why = self._room.requests.refusal(session.account, 0)
         if not why or (service, verb) in self._host.releasing:
             return True
         self._warn("too_many_requests", session, why=why)

@@ -42,6 +42,7 @@ class SocketSession(Session):
         self.decoder = Decoder()
         self.credentials = who or _credentials(connection)
         self.uid = self.credentials[1]
+        self.account = self.uid  #: under which quotas count it
         self.events = select.EPOLLIN
         self.open = True
         self.paused = False  #: no requests are taken until the client has read its replies

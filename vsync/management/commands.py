@@ -13,7 +13,7 @@ from vsync.errors import RequestFailed
 from vsync.helpers.logs import get_logger
 from vsync.helpers.shapes import either, fits
 from vsync.ipc.remote.key_changes import certificate_of, check_new_key
-from vsync.ipc.remote.key_list import MAX_ID
+from vsync.ipc.remote.key_list import MAX_ID, ClientKey
 from vsync.keystore.backup import Backup, FormerNode
 from vsync.keystore.contents import Client, Invited, KeyStore
 from vsync.keystore.invitation import MAX_VALID_S, NUMBER_BYTES, Invitation
@@ -156,6 +156,11 @@ class Commands:
         if uid in (0, self._node.uid) and not operator:
             raise RequestFailed("invalid", f"user {uid} may change the cluster; choose another, or add --operator")
         new = Client(name, uid, gid, date.today().isoformat(), certificate)
+        has_rights = ClientKey(*new).operator
+        if has_rights and not operator:
+            raise RequestFailed("invalid", "the certificate is that of an operator's key; add --operator")
+        if uid == self._node.uid and not has_rights:  # the command of 0.2.0 does not mark the certificate
+            new = new._replace(uid=0)
 
         def next_draft(standing: Standing, store: KeyStore) -> Draft | None:
             if any(each.certificate == certificate for each in store.clients):
@@ -218,7 +223,7 @@ def _absent(standing: Standing) -> dict[str, Any]:
 def _client_list(standing: Standing, store: KeyStore) -> dict[str, Any]:
     return {
         "fingerprint": key_list_of(store).fingerprint,
-        "clients": [{"name": key.name, "uid": key.uid, "gid": key.gid, "made": key.made} for key in store.clients],
+        "clients": [key.row() for key in key_list_of(store).clients],
         "node_certificate": certificate_of(store.node_pem),
         "addresses": [peer.addresses[0] for peer in standing.node_list.peers],
         **_absent(standing),

@@ -50,5 +50,6 @@ class NodeHost(Host, Protocol):
 
 def check_administrator(host: NodeHost, session: int) -> None:
     """Raise ``RequestFailed`` if the user of this session may not administer the node."""
-    if host.sessions[session].uid not in (0, host.owner):
-        raise RequestFailed("denied", "only root and the user that the daemon runs as may do this")
+    who = host.sessions[session]
+    if not who.is_operator(host.owner):
+        raise RequestFailed("denied", who.operators_only("do this"))

@@ -178,7 +178,7 @@ class Closings:
         if handle.persistent:
             if handle.session in self._sessions:
                 self._sessions[handle.session].left_orphans = True
-            orphan = Orphan(handle.key, closing.who.pid, closing.who.uid, handle.size, handle.excludes)
+            orphan = Orphan(handle.key, closing.who.pid, handle.uid, handle.size, handle.excludes)
             self._sessions.orphans.add(handle.session, handle.h, orphan)
         if not self._private.operate_here(Kind.END, handle.key, handle.session, handle.h, 0, 0, None):
             closing.unsent.append((handle.key, handle.h))

@@ -74,7 +74,7 @@ class Handle:
     fence: int = 0
     weight: int = 1  #: how many locks it counts for
     advised: int = NONE  #: the blocked mode that the client heard of last, since its last completion
-    uid: int = 0  #: the user of its session
+    uid: int = 0  #: the user of its session, as an account (``vsync.limits.account_of``)
     size: int = 0  #: the bytes that it takes of that user's share (``lock_shares``)
     sent: bool = False  #: something of it is, or will be, in the table; so its end must reach the table, too
     ending: bool = False  #: its unlock is on the way; requests of its client no longer find it
@@ -347,6 +347,7 @@ class Session:
     """A local client."""
 
     __slots__ = (
+        "account",
         "chosen",
         "closing",
         "dropped",
@@ -359,8 +360,9 @@ class Session:
         "who",
     )
 
-    def __init__(self, number: int, who: Credentials) -> None:
+    def __init__(self, number: int, who: Credentials, account: int) -> None:
         self.who = who
+        self.account = account  #: under which quotas count it
         self.spaces: dict[str, Space] = {DEFAULT.name: DEFAULT}  #: the lockspaces that it has open
         self.handles = Handles(number)
         #: By number: the keep time in µs of handles that may be valid beyond their lease.

@@ -58,6 +58,6 @@ class LockShares:
     def _recount(self) -> None:
         self._shares = Shares(limits.LOCKS, self._owner)
         for session in self._sessions.values():
-            self._shares.add(session.who.uid, len(session.handles))
+            self._shares.add(session.account, len(session.handles))
         for uid, count in self._sessions.orphans.by_user.items():
             self._shares.add(uid, count)

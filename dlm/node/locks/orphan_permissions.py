@@ -12,18 +12,28 @@ from dlm.node.locks.handles import Handle, Sessions
 from dlm.node.locks.orphans import Orphan
 from dlm.replication.replica import Replica
 from dlm.table.messages import Kind, split_key
+from vsync.limits import user_of
+from vsync.service import Credentials
 
-__all__ = ["administers", "may_adopt", "may_drop"]
+__all__ = ["acting_uid", "administers", "may_adopt", "may_drop"]
 
 
-def administers(replica: Replica, uid: int) -> bool:
-    """True if what is for administrators is for this user: root, or the user that the daemon runs as."""
-    return uid in (0, replica.host.config.uid)
+def administers(replica: Replica, who: Credentials) -> bool:
+    """True if this session of this node is an operator's."""
+    return who.is_operator(replica.host.config.uid)
+
+
+def acting_uid(replica: Replica, who: Credentials) -> int:
+    """Return the user as whom a session drops locks: 0 for an operator.
+
+    Only the session's own node can tell. The daemon of another node may run under the id of an ordinary user here.
+    """
+    return 0 if administers(replica, who) else who.uid
 
 
 def may_drop(replica: Replica, uid: int, lock: Orphan | Handle) -> bool:
-    """True if the lock was this user's, or the user owns its lockspace or is an administrator."""
-    if uid == lock.uid or administers(replica, uid):
+    """True if the lock was this user's, or the user owns its lockspace or is 0. ``uid`` is an ``acting_uid``."""
+    if uid in (0, user_of(lock.uid)):
         return True
     space = replica.table.spaces.get(split_key(lock.key)[0])
     return space is not None and space.owned_by(uid)

@@ -16,7 +16,7 @@ class Orphan(NamedTuple):
 
     key: bytes
     pid: int
-    uid: int
+    uid: int  #: as ``Handle.uid``
     size: int  #: as ``Handle.size``
     excludes: bool  #: its mode may be above NL
 

@@ -195,12 +195,12 @@ class LockspaceAccess:
     def set_options(self, session: int, rid: int, name: str, changes: Changes) -> None:
         """Other options for a lockspace: of one's own, or as root, and for ``default`` as the daemon's user."""
         replica = self._replica
-        space, uid = replica.table.spaces.get(name), self._sessions[session].who.uid
+        space, who = replica.table.spaces.get(name), self._sessions[session].who
         if not replica.open:
             code = "no_quorum"
         elif space is None:
             code = "no_space"
-        elif not (space.owned_by(uid) or (name == DEFAULT.name and administers(replica, uid))):
+        elif not (space.owned_by(who.uid) or (name == DEFAULT.name and administers(replica, who))):
             code = "permission"
         else:
             view = self._view if PLAIN.changed(changes).fencing else None

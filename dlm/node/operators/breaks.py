@@ -19,7 +19,7 @@ from dlm.node.inspection import listing
 from dlm.node.locks.cached_locks import CachedLocks
 from dlm.node.locks.handles import Sessions
 from dlm.node.locks.operations import Operations
-from dlm.node.locks.orphan_permissions import administers, may_drop
+from dlm.node.locks.orphan_permissions import acting_uid, may_drop
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.replication.replica import Replica, State
 from dlm.table import bodies
@@ -78,7 +78,7 @@ class Breaks:
             self._host.reply(session, rid, {"outcome": "gone" if self._replica.open else "again"})
             return
         who = self._sessions[session].who
-        uid = 0 if administers(self._replica, who.uid) else who.uid
+        uid = acting_uid(self._replica, who)
         self._ticket += 1
         self._waiting[self._ticket] = session, rid
         self._send(Kind.BREAK, bodies.Break(self._ticket, key, lock, fence, uid, caller_text(self._host, who)))

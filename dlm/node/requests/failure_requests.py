@@ -78,8 +78,8 @@ def _check_view(service: LockNode) -> None:
 
 
 def _check_administrator(service: LockNode, session: int) -> None:
-    if not administers(service.replica, service.sessions[session].who.uid):
-        raise BadArgument("only root and the user that the daemon runs as may do this", code="permission")
+    if not administers(service.replica, service.sessions[session].who):
+        raise BadArgument(service.sessions[session].who.operators_only("do this"), code="permission")
 
 
 def _who(service: LockNode, session: int) -> str:

@@ -125,8 +125,8 @@ def _waiting(service: LockNode, session: int, rid: int, args: Args) -> None:
 
 def _check_recorder(service: LockNode, session: int) -> None:
     """For administrators only: a recording has the names, programs and value blocks of all users."""
-    if not administers(service.replica, service.sessions[session].who.uid):
-        raise arguments.BadArgument("only root and the daemon's user may record", code="permission")
+    if not administers(service.replica, service.sessions[session].who):
+        raise arguments.BadArgument(service.sessions[session].who.operators_only("record"), code="permission")
 
 
 def _record(service: LockNode, session: int, rid: int, args: Args) -> None:

@@ -77,7 +77,7 @@ def _resume(service: LockNode, session: int, rid: int, args: Args) -> None:
         raise BadArgument(f"handle {h} is in use", code="exists")
     take_number(service, session, h)
     request = Request(Kind.RESUME, rid, NL, 0, ticket, move=move)
-    service.operations.resume(Handle(session, h, key, request, uid=caller.who.uid, size=lock_size(space, key)))
+    service.operations.resume(Handle(session, h, key, request, uid=caller.account, size=lock_size(space, key)))
 
 
 def _farewell(service: LockNode, session: int, rid: int, args: Args) -> None:

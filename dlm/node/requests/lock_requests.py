@@ -15,7 +15,7 @@ from dlm.modes import CACHE, CANCEL, EX, IVVALBLK, NL, NONE, NOQUEUE, NOTIFY, OR
 from dlm.node.locks import multilocks
 from dlm.node.locks.handles import Handle, MultiLock, Request, Session
 from dlm.node.locks.lock_shares import lock_size
-from dlm.node.locks.orphan_permissions import administers, may_adopt
+from dlm.node.locks.orphan_permissions import acting_uid, administers, may_adopt
 from dlm.node.lockspaces import access
 from dlm.node.node import LockNode
 from dlm.table import bodies
@@ -84,7 +84,7 @@ def _plain_lock(service: LockNode, session: int, rid: int, args: Args) -> Handle
         take_number(service, session, h)
     deadline = service.replica.now + timeout if timeout else 0
     made = Handle(session, h, key, Request(LOCK, rid, mode, VALBLK * valblk, None, False, deadline), xid, owner)
-    made.uid, made.size = caller.who.uid, lock_size(entered, key)
+    made.uid, made.size = caller.account, lock_size(entered, key)
     return made
 
 
@@ -106,7 +106,7 @@ def _any_lock(service: LockNode, session: int, rid: int, args: Args) -> None:
         raise BadArgument(f"handle {h} is in use", code="exists")
     if service.taken.used or caller.left_orphans or caller.dropped or caller.closing:
         take_number(service, session, h)
-    uid, size = service.sessions[session].who.uid, lock_size(space, key)
+    uid, size = service.sessions[session].account, lock_size(space, key)
     _check_locking(service, session, 0 if flags & ORPHAN else 1, size)
     if key in service.cached.names:
         service.cached.make_way(key, mode)
@@ -148,7 +148,9 @@ def _adopts(service: LockNode, session: int, rid: int, flags: int, key: bytes) -
     if not flags & ORPHAN:
         return True
     service.operations.closings.finish_name(key)  # to find what a session has left a moment ago
-    if may_adopt(service.replica, service.sessions, service.sessions[session].who.uid, key):
+    if may_adopt(
+        service.replica, service.sessions, acting_uid(service.replica, service.sessions[session].who), key
+    ):
         return True
     space, name = split_key(key)
     text = ADOPTERS.format(name_text(name))
@@ -172,7 +174,7 @@ def _lock_all(service: LockNode, session: int, rid: int, args: Args) -> None:
         for index in range(len(asked)):
             take_number(service, session, h + index)
     keys = [space.prefix + name for name, _ in asked]
-    uid, sizes = service.sessions[session].who.uid, [lock_size(space, key) for key in keys]
+    uid, sizes = service.sessions[session].account, [lock_size(space, key) for key in keys]
     _check_locking(service, session, len(asked), sum(sizes))
     handles: list[Handle] = []
     weight = multilocks.weight(keys)
@@ -193,9 +195,9 @@ def _check_locking(service: LockNode, session: int, count: int, size: int) -> No
         raise BadArgument(text, code="unsafe")
     sessions = service.sessions
     if count and sessions.counts.size + sessions.orphans.size + size > limits.LOCK_MEMORY.user:
-        service.lock_shares.check_memory(sessions[session].who.uid, size)
+        service.lock_shares.check_memory(sessions[session].account, size)
     if count and sessions.counts.total + sessions.orphans.total + count > limits.LOCKS.user:
-        service.lock_shares.take(sessions[session].who.uid, count, service.replica.now)
+        service.lock_shares.take(sessions[session].account, count, service.replica.now)
 
 
 def _convert(service: LockNode, session: int, rid: int, args: Args) -> None:
@@ -300,8 +302,8 @@ def _purge(service: LockNode, session: int, rid: int, args: Args) -> None:
     me = service.replica.me
     target, pid = arguments.number(args, "node", 1, me), arguments.number(args, "pid", 0, 0)
     caller = session_of(service, session)
-    uid = caller.who.uid
-    if target != me and not administers(service.replica, uid):
+    uid = acting_uid(service.replica, caller.who)
+    if target != me and not administers(service.replica, caller.who):
         raise BadArgument(ELSEWHERE.format(service.host.config.name(target)), "P4", "permission")
     if target != me:
         service.replica.send(Kind.PURGE, bodies.Purge(target, pid))

@@ -58,7 +58,7 @@ def _release(service: LockNode, session: int, rid: int, args: Args) -> None:
     force = arguments.number(args, "force", 0, 0)
     if force > 2:
         raise arguments.BadArgument("force must be 0 (no locks), 1 (no locks of this node) or 2 (in any case)")
-    if arguments.space(args) == EVERYWHERE and not administers(service.replica, service.sessions[session].who.uid):
+    if arguments.space(args) == EVERYWHERE and not administers(service.replica, service.sessions[session].who):
         raise arguments.BadArgument(LIKE_ALL + "is released by root", code="permission")
     service.lockspaces.release(session, rid, arguments.space(args), force)
 

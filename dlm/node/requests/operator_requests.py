@@ -17,7 +17,7 @@ Args = Mapping[str, Any]
 
 
 def _break(service: LockNode, session: int, rid: int, args: Args) -> None:
-    operator = administers(service.replica, service.sessions[session].who.uid)
+    operator = administers(service.replica, service.sessions[session].who)
     space = arguments.space(args) if operator else service.lockspaces.seen(session, args)
     node, holder, h, fence = (arguments.number(args, key, 0) for key in ("node", "session", "h", "fence"))
     service.breaks.ask(session, rid, key_of(space, arguments.name(args)), (node, holder, h), fence)
@@ -36,8 +36,8 @@ def _reads_marks(service: LockNode, session: int, rid: int, args: Args) -> None:
 
 def _drain(service: LockNode, session: int, rid: int, args: Args) -> None:
     who, on = service.sessions[session].who, args.get("on")
-    if not administers(service.replica, who.uid):
-        raise arguments.BadArgument("only root and the daemon's user may drain a node", code="permission")
+    if not administers(service.replica, who):
+        raise arguments.BadArgument(who.operators_only("drain a node"), code="permission")
     if isinstance(on, bool):
         service.drain.switch(on, caller_text(service.host, who))
         service.kept.tell(on)

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from vsync.errors import ConfigError
-from vsync.ipc.remote.key_list import MAX_ID, ClientKey, KeyList, read_key_list
+from vsync.ipc.remote.key_list import MAX_ID, OPERATOR_MARK, ClientKey, KeyList, read_key_list
 from vsync.node_list import NAME
 
 __all__ = [
@@ -26,7 +26,9 @@ __all__ = [
 MAX_KEYS = 1000
 
 
-def add_key(path: Path, name: str, uid: int, gid: int, output: Path, like: Path | None = None) -> KeyList:
+def add_key(
+    path: Path, name: str, uid: int, gid: int, output: Path, like: Path | None = None, operator: bool = False
+) -> KeyList:
     """Write a new key to ``output``, and add it to a list. A new list gets the owner of the file ``like``.
 
     Raises ``ConfigError``.
@@ -38,7 +40,7 @@ def add_key(path: Path, name: str, uid: int, gid: int, output: Path, like: Path 
             raise ConfigError(f"{output} is the key list; choose another file for the key")
         keys = read_key_list(str(path))[0] if path.exists() else KeyList(new_pem(), ())
         check_new_key(keys, name)
-        certificate = write_key(output, name, certificate_of(keys.node))
+        certificate = write_key(output, name, certificate_of(keys.node), operator)
         undo.callback(output.unlink)
         key = ClientKey(name, uid, gid, date.today().isoformat(), certificate)
         keys = keys._replace(clients=(*keys.clients, key))
@@ -62,9 +64,9 @@ def check_new_key(keys: KeyList, name: str) -> None:
         raise ConfigError(f"there are {MAX_KEYS} client keys already; revoke some")
 
 
-def write_key(output: Path, name: str, node_certificate: str) -> bytes:
+def write_key(output: Path, name: str, node_certificate: str, operator: bool = False) -> bytes:
     """Write a new key into a new file, and return its certificate. Raises ``OSError``."""
-    pem, descriptor = new_pem(), os.open(output, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    pem, descriptor = new_pem(operator), os.open(output, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     try:
         with open(descriptor, "w") as file:
             file.write(f"vsync client key {name}\n{pem}{node_certificate}")
@@ -118,9 +120,10 @@ def _write(path: Path, keys: KeyList, like: Path | None) -> None:
         Path(draft).unlink(missing_ok=True)
 
 
-def new_pem() -> str:
+def new_pem(operator: bool = False) -> str:
     """Return a secret and its certificate. OpenSSL finds a certificate by its subject, so each has its own."""
-    return self_signed(Ed25519PrivateKey.generate(), f"vsync {x509.random_serial_number():x}")
+    kind = OPERATOR_MARK if operator else "vsync"
+    return self_signed(Ed25519PrivateKey.generate(), f"{kind} {x509.random_serial_number():x}")
 
 
 def self_signed(secret: Ed25519PrivateKey, name: str, uri: str = "") -> str:

@@ -17,9 +17,12 @@ from vsync.errors import ConfigError
 from vsync.helpers.files import as_text, read_file
 from vsync.ipc.remote.tls import node_context, pem_parts, reason
 
-__all__ = ["MAX_ID", "ClientKey", "KeyList", "read_key_list"]
+__all__ = ["MAX_ID", "OPERATOR_MARK", "ClientKey", "KeyList", "read_key_list"]
 
 MAX_ID = (1 << 31) - 1  #: of a user or a group
+#: Begins the name in the certificate of an operator's key. Every release stores and passes on a certificate
+#: unchanged, and a node admits only the exact bytes that it has stored, so a client cannot add the mark.
+OPERATOR_MARK = "vsync operator key"
 #: Never reword this, not even its comment. The fingerprint covers all of ``KeyList.text``, and nodes compare their
 #: fingerprints: during a rolling upgrade, any change makes ``vsync check`` report that equal lists differ.
 _HEAD = "# Written by vsync clients. Keep it secret, and the same on all nodes.\nversion = 1\n"
@@ -36,8 +39,8 @@ class ClientKey(NamedTuple):
 
     @property
     def operator(self) -> bool:
-        """True if the key may change the cluster."""
-        return self.uid == 0
+        """True if the key may change the cluster. No release has made a key for root without ``--operator``."""
+        return self.uid == 0 or OPERATOR_MARK.encode() in self.certificate
 
     def row(self) -> dict[str, Any]:
         """Return what listings show."""

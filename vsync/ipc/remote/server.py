@@ -25,6 +25,7 @@ from vsync.ipc.remote.stored_lists import StoredLists
 from vsync.ipc.server import SWEEP_US, Server, for_a_turn
 from vsync.ipc.sessions import SessionHost
 from vsync.ipc.socket_session import SocketSession
+from vsync.limits import account_of
 from vsync.service import Credentials
 from vsync.status.node import ClientPort
 from vsync.types import ClusterConfig
@@ -60,6 +61,7 @@ class RemoteSession(SocketSession):
     def __init__(self, server: RemoteServer, connection: ssl.SSLSocket, key: ClientKey, source: str) -> None:
         super().__init__(server, connection, (0, key.uid, key.gid))
         self.key = key
+        self.account = account_of(key.uid, key.operator, server.host.config.uid)
         self.source = source
         self.promise = Promise()
         self.heard = boot_us()
@@ -73,7 +75,9 @@ class RemoteSession(SocketSession):
 
     def greeted(self, page: Path, name: str, shared: bool) -> Credentials:
         name = f"{self.key.name}@{self.source}/{name}"[:64]
-        return Credentials(*self.credentials, name, strict=self.strict, last_heard=self._last_heard)
+        return Credentials(
+            *self.credentials, name, strict=self.strict, last_heard=self._last_heard, operator_key=self.key.operator
+        )
 
     def _last_heard(self) -> int | None:
         return None if self.ending else self.heard

@@ -41,7 +41,7 @@ class Rules:
     """The tables ``[group.NAME]`` of the configuration. ``owner`` is the user that may do all, beside root."""
 
     def __init__(self, tables: Mapping[str, Any], owner: int) -> None:
-        self._operators = (0, owner)
+        self._owner = owner
         self._named = {name: Access(t["owner"], t["group"], t["mode"]) for name, t in tables.items()}
         self._lengths = sorted({len(name) - 1 for name in tables if name.endswith("*")}, reverse=True)
 
@@ -54,7 +54,7 @@ class Rules:
 
     def refusal(self, who: Credentials, wanted: int, group: str, carried: Collection[Access]) -> str:
         """Return why this user may not do that in a group whose members carry these permissions, or nothing."""
-        if who.uid in self._operators:
+        if who.is_operator(self._owner):
             return ""
         configured = self.configured(group)
         for access in (configured,) if configured else carried:

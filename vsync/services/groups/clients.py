@@ -95,6 +95,7 @@ class Clients:
         self._last_send = 0
         self._urgent: list[bytes] = []  #: the beginnings of the messages of a merge that is not complete
         self.joining_data: dict[str, int] = {}  #: by group: bytes of data that are not in the table yet
+        self._owner = owner
         self._bytes, self._watches = Shares(GROUPS, owner), Shares(WATCHES, owner)
         self._size = HEAD
         #: Once a node has sent rows of a kind, it sends that kind without rows, too: others may keep outdated ones.
@@ -115,7 +116,7 @@ class Clients:
         if access is not None:
             new.rows[ACCESS] = pack(session, group, *access)
         new.size = max(map(len, new.rows.values()))
-        self._bytes.check(who.uid, new.size)
+        self._bytes.check(who.account(self._owner), new.size)
         if self._size + new.size > MAX_MESSAGE:  # all of them must fit into one message when rings merge
             raise RequestFailed("too_many", "the processes of this node are in too many groups")
         self._kinds.update(new.rows)
@@ -146,7 +147,7 @@ class Clients:
 
     def close(self, client: Client) -> None:
         """A session has ended."""
-        self._watches.add(client.who.uid, -sum(map(len, client.watches.values())))
+        self._watches.add(client.who.account(self._owner), -sum(map(len, client.watches.values())))
         client.open, client.watches = False, {}
         if client.memberships:
             self.send_soon(encode(DOWN, "", client.session, None))
@@ -161,14 +162,14 @@ class Clients:
 
     def watch(self, client: Client, group: str, number: int) -> None:
         """Count a watch. Raises ``RequestFailed`` beyond the user's share."""
-        self._watches.check(client.who.uid)
-        self._watches.add(client.who.uid)
+        self._watches.check(client.who.account(self._owner))
+        self._watches.add(client.who.account(self._owner))
         client.watches.setdefault(group, set()).add(number)
 
     def unwatch(self, session: int, group: str, number: int) -> None:
         """Forget a watch, if it exists."""
         if (client := self.by_session.get(session)) and number in client.watches.get(group, ()):
-            self._watches.add(client.who.uid, -1)
+            self._watches.add(client.who.account(self._owner), -1)
             client.watches[group].remove(number)
             if not client.watches[group]:
                 del client.watches[group]
@@ -186,8 +187,7 @@ class Clients:
         self.send_soon(encode(SEND, "", send.session, (self._last_send, b"")), safe=True)
 
     def send_list(self, ring: str, heading: str, records: Sequence[Any]) -> None:
-        """Tell the nodes of a merge of the local processes and of the ``records`` of ``Epochs``, before all else.
-        """
+        """Tell the nodes of a merge of the local processes and of the ``records`` of ``Epochs``, before all else."""
         for beginning in self._urgent:  # or they would pile up in a node whose rings break before it can send
             self._host.withdraw(beginning)
         self._urgent.clear()
@@ -229,4 +229,4 @@ class Clients:
 
     def _count(self, who: Credentials, size: int) -> None:
         self._size += size
-        self._bytes.add(who.uid, size)
+        self._bytes.add(who.account(self._owner), size)

@@ -158,6 +158,18 @@ def test_users_break_their_own_locks_at_other_nodes(uid, outcome):
     assert bool(bus[1].pushes) == (outcome == BROKEN)
 
 
+@pytest.mark.parametrize(
+    ("daemon_at", "operator_key", "outcome"),
+    [(1, None, "permission"), (2, None, BROKEN), (2, False, "permission"), (3, True, BROKEN)],
+)
+def test_only_the_callers_node_decides_who_is_an_operator(daemon_at, operator_key, outcome):
+    bus = Bus()
+    host = bus[daemon_at].service.host
+    host.config = replace(host.config, uid=998)
+    bus[2].service.open(2, replace(CLIENT, uid=998, operator_key=operator_key), bus.now)
+    assert done(bus, ask(bus, *hold(bus))) == outcome
+
+
 def test_views():
     bus = Bus()
     lock = hold(bus)
