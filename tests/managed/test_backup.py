@@ -4,13 +4,14 @@ import json
 import shutil
 import signal
 import stat
+import subprocess
 from dataclasses import replace
 
 import pytest
 
 import dlm
 import vsync
-from tests.managed.hosts import Hosts
+from tests.managed.hosts import VSYNC, Hosts
 from tests.waiting import until
 from vsync.keystore.backup import read_backup
 
@@ -114,6 +115,25 @@ def test_an_old_disk_neither_joins_nor_disturbs_the_restored_cluster(hosts, tran
         assert not until(lambda: hosts.status("b")["view"], "a view at the old node")["primary"]
         assert hosts.status("a")["view"]["id"] == before["view"]["id"]
         assert lock.valid
+
+
+def test_restore_is_refused_while_a_node_calls_that_joined_after_the_backup(hosts):
+    invitations = hosts.init()
+    hosts("a", "backup", "saved")
+    hosts("b", "join", invitations[0])
+    lose_disk(hosts, "a")
+    refused = hosts.attempt("a", "restore", "saved", "--yes")
+    assert refused.returncode == 1
+    assert "is calling at" in refused.stderr
+
+
+def test_a_restored_host_takes_its_old_name_and_address(hosts):
+    old_node = json.loads(hosts("a", "init", "--json", "--address", f"{hosts.address('a')}:7500"))["node"]
+    hosts("a", "backup", "saved")
+    lose_disk(hosts, "a")
+    command = [*VSYNC, "restore", "saved", "--dir", "a", "--yes", "--json"]
+    done = subprocess.run(command, cwd=hosts.folder, env=hosts.env, stdout=subprocess.PIPE, check=True)
+    assert json.loads(done.stdout)["node"] == old_node
 
 
 def test_restore_shows_date_and_keys_and_asks(hosts):

@@ -15,16 +15,17 @@ from vsync.helpers.clock import EPOCH_2024_S, first_ring_seq
 from vsync.keystore.backup import Backup, FormerNode
 from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import StoredNode
+from vsync.lifecycle import Action, Command, HostState, decide
 from vsync.node_list import NodeList, Peer, parse_address
 from vsync.ring.membership.admission import HIGHEST_LEAP, RING_MARGIN
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.state_directory import StateDirectory
 from vsync.settings import Settings
 from vsync.setup import addresses
-from vsync.setup.former import node_of_file
-from vsync.setup.init import Wishes, init
+from vsync.setup.init import Wishes, check_nobody_calls, init
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon
+from vsync.setup.survey import Host, survey
 from vsync.setup.survivors import survivors
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
@@ -44,19 +45,21 @@ def restore(
     confirm: Callable[[], None],
 ) -> tuple[Mapping[str, Any], list[dict[str, Any]]]:
     """Return the same as ``init``. ``confirm`` is called before the node is written. Raises ``VsyncError``."""
-    stored = place.stored()
-    is_repeated = stored is not None and stored.store.cluster.startswith(_mark(backup))
+    stored, wishes = place.stored(), Wishes(backup.cluster, name, given, "")
+    is_repeated = stored is not None and not stored.invitation and stored.store.cluster.startswith(_mark(backup))
     if not is_repeated:
-        _check_host(place, backup)
+        host = survey(place)
+        _check_host(place, host, backup)
         _check_cluster_is_gone(backup)
         own = _own_node(backup, name, given, tell)
         confirm()
         _check_cluster_is_gone(backup)  # the question may have been open for a long time
         Daemon(place).stop()
+        check_nobody_calls(Command.RESTORE, host, own, wishes)
         place.write_state(_first_node(backup, own), partial(_write_past, backup))
     if not place.config.exists():
         place.write_config(backup.cluster, {"transport": backup.transport, "mtu": backup.mtu})
-    return init(place, Wishes(backup.cluster, name, given, ""), seconds, tell)
+    return init(place, wishes, seconds, tell)
 
 
 def first_ring(backup: Backup, clock: int) -> int:
@@ -70,13 +73,12 @@ def first_ring(backup: Backup, clock: int) -> int:
     return max(backup.ring_seq, min(wanted, HIGHEST_LEAP))
 
 
-def _check_host(place: Place, backup: Backup) -> None:
-    if (stored := place.stored()) is not None:
-        raise ConfigError(f"this host is a node of cluster {stored.cluster}; run vsync leave --force first")
-    if node_of_file(place) is not None:
-        raise ConfigError(f"{place.config} lists the old nodes; delete [[nodes]] there, or remove the file")
-    if place.config.exists() and (name := cluster_name(str(place.config))) != backup.cluster:
-        raise ConfigError(f"{place.config} is for cluster {name}, not for {backup.cluster}; remove that file")
+def _check_host(place: Place, host: Host, backup: Backup) -> None:
+    """Refuse unless a cluster may be created here. An interrupted set-up from another source is foreign."""
+    creates = host.decide(Command.RESTORE) is Action.CREATE
+    has_other_name = place.config.exists() and cluster_name(str(place.config)) != backup.cluster
+    if not creates or has_other_name:
+        decide(Command.RESTORE, HostState.FOREIGN, host.names)
 
 
 def _check_cluster_is_gone(backup: Backup) -> None:

@@ -130,6 +130,8 @@ _SPECIAL_REFUSALS = {
     f"disk, {_REPLACE}; otherwise add a [[nodes]] table with id, name and address for each",
     (_S.FOREIGN, Command.INIT): "this host is a node of cluster {cluster}; leave out --cluster, or run "
     "vsync leave{option} first",
+    (_S.HAND_WRITTEN, Command.RESTORE): "{config} lists nodes by hand; if their cluster is lost, delete [[nodes]] "
+    "there, or run vsync leave --force{option}",
     (_S.HAND_WRITTEN, Command.MOVE): _BY_HAND + "vsync nodes set {node} --address ADDRESS, and correct the files",
     (_S.HAND_WRITTEN, Command.LEAVE): _BY_HAND + "vsync nodes remove {node}, and here vsync leave --force{option}",
 }

@@ -91,7 +91,7 @@ def _context(protocol: int, path: str, own: str, trusted: str) -> ssl.SSLContext
 def node_context(key_list: str, pem: str, clients: Iterable[bytes]) -> ssl.SSLContext:
     """Return the context of a node that admits these certificates. Raises ``OSError``."""
     context = _context(ssl.PROTOCOL_TLS_SERVER, key_list, pem, "")
-    for certificate in clients:
+    for certificate in filter(None, clients):
         context.load_verify_locations(cadata=certificate)
         time.sleep(0)  # that call holds the GIL, which the ring's thread needs
     context.num_tickets = 0  # every connection proves its key

@@ -187,7 +187,7 @@ class Clients:
         self.send_soon(encode(SEND, "", send.session, (self._last_send, b"")), safe=True)
 
     def send_list(self, ring: str, heading: str, records: Sequence[Any]) -> None:
-        """Tell the nodes of a merge of the local processes and of the ``records`` of ``Epochs``, before all else."""
+        """Tell the nodes of a merge of the local processes and the ``records`` of ``Epochs``, before all else."""
         for beginning in self._urgent:  # or they would pile up in a node whose rings break before it can send
             self._host.withdraw(beginning)
         self._urgent.clear()
