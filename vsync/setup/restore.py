@@ -15,7 +15,6 @@ from vsync.helpers.clock import EPOCH_2024_S, first_ring_seq
 from vsync.keystore.backup import Backup, FormerNode
 from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import StoredNode
-from vsync.lifecycle import Action, Command, HostState, decide
 from vsync.node_list import NodeList, Peer, parse_address
 from vsync.ring.membership.admission import HIGHEST_LEAP, RING_MARGIN
 from vsync.ring.state_record import StateRecord
@@ -27,6 +26,7 @@ from vsync.setup.place import Place
 from vsync.setup.service import Daemon
 from vsync.setup.survey import Host, survey
 from vsync.setup.survivors import survivors
+from vsync.status.lifecycle import Action, Command, HostState, decide
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
 
