@@ -1,0 +1,148 @@
+"""Hosts are rebuilt, replaced and taken out while programs hold locks."""
+
+import json
+
+import pytest
+from tests.machines.programs import two_holders
+from tests.machines.rig import MARKS, Rig, eventually
+
+pytestmark = [pytest.mark.long, *MARKS]
+
+both_transports = pytest.mark.parametrize("transport", ["zmq", "udp"])
+
+
+@pytest.fixture
+def rig():
+    with Rig() as rig:
+        yield rig
+        assert two_holders(rig.programs) == []
+
+
+def holder(machine, name="job", url=None):
+    program = machine.hold(name, url)
+    assert eventually(program.valid, 90)
+    return program
+
+
+def has_kept_its_lock(program):
+    return eventually(program.valid, 30) and len(program.fences()) == 1 and not program.losses()
+
+
+def override_without(survivor, *gone):
+    for machine in gone:
+        machine.power_off()
+    assert eventually(lambda: survivor.members() == [survivor.name], 60)
+    survivor.must("vsync bootstrap --override --yes")
+    survivor.rig.together([survivor])
+
+
+@both_transports
+def test_init_on_a_rebuilt_first_host_begins_no_second_cluster(rig, transport):
+    a, b, c = rig.cluster(options=f"--transport {transport}")
+    program = holder(b)
+    a.power_off()
+    a.wipe()
+    a.power_on()
+    assert "vsync invite --replace" in a.run("vsync init --dir DIR").said
+    assert not a.has_daemon()
+    a.must(f"{b.invite('--replace a')} --dir DIR")
+    rig.together([a, b, c])
+    assert has_kept_its_lock(program)
+
+
+def test_a_health_check_at_its_port_does_not_hold_up_init(rig):
+    a, balancer = rig.add("a"), rig.add("balancer")
+    balancer.spawn(f"while sleep 0.1; do bash -c 'echo GET / HTTP/1.0 > /dev/tcp/{a.address}/7410'; done")
+    a.must("vsync init --dir DIR")
+    assert "--transport is ignored" in a.must("vsync init --transport udp --dir DIR").said
+
+
+@pytest.mark.parametrize(
+    "tidying",
+    ["vsync leave --yes --dir DIR", "rm -r DIR/vsyncd.toml DIR/state", "mv DIR former", "rm -r DIR/state"],
+)
+def test_after_init_on_two_hosts_the_second_joins_the_first(rig, tidying):
+    (a,), (b,) = rig.cluster("a"), rig.cluster("b", "--cluster other")
+    line = a.invite()
+    assert f"run vsync leave --dir {b.dir}" in b.join(line).said
+    b.must(f"{tidying} && {line} --dir DIR")
+    rig.together([a, b])
+    assert a.status()["nodes"][1]["address"] == f"{b.address}:7410"
+
+
+@both_transports
+def test_replaced_machines_return_and_are_told_so(rig, transport):
+    a, b, c = rig.cluster(options=f"--transport {transport}")
+    override_without(c, a, b)
+    c.must("vsync nodes set a --votes 0 && vsync nodes set b --votes 0")
+    d, e = rig.add("d"), rig.add("e")
+    for old, new in ((a, d), (b, e)):
+        new.must(f"{c.invite(f'--replace {old.name}')} --dir DIR")
+    program = holder(d)
+    for old in (a, b):
+        assert old.boot()
+        old.hold("job")
+        assert eventually(lambda old=old: old.status()["services"]["nodes"]["replaced"], 60)
+        assert not old.is_primary()
+    a.must(f"{c.invite()} --dir DIR")
+    rig.together([a, c, d, e])
+    assert has_kept_its_lock(program)
+    rows = json.loads(c.must("vsync invite --list --json").out)["invitations"]
+    assert [row["node"] for row in rows] == [None, "c", "d", "e", "a"]
+
+
+def test_no_join_ends_an_override_before_the_absent_nodes_are_removed(rig):
+    a, b, c = rig.cluster()
+    line, d = c.invite(), rig.add("d")
+    override_without(c, a, b)
+    for done in (c.run("vsync invite --replace a"), d.join(line)):
+        assert "vsync nodes remove a and vsync nodes remove b" in done.said
+    c.must("vsync nodes remove a --yes && vsync nodes remove b --yes")
+    d.must(f"{line} --dir DIR")
+    rig.together([c, d])
+
+
+def test_three_nodes_shrink_to_one_and_no_lock_of_another_host_is_lost(rig):
+    a, b, c = rig.cluster()
+    a.must(f"cd {rig.folder} && vsync clients add web --user 1234")
+    url = f"vsync://{a.address},{b.address},{c.address}?key={rig.folder}/web.key"
+    programs = holder(c), holder(rig.add("web"), "remote", url)
+    holder(a, "on the leaving host")
+    successor = c.hold("on the leaving host")
+    for leaving in (a, b):
+        leaving.must("vsync leave --dir DIR", typed="y\n")
+    assert c.votes() == {"c": 1}
+    assert eventually(successor.valid, 90)
+    assert all(map(has_kept_its_lock, programs))
+
+
+def test_the_only_voter_leaves_its_vote_to_the_other_node_although_it_was_stopped(rig):
+    a, b = rig.cluster("ab")
+    a.must("vsync stop --dir DIR && vsync leave --yes --dir DIR")
+    assert b.votes() == {"b": 1}
+    rig.together([b])
+
+
+def test_leave_changes_nothing_if_it_is_declined_or_would_cost_the_quorum(rig):
+    a, b, c = rig.cluster()
+    assert b.run("vsync leave --dir DIR", typed="n\n").code != 0
+    c.must("vsync stop --dir DIR")
+    assert "first start c" in b.run("vsync leave --yes --dir DIR").said
+    assert a.votes() == {"a": 1, "b": 1, "c": 1}
+    rig.together([a, b])
+
+
+def test_stop_signals_no_process_that_has_the_number_of_a_former_daemon(rig):
+    (a,) = rig.cluster("a")
+    a.kill_daemon()
+    done = a.must("sleep 600 & echo $! > DIR/state/lock; vsync stop --dir DIR; kill -KILL $!; wait $!; echo $?")
+    assert "Nothing to do" in done.err
+    assert done.out == "137\n"
+
+
+def test_start_without_a_quorum_fails_only_if_it_was_to_wait(rig):
+    a, b = rig.cluster("ab")
+    b.kill_daemon()
+    a.power_off()
+    assert b.run("vsync start --wait 0.1s --dir DIR").code == 3
+    assert json.loads(b.must("vsync start --json --dir DIR").out)["primary"] is False
