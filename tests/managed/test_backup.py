@@ -1,6 +1,7 @@
 """``vsync backup`` and ``vsync restore`` on real daemons."""
 
 import json
+import os
 import shutil
 import signal
 import stat
@@ -87,7 +88,9 @@ def test_restore_is_refused_while_an_old_node_answers(hosts):
     assert f"still answers at {hosts.address('a')}" in hosts.refusal("b", "restore", "saved", "--yes")
     assert "leave" in hosts.refusal("a", "restore", "saved", "--yes")
     assert not (hosts.folder / "b/state").exists()
-    hosts.stop("a")
+    os.kill(hosts.pid("a"), signal.SIGSTOP)
+    assert "still answers" in hosts.refusal("b", "restore", "saved", "--yes")
+    hosts.stop("a", signal.SIGKILL)
     shutil.rmtree(hosts.folder / "a")
     hosts.init()  # an unrelated cluster at the old address is no obstacle
     restore(hosts, "b")

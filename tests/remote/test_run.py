@@ -51,7 +51,7 @@ def test_the_guard_lets_a_command_run_for_longer_than_a_lease(site):
 def test_the_owner_of_a_revoked_key_is_told_so(site):
     url = site.url("a", key=site.new_key("former"))
     site.wait_for_keys()
-    run, _ = started(site, url, "--kill-after", "0", "told")
+    run, _ = started(site, url, "--kill-after", "3", "told")
     revoke_key(site.key_list, "former")
     assert run.wait(60) == 76
     said = run.stderr.read()
