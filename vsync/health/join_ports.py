@@ -36,6 +36,9 @@ def check(status: Status) -> Iterator[Diagnosis]:
                 f"the join port {port} of {row['name']} does not answer, so no key can change and no host can join"
             )
             yield warning("keys", "join_port_closed", cause, row["name"], port=port)
+        elif row["member"] and seen[row["id"]] == "no_tls":
+            cause = f"TLS fails at the join port of {row['name']}, so no key can change and no host can join"
+            yield warning("keys", "join_port_no_tls", cause, row["name"])
         elif found := _absent(status, row, seen[row["id"]]):
             yield found
 

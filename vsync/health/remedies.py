@@ -42,6 +42,7 @@ _BY_HAND = {
     "dropped_out": ("look", "read the log of {nodes} ({log}), and check the programs that held locks there"),
     "file_not_applied": ("edit_file", "undo them, or on {nodes}: {how}"),
     "join_port_closed": ("open_port", "open TCP port {port} of {nodes} for all nodes and for hosts that join"),
+    "join_port_no_tls": ("look", "allow TLS 1.3 and Ed25519 on both hosts, and run vsync check on {nodes}"),
     "join_port_unusable": ("free_port", "stop the program that has that port (ss -ltnp); vsyncd then opens it"),
     "key_list_unusable": ("edit_file", "copy it from another node"),
     "key_lists_differ": ("edit_file", "copy the newest list to all nodes (vsync clients ls shows its fingerprint)"),

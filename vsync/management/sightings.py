@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from vsync.errors import RequestFailed
 from vsync.keystore.folder import StoredNode
-from vsync.management.calls import certificate_at
+from vsync.management.calls import HandshakeFailed, certificate_at
 from vsync.management.certificates import Roster, is_ahead, pin_of, pin_shown, roster_shown
 from vsync.node_list import Peer
 from vsync.status.node import Sighting
@@ -19,6 +19,8 @@ def sight(address: str, stored: StoredNode) -> Sighting:
     """Return what the node with this address is to the ``stored`` one."""
     try:
         return judge(certificate_at(address), stored)
+    except HandshakeFailed:
+        return "no_tls"
     except RequestFailed as error:
         return "closed" if isinstance(error.__context__, ConnectionRefusedError) else "silent"
 

@@ -230,6 +230,7 @@ Sighting = Literal[
     "replaced",  # its node list is later, and has another machine in this node's place
     "foreign",  # a node of another cluster
     "other_key",  # it has another key, and is too old to say of which cluster it is
+    "no_tls",  # something answers, but the TLS handshake fails
     "closed",  # the host refuses the connection
     "silent",  # nothing answers
 ]
