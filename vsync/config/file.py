@@ -16,6 +16,7 @@ from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
 
+from vsync.config.adopted import default_client_port, name_in_paths
 from vsync.config.groups import read_groups
 from vsync.config.plugins import service_names
 from vsync.config.remote import read_remote
@@ -24,7 +25,6 @@ from vsync.config.toml import read_toml
 from vsync.errors import ConfigError
 from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
 from vsync.keystore.folder import Folder, StoredNode
-from vsync.keystore.ports import client_address
 from vsync.node_list import MAX_BYTES, MAX_NODE, MAX_VOTES, NodeList, parse_address
 from vsync.settings import Settings as SharedSettings
 from vsync.status.lifecycle import Command, HostState, Names, refusal
@@ -184,7 +184,8 @@ def _settings(
     if stored is not None and quorum.policy in ("two_node", "none"):
         root.table("quorum").fail("policy", "two parts of a managed cluster could change its keys; write majority")
     groups = read_groups(root.table("group"))
-    remote = read_remote(root.table("remote"), client_address((listen or me.addresses)[0]) if joined else "")
+    client_port = default_client_port((listen or me.addresses)[0], peers, transport.kind) if joined else ""
+    remote = read_remote(root.table("remote"), client_port)
     sections = _sections(root) | ({"group": groups} if groups else {}) | ({"remote": remote} if remote else {})
     root.end()
     config = ClusterConfig(name, me.node, peers, timing, history=daemon.history, quorum=quorum, sections=sections)
@@ -215,7 +216,9 @@ def _own_name(root: Section, node: str | int | None) -> str:
     """Return what ``{node}`` stands for."""
     if root.tables("nodes"):
         return _own_peer(root, _peers(root), node)[0].name
-    return str(node or root.table("node").text("name", default="") or os.uname().nodename.partition(".")[0])
+    state_dir = _expand_home(_path(root.table("daemon"), "state_dir", str(DaemonConfig().state_dir)))
+    named = str(node or root.table("node").text("name", default=""))
+    return name_in_paths(state_dir, root.table("cluster").values.get("name"), named)
 
 
 def _transport(table: Section, any_owner: bool, stored: Keys | None = None) -> TransportConfig:

@@ -9,7 +9,7 @@ import contextlib
 import os
 from collections.abc import Callable
 
-from vsync.config.file import Settings, load
+from vsync.config.file import Settings, load, load_daemon
 from vsync.config.plugins import load_services
 from vsync.errors import VsyncError
 from vsync.helpers.text import one_line
@@ -39,6 +39,9 @@ class NextStart:
             with contextlib.suppress(VsyncError, OSError):
                 self._started = self._load(node)
                 self._file_names_node = self._load(None).cluster.node == node
+            with contextlib.suppress(VsyncError, OSError):
+                if state_dir == os.path.abspath(load_daemon(self._file, str(node)).state_dir):
+                    self._state_dir = None  # the next start takes it from the file, too
         self._accepted = self._started and self._started.cluster.sections  # by the services
 
     def look(self) -> None:

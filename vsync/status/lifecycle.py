@@ -126,7 +126,8 @@ _BY_HAND = "{config} lists the nodes by hand; run vsync stop{option}, then at a 
 _SPECIAL_REFUSALS = {
     (_S.NEW, Command.DAEMON): "{config}: cannot be read: No such file or directory; give the right file with "
     "--config, or make this host a node with vsync join or vsync init",
-    (_S.WIPED, Command.DAEMON): "no node is listed, and {state_dir} has no key store; if this node has lost its "
+    (_S.WIPED, Command.DAEMON): "no node is listed, and {state_dir} has no key store; if that is the wrong "
+    "directory, set name under [node] or state_dir under [daemon]; if this node has lost its "
     f"disk, {_REPLACE}; otherwise add a [[nodes]] table with id, name and address for each",
     (_S.FOREIGN, Command.INIT): "this host is a node of cluster {cluster}; leave out --cluster, or run "
     "vsync leave{option} first",

@@ -77,6 +77,7 @@ def adopt(url: str | None, as_json: bool, force: bool) -> int:
         print_json(answer)
     elif answer["needed"]:
         say("The cluster manages its nodes and keys. Its key files and key lists do not count any more.")
+        tell('A node whose file has no [[nodes]] serves remote clients; listen = "" under [remote] prevents that.')
     else:
         say("Nothing to do: the cluster is managed")
     return 0
