@@ -14,6 +14,8 @@ from tests.frameworks.pages import ROOT, needs
 from vsync import cli
 from vsync.config.file import load
 from vsync.config.plugins import load_services
+from vsync.errors import VsyncError
+from vsync.install import system
 from vsync.install.commands import all_commands
 from vsync.transport.cluster_key import create_key_file
 
@@ -153,3 +155,9 @@ def test_completion(root, tmp_path, shell, line, expected):
     }
     offers = [row.partition("\t")[0] for row in run(shell, "-c", scripts[shell], HOME=str(tmp_path)).splitlines()]
     assert sorted(offer for offer in offers if offer.startswith(words[-1])) == expected.split()
+
+
+def test_init_writes_no_unit_for_a_folder_that_systemd_would_misread(tmp_path):
+    with pytest.raises(VsyncError, match="not /opt/lock service; install the package elsewhere"):
+        system.write_all(str(tmp_path), system.PREFIX, Path("/opt/lock service"))
+    assert not list(tmp_path.iterdir())

@@ -110,3 +110,12 @@ def test_agents_that_need_root_and_the_way_back(host):
     assert host(f"rm {DROP_INS}/root-agents.conf; {check}").endswith("user /var/lib/vsync")
     host("systemctl stop vsyncd; test -d /run/vsync")
     assert unit(host, "Result") == "success"
+
+
+def test_the_service_starts_from_an_environment_below_tmp(tmp_path):
+    with booted(tmp_path, "beta") as host:
+        host(f"mkdir -p /tmp/trial/bin; cp {Path(sys.executable).parent}/vsync* /tmp/trial/bin")
+        host.write(f"{DROP_INS}/test.conf", SOURCE)
+        vsync = f"PYTHONPATH={ROOT} /tmp/trial/bin/vsync"
+        assert "may delete /tmp/trial" in host(f"{vsync} install 2>&1")
+        host(f"{vsync} init --force")

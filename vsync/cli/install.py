@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from pathlib import Path
 
 import click
@@ -15,8 +14,7 @@ __all__ = ["install"]
 
 
 def _plain_path(context: click.Context, parameter: click.Parameter, text: str | None) -> Path | None:
-    """Such a path needs no quotes in a unit, and stays below the root folder."""
-    if text is not None and (not re.fullmatch(r"/[\w./+@-]*", text) or ".." in text.split("/")):
+    if text is not None and not system.is_plain(text):
         raise click.BadParameter(
             f"{text!r} is not an absolute path of letters, digits and . _ + @ -", context, parameter
         )
@@ -44,7 +42,7 @@ def install(root: str | None, prefix: Path, bin_dir: Path, only_list: bool) -> i
     It also makes the user vsync, links to the programs, a file for logrotate and an example configuration. It
     starts nothing, and replaces no file in /etc. Run it again after an upgrade.
     """
-    from vsync.install.layout import layout
+    from vsync.install.layout import layout, temporary_environment
 
     if root == "":
         raise click.UsageError("--root is empty; name a folder, or leave it out to install on this host")
@@ -55,6 +53,8 @@ def install(root: str | None, prefix: Path, bin_dir: Path, only_list: bool) -> i
     say(f"{system.write_all(root, prefix, bin_dir)} files are installed below {root or f'{prefix} and /etc'}")
     if root is None:
         system.set_up(bin_dir)
+        if folder := temporary_environment(bin_dir):
+            say(f"vsync: the system may delete {folder}; for lasting use, install in /opt/vsync", err=True)
         if system.OWN_UNIT.exists():
             remedy = "remove it, then systemctl reenable vsyncd"
             say(f"vsync: {system.OWN_UNIT} goes before the installed unit: {remedy}", err=True)

@@ -10,7 +10,7 @@ from vsync.install import completion
 from vsync.install.commands import all_commands
 from vsync.install.man_pages import man_pages
 
-__all__ = ["layout", "write"]
+__all__ = ["layout", "temporary_environment", "write"]
 
 _LOGROTATE = Path("/etc/logrotate.d/vsync")
 _PLACES = {
@@ -28,6 +28,8 @@ def layout(prefix: Path, bin_dir: Path) -> dict[Path, str | Path]:
     files: dict[Path, str | Path] = {}
     for name, place in _PLACES.items():
         text = (resources.files("vsync.install") / "files" / name).read_text("utf-8")
+        if environment := temporary_environment(bin_dir):
+            text = text.replace("\nPrivateTmp=yes\n", f"\nPrivateTmp=yes\nBindReadOnlyPaths={environment}\n")
         files[prefix / place] = text.replace("@BIN@", str(bin_dir)).replace("@PREFIX@", str(prefix))
     commands = all_commands()
     zsh = "vendor-completions" if prefix == Path("/usr") else "site-functions"  # where Debian's zsh looks
@@ -39,6 +41,12 @@ def layout(prefix: Path, bin_dir: Path) -> dict[Path, str | Path]:
         if bin_dir != prefix / "bin":
             files[prefix / "bin" / program] = bin_dir / program
     return files | {prefix / "share/man" / place: page for place, page in man_pages(commands).items()}
+
+
+def temporary_environment(bin_dir: Path) -> Path | None:
+    """Return the folder of the installation if ``PrivateTmp`` would hide it from the service."""
+    hidden = {Path("/tmp"), Path("/var/tmp")}
+    return next((folder for folder in (bin_dir.parent, bin_dir) if hidden & set(folder.parents)), None)
 
 
 def write(root: Path, path: Path, contents: str | Path) -> None:

@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
 
 from vsync.errors import VsyncError
 
-__all__ = ["OWN_UNIT", "PREFIX", "install_service", "own_folder", "run", "set_up", "write_all"]
+__all__ = ["OWN_UNIT", "PREFIX", "install_service", "is_plain", "own_folder", "run", "set_up", "write_all"]
 
 PREFIX = Path("/usr/local")
 OWN_UNIT = Path("/etc/systemd/system/vsyncd.service")  #: an operator's; it goes before the installed one
 _PACKAGE_UNIT = Path("/usr/lib/systemd/system/vsyncd.service")
+
+
+def is_plain(path: str) -> bool:
+    """True if the path needs no quotes in a unit, and stays below the root folder."""
+    return re.fullmatch(r"/[\w./+@-]*", path) is not None and ".." not in path.split("/")
 
 
 def own_folder() -> Path:
@@ -35,6 +41,9 @@ def write_all(root: str | None, prefix: Path, bin_dir: Path) -> int:
 
     if root is None and not (bin_dir / "vsyncd").exists():
         raise VsyncError(f"there is no vsyncd in {bin_dir}; name its folder with vsync install --bin-dir")
+    if not is_plain(str(bin_dir)):
+        remedy = "install the package elsewhere, such as in /opt/vsync"
+        raise VsyncError(f"the service needs a path of letters, digits and . _ + @ -, not {bin_dir}; {remedy}")
     files = layout(prefix, bin_dir)
     for path, contents in files.items():
         try:
