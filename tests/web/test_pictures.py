@@ -30,6 +30,25 @@ def test_only_the_arrows_of_a_cycle_are_marked():
     assert [arrow["cycle"] for arrow in graph["arrows"]] == [True] * 4 + [False] * 2
 
 
+def test_a_program_that_waits_behind_itself_is_drawn_once_and_as_no_deadlock():
+    graph = wait_graph([wait("p", "x", "holder"), wait("p", "x", "p", how="ahead")])
+    assert ([arrow["cycle"] for arrow in graph["arrows"]], graph["drawn"]) == ([False, False], 2)
+
+
+def test_programs_that_alternate_in_a_queue_are_no_deadlock():
+    waits = wait("p", "x", "holder"), wait("q", "x", "p", how="ahead"), wait("p", "x", "q", how="ahead")
+    assert not any(arrow["cycle"] for arrow in wait_graph(waits)["arrows"])
+
+
+def test_a_program_that_waits_for_its_own_lock_is_a_cycle():
+    assert [arrow["cycle"] for arrow in wait_graph([wait("p", "x", "p")])["arrows"]] == [True, True]
+
+
+def test_a_remote_client_has_no_process_id():
+    boxes = wait_graph([{**wait("web@10.0.0.9/p", "x", "q"), "pid": 0}])["boxes"]
+    assert [box["detail"] for box in boxes if box["kind"] == "program"] == ["pid 1 on a", "via a"]
+
+
 def test_any_graph_is_small_and_no_boxes_share_a_place():
     for seed in range(20):
         rng = random.Random(seed)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from vsync.helpers.lately import LATELY_US
 from vsync.node_list import NodeList
+from vsync.quorum.counted_node_list import node_list_of
 from vsync.quorum.manual import is_guest
 from vsync.quorum.policy import vetoed_at
 from vsync.ring.states import Reason
@@ -56,6 +57,7 @@ class ViewHistory:
         self._primary = self._vetoed = False
         self._names: dict[int, str] = {}  # of removed nodes, too
         self._added: dict[int, int] = {}  # ``NodeList.added_in`` of each node
+        self._node_list: NodeList | None = None  # of the last view
 
     def add(self, view: View, config: ClusterConfig, now: int) -> None:
         """A regular view was installed."""
@@ -82,6 +84,10 @@ class ViewHistory:
         causes = {m.node: "apart" for m in view.joined if m.node in before} | causes
         text = _in_words(causes, self._names.__getitem__, view.reason) if self._views else Reason.START.value
         code = ("members_changed" if causes else _code(view.reason)) if self._views else "started"
+        former, node_list = self._node_list, node_list_of(view.entries)
+        self._node_list = node_list
+        if code == "nodes_changed" and former is not None and node_list is not None:
+            text = "; ".join(_changes(former, node_list)) or text
         was_vetoed, self._vetoed = self._vetoed, bool(vetoed_at(view.entries))
         if self._views and not causes and (was_vetoed or self._vetoed):
             text = "corosync gives no quorum" if self._vetoed else "corosync has quorum again"
@@ -120,6 +126,34 @@ def _cause(node: int, reason: str) -> str:
 def _code(reason: str) -> str:
     """Return why a view has the same members as the one before. A JOIN carries the reason as text."""
     return next((code for each, code in _CODES.items() if each.value in reason), "other")
+
+
+def _changes(before: NodeList, after: NodeList) -> list[str]:
+    """Return what has changed, in words. A join changes the key store too, which is not worth a mention."""
+    said = list(_changes_of_nodes(before, after))
+    if before.settings is not None and after.settings is not None:
+        said += [f"{key} was set to {new}" for key, (new, _) in after.settings.differences(before.settings).items()]
+    if said or before.key_store == after.key_store:
+        return said
+    if before.is_managed:
+        return ["keys or invitations were changed"]
+    return ["the cluster manages its keys" if after.is_managed else "the nodes opened their join ports"]
+
+
+def _changes_of_nodes(before: NodeList, after: NodeList) -> Iterator[str]:
+    yield from (f"{peer.name} was removed" for peer in before.peers if after.peer(peer.node) is None)
+    for new in after.peers:
+        if (old := before.peer(new.node)) is None:
+            yield f"{new.name} was added"
+        elif before.added_in(new.node) != after.added_in(new.node):
+            yield f"{old.name} was replaced"
+        else:
+            if new.name != old.name:
+                yield f"{old.name} was renamed to {new.name}"
+            if new.addresses != old.addresses:
+                yield f"{new.name} is now at {', '.join(new.addresses)}"
+            if new.votes != old.votes:
+                yield f"the votes of {new.name} went from {old.votes} to {new.votes}"
 
 
 def _in_words(causes: dict[int, str], name: Callable[[int], str], reason: str) -> str:

@@ -157,7 +157,8 @@ def _waits(locks: Row, width: int | None) -> list[Text]:
 
 
 def _program(row: Row) -> str:
-    return f"{row['pid']}/{row['program']}@{row['node']}"  # a narrow column keeps both ends
+    pid = f"{row['pid']}/" if row["pid"] else ""
+    return f"{pid}{row['program']}@{row['node']}"  # a narrow column keeps both ends
 
 
 def _views(history: Sequence[Row], width: int | None) -> list[Text]:

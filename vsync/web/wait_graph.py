@@ -19,16 +19,23 @@ CROWD = 3  #: so many requests for one lock share a box, if their programs appea
 def wait_graph(waits: Sequence[Row]) -> Row:
     """Return ``boxes``, ``arrows`` between their numbers, and how many waits are ``drawn``: the first ones."""
     queues: dict[Hashable, list[Row]] = {}
+    shown = [{**wait, "by": _blockers(wait)} for wait in waits if _blockers(wait) or not wait["by"]]
+    merged, waits = len(waits) - len(shown), shown
     for wait in waits:
         blockers = frozenset((_who(each), each["how"]) for each in wait["by"])
         queues.setdefault((wait["space"], wait["name"], blockers), []).append(wait)
     appears = Counter(who for queue in queues.values() for who in {_who(wait) for wait in queue})
     appears.update(_who(each) for wait in waits for each in wait["by"])
-    graph = _Graph()
+    graph = _Graph(merged)
     for lock, queue in queues.items():
         if len(graph.boxes) < MAX_BOXES:
             graph.add(lock, queue, appears)
     return graph.drawing()
+
+
+def _blockers(wait: Row) -> list[Row]:
+    """A request that is queued behind one of the same program shares the arrow of that one."""
+    return [each for each in wait["by"] if each["how"] == "holds" or _who(each) != _who(wait)]
 
 
 def _who(program: Row) -> Hashable:
@@ -36,10 +43,10 @@ def _who(program: Row) -> Hashable:
 
 
 class _Graph:
-    def __init__(self) -> None:
+    def __init__(self, drawn: int) -> None:
         self.boxes: dict[Hashable, Row] = {}
         self._targets: dict[Hashable, dict[Hashable, str]] = {}  #: the arrows from each box, and their labels
-        self._drawn = 0
+        self._drawn = drawn
 
     def add(self, lock: Hashable, queue: list[Row], appears: Counter[Hashable]) -> None:
         first = queue[0]
@@ -70,14 +77,15 @@ class _Graph:
                 rows = self._place(key, 0, rows)
         number = {key: index for index, key in enumerate(self.boxes)}
         arrows = [
-            {"from": number[key], "to": number[target], "label": label, "cycle": self._reaches(target, key)}
+            {"from": number[key], "to": number[target], "label": label, "cycle": self._is_deadlock(key, target)}
             for key, targets in self._targets.items()
             for target, label in targets.items()
         ]
         return {"boxes": list(self.boxes.values()), "arrows": arrows, "drawn": self._drawn}
 
     def _program(self, row: Row) -> Hashable:
-        return self._box(_who(row), "program", row["program"], f"pid {row['pid']} on {row['node']}")
+        place = f"pid {row['pid']} on" if row["pid"] else "via"  # a remote client has no process on a node
+        return self._box(_who(row), "program", row["program"], f"{place} {row['node']}")
 
     def _box(self, key: Hashable, kind: str, title: str, detail: str) -> Hashable:
         self.boxes.setdefault(key, {"kind": kind, "title": title, "detail": detail})
@@ -93,8 +101,14 @@ class _Graph:
                 free = self._place(other, column + 1, free)
         return max(free, row + 1)
 
-    def _reaches(self, start: Hashable, goal: Hashable) -> bool:
+    def _is_deadlock(self, source: Hashable, target: Hashable) -> bool:
+        """True if the arrow is on a cycle with a held lock. Places in a queue alone are no deadlock."""
+        ahead = self._reached(target)
+        holders = {box for key in ahead for box, label in self._targets[key].items() if label == "held by"}
+        return source in ahead and any(source in self._reached(holder) for holder in holders)
+
+    def _reached(self, start: Hashable) -> list[Hashable]:
         found = [start]
         for key in found:
             found += [target for target in self._targets[key] if target not in found]
-        return goal in found
+        return found

@@ -66,6 +66,12 @@ def test_one_node_becomes_four_with_one_vote_each(policy: str) -> None:
     assert cluster.sim[4].core.node_list.is_managed
 
 
+def test_the_history_says_what_each_change_of_the_nodes_was() -> None:
+    texts = [row["text"] for row in Cluster(3).sim[1].core.node.history.rows(0)]
+    assert {"the cluster manages its keys", "n2 was added", "the votes of n3 went from 0 to 1"} <= set(texts)
+    assert len(set(texts)) == len(texts)
+
+
 def joiner_fails(new: int, policy: str, fault: str, steps: int) -> bool:
     """Node ``new`` fails after so many events, and comes back later. False if its join was over by then."""
     cluster = Cluster(new - 1, policy)

@@ -35,7 +35,7 @@ function figures(cluster, locks) {
     ["Members", `${members} of ${all}`, since, members < all ? "warning" : ""],
     margin ? ["May still fail", count(margin.nodes, "node"), margin.text, margin.nodes ? "" : "warning"]
       : ["May still fail", "–", "there is no quorum"],
-    ["Names", number(cluster.names), "in the lock table"],
+    ["Names", number(cluster.names), "locked or recently used"],
     ["Waiting requests", number(locks.total), locks.waits?.length ? `for up to ${locks.waits[0].waited}` : ""],
     ["Grants a second", number(cluster.grants_per_s), "at this node"],
   ].map(([title, value, detail, tone = ""]) =>

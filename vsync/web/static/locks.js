@@ -14,7 +14,8 @@ const code = (text) => html("code", { class: "text" }, text);
 const nodeLink = (name) => nodeNames.has(name) ? html("a", { href: nodeAddress(name) }, name) : name;
 export const lockLink = ({ name, path }) => html("a", { href: lockAddress(path) }, code(name));
 export const program = (who) => html("span", { class: "text" }, who.program, " ",
-  html("small", {}, `pid ${who.pid} on `, nodeLink(who.node), who.how === "ahead" && ", ahead in the queue"));
+  html("small", {}, who.pid ? `pid ${who.pid} on ` : "via ", nodeLink(who.node),
+    who.how === "ahead" && ", ahead in the queue"));
 const programs = (some, others) => [...some.map(program), others > 0 && small(`and ${number(others)} more`)];
 
 export const waitsTable = (waits) =>
