@@ -72,7 +72,7 @@ if not TYPE_CHECKING:  # with __getattr__ type checkers would accept every name
     def __getattr__(name):
         if name not in _LATER:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from importlib import import_module
+        from vsync.helpers.late_import import late_import
 
-        value = globals()[name] = getattr(import_module(_LATER[name]), name)
+        value = globals()[name] = getattr(late_import(_LATER[name]), name)
         return value

@@ -30,6 +30,7 @@ from vsync.errors import (
     TransportError,
     VsyncError,
 )
+from vsync.helpers.late_import import late_import as _late_import
 
 if TYPE_CHECKING:
     from vsync.client.aio import AsyncClient, AsyncGroup, AsyncGroupWatch
@@ -89,7 +90,5 @@ _HOME = {
 def __getattr__(name: str) -> Any:
     """Load on first use: a client needs no ZeroMQ, and the pure parts are imported without any I/O."""
     if name in _HOME:
-        from importlib import import_module
-
-        return getattr(import_module(_HOME[name]), name)
+        return getattr(_late_import(_HOME[name]), name)
     raise AttributeError(f"module 'vsync' has no attribute {name!r}")

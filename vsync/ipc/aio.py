@@ -16,6 +16,7 @@ from typing import Any
 
 from vsync.errors import ProtocolError
 from vsync.helpers.clock import boot_us
+from vsync.helpers.late_import import check_release
 from vsync.helpers.url import parse
 from vsync.ipc import socket_channel as ipc
 from vsync.ipc.channel import Channel
@@ -35,6 +36,7 @@ async def connect(url: str | os.PathLike[str] | None = None, name: str | None = 
     """
     kind = SocketLoopChannel
     if parse(ipc.url_of(url)).hosts:
+        check_release("vsync.ipc.remote.aio")
         from vsync.ipc.remote.aio import RemoteLoopChannel
 
         kind = RemoteLoopChannel

@@ -15,6 +15,7 @@ from typing import Any
 
 from vsync.errors import NotConnected, ProtocolError
 from vsync.helpers.clock import boot_us
+from vsync.helpers.late_import import check_release
 from vsync.helpers.polling import new_poll
 from vsync.helpers.shapes import COUNT, either, fits
 from vsync.helpers.url import parse
@@ -45,6 +46,7 @@ def connect(url: str | os.PathLike[str] | None = None, name: str | None = None) 
     remedy.
     """
     if parse(url_of(url)).hosts:
+        check_release("vsync.ipc.remote.channel")
         from vsync.ipc.remote.channel import RemoteChannel
 
         return RemoteChannel(url_of(url), name)
