@@ -109,6 +109,8 @@ class JoinRequests(Target):
         host = {"number": b"new", "host": b"h", "name": "d", "addresses": ["d:1"], "was": 0, "cluster": b""}
         valid = [("join", host), ("join", host | {"number": b"again", "was": 3, "cluster": "name"}), ("state", {})]
         valid += [(verb, {"digest": FULL.digest, "node": 1}) for verb in ("get", "fetch")]
+        valid += [("standing", {}), ("leave", {"node": 3, "added": 1})]
+        valid += [("move", {"node": 3, "added": 1, "after": bytes(8), "addresses": ["a:1", "b:1", "c:1"]})]
         assert {verb for verb, _ in valid} == set(messages.SHAPES)
         self.seeds = [messages.Request(verb, bytes(16), args).encode() for verb, args in valid]
         self.sweep, self.nodes = _swept(self.seeds), managed_list(1, 1, 1)

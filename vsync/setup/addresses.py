@@ -21,10 +21,12 @@ from vsync.transport.address import is_local
 __all__ = [
     "Choice",
     "check_local",
+    "check_ports",
     "checked_name",
     "choose",
     "host_name",
     "is_local",
+    "listening",
     "port_in_use",
     "usual_addresses",
     "with_port",
@@ -42,15 +44,37 @@ class Choice(NamedTuple):
     why: str
 
 
-def choose(given: Sequence[str], members: Sequence[str] = (), taken: Collection[str] = ()) -> Choice:
+def choose(
+    given: Sequence[str], members: Sequence[str] = (), taken: Collection[str] = (), listen: Sequence[str] = ()
+) -> Choice:
     """Return ``given`` with ports, or else an address from which the ``members`` are reached.
 
-    ``taken``: addresses of other nodes, whose ports may be free just now. Raises ``ConfigError``.
+    ``taken``: addresses of other nodes, whose ports may be free just now. With ``listen``, which
+    ``listening`` returns, the given addresses need not be this host's. Raises ``ConfigError``.
     """
+    if listen and given:
+        return Choice(tuple(with_port(text, ports.FIRST) for text in given), "")
     if given:
         return Choice(tuple(_with_free_ports(*_parse(text), {*members, *taken}) for text in given), "")
     host, why = _toward(members) if members else _of_first_host()
     return Choice((_with_free_ports(host, None, {*members, *taken}),), why)
+
+
+def listening(listen: Sequence[str], given: Sequence[str]) -> tuple[str, ...]:
+    """Return ``--listen`` with ports, by default those of the ``given`` addresses. Raises ``ConfigError``."""
+    if listen and len(listen) != len(given):
+        raise ConfigError("give one --address for each --listen: where other hosts reach this one")
+    pairs = zip(map(_parse, listen), map(_parse, given), strict=False)
+    return tuple(host_text(host, port or outer_port or ports.FIRST) for (host, port), (_, outer_port) in pairs)
+
+
+def check_ports(address: str) -> None:
+    """Raise ``ConfigError`` unless a daemon could listen at this address and the following ports."""
+    host, port = parse_address(address)
+    last = port + ports.COUNT - 1
+    _check_room(port)
+    if error := _obstacle(host, range(port, last + 1)):
+        raise ConfigError(f"ports {port} to {last} of {host} cannot be used: {error.strerror}; choose others")
 
 
 def with_port(text: str, default: int) -> str:
@@ -140,10 +164,7 @@ def _interfaces() -> Iterator[tuple[str, str]]:
 def _with_free_ports(host: str, port: int | None, taken: Collection[str]) -> str:
     _check_host(host)
     if port is not None:
-        last = port + ports.COUNT - 1
-        _check_room(port)
-        if error := _obstacle(host, range(port, last + 1)):
-            raise ConfigError(f"ports {port} to {last} of {host} cannot be used: {error.strerror}; choose others")
+        check_ports(host_text(host, port))
         return host_text(host, port)
     for first in range(ports.FIRST, ports.FIRST + _BLOCKS * ports.COUNT, ports.COUNT):
         if host_text(host, first) not in taken and not _obstacle(host, range(first, first + ports.COUNT)):
@@ -172,7 +193,10 @@ def _check_host(host: str) -> None:
     _check_form(host)
     if (error := _obstacle(host, [0])) is not None:
         why = "is no address of this host" if error.errno == errno.EADDRNOTAVAIL else "cannot be looked up"
-        raise ConfigError(f"{host} {why}; ip address lists those that --address may name")
+        raise ConfigError(
+            f"{host} {why}; ip address lists those that --address may name; behind address translation, also "
+            "give the host's own: --listen for init and join, or listen under [node]"
+        )
 
 
 def _obstacle(host: str, numbers: Collection[int]) -> OSError | None:

@@ -4,17 +4,27 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from vsync.config.file import listed_node
+from vsync.config.file import listed_node, listen_addresses
 from vsync.errors import ConfigError
 from vsync.node_list import Peer, parse_address
+from vsync.setup.addresses import listening
 from vsync.setup.place import Place
 
-__all__ = ["check_unchanged", "node_of_file"]
+__all__ = ["check_unchanged", "node_of_file", "own_listen"]
 
 
 def node_of_file(place: Place) -> tuple[str, Peer] | None:
     """Return cluster and node of a configuration that lists the nodes. Raises ``ConfigError``."""
     return listed_node(str(place.config)) if place.config.exists() else None
+
+
+def own_listen(place: Place, listen: Sequence[str], addresses: Sequence[str]) -> tuple[str, ...]:
+    """Return ``[node] listen`` of the file, or else of the options. Raises ``ConfigError`` if they disagree."""
+    wanted = listening(listen, addresses)
+    in_file = listen_addresses(str(place.config)) if place.config.exists() else wanted
+    if wanted not in ((), in_file):
+        raise ConfigError(f"{place.config} exists already; set listen under [node] there, and leave out --listen")
+    return in_file
 
 
 def check_unchanged(own: Peer, name: str, addresses: Sequence[str], option: str = "") -> None:

@@ -13,7 +13,7 @@ from vsync.node_list import NodeList, Peer, parse_address
 from vsync.settings import INIT_SETTINGS
 from vsync.setup import addresses, readiness
 from vsync.setup.callers import first_call
-from vsync.setup.former import check_unchanged
+from vsync.setup.former import check_unchanged, own_listen
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon
 from vsync.setup.survey import Host, survey
@@ -36,6 +36,7 @@ class Wishes(NamedTuple):
     addresses: Sequence[str]
     transport: str
     force: bool = False  #: create a cluster although another one calls at this host
+    listen: Sequence[str] = ()  #: where the node listens if its addresses are translated
 
 
 def init(
@@ -45,6 +46,7 @@ def init(
     host = survey(place)
     if host.stored is not None and wishes.cluster not in ("", host.stored.cluster):
         host = replace(host, state=HostState.FOREIGN)
+    wishes = wishes._replace(listen=own_listen(place, wishes.listen, wishes.addresses))
     if host.decide(Command.INIT) is Action.CREATE:
         Daemon(place).stop()
         stored = _first_node(wishes, tell)
@@ -55,7 +57,7 @@ def init(
         stored = host.stored
         check_unchanged(stored.own, wishes.name, wishes.addresses, place.option)
     if not place.config.exists():
-        place.write_config(stored.cluster, {"transport": wishes.transport})
+        place.write_config(stored.cluster, {"transport": wishes.transport}, wishes.listen)
     daemon = Daemon(place)
     daemon.start()
     transport = daemon.wait(readiness.for_a_primary_view, seconds)["transport"]["name"]
@@ -73,14 +75,16 @@ def check_nobody_calls(command: Command, host: Host, own: Peer, wishes: Wishes) 
     if wishes.force:
         return
     others = () if wishes.addresses else addresses.usual_addresses()
-    if call := first_call([*own.addresses, *others]):
+    if call := first_call([*(wishes.listen or own.addresses), *others]):
         decide(command, HostState.REBUILT, host.names._replace(caller=call.caller, address=call.address))
 
 
 def _first_node(wishes: Wishes, tell: Callable[[str], None]) -> StoredNode:
     cluster = addresses.checked_name(wishes.cluster or "vsync", "--cluster")
     name = addresses.checked_name(wishes.name or addresses.host_name(), "--name")
-    choice = addresses.choose(wishes.addresses)
+    choice = addresses.choose(wishes.addresses, listen=wishes.listen)
+    for address in wishes.listen:
+        addresses.check_ports(address)
     if choice.why:
         tell(f"This host takes {parse_address(choice.addresses[0])[0]}: {choice.why}. --address names another.")
     node_list = NodeList.of_file([Peer(1, name, choice.addresses, 1)])

@@ -14,7 +14,7 @@ from vsync.management.calls import HandshakeFailed, call
 from vsync.management.changes import PASSING
 from vsync.node_list import NAME, Peer, parse_address
 from vsync.setup import addresses, readiness
-from vsync.setup.former import check_unchanged, node_of_file
+from vsync.setup.former import check_unchanged, node_of_file, own_listen
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon
 from vsync.setup.survey import Host, survey
@@ -33,19 +33,29 @@ Tell = Callable[[str], None]
 
 
 def join(
-    place: Place, invitation: Invitation, name: str, given: Sequence[str], seconds: float, tell: Tell
+    place: Place,
+    invitation: Invitation,
+    name: str,
+    given: Sequence[str],
+    seconds: float,
+    tell: Tell,
+    listen: Sequence[str] = (),
 ) -> Mapping[str, Any]:
     """Return the status of the ready node. ``name`` and ``given`` may be empty. Raises ``VsyncError``."""
     host, daemon = survey(place), Daemon(place)
     own = host.stored.own if host.stored and host.stored.invitation == invitation.number else None
     tries_other_address = own is not None and _moves(own, given) and host.state is not HostState.CLONED
     action = host.decide(Command.JOIN if own is None or tries_other_address else Command.JOIN_AGAIN)
+    listen = own_listen(place, listen, given)
     if action is Action.RUN:
         assert own is not None
         check_unchanged(own, name, given, place.option)
     else:
         daemon.stop_orphan()
-        new, transport = _admitted(place, host, action, invitation, name, given, seconds, tell)
+        if listen and not daemon.is_running():
+            for address in listen:
+                addresses.check_ports(address)
+        new, transport = _admitted(place, host, action, invitation, name, given, listen, seconds, tell)
         if own is None or own.addresses != new.own.addresses:
             daemon.stop()
             if action is Action.ENTER and place.config.exists() and not _file_fits(place, new, transport):
@@ -53,7 +63,7 @@ def join(
                 tell(f"The former configuration does not fit this node, and is now {place.config}.old.")
             place.write_state(new)
         if not place.config.exists():
-            place.write_config(new.cluster, transport)
+            place.write_config(new.cluster, transport, listen)
     daemon.start()
     return daemon.wait(readiness.for_work, seconds)
 
@@ -81,6 +91,7 @@ def _admitted(
     invitation: Invitation,
     name: str,
     given: Sequence[str],
+    listen: Sequence[str],
     seconds: float,
     tell: Tell,
 ) -> tuple[StoredNode, Mapping[str, Any]]:
@@ -94,14 +105,14 @@ def _admitted(
         check_unchanged(was, name, given, place.option)
     beside = not place.is_system and any(map(addresses.is_local, invitation.addresses))
     name = addresses.checked_name(name or (was.name if was else _name(place, beside)), "--name")
-    stays = was and (listed or (not _moves(was, given) and all(map(addresses.is_local, was.addresses))))
+    stays = was and (listed or (not _moves(was, given) and all(map(addresses.is_local, listen or was.addresses))))
     about = {"number": invitation.number, "host": place.host_secret(), "name": name, "cluster": b"", "was": 0}
     if action is Action.REENTER and was is not None:
         about |= {"cluster": cluster, "was": was.node} | ({"added": host.added} if stored else {})
     taken: set[str] = set()
     while True:
         choice = addresses.Choice(was.addresses, "") if was and stays else None
-        choice = choice or addresses.choose(given, invitation.addresses, taken)
+        choice = choice or addresses.choose(given, invitation.addresses, taken, listen)
         request = {**about, "addresses": list(choice.addresses)}
         try:
             reply = _ask(invitation, request, seconds, tell)

@@ -17,7 +17,7 @@ from vsync.keystore.folder import StoredNode
 from vsync.management.changes import PATIENCE_S, persist
 from vsync.management.inquiry import ask_nodes, call_as_node, runs_elsewhere
 from vsync.node_list import MAX_BYTES, Moves, NodeList, parse_address
-from vsync.setup.addresses import check_local, choose, is_local, with_port
+from vsync.setup.addresses import check_local, check_ports, is_local, with_port
 from vsync.setup.former import node_of_file
 from vsync.setup.moved_config import MovedConfig
 from vsync.setup.place import Place
@@ -77,7 +77,9 @@ def _apply(place: Place, host: Host, known: NodeList, moves: Moves) -> Moves:
         is_copy_on_same_host = host.state is HostState.STOPPED and runs_elsewhere(stored, ())
         if is_copy_on_same_host:
             raise ConfigError(refusal(Command.MOVE, HostState.CLONED, host.names))
-        choose([address for address in listen if address not in _listened_at(place, stored)])  # checks the ports
+        for address in listen:
+            if address not in _listened_at(place, stored):
+                check_ports(address)
     asked = [*(answer.address for answer in host.answers), *(listen if daemon.is_running() else ())]
     agreed = persist(lambda: _ask_members(host, asked, moves))
     result = wanted if agreed is None else _by_node(agreed)

@@ -8,7 +8,7 @@ import json
 import os
 import secrets
 import shutil
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -134,14 +134,16 @@ class Place:
             latest = self.stored() or stored  # the daemon may have stored new keys before it ended
             Folder(self.state_dir).write(latest._replace(node_list=latest.node_list.moved(moves)))
 
-    def write_config(self, cluster: str, transport: Mapping[str, Any]) -> None:
+    def write_config(self, cluster: str, transport: Mapping[str, Any], listen: Sequence[str] = ()) -> None:
         """Write the file of a new node. ``transport``: further keys of ``[cluster]``."""
         paths = {} if self.socket == DEFAULT_SOCKET else {"socket": self.socket}
         paths |= {"log_file": self.log} if self.log else {}
-        tables = {
+        tables: dict[str, Mapping[str, Any]] = {
             "cluster": {"name": cluster, **{key: value for key, value in transport.items() if value}},
             "daemon": {key: str(path) for key, path in ({"state_dir": self.state_dir} | paths).items()},
         }
+        if listen:
+            tables["node"] = {"listen": list(listen)}
         text = _HEAD
         for name, table in tables.items():
             rows = (f"{key} = {json.dumps(value, ensure_ascii=False)}\n" for key, value in table.items())

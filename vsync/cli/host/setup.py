@@ -19,9 +19,15 @@ __all__ = ["adopt", "init", "join"]
 
 _MOST_INPUT = 1 << 16
 
+_listen_option = click.option(
+    "--listen", multiple=True, metavar="HOST[:PORT]",
+    help="The host's own address, if --address is translated to it; one for each --address.",
+)  # fmt: skip
+
 
 @click.command()
 @node_options
+@_listen_option
 @click.option("--cluster", default="", metavar="NAME", help="Of the cluster. Default: vsync.")
 @click.option("--transport", type=click.Choice(["zmq", "udp"]), help="Default: zmq.")
 @click.option("--force", is_flag=True, help="Do not listen for a cluster that expects a node on this host.")
@@ -44,8 +50,15 @@ def init(folder: str | None, wait: float, as_json: bool, transport: str | None, 
 @click.command()
 @click.argument("words", nargs=-1, metavar="[INVITATION]")
 @node_options
+@_listen_option
 def join(
-    words: tuple[str, ...], folder: str | None, name: str, addresses: tuple[str, ...], wait: float, as_json: bool
+    words: tuple[str, ...],
+    folder: str | None,
+    name: str,
+    addresses: tuple[str, ...],
+    listen: tuple[str, ...],
+    wait: float,
+    as_json: bool,
 ) -> int:
     """Make this host a node of the cluster that gave the invitation.
 
@@ -57,7 +70,7 @@ def join(
 
     invitation = Invitation.parse(_standard_input() if words in ((), ("-",)) else " ".join(words))
     with opened_place(folder) as place:
-        status = join(place, invitation, name, addresses, wait, tell)
+        status = join(place, invitation, name, addresses, wait, tell, listen)
     report_node(place, status, as_json)
     return 0
 
