@@ -5,11 +5,14 @@ import sys
 
 import pytest
 
+from tests.effort import effort, source_seed
 from tests.machines.programs import two_holders
 from tests.machines.rig import MARKS, Rig, at_once, eventually
 
 pytestmark = [pytest.mark.long, *MARKS]
-transports = pytest.mark.parametrize("transport", ["zmq", "udp"])
+TRANSPORTS = ["zmq", "udp"]
+#: One for each commit, and both in a thorough run.
+transports = pytest.mark.parametrize("transport", effort([TRANSPORTS[source_seed() % 2]], TRANSPORTS))
 
 #: Runs ``vsync``, and kills it when the function that the first argument names has returned.
 INTERRUPTED = """
@@ -82,7 +85,7 @@ def test_the_only_node_moves_with_its_client_keys_and_rising_fencing_tokens(rig)
 
 def test_a_refused_or_repeated_move_leaves_the_daemon_running(rig):
     a, _ = rig.cluster("ab", "--transport udp")
-    process = (a.files / "state/lock").read_text()
+    process = (a.dir / "state/lock").read_text()
     for words, refusal in {
         "": "give --address",
         "10.0.0.7": "is not NODE=ADDRESS",
@@ -98,10 +101,10 @@ def test_a_refused_or_repeated_move_leaves_the_daemon_running(rig):
         done = a.run(f"vsync move {words} --dir DIR")
         assert (bool(done.code), refusal in done.said) == (True, True), done.said
     assert move(a, "a=10.0.0.1 b=10.0.0.2:7500")["remaining"] == ["b"]
-    assert (a.files / "state/lock").read_text() == process
+    assert (a.dir / "state/lock").read_text() == process
 
 
-@transports
+@pytest.mark.parametrize("transport", TRANSPORTS)
 def test_one_of_three_moves_while_the_others_keep_their_locks_and_an_absent_node_learns_of_it(rig, transport):
     a, b, c = rig.cluster("abc", f"--transport {transport}")
     holder = holding(a)
@@ -147,7 +150,8 @@ def test_the_only_voter_of_two_moves_alone_and_an_equal_voter_needs_the_printed_
     rig.together([a, b])
 
 
-@pytest.mark.parametrize(("transport", "votes"), [("zmq", 1), ("udp", 1), ("zmq", 3)])
+@transports
+@pytest.mark.parametrize("votes", [1, 3])
 def test_two_nodes_swap_their_addresses_with_or_without_a_quorum_elsewhere(rig, transport, votes):
     a, b, c = rig.cluster("abc", f"--transport {transport}")
     for count in range(2, votes + 1):
@@ -216,21 +220,21 @@ def test_adopted_nodes_move_with_and_without_a_list_in_their_files(rig):
     a, b = machines = rig.add("a"), rig.add("b")
     a.must(f"vsync keygen -o {rig.folder}/cluster.key")
     head = f'[cluster]\nname = "old"\nkey = "{rig.folder}/cluster.key"\n'
-    head += f'[daemon]\nsocket = "{rig.dir}/vsyncd.sock"\nstate_dir = "{rig.dir}/state"\n'
+    head += '[daemon]\nsocket = "DIR/vsyncd.sock"\nstate_dir = "DIR/state"\n'
     rows = (
         f"[[nodes]]\nid = {m.number}\nname = '{m.name}'\naddress = '{m.address}:7410' # rack\n" for m in machines
     )
     listed = head + "".join(rows)
     for machine in machines:
-        machine.files.mkdir()
-        (machine.files / "vsyncd.toml").write_text(listed)
+        machine.dir.mkdir()
+        (machine.dir / "vsyncd.toml").write_text(listed.replace("DIR", str(machine.dir)))
         assert machine.boot()
     a.must("vsync status --wait 60 && vsync adopt")
     rig.together(machines)
-    (b.files / "vsyncd.toml").write_text(f'{head}[remote]\nlisten = "10.0.0.2:8000"\n')
+    (b.dir / "vsyncd.toml").write_text(f'{head}[remote]\nlisten = "10.0.0.2:8000"\n'.replace("DIR", str(b.dir)))
     a.renumber("10.0.1.1"), b.renumber("10.0.1.2")
     at_once(move, machines, [f"{line_of(a, b)} --wait 60"] * 2)
-    assert (a.files / "vsyncd.toml").read_text() == listed.replace("10.0.0.", "10.0.1.")
+    assert (a.dir / "vsyncd.toml").read_text() == listed.replace("DIR", str(a.dir)).replace("10.0.0.", "10.0.1.")
     assert b.status()["remote"]["listen"] == "10.0.1.2:8000"
 
 

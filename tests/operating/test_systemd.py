@@ -112,10 +112,11 @@ def test_agents_that_need_root_and_the_way_back(host):
     assert unit(host, "Result") == "success"
 
 
-def test_the_service_starts_from_an_environment_below_tmp(tmp_path):
+def test_the_service_starts_from_an_environment_below_tmp_and_moves(tmp_path):
     with booted(tmp_path, "beta") as host:
         host(f"mkdir -p /tmp/trial/bin; cp {Path(sys.executable).parent}/vsync* /tmp/trial/bin")
         host.write(f"{DROP_INS}/test.conf", SOURCE)
         vsync = f"PYTHONPATH={ROOT} /tmp/trial/bin/vsync"
         assert "may delete /tmp/trial" in host(f"{vsync} install 2>&1")
         host(f"{vsync} init --force")
+        assert "127.0.0.1:7500" in host(f"{vsync} move --address 127.0.0.1:7500 --wait 60 && {vsync} nodes")

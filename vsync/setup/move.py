@@ -74,8 +74,8 @@ def _apply(place: Place, host: Host, known: NodeList, moves: Moves) -> Moves:
     listen = MovedConfig(place.config, stored, wanted).listen
     if _addresses_in_use(daemon).get(stored.node) != wanted[stored.node]:
         daemon.stop()
-        is_copy_on_same_host = host.state is HostState.STOPPED and runs_elsewhere(stored, ())
-        if is_copy_on_same_host:
+        may_be_unnoticed_clone = host.state is not HostState.RENUMBERED  # such as one that listens at 0.0.0.0
+        if may_be_unnoticed_clone and runs_elsewhere(stored, host.answers):
             raise ConfigError(refusal(Command.MOVE, HostState.CLONED, host.names))
         for address in listen:
             if address not in _listened_at(place, stored):
@@ -112,8 +112,13 @@ def _ask_members(host: Host, addresses: Sequence[str], moves: Moves) -> NodeList
 
 def _learns(daemon: Daemon, addresses: Moves, is_ordered: bool) -> bool:
     """True if the running daemon has these addresses, or gets them from the members."""
+
+    def lacks(status: Status) -> str:
+        has_seen_order = is_ordered and status["view"] is not None and status["view"]["primary"]
+        return "" if has_seen_order or _of_status(status) == addresses else "it has old addresses"
+
     try:
-        daemon.wait(lambda status: "" if _of_status(status) == addresses else "old", PATIENCE_S * is_ordered)
+        daemon.wait(lacks, PATIENCE_S if is_ordered else 0)
     except NotReady:
         return False
     return True
