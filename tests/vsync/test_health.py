@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import re
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from vsync.cli.render_facts import troubles
 from vsync.health import CHECKS, Level, findings, level, longest_wait
+from vsync.health.steps import Site
+from vsync.ring.states import Reason
+from vsync.services.view_history import ViewHistory
+from vsync.status.problem import HINTS, Problem
+from vsync.types import ClusterConfig, Member, Peer, QuorumResult, RingId, View
 
 S = 1_000_000
 NODES = {1: "a", 2: "b", 3: "c"}
@@ -126,3 +133,58 @@ def test_check_and_status_name_the_nodes_that_need_the_upgrade(status, older, ne
         row["version"] = newer if row["name"] == "b" else older
     assert [each.remedy for each in findings(status)] == [f"upgrade a, c to {newer}, one node at a time"]
     assert list(troubles(status)) == [f"Upgrade a, c to {newer}"]
+
+
+@pytest.mark.parametrize("old_daemon", [False, True])
+@pytest.mark.parametrize(("reason", "codes"), [(Reason.NODES, []), (Reason.TOKEN_LOST, ["ring_unstable"])])
+def test_views_that_commands_cause_are_no_breaks_even_if_another_node_began_them(status, reason, codes, old_daemon):
+    history, config = ViewHistory(), ClusterConfig("c", 1, (Peer(1, "a", ("127.0.0.1:1",)),))
+    told = f"{Reason.JOIN.value} (node 2): {reason.value}"
+    for _ in range(6):
+        history.add(View(RingId(1, 1), (Member(1, 1),), (), (), QuorumResult(True), False, told, {}), config, 0)
+    status["history"] = history.rows(S)
+    for row in status["history"] if old_daemon else ():
+        del row["code"]
+    assert [each.code for each in findings(status)] == codes
+
+
+@pytest.mark.parametrize(
+    ("site", "start", "variable"),
+    [
+        (Site(), "start vsyncd on c", ""),
+        (Site(systemd=True), "on c: systemctl start vsyncd", ""),
+        (Site(managed=True, systemd=True), "on c: vsync start", ""),
+        (
+            Site(managed=True, directory="/n 1", needs_url=True),
+            "on c: vsync start --dir DIR",
+            "VSYNC_URL='/n 1'/vsyncd.sock ",
+        ),
+    ],
+)
+def test_commands_fit_the_kind_of_cluster(status, site, start, variable):
+    status["nodes"][2]["member"] = status["facts"][2]["fresh"] = False
+    status["absent"] = [{"id": 3, "cause": "left", "text": "said goodbye"}]
+    (found,) = findings(status, replace(site, node="a"))
+    assert found.remedy == f"{start}; or if c is gone for good: on a: {variable}vsync nodes remove c"
+
+
+@pytest.mark.parametrize("code", sorted(HINTS.keys() - {"nodes_differ"}))
+def test_a_managed_cluster_gets_no_remedy_for_files(status, code):
+    problem = Problem(code, "cause")
+    status["ring"]["refused"] = [{"node": 9, "why": problem.text(True), "problem": problem.row(True)}]
+    (found,) = findings(status, Site(managed=True))
+    assert found.code == code
+    assert not re.search(r"nodes add|key file|\[\[nodes", found.remedy + problem.text(True))
+
+
+def test_a_code_of_a_later_release_gets_the_hint_of_its_daemon(status):
+    status["ring"]["refused"] = [
+        {"node": 9, "why": "", "problem": {"code": "new", "cause": "x: set y", "hint": "z"}}
+    ]
+    assert [(each.cause, each.remedy) for each in findings(status)] == [("a sender is refused: x: set y", "z")]
+
+
+def test_the_machine_at_a_members_address_is_not_told_to_leave(status):
+    problem = Problem("replaced", "cause", address="10.0.0.2:7410")
+    status["ring"]["refused"] = [{"node": 2, "why": "", "problem": problem.row(True)}]
+    assert findings(status, Site(managed=True))[0].steps[0].host == "the refused machine"

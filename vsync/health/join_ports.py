@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from vsync.health.finding import Diagnosis, critical, is_primary, names, quorum_code, warning
+from vsync.health.finding import Diagnosis, critical, fresh_facts, is_primary, names, quorum_code, warning
 from vsync.node_list import parse_address
 from vsync.status.node import NodeRow, Sighting, Status
 
@@ -84,7 +84,9 @@ def _second_primary(status: Status) -> Diagnosis:
 def _is_unheard(status: Status, node: int) -> bool:
     """True if frames are lost in at least one direction, and not refused or kept out on purpose."""
     causes = {row["id"]: row["cause"] for row in status.get("absent", ())}
-    return causes.get(node) not in ("refused", "apart", "disk_hung")
+    if causes.get(node) == "apart":  # with udp, the facts of a node count only once it has heard this one
+        return all(row["id"] != node for row in fresh_facts(status))
+    return causes.get(node) not in ("refused", "disk_hung")
 
 
 def _first_port(row: NodeRow) -> int:

@@ -33,6 +33,7 @@ _NOT_OURS = ("closed", "silent", "foreign")  #: at a join port: no daemon of thi
 def check(status: Status) -> Iterator[Diagnosis]:
     """Return the diagnoses."""
     yield from _quorum(status)
+    yield from _votes(status)
     yield from _absent(status)
     yield from _dropped(status)
     yield from _breaks(status)
@@ -74,6 +75,17 @@ def _quorum(status: Status) -> Iterator[Diagnosis]:
     elif missing and code == "overridden":
         cause = "an operator has overridden the quorum: the members lack the votes, and a restart or a join ends it"
         yield warning("quorum", code, cause, *missing, **_if_all_are_gone(status))
+
+
+def _votes(status: Status) -> Iterator[Diagnosis]:
+    """The second node waits for the third on purpose."""
+    store, members = status.get("key_store"), {row["id"] for row in status["nodes"] if row["member"]}
+    if store and store["present"] and store["votes_settled"] and status["quorum"]["auto_tie_breaker"]:
+        waiting = members.intersection(store["votes_due"])
+        if waiting and len(members) == len(status["nodes"]) > 2:
+            yield warning(
+                "quorum", "votes_held_back", f"auto_tie_breaker holds back the vote of {names(status, waiting)}"
+            )
 
 
 def _as_node(status: Status) -> str:

@@ -190,7 +190,10 @@ def _no_quorum(found: Diagnosis, site: Site) -> list[Step]:
         return [Step("look", "docs/quorum.md explains this result")]
     steps = [Step("wait", f"restore contact with {found.names}")]
     if found.details.get("removable"):
-        keep_off = Step("keep_off", "make sure that they are off and stay off, or locks can have two holders")
+        keep_off = Step(
+            "keep_off",
+            f"make sure that vsyncd is off on {found.names} and stays off, or locks can have two holders",
+        )
         override = site.at_daemon(site.node, "vsync bootstrap --override")
         steps += _if_gone(found, [keep_off, override, *_removals(found, site)])
     return steps
@@ -278,8 +281,8 @@ def _without_state(found: Diagnosis, site: Site) -> list[Step]:
     rejoin = steps + _join(site, "", site.node, replaces=True)
     if found.code == "disk_lost":
         mount = [Step("repair_disk", "mount it"), site.daemon("start", "")]
-        return rejoin + only_if("unmounted", "if the disk is intact", mount) + restore
-    return rejoin + as_new if found.code == "not_a_node" else rejoin
+        return rejoin + only_if("unmounted", "if the disk is intact", mount) + as_new + restore
+    return rejoin if found.details.get("member") else rejoin + as_new
 
 
 @_remedy_of("init_unfinished")
@@ -317,6 +320,11 @@ def _finish_key_change(found: Diagnosis, site: Site) -> list[Step]:
     if site.managed:
         return [site.at_daemon(site.member, "vsync keys rotate")]
     return [Step("edit_file", "finish the change of the key: see vsync keys show")]
+
+
+@_remedy_of("votes_held_back")
+def _give_votes(found: Diagnosis, site: Site) -> list[Step]:
+    return [site.at_daemon(site.node, "vsync config set quorum.auto_tie_breaker=false")]
 
 
 @_remedy_of("setting_differs")

@@ -14,7 +14,8 @@ from vsync.status.node import JoinPortRow, Sighting
 __all__ = ["Lookout"]
 
 CALM_S = 10.0  #: between two rounds while all nodes are members and answer
-ALERT_S = 1.0  #: between two rounds otherwise
+ALERT_S = 3.0  #: between two rounds otherwise
+CONFIRM_S = 1.0  #: after a new view, and after a round that has seen something new
 
 
 class Lookout:
@@ -42,21 +43,20 @@ class Lookout:
         self._woken.set()
 
     def _run(self) -> None:
-        while not self._closed.wait(ALERT_S):
+        while not self._closed.wait(CONFIRM_S):
             self._woken.clear()
             try:
-                if self._look():
-                    self._woken.wait(CALM_S - ALERT_S)
+                self._woken.wait(self._look() - CONFIRM_S)
             except NotConnected:
                 return
             except RequestFailed:
                 continue  # the ring's thread is busy
 
-    def _look(self) -> bool:
-        """Make one round. True if all is well."""
+    def _look(self) -> float:
+        """Make one round, and return the seconds until the next."""
         standing, stored = self._node.standing(), self._local.stored
         if stored is None:
-            return False
+            return CONFIRM_S
         seen = sight_all(standing.node_list.peers, stored)
         running_apart = [peer for peer in standing.absent if seen.get(peer) == "same"]
         for peer, state in self._members.ask(running_apart, "state").items():
@@ -64,4 +64,6 @@ class Lookout:
                 seen[peer] = "primary"
         this_round = {(standing.view, peer.node, sighting) for peer, sighting in seen.items()}
         self._confirmed, self._last_round = this_round & self._last_round, this_round
-        return not standing.absent and all(sighting == "same" for sighting in seen.values())
+        if not standing.absent and all(sighting == "same" for sighting in seen.values()):
+            return CALM_S
+        return ALERT_S if self._confirmed == this_round else CONFIRM_S
