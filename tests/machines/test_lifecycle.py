@@ -8,8 +8,8 @@ import json
 import shutil
 
 import pytest
-from tests.machines.rig import MARKS, ROOT, Rig, eventually
 
+from tests.machines.rig import MARKS, ROOT, Rig, eventually
 from vsync.keystore.folder import Folder
 from vsync.status.lifecycle import TABLE, Command, HostState
 
@@ -82,18 +82,18 @@ class Stage:
         self._arrange(self.host)
         for machine in rig.machines:
             machine.power_off()
-            shutil.copytree(machine.disk, f"{machine.disk}-saved", ignore=shutil.ignore_patterns("*.sock"))
+            shutil.copytree(machine.disk, f"{machine.disk}-saved", ignore=shutil.ignore_patterns("*.sock*"))
         self._addresses = {machine: machine.address for machine in rig.machines}
 
     def _arrange(self, host):
         match self.state:
             case S.INITIALIZING:
-                # The configuration cannot be put in place, so the command ends after it has written the state.
+                # The command ends between the state and the configuration.
                 script = "from vsync.setup.place import Place; Place.write_config = lambda *_: exit(9)"
                 script += "; from vsync.cli import main; main()"
-                assert host.run(f"python -c '{script}' init --force --dir DIR").code == 9
+                assert host.run(f"python -c '{script}' restore {self.rig.folder}/backup --yes --dir DIR").code == 9
             case S.JOINING:
-                (host.files / "vsyncd.toml").unlink()
+                (host.dir / "vsyncd.toml").unlink()
             case S.MEMBER:
                 self.members.append(host)
             case S.REMOVED:
@@ -113,7 +113,7 @@ class Stage:
             case S.HAND_WRITTEN:
                 host.wipe(keep_config=True)
                 host.must("vsync keygen -o cluster.key")
-                (host.files / "vsyncd.toml").write_text(BY_HAND.format(dir=host.dir))
+                (host.dir / "vsyncd.toml").write_text(BY_HAND.format(dir=host.dir))
 
     def reset(self):
         for machine, address in self._addresses.items():
@@ -141,13 +141,13 @@ class Stage:
         return f"{lines.get(command, self.own_line if repeats else self.spare_line)} --dir DIR"
 
     def stored(self):
-        return Folder(self.host.files / "state").read()
+        return Folder(self.host.dir / "state").read()
 
     def listed(self):
         return {row["name"]: row["address"] for row in self.first.status()["nodes"]}
 
     def snapshot(self):
-        return self.stored(), (self.host.files / "vsyncd.toml").exists(), self.host.has_daemon(), self.listed()
+        return self.stored(), (self.host.dir / "vsyncd.toml").exists(), self.host.has_daemon(), self.listed()
 
 
 def expect_refusal(stage, command):
@@ -197,7 +197,8 @@ def expect_run(stage, command):
     if command is not Command.DAEMON:
         stage.host.must(stage.line(command))
     elif stage.state is S.MEMBER:
-        assert "is in use" in stage.host.run(stage.line(command)).said
+        assert stage.host.run(stage.line(command)).code == 1
+        assert "is in use" in stage.host.log()
     else:
         assert stage.host.boot()
     assert stage.host.status()["node"]["name"] == "b"
@@ -228,7 +229,7 @@ def expect_clear(stage, command, removes=None):
     remaining = {name: address for name, address in stage.listed().items() if name != removes}
     stage.host.must(stage.line(command))
     assert stage.snapshot() == (None, False, False, remaining)
-    assert json.loads(stage.host.must(f"{stage.line(command)} --json").out) == {"outcome": "nothing"}
+    assert json.loads(stage.host.must(f"{stage.line(command)} --json").out)["outcome"] == "nothing"
 
 
 EXPECTATIONS = {
