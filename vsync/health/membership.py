@@ -102,8 +102,9 @@ def _if_all_are_gone(status: Status) -> dict[str, Any]:
     alive |= {row["id"] for row in status.get("absent", ()) if row["cause"] in _RUNNING}
     alive |= {node for node, sighting in seen.items() if sighting not in _NOT_OURS}
     alive |= {node for node in refused_nodes(status) if seen.get(node) != "foreign"}
-    is_still_looking = "join_ports" in status.get("key_store", {}) and any(row["id"] not in seen for row in absent)
-    if is_still_looking or status["quorum"].get("policy") == "manual" or any(row["id"] in alive for row in absent):
+    is_looking = "join_ports" in status.get("key_store", {}) and not is_primary(status)
+    may_run = any(row["id"] in alive or (is_looking and row["id"] not in seen) for row in absent)
+    if may_run or status["quorum"].get("policy") == "manual":
         return {}
     has_voter = any(row["votes"] for row in status["nodes"] if row["member"])
     return {"removable": {row["name"]: row["votes"] for row in absent}, "needs_vote": not has_voter}
@@ -135,6 +136,8 @@ def _why_absent(status: Status, node: int) -> tuple[str, str]:
     cause, text = told.get(node, ("silent", "for a cause that this daemon does not tell"))
     if node in refused_nodes(status):
         return "absent_refused", "refused"
+    if quorum_code(status) == "overridden" and cause not in _RUNNING:  # a start could make a second primary view
+        return "absent_overridden", text
     if cause in ("cut", "apart") and broken_paths(status):
         return "absent_cut", text
     if cause == "apart" and node in troubled_nodes(status):

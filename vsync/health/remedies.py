@@ -21,6 +21,7 @@ _BY_HAND = {
     "absent_disk_hung": ("repair_disk", "repair the disk of the state directory on {nodes}"),
     "absent_lossy": ("wait", f"{_REPAIR_PATH}; the nodes then join by themselves"),
     "absent_apart": ("wait", "wait a moment; if it lasts, run vsync check on {nodes}"),
+    "absent_overridden": ("wait", "see the finding about the override"),
     "absent_refused": ("look", "correct the side that differs from the rest, and restart it"),
     "absent_from_group": (
         "look",
@@ -202,7 +203,8 @@ def _no_quorum(found: Diagnosis, site: Site) -> list[Step]:
 @_remedy_of("overridden")
 def _overridden(found: Diagnosis, site: Site) -> list[Step]:
     keep_off = Step("keep_off", f"keep {found.names} off until the network to this node works")
-    return [keep_off, *_if_gone(found, _removals(found, site))]
+    starts = [site.daemon("start", name) for name in found.nodes]
+    return [keep_off, *starts, *_if_gone(found, _removals(found, site))]
 
 
 @_remedy_of("second_primary")
