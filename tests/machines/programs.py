@@ -58,6 +58,10 @@ class Program:
         self._read()
         return self.is_running() and any(name in (None, span.name) for span in self._open.values())
 
+    def fence(self, name):
+        """Return the fencing token of a lock that is valid, and 0 otherwise."""
+        return next(span.fence for span in self._open.values() if span.name == name) if self.valid(name) else 0
+
     def spans(self):
         self._read()
         return self._spans
@@ -87,7 +91,7 @@ class Program:
             elif number in self._open:
                 self._open[number].last = before
             else:
-                holder = f"{'remote' if use.url else 'local'} session {number} on {self.machine}"
+                holder = f"session {number} of process {self._process.pid} on machine {self.machine.number}"
                 self._open[number] = Span(holder, use.name, fence, after, before)
                 self._spans.append(self._open[number])
             if event == "lost":
