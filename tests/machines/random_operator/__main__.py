@@ -22,10 +22,10 @@ def seeds(text):
 def run_seed(seed, length, folder, keep_all):
     """Print the seed's line. Return whether it has passed, and its operations."""
     rounds, fault, trace = [], "", ""
-    with Rig() as rig:
+    with Rig(forks=True) as rig:
         try:
             play(rig, seed, rounds, length)
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001 - the other seeds go on
             fault, trace = f"{type(error).__name__}: {error}".splitlines()[0], traceback.format_exc()
         seconds, path = time.monotonic() - rig.began, folder / f"seed-{seed}.txt"
         if fault or keep_all:

@@ -5,7 +5,7 @@ import itertools
 from tests.machines.programs import Use, spans_by_name, two_holders
 from tests.machines.rig import eventually
 
-TURN_S = 0.5
+TURN_S = 0.8
 GRANT_S = 90
 
 

@@ -113,7 +113,7 @@ def stop_and_start(site):
     machine.must(site.pick(["vsync start", site.lines.get(machine, "vsync init")]) + " --dir DIR")
 
 
-@operation(lambda site: site.untouched, weight=1.5)
+@operation(lambda site: site.untouched)
 def rotate_key(site):
     member, force = site.pick(site.untouched), site.chance()
     site.key += 1
@@ -332,7 +332,7 @@ def retired_machines_return(site):
         _type_any_command(site, machine)
 
 
-@operation(_is_running, weight=3)
+@operation(_is_running, weight=0.7)
 def any_command(site):
     machines = site.running + site.strays
     _type_any_command(site, site.pick([each for each in machines if each in site.involved] or machines))

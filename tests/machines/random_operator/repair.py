@@ -12,6 +12,7 @@ IGNORED = advice.PAST | {"long_wait"}  #: the judge's programs wait for one lock
 
 _INVITE = re.compile(r"run (vsync invite(?: --replace \S+)?) at a member, and the line that it prints")
 _MOVE = re.compile(r"run (vsync move --address ADDRESS --dir [^\s;,]+)")
+_FORCE = re.compile(r"while (.+) cannot follow;.* with --force")
 _LEAVE = re.compile(r"run (vsync leave --dir [^\s;,]+)")
 
 
@@ -92,9 +93,17 @@ def _follow(site, machine, row):
         "restore_address": lambda host: site.renumber(host, site.old_addresses[host]),
     }
     noted = len(site.rig.transcript)
-    if steps:
-        advice.follow(machine, row | {"steps": steps}, when, hands, site.nodes, strict=False)
+    if steps and not advice.follow(machine, row | {"steps": steps}, when, hands, site.nodes, strict=False):
+        _shut_out_if_advised(site)
     return len(site.rig.transcript) > noted
+
+
+def _shut_out_if_advised(site):
+    """A rotation that waits for nodes without a disk can only be forced, as its refusal says."""
+    machine, line, done = site.rig.last
+    absent = _FORCE.search(done.said)
+    if absent and set(absent[1].split(", ")) <= {each.name for each in site.unusable}:
+        machine.run(f"{line} --force")
 
 
 def _alternative(site, machine, row):

@@ -43,4 +43,6 @@ def _next_operation(site, earlier):
     }
     if len(site.nodes) < 3 and "join" in weights:  # many operations need three nodes
         weights["join"] *= 3
+    if site.involved and "any_command" in weights:  # it finds more on a host with a past
+        weights["any_command"] *= 5
     return site.random.choices(list(weights), list(weights.values()))[0] if weights else None
