@@ -3,6 +3,7 @@
 import json
 
 import pytest
+
 from tests.machines.programs import two_holders
 from tests.machines.rig import MARKS, Rig, eventually
 
@@ -13,7 +14,7 @@ both_transports = pytest.mark.parametrize("transport", ["zmq", "udp"])
 
 @pytest.fixture
 def rig():
-    with Rig() as rig:
+    with Rig(forks=True) as rig:
         yield rig
         assert two_holders(rig.programs) == []
 

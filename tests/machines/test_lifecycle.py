@@ -249,7 +249,7 @@ EXPECTATIONS = {
 
 @pytest.mark.parametrize("state", S, ids=lambda state: state.name.lower())
 def test_every_command_has_its_outcome(state, backup):
-    with Rig() as rig:
+    with Rig(forks=True) as rig:
         (rig.folder / "backup").write_bytes(backup)
         stage, may_have_changed = Stage(rig, state), True
         outcomes = {command: cell for (each, command), cell in documented_outcomes().items() if each is state}

@@ -42,6 +42,7 @@ _CLASSES: dict[str, type] = {
 #: By class: attributes that older recordings lack, with the values that change nothing.
 _ADDED: dict[type, dict[str, Any]] = {
     node_list.NodeList: {"word": None, "key_store": b""},
+    peers.Peers: {"is_replaced": False, "is_silent": False},
     timing.Timing: {"keep": 0},
     types.ClusterConfig: {"former_keep": 0, "stored_peers": False},
 }  # fmt: skip

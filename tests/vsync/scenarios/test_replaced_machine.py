@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from tests.manual.desk import Desk
-from tests.vsync.scenarios.test_managed_cluster import Cluster
+from tests.vsync.scenarios.managed import Cluster
 from vsync.ring.state_record import StateRecord
 
 

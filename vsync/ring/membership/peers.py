@@ -20,7 +20,7 @@ __all__ = ["Peers"]
 class Peers:
     """Decides to which nodes this one sends. ``node_lists`` sends what follows from that."""
 
-    __slots__ = ("file", "is_replaced", "known", "linked", "newest_frame", "own", "sent_at")
+    __slots__ = ("file", "is_replaced", "is_silent", "known", "newest_frame", "own", "sent_at")
 
     newest_frame: NodeListFrame  #: the newest list, and the primary view that it goes with
     #: Another machine has this node's id. ``newest`` then lacks that id, as after a removal, and is never sent.
@@ -30,7 +30,7 @@ class Peers:
         self.own = own  #: this node, as its configuration file has it
         self.file = NodeList.of_file(configured)  #: the whole list of the file
         self.known = configured  #: the nodes to send to, and this one
-        self.linked = configured  #: those that the transport has: a replaced machine would speak for its successor
+        self.is_silent = False  #: the transport has no peers, as a replaced machine would speak for its successor
         self.sent_at: dict[int, int] = {}  #: by node: when it was last sent the newest list
         self.forget(record)
 
@@ -38,6 +38,11 @@ class Peers:
     def newest(self) -> NodeList:
         """The newest list that this node has heard of."""
         return NodeList.unpack(self.newest_frame.node_list)
+
+    @property
+    def linked(self) -> tuple[Peer, ...]:
+        """The nodes that the transport is to know."""
+        return tuple(peer for peer in self.known if peer.node == self.own.node or not self.is_silent)
 
     @property
     def is_removed(self) -> bool:
@@ -88,10 +93,10 @@ class Peers:
         listed = peers.get(me) or replace(self.own, votes=0)
         own = self.own.addresses[:1] if voting.is_managed else self.own.addresses  # no file corrects a link there
         peers[me] = replace(listed, addresses=own_addresses(own, listed.addresses))
-        before = self.known, self.linked
+        before = self.known, self.is_silent
         self.known = tuple(peers[node] for node in sorted(peers))
-        self.linked = (peers[me],) if self.is_replaced else self.known
-        return (self.known, self.linked) != before
+        self.is_silent = self.is_replaced
+        return (self.known, self.is_silent) != before
 
     def removed(self, members: Iterable[Member]) -> set[Member]:
         """Return the members that the newest list does not name, as others refuse them.
