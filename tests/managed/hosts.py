@@ -50,6 +50,8 @@ class Hosts:
             words += ("--dir", str(self.folder / name))
             words += () if "--name" in words else ("--name", name)
             words += () if self.network or "--address" in words else ("--address", self.address(name))
+        elif words[0] == "move":
+            words += ("--dir", str(self.folder / name))
         else:
             words += ("--url", self.url(name))
         return [*(self.network.inside(name) if self.network else ()), *VSYNC, *words]

@@ -128,17 +128,15 @@ class NodesService(Service):
             if change is None:
                 raise RequestFailed("invalid", "settings are values by key, as in {'timing.lease_ms': 2000}")
             return change
-        if verb == "key_store":
-            change = Change.of([verb, args.get("digest"), args.get("stored_at"), args.get("beside")])
+        if verb in ("key_store", "move"):
+            if verb == "move":
+                change = Change.of([verb, 0, "", args.get("addresses"), None])
+                refusal = "addresses is a list of texts"
+            else:
+                change = Change.of([verb, args.get("digest"), args.get("stored_at"), args.get("beside")])
+                refusal = "a key store changes by vsync adopt, invite, keys and clients"
             if change is None:
-                raise RequestFailed("invalid", "a key store changes by vsync adopt, invite, keys and clients")
-            if args.get("after") != self.host.node_list.digest:
-                raise RequestFailed("overtaken", OVERTAKEN)
-            return change
-        if verb == "move":
-            change = Change.of([verb, 0, "", args.get("addresses"), None])
-            if change is None:
-                raise RequestFailed("invalid", "addresses is a list of texts")
+                raise RequestFailed("invalid", refusal)
             if args.get("after") != self.host.node_list.digest:
                 raise RequestFailed("overtaken", OVERTAKEN)
             return change
