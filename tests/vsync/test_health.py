@@ -188,3 +188,10 @@ def test_the_machine_at_a_members_address_is_not_told_to_leave(status):
     problem = Problem("replaced", "cause", address="10.0.0.2:7410")
     status["ring"]["refused"] = [{"node": 2, "why": "", "problem": problem.row(True)}]
     assert findings(status, Site(managed=True))[0].steps[0].host == "the refused machine"
+
+
+def test_a_key_change_can_be_finished_without_a_node_that_has_lost_its_disk(status):
+    status["key_store"] = {"present": False, "changing_key": True, "trouble": ""}
+    status["nodes"][2]["member"] = False
+    commands = {step.when: step.command for step in findings(status)[-1].steps}
+    assert commands == {"": "vsync keys rotate", "gone": "vsync keys rotate --force"}

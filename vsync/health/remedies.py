@@ -319,9 +319,14 @@ def _address_lost(found: Diagnosis, site: Site) -> list[Step]:
 
 @_remedy_of("key_change_unfinished")
 def _finish_key_change(found: Diagnosis, site: Site) -> list[Step]:
-    if site.managed:
-        return [site.at_daemon(site.member, "vsync keys rotate")]
-    return [Step("edit_file", "finish the change of the key: see vsync keys show")]
+    if not site.managed:
+        return [Step("edit_file", "finish the change of the key: see vsync keys show")]
+    rotate = site.at_daemon(site.member, "vsync keys rotate")
+    if not found.nodes:
+        return [rotate]
+    force = site.at_daemon(site.member, "vsync keys rotate --force")
+    without = only_if("gone", f"if {found.names} cannot return with the same disk", [force])
+    return [Step("wait", f"bring back {found.names}"), rotate, *without]
 
 
 @_remedy_of("votes_held_back")

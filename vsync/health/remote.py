@@ -43,4 +43,5 @@ def _key_store(status: Status, store: KeyStoreStatus) -> Iterator[Diagnosis]:
     elif store["trouble"]:
         yield warning("keys", "key_store_stuck", store["trouble"])
     if store["changing_key"]:
-        yield warning("keys", "key_change_unfinished", "a change of the cluster key is not finished")
+        absent = (row["name"] for row in status["nodes"] if not row["member"])
+        yield warning("keys", "key_change_unfinished", "a change of the cluster key is not finished", *absent)

@@ -130,7 +130,7 @@ def _start_fault(place: Place, host: Host) -> Diagnosis | None:
         code = "init_unfinished" if host.is_only_node else "setup_unfinished"
         return critical("daemon", code, f"{_CANNOT_START}: {place.config} is missing", **details)
     if Daemon(place).is_running():
-        cause = f"vsyncd runs, but not at {place.socket}: it is starting or stopping, or the socket was deleted"
+        cause = f"vsyncd runs, but not at {place.socket}: it is starting or stopping, or was started with another socket"
         return critical("daemon", "socket_missing", cause)
     try:
         settings = _load(place)
