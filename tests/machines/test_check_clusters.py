@@ -27,7 +27,7 @@ runpy.run_module("vsync.daemon", run_name="__main__")
 
 @pytest.fixture
 def rig():
-    with Rig() as rig:
+    with Rig(forks=True) as rig:
         yield rig
         print(rig.report())
 
@@ -63,12 +63,12 @@ def test_join_port_closed_at_the_third_joiner(rig):
 
 
 def test_the_tie_breaker_holds_votes_back(rig):
-    (a, b), c = rig.cluster("ab"), rig.add("c")
+    (a, b, c), d = rig.cluster(), rig.add("d")
     a.must("vsync config set quorum.auto_tie_breaker=true")
-    c.must(f"{a.invite()} --dir DIR")
-    follow(a, diagnosed(a, "votes_held_back", "warning", "auto_tie_breaker holds back"))
-    assert eventually(lambda: a.votes() == {"a": 1, "b": 1, "c": 1}, 60)
-    healthy([a, b, c])
+    d.must(f"{a.invite()} --dir DIR")
+    follow(a, diagnosed(a, "votes_held_back", "warning", "holds back the vote of d"))
+    assert eventually(lambda: a.votes()["d"], 60)
+    healthy([a, b, c, d])
 
 
 def test_interrupted_rotation(rig):

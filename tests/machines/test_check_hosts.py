@@ -27,7 +27,7 @@ with socket.create_server(("", 7410)), open("listens", "w"):
 
 @pytest.fixture(scope="module")
 def shared():
-    with Rig() as rig:
+    with Rig(forks=True) as rig:
         yield rig.cluster()
 
 

@@ -1,5 +1,6 @@
 """The installed unit under a real systemd, in a container."""
 
+import json
 import sys
 from pathlib import Path
 
@@ -48,6 +49,13 @@ def test_clients_and_agents_work_under_the_hardening(host):
     assert "CapBnd:\t0000000000000000" in status
     assert host(f"{AS_NOBODY} dlm run --wait 60 --on-lost ignore job -- echo held") == "held"
     assert host("dlm fence-check beta").endswith("user /var/lib/vsync")
+
+
+def test_check_finds_the_files_of_a_stopped_service_and_its_remedy_starts_it(host):
+    host("systemctl stop vsyncd")
+    (found,) = json.loads(host.attempt("vsync check --json -t 60").stdout)["findings"]
+    assert (found["code"], found["remedy"]) == ("stopped", "on alpha: systemctl start vsyncd")
+    host(f"{found['steps'][0]['command']} && vsync status --wait 60")
 
 
 def test_a_reload_fails_with_a_wrong_file_and_the_daemon_stays(host):

@@ -9,13 +9,14 @@ from typing import is_typeddict
 
 import pytest
 
+from vsync.health.finding import Details
 from vsync.status import locks, node, rows
 
 ROOT = Path(__file__).parents[2] / "vsync"
 READERS = [*ROOT.glob("health/*.py"), *ROOT.glob("metrics/*.py"), *ROOT.glob("web/[clm]*.py")]
 TYPES = [each for module in (locks, node, rows) for each in vars(module).values() if is_typeddict(each)]
 KEYS = {key for each in TYPES for key in each.__annotations__}
-OTHER_TEXT = {"overridden", "Accept", ":", "after", "text"}  #: that is looked up in something else
+OTHER_TEXT = {"Accept", ":", "after", "text"}  #: that is looked up in something else
 
 
 def looked_up(source: str) -> set[str]:
@@ -31,7 +32,8 @@ def looked_up(source: str) -> set[str]:
 
 @pytest.mark.parametrize("path", READERS, ids=lambda path: f"{path.parent.name}.{path.stem}")
 def test_each_key_is_one_of_the_status(path):
-    assert not looked_up(path.read_text()) - KEYS - OTHER_TEXT
+    keys = set(Details.__annotations__) if path.name == "remedies.py" else KEYS  # it reads no status
+    assert not looked_up(path.read_text()) - keys - OTHER_TEXT
 
 
 def test_the_ring_counts_what_metrics_read():

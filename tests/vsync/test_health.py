@@ -6,10 +6,14 @@ import re
 from dataclasses import replace
 from pathlib import Path
 
+import click
 import pytest
 
+from vsync.cli.commands import cli
 from vsync.cli.render_facts import troubles
 from vsync.health import CHECKS, Level, findings, level, longest_wait
+from vsync.health.finding import Details, warning
+from vsync.health.remedies import CODES, with_remedy
 from vsync.health.steps import Site
 from vsync.ring.states import Reason
 from vsync.services.view_history import ViewHistory
@@ -195,3 +199,23 @@ def test_a_key_change_can_be_finished_without_a_node_that_has_lost_its_disk(stat
     status["nodes"][2]["member"] = False
     commands = {step.when: step.command for step in findings(status)[-1].steps}
     assert commands == {"": "vsync keys rotate", "gone": "vsync keys rotate --force"}
+
+
+@pytest.mark.parametrize("site", [Site(node="a"), Site(managed=True, directory="/n", node="a", member="a")])
+def test_every_code_has_steps_and_their_commands_exist(site):
+    details = dict.fromkeys(Details.__annotations__.keys() - {"command", "address"}, "x")
+    details |= {
+        "removable": {"b": 2},
+        "everyone": ["a", "b"],
+        "links": 2,
+        "as_node": "c c:1 --id 3",
+        "setting": "k=1",
+    }
+    for code in sorted(CODES):
+        steps = with_remedy(warning("daemon", code, "cause", "b", **details), site).steps
+        assert steps, code
+        for words in (step.command.split()[1:] for step in steps if step.command.startswith("vsync ")):
+            command = cli
+            while isinstance(command, click.Group):
+                command = command.commands[words.pop(0)]
+            command.make_context(code, words)  # raises for an unknown option or a missing argument

@@ -77,10 +77,10 @@ def _examine(
     status = answer.status
     if status is None:
         assert answer.trouble is not None
-        finding = host.why_not_running() if answer.trouble.kind == "not_running" else None
+        finding = host.why_not_running(timeout) if answer.trouble.kind == "not_running" else None
         return "the daemon gives no status", [finding or unreachable(answer.trouble, host.site(Site()))]
     site = host.site(Site.of(status))
-    found = findings(status, site, host.beside_daemon(status))
+    found = findings(status, site, host.beside_daemon(status, timeout))
     if wait := longest_wait(status, max_wait and max_wait * 1_000_000, site):
         found.append(wait)
     if "facts" not in status:

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field
 from enum import IntEnum
-from typing import Any
+from typing import Any, TypedDict, Unpack
 
 from vsync.health.steps import Step
 from vsync.status.node import NodeFacts, Status
 
 __all__ = [
-    "CHECKS", "Diagnosis", "Finding", "Level", "critical", "fresh_facts", "is_primary", "level", "names",
-    "quorum_code", "warning",
+    "CHECKS", "Details", "Diagnosis", "Finding", "Level", "critical", "fresh_facts", "is_primary", "level",
+    "names", "quorum_code", "warning",
 ]  # fmt: skip
 
 #: What findings are about. Causes stand before their effects.
@@ -31,6 +31,37 @@ class Level(IntEnum):
     UNKNOWN = 3
 
 
+class Details(TypedDict, total=False):
+    """What a remedy needs to know besides the code and the nodes."""
+
+    hint: str | None  #: the advice of the daemon or service
+    command: str | None  #: that advice, if it is a command
+    member: str  #: a node that can invite or remove
+    address: str  #: of a refused machine
+    as_node: str  #: the arguments of ``vsync nodes add``
+    removable: dict[str, int]  #: absent nodes that may be given up, with their votes
+    needs_vote: bool  #: no member has a vote
+    only_node: bool
+    stopped: bool
+    everyone: list[str]  #: all nodes, if all may have new addresses
+    links: int
+    udp: bool
+    # These only fill gaps in a text.
+    config: object
+    state_dir: object
+    link: int
+    port: int
+    ports: str
+    ends: str
+    senders: str
+    where: str
+    how: str
+    pending: str
+    setting: str
+    space: str
+    lock: str
+
+
 @dataclass(frozen=True, slots=True)
 class Diagnosis:
     """What a check has found, without a remedy yet."""
@@ -40,7 +71,7 @@ class Diagnosis:
     code: str
     cause: str
     nodes: tuple[str, ...] = ()  #: the names of those that the remedy is about
-    details: Mapping[str, Any] = field(default_factory=dict)  #: what else the remedy needs
+    details: Details = field(default_factory=Details)
 
     @property
     def node(self) -> str:
@@ -74,12 +105,12 @@ def level(found: Iterable[Finding]) -> Level:
     return max((each.level for each in found), default=Level.OK)
 
 
-def warning(check: str, code: str, cause: str, *nodes: str, **details: Any) -> Diagnosis:
+def warning(check: str, code: str, cause: str, *nodes: str, **details: Unpack[Details]) -> Diagnosis:
     """Return a diagnosis that does not keep this node from granting locks."""
     return Diagnosis(Level.WARNING, check, code, cause, nodes, details)
 
 
-def critical(check: str, code: str, cause: str, *nodes: str, **details: Any) -> Diagnosis:
+def critical(check: str, code: str, cause: str, *nodes: str, **details: Unpack[Details]) -> Diagnosis:
     """Return a diagnosis that stops locks, or makes them unsafe."""
     return Diagnosis(Level.CRITICAL, check, code, cause, nodes, details)
 

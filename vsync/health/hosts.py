@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Protocol
 
 from vsync.health.finding import (
+    Details,
     Diagnosis,
     Finding,
     Level,
@@ -41,7 +42,7 @@ def unreachable(why: Exception | Trouble, site: Site | None = None) -> Finding:
     """Return the finding for a daemon that gives no status. Of one that this user may not ask nothing is known."""
     if isinstance(why, Exception):
         kind = "denied" if isinstance(why.__cause__, PermissionError) else "no_answer"
-        cause, details = str(why) or "the daemon does not answer", {}
+        cause, details = str(why) or "the daemon does not answer", Details()
     else:
         kind, cause, details = why.kind, why.text, {"hint": why.remedy, "command": why.command}
     level = Level.UNKNOWN if kind == "denied" else Level.CRITICAL

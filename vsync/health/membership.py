@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator
-from typing import Any
 
 from vsync.health.finding import (
+    Details,
     Diagnosis,
     critical,
     fresh_facts,
@@ -67,11 +67,10 @@ def _quorum(status: Status) -> Iterator[Diagnosis]:
     elif not is_primary(status):
         if code == "no_quorum" and status["node"]["id"] in troubled_nodes(status):
             code = "no_quorum_lossy"
-        details = {"as_node": _as_node(status)} if code in ("removed", "unlisted") else _if_all_are_gone(status)
+        details = Details(as_node=_as_node(status)) if code in ("removed", "unlisted") else _if_all_are_gone(status)
+        details["hint"] = hint or "docs/quorum.md explains this result"
         cause = f"{me} has no quorum and grants no locks: {why}"
-        yield critical(
-            "quorum", code, cause, *missing, hint=hint or "docs/quorum.md explains this result", **details
-        )
+        yield critical("quorum", code, cause, *missing, **details)
     elif missing and code == "overridden":
         cause = "an operator has overridden the quorum: the members lack the votes, and a restart or a join ends it"
         yield warning("quorum", code, cause, *missing, **_if_all_are_gone(status))
@@ -94,7 +93,7 @@ def _as_node(status: Status) -> str:
     return shlex.join([own["name"], *own["address"].split(", "), "--id", str(own["id"])])
 
 
-def _if_all_are_gone(status: Status) -> dict[str, Any]:
+def _if_all_are_gone(status: Status) -> Details:
     """Return what going on without the absent nodes takes; nothing if one of them shows a sign of life."""
     absent = [row for row in status["nodes"] if not row["member"]]
     seen = sightings(status)

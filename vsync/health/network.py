@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from vsync.health.finding import (
+    Details,
     Diagnosis,
     Level,
     critical,
@@ -79,7 +80,7 @@ def _lost_addresses(status: Status) -> Iterator[Diagnosis]:
     for address in status.get("transport", {}).get("lost_addresses", ()):
         me = status["node"]["name"]
         cause = f"the host of {me} no longer has the address {address}, at which the other nodes expect it"
-        details = {"everyone": everyone, "links": len(status["nodes"][0]["address"].split(", "))}
+        details: Details = {"everyone": everyone, "links": len(status["nodes"][0]["address"].split(", "))}
         yield Diagnosis(level, "daemon", "address_lost", cause, (me,), details)
 
 
@@ -136,9 +137,9 @@ def _refused(status: Status) -> Iterator[Diagnosis]:
             yield critical("refused", "called_by_other_cluster", f"{cause} has another cluster key")
             continue
         level = Level.CRITICAL if code == "other_lineage" else Level.WARNING
-        address = problem.get("address")
+        address = problem.get("address", "")
         is_ambiguous = not address or any(address in node["address"].split(", ") for node in status["nodes"])
-        details = {"hint": problem["hint"], "address": "the refused machine" if is_ambiguous else address}
+        details: Details = {"hint": problem["hint"], "address": "the refused machine" if is_ambiguous else address}
         yield Diagnosis(level, "refused", code, f"{who} is refused: {problem['cause']}", (), details)
 
 

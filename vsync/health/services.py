@@ -11,6 +11,7 @@ from typing import Any, cast
 
 from vsync.health.finding import (
     CHECKS,
+    Details,
     Diagnosis,
     Finding,
     Level,
@@ -62,7 +63,10 @@ def longest_wait(status: Status, limit_us: float | None = None, site: Site | Non
     waited = f"a request has waited {duration(wait['waited_us'])}"
     holder = next((row for row in wait.get("by", ()) if row["how"] == "holds"), None)
     if holder is None:
-        cause, details = f"{waited} in lockspace {as_word(wait['space'])}", {"space": shell_words(wait["space"])}
+        cause, details = (
+            f"{waited} in lockspace {as_word(wait['space'])}",
+            Details(space=shell_words(wait["space"])),
+        )
     else:
         place = f"on {names(status, [holder['node']])}" if holder["node"] else "with a parked lock"
         who = f"process {holder['pid']} ({holder['program']}) {place}"
@@ -92,7 +96,7 @@ def _reported(service: LockStatus) -> Iterator[Diagnosis]:
         code = row.get("code", "service_notice")
         if not isinstance(code, str) or code in CODES:  # the remedies of those need details that a service lacks
             code = "service_notice"
-        details = {"hint": row.get("remedy"), "command": row.get("command")}
+        details: Details = {"hint": row.get("remedy"), "command": row.get("command")}
         yield Diagnosis(level, about, code, row["cause"], (), details)
     if "findings" not in service and isinstance(notice := service.get("notice"), str) and notice:
         yield warning("configuration", "service_notice", notice)

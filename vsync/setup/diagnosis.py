@@ -23,7 +23,7 @@ from vsync.status.node import Status
 
 __all__ = ["LocalHost"]
 
-PATIENCE_S = 8.0  #: for the disk and the other nodes; monitoring systems end a plugin after 10 s
+PATIENCE_S = 8.0  #: at least, for the disk and the other nodes; monitoring systems end a plugin after 10 s
 
 _T = TypeVar("_T")
 
@@ -64,16 +64,16 @@ class LocalHost:
         is_default = url_of(None).removeprefix("unix://") == self.url.removeprefix("unix://")
         return replace(told, systemd=False, directory=str(self.place.config.parent), needs_url=not is_default)
 
-    def why_not_running(self) -> Finding | None:
+    def why_not_running(self, timeout: float) -> Finding | None:
         """Return why there is no daemon, if this user can find that out."""
         if (place := self.place) is None:
             return None
         from vsync.setup.faults import of_stopped_node  # loads TLS, which a healthy node does not need
 
-        found = _in_time(lambda: of_stopped_node(place))
+        found = _in_time(lambda: of_stopped_node(place), timeout)
         return found and with_remedy(found[0], self.site(found[1]))
 
-    def beside_daemon(self, status: Status) -> list[Diagnosis]:
+    def beside_daemon(self, status: Status, timeout: float) -> list[Diagnosis]:
         """Return what the running daemon cannot know, or does not tell every user."""
         own = [row for row in fresh_facts(status) if row["local"]]
         has_address_trouble = any(map(status.get("transport", {}).get, ("warnings", "lost_addresses")))
@@ -82,11 +82,11 @@ class LocalHost:
             return []
         from vsync.setup.faults import of_running_node
 
-        found = _in_time(lambda: of_running_node(place, status))
+        found = _in_time(lambda: of_running_node(place, status), timeout)
         return [found] if found else []
 
 
-def _in_time(look: Callable[[], _T]) -> _T | None:
+def _in_time(look: Callable[[], _T], timeout: float = 0) -> _T | None:
     """Return the result, or ``None`` if the files cannot be read or their disk hangs."""
     result: Future[_T] = Future()
 
@@ -98,6 +98,6 @@ def _in_time(look: Callable[[], _T]) -> _T | None:
 
     threading.Thread(target=run, name="vsync-check", daemon=True).start()
     try:
-        return result.result(PATIENCE_S)
+        return result.result(max(timeout, PATIENCE_S))
     except (VsyncError, OSError):
         return None

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
+from typing import Unpack
 
 from vsync.config.file import Settings, load
 from vsync.config.plugins import load_services
 from vsync.config_check import start_obstacles
 from vsync.errors import ConfigError, StateDirectoryError
-from vsync.health.finding import Diagnosis, critical, warning
+from vsync.health.finding import Details, Diagnosis, critical, warning
 from vsync.health.steps import Site
-from vsync.keystore import ports
 from vsync.management.sightings import sight_all
 from vsync.runtime.state_directory import StateReader
 from vsync.setup.addresses import is_local, port_in_use
@@ -79,7 +79,7 @@ def of_running_node(place: Place, status: Status) -> Diagnosis | None:
 
 def _managed_fault(place: Place, status: Status) -> Diagnosis | None:
     others = [row["name"] for row in status["nodes"] if row["member"] and not row["local"]]
-    details = {"only_node": len(status["nodes"]) == 1, "member": others[0] if others else ""}
+    details: Details = {"only_node": len(status["nodes"]) == 1, "member": others[0] if others else ""}
     try:
         stored = place.stored()
     except StateDirectoryError:
@@ -125,12 +125,12 @@ def _state_fault(host: Host, stopped: bool) -> Diagnosis | None:
 
 def _start_fault(place: Place, host: Host) -> Diagnosis | None:
     """Go through what the start does, in its order."""
-    details = {"member": _a_member(host), "only_node": host.is_only_node}
+    details: Details = {"member": _a_member(host), "only_node": host.is_only_node}
     if not place.config.exists():
         code = "init_unfinished" if host.is_only_node else "setup_unfinished"
         return critical("daemon", code, f"{_CANNOT_START}: {place.config} is missing", **details)
     if Daemon(place).is_running():
-        cause = f"vsyncd runs, but not at {place.socket}: it is starting or stopping, or was started with another socket"
+        cause = f"vsyncd runs, but not at {place.socket}: it is starting or stopping, or has another socket"
         return critical("daemon", "socket_missing", cause)
     try:
         settings = _load(place)
@@ -144,8 +144,11 @@ def _start_fault(place: Place, host: Host) -> Diagnosis | None:
         return critical("daemon", "start_no_access", f"{_CANNOT_START}: {obstacles[0]}")
     own = settings.cluster.peer(settings.cluster.node)
     assert own is not None
-    count = ports.COUNT if settings.managed else {"zmq": 1, "udp": 2}.get(settings.transport.kind, 0)
-    for address in settings.transport.listen or own.addresses:
+    ring_ports = {"zmq": 1, "udp": 2}.get(settings.transport.kind, 0)
+    needed = dict.fromkeys(settings.transport.listen or own.addresses, ring_ports)
+    if remote := settings.cluster.sections.get("remote"):
+        needed[remote["listen"]] = 1
+    for address, count in needed.items():
         if count and (port := port_in_use(address, count)):
             return critical("daemon", "start_port_in_use", f"{_CANNOT_START}: its port {port} is in use", port=port)
     return None
@@ -191,5 +194,6 @@ def _bad_file(place: Place, error: ConfigError) -> Diagnosis:
     return critical("daemon", "start_bad_file", f"{_CANNOT_START}: {error}", config=place.config)
 
 
-def _damaged(place: Place, cause: str, **details: object) -> Diagnosis:
-    return critical("daemon", "disk_damaged", f"{_CANNOT_START}: {cause}", state_dir=place.state_dir, **details)
+def _damaged(place: Place, cause: str, **details: Unpack[Details]) -> Diagnosis:
+    details["state_dir"] = place.state_dir
+    return critical("daemon", "disk_damaged", f"{_CANNOT_START}: {cause}", **details)
