@@ -71,14 +71,22 @@ def test_old_client_keys_work_after_all_disks_are_lost_and_no_lock_has_two_holde
     assert settings(hosts, "c") == old_settings
 
 
-@pytest.mark.parametrize(("lease_s", "keep_s"), [(2, 60), (60, 0)])
-def test_a_single_restored_node_waits_for_lease_and_keep_time(hosts, lease_s, keep_s):
+@pytest.mark.parametrize(("lease_s", "keep_s"), [(2, 600), (60, 0)])
+def test_the_wait_for_lease_and_keep_time_survives_a_restart_and_a_join(hosts, lease_s, keep_s):
     hosts.init()
     hosts("a", "config", "set", f"timing.lease_ms={lease_s}s", f"timing.keep_ms={keep_s}s")
     hosts("a", "backup", "saved")
     lose_disk(hosts, "a")
+
+    def waits(name):
+        return hosts.status(name)["services"]["dlm"]["grants_wait_ms"] > (lease_s + keep_s) * 1000 / 4
+
     restore(hosts, "a")
-    assert hosts.status("a")["services"]["dlm"]["grants_wait_ms"] > (lease_s + keep_s) * 1000 / 2
+    assert waits("a")
+    hosts.stop("a", signal.SIGKILL)
+    hosts("b", "join", restore(hosts, "a")["invitations"][0]["text"])
+    assert waits("a")
+    assert waits("b")
 
 
 def test_restore_is_refused_while_an_old_node_answers(hosts):

@@ -128,4 +128,4 @@ def _write_past(backup: Backup, directory: StateDirectory) -> None:
     timing = backup.settings.timing
     directory.write(StateRecord(first_ring(backup, first_ring_seq())).encode())
     directory.former_lease(timing.lease)
-    directory.store_keep(max(timing.keep, 1))  # with 0 a new lock table would not even wait for the lease
+    directory.store_keep(timing.keep)
