@@ -28,6 +28,7 @@ NOT_RUN = (
     "dlm bench", "vsync bench", "vsync adopt", "vsync bootstrap", "vsync clients", "vsync config", "vsync demo",
     "vsync init", "vsync invite", "vsync join", "vsync keygen", "vsync keys", "vsync nodes", "vsync record",
     "vsync view",
+    "vsync backup", "vsync restore",
 )  # fmt: skip
 
 
