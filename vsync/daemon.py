@@ -59,9 +59,9 @@ def main(argv: Sequence[str] | None = None) -> int:
         settings = _settings(args)
         if args.check_config:
             return print_check(args.config, settings, args.user)
+        _refuse_clone(settings, args.config)
         _open_log(settings.daemon.log_file)
         configure(args.log_level or settings.daemon.log_level, settings.daemon.log_format)
-        _refuse_clone(settings, args.config)
         return _serve(settings, args, systemd)
     except VsyncError as e:
         print_error(f"vsyncd: {e}")
