@@ -1,8 +1,7 @@
 """What the incident tests of managed clusters share."""
 
-from tests.machines.rig import eventually
-
 from tests.machines.advice import finding, follow, steps_of
+from tests.machines.rig import eventually
 
 
 def diagnosed(machine, code, level, words):

@@ -28,8 +28,7 @@ NOT_RUN = (
     "vsync leave", "vsync move", "vsync start", "vsync stop",
     "dlm bench", "vsync bench", "vsync adopt", "vsync bootstrap", "vsync clients", "vsync config", "vsync demo",
     "vsync init", "vsync invite", "vsync join", "vsync keygen", "vsync keys", "vsync nodes", "vsync record",
-    "vsync view",
-    "vsync backup", "vsync restore",
+    "vsync view", "vsync backup", "vsync restore", "vsync start", "vsync stop", "vsync leave", "vsync move",
 )  # fmt: skip
 
 
