@@ -84,7 +84,7 @@ def _do_what_no_node_can_tell(site):
 def _follow(site, machine, row):
     """Return whether the finding had anything to do."""
     when = _alternative(site, machine, row)
-    steps = [step for step in advice.steps_of(row, when) if step["host"] not in site.gone]
+    steps = [step for step in advice.steps_of(row, when) if _has_host(site, step)]
     hands = {
         "power_on": lambda host: _power_on(site, host),
         "keep_off": lambda host: _keep_off(site, row),
@@ -96,6 +96,13 @@ def _follow(site, machine, row):
     if steps and not advice.follow(machine, row | {"steps": steps}, when, hands, site.nodes, strict=False):
         _shut_out_if_advised(site)
     return len(site.rig.transcript) > noted
+
+
+def _has_host(site, step):
+    """A machine that is gone runs nothing. A line for all hosts skips those that are off or have no node."""
+    if step["command"].startswith("vsync move") and step["host"]:
+        return any(machine.name == step["host"] and has_state(machine) for machine in site.running)
+    return step["host"] not in site.gone
 
 
 def _shut_out_if_advised(site):
