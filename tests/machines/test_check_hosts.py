@@ -254,3 +254,15 @@ def test_all_addresses_changed(hosts):
     diagnosed(b, "address_lost", "critical", "no longer has the address 10.0.0.2")
     follow(a, diagnosed(a, "address_lost", "critical", "no longer has the address 10.0.0.1"), "all_moved")
     healthy(hosts)
+
+
+def test_two_nodes_have_moved_without_a_quorum_and_the_third_was_not_told(hosts):
+    a, b, c = hosts
+    for machine in (b, c):
+        machine.renumber(f"10.0.8.{machine.number}")
+    wait_for_members(a, "a")
+    for machine in (b, c):
+        machine.must(f"vsync move --address {machine.address} --dir DIR")
+    diagnosed(a, "other_address", "warning", "calls from 10.0.8.")
+    heal(hosts, lambda machine, found: "moved")
+    healthy(hosts)

@@ -140,7 +140,17 @@ def _refused(status: Status) -> Iterator[Diagnosis]:
         address = problem.get("address", "")
         is_ambiguous = not address or any(address in node["address"].split(", ") for node in status["nodes"])
         details: Details = {"hint": problem["hint"], "address": "the refused machine" if is_ambiguous else address}
+        if code == "id_twice" and "key_store" in status and address and row["node"] in absent:
+            yield _at_other_address(status, who, address)
+            continue
         yield Diagnosis(level, "refused", code, f"{who} is refused: {problem['cause']}", (), details)
+
+
+def _at_other_address(status: Status, name: str, address: str) -> Diagnosis:
+    """The node is absent, so the caller may be that node after a move which no quorum could order."""
+    listed = next(row["address"] for row in status["nodes"] if row["name"] == name).split(", ")
+    cause = f"{name} is refused: it calls from {address}, but this node expects it at {listed[0]}"
+    return warning("refused", "other_address", cause, name, address=address, links=len(listed))
 
 
 def _was_always_alone(status: Status) -> bool:

@@ -5,6 +5,7 @@ A code that is not listed here gets the hint that came with it: from a service, 
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 
@@ -59,7 +60,11 @@ _BY_HAND = {
     "path_one_way": ("repair_network", "repair the path from {senders} to {nodes}: firewall, route or ARP entry"),
     "paused": ("look", "look on {nodes} for overload, swapping, a CPU quota or a paused machine"),
     "remote_off": ("edit_file", "choose another policy, or remove [remote]"),
-    "ring_port_closed": ("open_port", "open {ports} between {nodes} and the other nodes, in both directions"),
+    "ring_port_closed": (
+        "open_port",
+        "open {ports} between {nodes} and the other nodes, in both directions; "
+        "if no firewall is in the way, run vsync check on {nodes}",
+    ),
     "ring_unstable": ("look", "look for pauses and loss in vsync status; or raise token_ms and lease_ms"),
     "ring_unstable_lossy": ("wait", _REPAIR_PATH),
     "versions_differ": ("upgrade", "upgrade {pending}, one node at a time"),
@@ -312,6 +317,18 @@ def _address_lost(found: Diagnosis, site: Site) -> list[Step]:
         moves = [site.on_host(name, command) for name in everyone]
         steps += only_if("all_moved", "if all hosts have new addresses", moves)
     return steps
+
+
+@_remedy_of("other_address")
+def _other_address(found: Diagnosis, site: Site) -> list[Step]:
+    """A caller tells only the address of its first link."""
+    name, address = found.node, found.details.get("address", "ADDRESS")
+    addresses = address + ",ADDRESS" * (found.details.get("links", 1) - 1)
+    move = site.on_host(site.node, shlex.join(["vsync", "move", f"{name}={addresses}"]))
+    return [
+        *only_if("moved", f"if {name} has moved there", [move]),
+        *only_if("copy", f"if that machine is a copy or a predecessor of {name}", [_clear(site, address)]),
+    ]
 
 
 # -- keys, settings and locks

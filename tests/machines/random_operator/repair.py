@@ -118,6 +118,9 @@ def _alternative(site, machine, row):
     offered = {step["when"] for step in row["steps"]}
     if machine in site.strays:
         return "unwanted" if "unwanted" in offered else ""
+    if "copy" in offered:
+        has_moved = any(f" {each.name}={each.address}:" in row["remedy"] for each in site.nodes)
+        return "moved" if has_moved else "copy"
     if "moved" in offered and machine not in site.old_addresses:
         return "all_moved" if site.all_moved and "all_moved" in offered else "moved"
     if "gone" in offered:
