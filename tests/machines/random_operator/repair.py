@@ -13,6 +13,7 @@ IGNORED = advice.PAST | {"long_wait"}  #: the judge's programs wait for one lock
 _INVITE = re.compile(r"run (vsync invite(?: --replace \S+)?) at a member, and the line that it prints")
 _MOVE = re.compile(r"run (vsync move --address ADDRESS --dir [^\s;,]+)")
 _FORCE = re.compile(r"while (.+) cannot follow;.* with --force")
+_ON_OTHER_HOSTS = re.compile(r"Run this on each other host.*?: (vsync move .*)")
 _LEAVE = re.compile(r"run (vsync leave --dir [^\s;,]+)")
 
 
@@ -49,9 +50,20 @@ def repair(site):
         if not codes and _is_as_planned(site):
             return
         assert time.monotonic() < end, f"the advice does not lead to a healthy cluster: {sorted(codes)}"
+        _finish_moves(site)
         if was_as_planned and not has_acted:
             time.sleep(2)  # each look starts a process on every machine
         eventually(lambda: _is_as_planned(site), 3)
+
+
+def _finish_moves(site):
+    """Run the lines that ``vsync move`` has printed for other hosts, where the quorum is still missing."""
+    output = "\n".join(site.rig.transcript[site.read_up_to :])
+    for line in dict.fromkeys(_ON_OTHER_HOSTS.findall(output)):
+        for machine in site.running:
+            if has_state(machine) and not machine.is_primary():
+                machine.run(line)
+    site.read_up_to = len(site.rig.transcript)
 
 
 def _is_as_planned(site):

@@ -49,6 +49,7 @@ class Site:
         self.cut_off, self.firewalled = set(), set()
         self.old_addresses = {}  #: of the machines that are to get them back
         self.all_moved = False
+        self.read_up_to = len(self.rig.transcript)  #: earlier output asks for nothing more
 
     # Choices
 
