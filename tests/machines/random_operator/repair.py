@@ -12,7 +12,6 @@ IGNORED = advice.PAST | {"long_wait"}  #: the judge's programs wait for one lock
 
 _INVITE = re.compile(r"run (vsync invite(?: --replace \S+)?) at a member, and the line that it prints")
 _MOVE = re.compile(r"run (vsync move --address ADDRESS --dir [^\s;,]+)")
-_FORCE = re.compile(r"while (.+) cannot follow;.* with --force")
 _ON_OTHER_HOSTS = re.compile(r"Run this on each other host.*?: (vsync move .*)")
 _LEAVE = re.compile(r"run (vsync leave --dir [^\s;,]+)")
 
@@ -105,8 +104,8 @@ def _follow(site, machine, row):
         "restore_address": lambda host: site.renumber(host, site.old_addresses[host]),
     }
     noted = len(site.rig.transcript)
-    if steps and not advice.follow(machine, row | {"steps": steps}, when, hands, site.nodes, strict=False):
-        _shut_out_if_advised(site)
+    if steps:
+        advice.follow(machine, row | {"steps": steps}, when, hands, site.nodes, strict=False)
     return len(site.rig.transcript) > noted
 
 
@@ -115,14 +114,6 @@ def _has_host(site, step):
     if step["command"].startswith("vsync move") and step["host"]:
         return any(machine.name == step["host"] and has_state(machine) for machine in site.running)
     return step["host"] not in site.gone
-
-
-def _shut_out_if_advised(site):
-    """A rotation that waits for nodes without a disk can only be forced, as its refusal says."""
-    machine, line, done = site.rig.last
-    absent = _FORCE.search(done.said)
-    if absent and set(absent[1].split(", ")) <= {each.name for each in site.unusable}:
-        machine.run(f"{line} --force")
 
 
 def _alternative(site, machine, row):
@@ -136,9 +127,10 @@ def _alternative(site, machine, row):
     if "moved" in offered and machine not in site.old_addresses:
         return "all_moved" if site.all_moved and "all_moved" in offered else "moved"
     if "gone" in offered:
-        cannot_be_replaced = row["code"] in ("no_quorum", "waits_for_all", "overridden")
+        cannot_be_replaced = row["code"] in ("no_quorum", "waits_for_all", "overridden", "key_change_unfinished")
         lost = site.gone | {each.name for each in site.unusable if cannot_be_replaced}
-        if _removed_by(row) <= lost:
+        given_up = _removed_by(row) or set(machine.votes()).difference(machine.members())
+        if given_up and given_up <= lost:
             return "gone"
     if "new" in offered and (member := site.member(but=machine)) and machine.name not in member.votes():
         return "new"
