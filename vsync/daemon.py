@@ -34,7 +34,7 @@ from vsync.runtime.process_setup import set_up_process
 from vsync.runtime.reload import reload
 from vsync.runtime.systemd import Systemd
 from vsync.status.lifecycle import Command, HostState, Names, decide
-from vsync.transport.address import is_local
+from vsync.transport.address import may_be_elsewhere
 
 __all__ = ["main"]
 
@@ -123,7 +123,7 @@ def _refuse_new_host(config: str) -> None:
 def _refuse_clone(settings: Settings, config: str) -> None:
     """Raise ``ConfigError`` if this node runs on another host. A copy of the only voter would be primary, too."""
     stored = Folder(settings.daemon.state_dir).read() if settings.managed else None
-    if stored is None or any(map(is_local, (*settings.transport.listen, *stored.own.addresses))):
+    if stored is None or not may_be_elsewhere(settings.transport.listen, stored.own):
         return
     from vsync.management.inquiry import ask_nodes, runs_elsewhere
 

@@ -117,9 +117,14 @@ def test_three_nodes_shrink_to_one_and_no_lock_of_another_host_is_lost(rig):
     assert all(map(has_kept_its_lock, programs))
 
 
-def test_the_only_voter_leaves_its_vote_to_the_other_node_although_it_was_stopped(rig):
+def test_the_only_voter_leaves_its_vote_to_the_other_node_once_it_runs(rig):
     a, b = rig.cluster("ab")
-    a.must("vsync stop --dir DIR && vsync leave --yes --dir DIR")
+    a.must("vsync stop --dir DIR")
+    assert f"vsync start --dir {a.dir}" in a.run("vsync leave --yes --dir DIR").said
+    assert not a.has_daemon()
+    a.must("vsync start --dir DIR")
+    rig.together([a, b])
+    a.must("vsync leave --yes --dir DIR")
     assert b.votes() == {"b": 1}
     rig.together([b])
 
@@ -127,6 +132,10 @@ def test_the_only_voter_leaves_its_vote_to_the_other_node_although_it_was_stoppe
 def test_leave_changes_nothing_if_it_is_declined_or_would_cost_the_quorum(rig):
     a, b, c = rig.cluster()
     assert b.run("vsync leave --dir DIR", typed="n\n").code != 0
+    a.must("vsync config set quorum.auto_tie_breaker=true")
+    advice = "vsync config set quorum.auto_tie_breaker=false"
+    assert advice in b.run("vsync leave --yes --dir DIR").said
+    a.must(advice)
     c.must("vsync stop --dir DIR")
     assert "first start c" in b.run("vsync leave --yes --dir DIR").said
     assert a.votes() == {"a": 1, "b": 1, "c": 1}
@@ -147,3 +156,51 @@ def test_start_without_a_quorum_fails_only_if_it_was_to_wait(rig):
     a.power_off()
     assert b.run("vsync start --wait 0.1s --dir DIR").code == 3
     assert json.loads(b.must("vsync start --json --dir DIR").out)["primary"] is False
+
+
+def test_a_clone_that_listens_on_all_addresses_is_recognised(rig):
+    (a,) = rig.cluster("a", "--address 10.0.0.1 --listen 0.0.0.0")
+    clone = a.clone()
+    assert not clone.boot()
+    assert "runs on another host" in clone.run("vsync start --dir DIR").said
+
+
+def test_no_command_follows_a_copied_configuration_to_the_original(rig):
+    (a,) = rig.cluster("a")
+    a.must("cp -a DIR copy")
+    for command in ("stop", "start", "leave --yes"):
+        assert "copied or moved" in a.run(f"vsync {command} --dir copy").said
+    a.must("vsync leave --force --yes --dir copy")
+    assert not (a.disk / "copy/state").exists()
+    assert (a.dir / "state/key_store/present").exists()
+    assert a.is_primary()
+
+
+def test_start_leaves_a_daemon_with_another_state_directory_alone(rig):
+    (a,) = rig.cluster("a")
+    a.must("vsync stop --dir DIR && cp -a DIR/state real")
+    daemon = a.spawn("exec vsyncd --state-dir real --config DIR/vsyncd.toml")
+    rig.together([a])
+    assert "another state directory" in a.run("vsync start --dir DIR").said
+    assert daemon.poll() is None
+
+
+def test_leave_deletes_no_keys_unasked_and_no_files_of_others(rig):
+    (a,) = rig.cluster("a")
+    a.must("vsync stop --dir DIR; mv DIR/state DIR/state.old; mkdir -p app/state; touch app/state/record")
+    assert "state.old" in a.run("vsync leave --dir DIR", typed="n\n").said
+    a.must("vsync leave --force --yes --dir app")
+    assert (a.dir / "state.old/key_store/present").exists()
+    assert (a.disk / "app/state/record").exists()
+
+
+def test_a_removal_can_be_undone_before_the_node_has_heard_of_it(rig):
+    a, b, c = rig.cluster()
+    assert eventually(lambda: b.votes() == {"a": 1, "b": 1, "c": 1}, 60)
+    node = b.status()["node"]["id"]
+    b.must("vsync stop --dir DIR")
+    a.must(f"vsync nodes remove b --yes && vsync nodes add b {b.address}:7410 --id {node}")
+    b.must("vsync start --dir DIR")
+    rig.together([a, b, c])
+    b.must("vsync leave --yes --dir DIR")
+    assert a.votes() == {"a": 1, "c": 1}

@@ -63,6 +63,8 @@ def join(
                 tell(f"The former configuration does not fit this node, and is now {place.config}.old.")
             place.write_state(new)
         if not place.config.exists():
+            if (former := place.config.with_name(f"{place.config.name}.old")).exists():
+                tell(f"If {former} has tables of your own, such as STONITH agents, copy them to the new file.")
             place.write_config(new.cluster, transport, listen)
     daemon.start()
     return daemon.wait(readiness.for_work, seconds)

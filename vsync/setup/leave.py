@@ -37,8 +37,8 @@ class Outcome(Enum):
 def leave(place: Place, force: bool, seconds: float, confirm: Callable[[str], None]) -> Outcome:
     """``confirm`` gets a question, and raises if the answer is no. Raises ``VsyncError``."""
     daemon = Daemon(place)
-    if force and (place.config.exists() or place.state_dir.exists()):
-        confirm("Delete this node's keys and state without telling its cluster? That may cost the quorum")
+    if force and (place.config.exists() or place.directories_with_keys()):
+        confirm(f"Delete the node in {place.state_dir} without telling its cluster? That may cost the quorum")
         outcome = Outcome.CLEARED
     else:
         outcome = _leave_cluster(place, survey(place), seconds, confirm)
@@ -56,11 +56,16 @@ def _leave_cluster(place: Place, host: Host, seconds: float, confirm: Callable[[
     if action is Action.NOTHING:
         return Outcome.NOTHING
     if action is Action.CLEAR:
+        if directories := " and ".join(map(str, place.directories_with_keys())):
+            confirm(f"This host is {host.state.value}. Delete the keys and the state in {directories}?")
         return Outcome.CLEARED if host.state is HostState.WIPED else Outcome.LEFT
     if host.is_only_node:
         confirm(f"{names.node} is the only node. End cluster {names.cluster}, with its locks and client keys?")
         return Outcome.ENDED
-    confirm(f"Take {names.node} out of cluster {names.cluster}? Programs on this host lose their locks")
+    warning = "Programs on this host lose their locks"
+    if host.state is HostState.RENUMBERED:
+        warning = f"This host lacks {names.address}; if it is a copy of that node, use --force instead"
+    confirm(f"Take {names.node} out of cluster {names.cluster}? {warning}")
     assert host.stored is not None
     others_have_quorum = any(host.stored.node not in member.present for member in host.members)
     if not others_have_quorum:
@@ -79,10 +84,13 @@ def _hand_over(place: Place, host: Host, seconds: float) -> Host:
             f"if this node has missed a change of the cluster key, or the others are gone, {by_force}"
         )
     host.decide(Command.START)
-    daemon = Daemon(place)
-    daemon.start()
+    if host.state is not HostState.MEMBER:  # it may be a removed node or a clone, which must not start unasked
+        raise ConfigError(
+            f"the node must run to hand over its vote; run vsync start{place.option}, and repeat the command; "
+            f"or {by_force}"
+        )
     try:
-        daemon.wait(readiness.for_work, seconds)
+        Daemon(place).wait(readiness.for_work, seconds)
     except VsyncError as e:
         raise VsyncError(f"{e}; or {by_force}") from None
     host = survey(place)
@@ -92,6 +100,11 @@ def _hand_over(place: Place, host: Host, seconds: float) -> Host:
         raise ConfigError(f"no other member answers at its join port; run vsync check, or {by_force}")
     if (word := host.members[0].node_list.word) and node in word.nodes:
         raise ConfigError(f"the policy is manual; first run vsync view set without {host.names.node}")
+    node_list = host.members[0].node_list
+    if node_list.votes.get(node) and node_list.settings and node_list.settings.quorum.auto_tie_breaker:
+        raise ConfigError(
+            "the tie-breaker holds the votes; first run vsync config set quorum.auto_tie_breaker=false"
+        )
     with connect(place.socket, "vsync") as client:
         while persist(lambda: _give_up_one_vote(client, node)):
             pass
@@ -105,6 +118,8 @@ def _give_up_one_vote(client: Client, node: int) -> bool:
     if not votes:
         return False
     others = [row for row in rows if row["id"] != node]
+    if not others:
+        raise ConfigError("the other nodes have left meanwhile; repeat the command to end the cluster")
     heir = next((row["id"] for row in others if row["state"] == "member"), None)
     is_only_voter = not any(row["votes"] for row in others)
     if is_only_voter and heir is not None:

@@ -23,7 +23,7 @@ from vsync.node_list import Moves
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.state_directory import StateDirectory
 
-__all__ = ["USER", "Place", "writing"]
+__all__ = ["USER", "Displaced", "Place", "writing"]
 
 USER = "vsync"  #: of the service
 _SYSTEM_STATE = Path("/var/lib/vsync")
@@ -31,6 +31,10 @@ _SECRET_BYTES = 16
 _SECRET_FILE = "host.secret"
 _STATE_FILES = ("incarnation", "leases", "keep", "running", "written", "record", "lock")
 _HEAD = "# The cluster manages its nodes, keys and timers: see vsync nodes, keys, clients and config.\n"
+
+
+class Displaced(ConfigError):
+    """The directory has a node's state, but its configuration leads to that of another directory."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,11 +76,21 @@ class Place:
         if not self.config.exists():
             return self
         daemon = load_daemon(str(self.config), None)
+        leads_elsewhere = os.path.realpath(daemon.state_dir) != os.path.realpath(self.state_dir)
+        is_written_for_other_directory = daemon.state_dir.name == "state" and leads_elsewhere
+        if not self.is_system and is_written_for_other_directory and Folder(self.state_dir).exists():
+            raise Displaced(
+                f"{self.config.parent} was copied or moved, and its configuration still names {daemon.state_dir}; "
+                f"correct the paths in {self.config}, or delete this copy with vsync leave --force{self.option}"
+            )
         return replace(self, state_dir=daemon.state_dir, socket=daemon.socket)
 
     @contextlib.contextmanager
-    def opened(self, create: bool = True) -> Iterator[Place]:
-        """Keep other commands out. Yield the place with the paths of its configuration, if it has one."""
+    def opened(self, create: bool = True, any_config: bool = False) -> Iterator[Place]:
+        """Keep other commands out. Yield the place with the paths of its configuration, if it has one.
+
+        ``any_config``: if the configuration cannot be used, take a node that is at the usual paths.
+        """
         folder = self.config.parent
         if not create and not os.path.exists(folder):
             yield self
@@ -89,7 +103,13 @@ class Place:
                 fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except OSError:
                 raise ConfigError(f"another vsync command is at work in {folder}; wait for it") from None
-            yield self.configured()
+            try:
+                place = self.configured()
+            except ConfigError:
+                if not (any_config and Folder(self.state_dir).exists()):
+                    raise
+                place = self
+            yield place
         finally:
             os.close(descriptor)
 
@@ -150,6 +170,10 @@ class Place:
             text += f"\n[{name}]\n{''.join(rows)}"
         with writing(self.config):
             replace_file(self.config, text.encode(), 0o640)
+
+    def directories_with_keys(self) -> list[Path]:
+        """Return those from which ``clear`` would delete a key store."""
+        return [each for each in (self.state_dir, self._former_state_dir) if Folder(each).exists()]
 
     def clear(self) -> None:
         """Delete the keys and the state of a node whose daemon has ended, and rename its configuration.

@@ -6,6 +6,7 @@ import contextlib
 import fcntl
 import os
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -54,6 +55,7 @@ class Daemon:
             run(["systemctl", *verb, "vsyncd"], remedy="; see journalctl -u vsyncd")
         elif self._pid() is None:
             self.stop_orphan()
+            self._check_socket_is_free()
             command = [sys.executable, "-P", "-m", "vsync.daemon", "--config", str(place.config)]
             with writing(place.log), open(os.open(place.log, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o640)) as log:
                 self._child = subprocess.Popen(
@@ -110,6 +112,16 @@ class Daemon:
             why = said.removeprefix("vsyncd: ") if said.startswith("vsyncd: ") else f"read {self._place.log}"
             raise VsyncError(f"vsyncd has ended: {why}; the same command starts it again")
 
+    def _check_socket_is_free(self) -> None:
+        """``wait`` would take any daemon that answers there for this one."""
+        with socket.socket(socket.AF_UNIX) as probe:
+            probe.setblocking(False)
+            if probe.connect_ex(str(self._place.socket)) == 0 and self._pid() is None:
+                raise VsyncError(
+                    f"a vsyncd with another state directory answers at {self._place.socket}; "
+                    "stop it in the way that it was started"
+                )
+
     def _terminate(self, pid: int) -> None:
         """The number in the lock file may be of another process namespace, where it means another process."""
         if str(pid) not in _lock_holders():
@@ -125,11 +137,12 @@ class Daemon:
         """Return the process that runs this place's node although its state directory was deleted or renamed."""
         deleted = f"{os.path.realpath(self._place.state_dir)}/lock (deleted)"
         arguments = b"\0--config\0" + os.fsencode(self._place.config) + b"\0"
+        endings = b"vsyncd" + arguments, b"vsync.daemon" + arguments  # further options may mean another node
         for pid in _lock_holders() - {str(os.getpid())}:
             with contextlib.suppress(OSError):
                 process = Path("/proc", pid)
                 is_on_this_host = all(os.path.samefile(process / each, f"/proc/self/{each}") for each in _HOST)
-                has_same_file = (process / "cmdline").read_bytes().endswith(arguments)
+                has_same_file = (process / "cmdline").read_bytes().endswith(endings)
                 if is_on_this_host and (has_same_file or deleted in _open_files(process)):
                     return int(pid)
         return None

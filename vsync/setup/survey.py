@@ -9,7 +9,8 @@ from vsync.config.file import listen_addresses
 from vsync.errors import StateDirectoryError
 from vsync.keystore.folder import StoredNode
 from vsync.management.inquiry import Answer, ask_nodes, runs_elsewhere
-from vsync.node_list import NodeList
+from vsync.node_list import NodeList, Peer
+from vsync.ring.membership.peers import names_successor
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.state_directory import StateReader
 from vsync.setup.addresses import is_local
@@ -17,6 +18,7 @@ from vsync.setup.former import node_of_file
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon
 from vsync.status.lifecycle import Action, Command, HostState, Names, decide
+from vsync.transport.address import may_be_elsewhere
 
 __all__ = ["Host", "survey"]
 
@@ -67,7 +69,10 @@ def survey(place: Place, new_addresses: Sequence[str] = ()) -> Host:
         tuple(answer for answer in answers if answer.node != stored.node),
         is_only_node=not others,
     )
-    return replace(host, state=_removal(host, stored.node, record) or _state_of_node(place, host, stored, record))
+    if state := _removal(host, stored.own, record, newest):
+        return replace(host, state=state)
+    added = max([host.added, *(answer.node_list.added_in(stored.node) or 0 for answer in host.members)])
+    return replace(host, state=_state_of_node(place, host, stored, record), added=added)
 
 
 def _record(place: Place, stored: StoredNode) -> StateRecord:
@@ -79,26 +84,24 @@ def _record(place: Place, stored: StoredNode) -> StateRecord:
         return StateRecord(0)
 
 
-def _removal(host: Host, node: int, record: StateRecord) -> HostState | None:
+def _removal(host: Host, own: Peer, record: StateRecord, known: NodeList) -> HostState | None:
     """Members know better than the record, because a removed node can be added again."""
-    knows_removal = record.node_list is not None and node in record.node_list.removed_ids
-    known_version = record.node_list.version if record.node_list else 0
-    lists: list[NodeList] = [answer.node_list for answer in host.members]
-    if any(node in each.removed_ids for each in lists):
+    newer = [answer.node_list for answer in host.members if answer.node_list.version > known.version]
+    if any(own.node in answer.node_list.removed_ids for answer in host.members):
         return HostState.REMOVED
-    if knows_removal and any(each.peer(node) and each.version > known_version for each in lists):
-        return None
-    if any((each.added_in(node) or 0) > host.added for each in lists):
+    if any(names_successor(each, own, known) for each in newer):
         return HostState.REPLACED
-    if record.tells_removal_of(node):
-        return HostState.REMOVED if knows_removal else HostState.REPLACED
+    if record.tells_removal_of(own.node) and not any(each.peer(own.node) for each in newer):
+        return HostState.REMOVED if own.node in known.removed_ids else HostState.REPLACED
     return None
 
 
 def _state_of_node(place: Place, host: Host, stored: StoredNode, record: StateRecord) -> HostState:
     listen = listen_addresses(str(place.config)) if place.config.exists() else ()
     has_address = any(map(is_local, (*listen, *stored.own.addresses)))
-    if not has_address and runs_elsewhere(stored, host.answers):
+    is_running = Daemon(place).is_running()
+    would_answer_itself = has_address and is_running
+    if not would_answer_itself and may_be_elsewhere(listen, stored.own) and runs_elsewhere(stored, host.answers):
         return HostState.CLONED
     if not place.config.exists():
         if stored.invitation:
@@ -107,4 +110,4 @@ def _state_of_node(place: Place, host: Host, stored: StoredNode, record: StateRe
             return HostState.INITIALIZING
     if not has_address:
         return HostState.RENUMBERED
-    return HostState.MEMBER if Daemon(place).is_running() else HostState.STOPPED
+    return HostState.MEMBER if is_running else HostState.STOPPED

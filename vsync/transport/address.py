@@ -7,7 +7,7 @@ import errno
 import ipaddress
 import re
 import socket
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from vsync.errors import ConfigError
@@ -16,7 +16,7 @@ from vsync.types import Peer
 
 __all__ = [
     "Target", "check_loopback", "doubt_about", "ip_version", "is_local", "is_loopback", "is_lost", "join_address",
-    "not_bound", "target_of",
+    "may_be_elsewhere", "not_bound", "target_of",
 ]  # fmt: skip
 
 Target = tuple[socket.AddressFamily, tuple[Any, ...]]  #: what ``socket.connect`` wants
@@ -83,6 +83,12 @@ def is_local(address: str) -> bool:
             probe.bind(where)
             return True
     return False
+
+
+def may_be_elsewhere(listen: Sequence[str], own: Peer) -> bool:
+    """True unless this host has one of the node's addresses. Every host can listen at a wildcard."""
+    particular = [address for address in listen if parse_address(address)[0] not in ("0.0.0.0", "::", "*")]
+    return not any(map(is_local, (*particular, *own.addresses)))
 
 
 def is_lost(address: str) -> bool:

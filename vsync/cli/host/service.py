@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-
 import click
 
 from vsync.cli.host.common import directory_option, json_option, tell, wait_option
@@ -60,12 +58,16 @@ def start(folder: str | None, wait: float | None, as_json: bool) -> int:
 @json_option
 def stop(folder: str | None, as_json: bool) -> int:
     """Stop the node of this host, and wait until it has ended. It stays in the cluster, and keeps its vote."""
-    from vsync.setup.place import Place
+    from vsync.setup.place import Displaced, Place
     from vsync.setup.service import Daemon
 
     place = Place.of(folder)
-    with contextlib.suppress(VsyncError):  # a mistake in the configuration must not keep a daemon running
+    try:
         place = place.configured()
+    except Displaced:
+        raise
+    except VsyncError:
+        pass  # a mistake in the configuration must not keep a daemon running
     was_running = Daemon(place).stop()
     if as_json:
         print_json({"needed": was_running})
@@ -93,7 +95,7 @@ def leave(folder: str | None, yes: bool, force: bool, wait: float, as_json: bool
         if not yes:
             click.confirm(question, abort=True, err=True)
 
-    with Place.of(folder).opened(create=False) as place:
+    with Place.of(folder).opened(create=False, any_config=force) as place:
         outcome = leave(place, force, wait, confirm).value
     if as_json:
         print_json({"outcome": outcome})

@@ -14,7 +14,24 @@ from vsync.ring.state_record import StateRecord
 from vsync.types import Member, RingId
 from vsync.wire.membership_frames import NodeListFrame
 
-__all__ = ["Peers"]
+__all__ = ["Peers", "names_successor"]
+
+
+def names_successor(node_list: NodeList, own: Peer, stored: NodeList | None) -> bool:
+    """True if the list has given this node's id to another machine since the ``stored`` one.
+
+    ``vsync nodes add`` and ``replace`` give the id to whichever machine has the listed address. A join gives it to
+    one particular host, and always changes the key store.
+    """
+    listed = node_list.peer(own.node)
+    if listed is None or stored is None:
+        return False
+    is_added_again = own.node in stored.removed_ids
+    if is_added_again or stored.added_in(own.node) == node_list.added_in(own.node):
+        return False
+    knows_replacement = stored.peer(own.node) is None
+    host_may_have_joined = node_list.is_managed and (knows_replacement or node_list.key_store != stored.key_store)
+    return host_may_have_joined or own.addresses[0] not in listed.addresses
 
 
 class Peers:
@@ -53,7 +70,7 @@ class Peers:
     def learn(self, node_list: NodeList, last_primary: RingId, cluster_id: int, record: StateRecord) -> bool:
         """There is this list, which goes with ``last_primary``. True if no newer one was known."""
         age, known = (last_primary, node_list.version), (self.newest_frame.last_primary, self.newest.version)
-        is_replaced = self._names_successor(node_list, record.node_list)
+        is_replaced = len(node_list.peers) > 1 and names_successor(node_list, self.own, record.node_list)
         has_taken_listed_address = self.is_replaced and not is_replaced
         if age < known or (age == known and not has_taken_listed_address):
             return False
@@ -67,20 +84,6 @@ class Peers:
         packed = (record.node_list or self.file).packed
         self.newest_frame = NodeListFrame(record.cluster_id, record.last_primary, packed)
         self.is_replaced = record.tells_removal_of(self.own.node) and self.own.node not in self.newest.removed_ids
-
-    def _names_successor(self, node_list: NodeList, stored: NodeList | None) -> bool:
-        """True if the list has given this node's id to another machine since the ``stored`` one.
-
-        With hand-written files, whichever machine has the listed address is the successor.
-        """
-        me = self.own.node
-        listed = node_list.peer(me)
-        if listed is None or stored is None or len(node_list.peers) == 1:
-            return False
-        is_added_again = me in stored.removed_ids
-        if is_added_again or stored.added_in(me) == node_list.added_in(me):
-            return False
-        return node_list.is_managed or self.own.addresses[0] not in listed.addresses
 
     def update(self, voting: NodeList) -> bool:
         """Choose the nodes to send to. True if they have changed.
