@@ -43,7 +43,7 @@ class Section:
         for key in self.values:
             if key not in self.known:
                 known = self.known
-                remedy = meant(key, known) or f"; known here: {', '.join(sorted(known))}"
+                remedy = meant(key, known) or f"; known here: {', '.join(sorted(set(known)))}"
                 self.fail(key, f"unknown key{remedy}")
 
     def table(self, key: str, *, required: bool = False) -> Self:

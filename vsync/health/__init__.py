@@ -20,7 +20,16 @@ from vsync.status.node import Status
 __all__ = ["CHECKS", "Finding", "Level", "findings", "level", "longest_wait", "unreachable"]
 
 #: Faults of this host that keep it from all other nodes. An earlier one explains the later ones.
-_OWN_FAULTS = ("cloned", "replaced", "removed", "unlisted", "files_deleted", "address_lost", "missed_key")
+_OWN_FAULTS = (
+    "cloned",
+    "replaced",
+    "removed",
+    "unlisted",
+    "files_deleted",
+    "address_lost",
+    "missed_key",
+    "address_taken",
+)
 _EFFECTS = ("address_unusable", "join_port_unusable", "next_start_fails", "key_change_unfinished", *_OWN_FAULTS)
 
 
@@ -28,6 +37,8 @@ def findings(status: Status, site: Site | None = None, local: Sequence[Diagnosis
     """Return all that needs an operator now, the worst first. ``local``: what the files of the host show."""
     checks = (membership, join_ports, network, hosts, services, remote, versions)
     found = _without_effects([*local, *(each for module in checks for each in module.check(status))])
+    if any(each.code == "file_unusable" for each in local):  # it tells what the daemon only hints at
+        found = [each for each in found if (each.code, each.node) != ("next_start_fails", status["node"]["name"])]
     site = site or Site.of(status)
     distinct = dict.fromkeys(with_remedy(each, site) for each in found)
     return sorted(distinct, key=lambda each: (-each.level, each.code not in _OWN_FAULTS, CHECKS.index(each.check)))

@@ -49,7 +49,9 @@ class Details(TypedDict, total=False):
     # These only fill gaps in a text.
     config: object
     state_dir: object
+    interface: str
     link: int
+    peer: str
     port: int
     ports: str
     ends: str

@@ -83,6 +83,9 @@ def _second_primary(status: Status) -> Diagnosis:
 
 def _is_unheard(status: Status, node: int) -> bool:
     """True if frames are lost in at least one direction, and not refused or kept out on purpose."""
+    me, hears = status["node"]["id"], {row["id"]: row["hears"] for row in fresh_facts(status)}
+    if me in hears.get(node, ()) and node in hears.get(me, ()):
+        return False  # the broken path leads to a third node
     causes = {row["id"]: row["cause"] for row in status.get("absent", ())}
     if causes.get(node) == "apart":  # with udp, the facts of a node count only once it has heard this one
         return all(row["id"] != node for row in fresh_facts(status))

@@ -28,6 +28,7 @@ _BY_HAND = {
         "look",
         "run vsync check on {nodes}; if vsyncd runs there, compare the names of the cluster",
     ),
+    "address_taken": ("free_address", "switch that machine off, or give it another address"),
     "address_unusable": ("repair_network", "correct the address, or repair the name server or the route"),
     "bad_frame": ("look", "correct the configuration of the sender, or stop it"),
     "clock_differs": ("set_clock", "synchronize the clocks (timedatectl); leases do not depend on them"),
@@ -67,12 +68,14 @@ _BY_HAND = {
     ),
     "ring_unstable": ("look", "look for pauses and loss in vsync status; or raise token_ms and lease_ms"),
     "ring_unstable_lossy": ("wait", _REPAIR_PATH),
+    "route_diverted": ("repair_route", "remove or narrow that route of {interface} (ip route get {peer})"),
+    "route_missing": ("repair_route", "bring {interface} up, and restore the route (ip route show match {peer})"),
     "versions_differ": ("upgrade", "upgrade {pending}, one node at a time"),
 }
 
 #: What keeps a daemon from running, in the same form. Its start follows.
 _BEFORE_START = {
-    "absent_died": ("look", "read why it ended ({log})"),
+    "absent_died": ("look", "read why it ended ({log}); if it still runs, run vsync check there"),
     "absent_failed": ("look", "remove that cause"),
     "disk_failed": ("repair_disk", "repair that disk (dmesg on {nodes})"),
     "start_bad_file": ("edit_file", "correct that in {config}"),

@@ -1,4 +1,4 @@
-"""What the files of this host tell ``vsync check``: why its daemon does not run, or must not."""
+"""What the files and the network of this host tell ``vsync check``: why its daemon does not run, or must not."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from vsync.health.remedies import with_remedy
 from vsync.health.steps import Site
 from vsync.helpers.url import parse
 from vsync.ipc.socket_channel import url_of
+from vsync.setup.host_network import network_faults
 from vsync.setup.place import Place
 from vsync.status.node import Status
 
@@ -75,6 +76,14 @@ class LocalHost:
 
     def beside_daemon(self, status: Status, timeout: float) -> list[Diagnosis]:
         """Return what the running daemon cannot know, or does not tell every user."""
+        return _in_time(lambda: [*self._file_faults(status), *self._network_faults(status)], timeout) or []
+
+    def _network_faults(self, status: Status) -> list[Diagnosis]:
+        with contextlib.suppress(OSError):
+            return [] if parse(self.url).hosts else list(network_faults(status))
+        return []
+
+    def _file_faults(self, status: Status) -> list[Diagnosis]:
         own = [row for row in fresh_facts(status) if row["local"]]
         has_address_trouble = any(map(status.get("transport", {}).get, ("warnings", "lost_addresses")))
         is_well = is_primary(status) and not has_address_trouble and not any(row.get("start_fails") for row in own)
@@ -82,7 +91,10 @@ class LocalHost:
             return []
         from vsync.setup.faults import of_running_node
 
-        found = _in_time(lambda: of_running_node(place, status), timeout)
+        try:
+            found = of_running_node(place, status)
+        except (VsyncError, OSError):  # this user may not read the files
+            return []
         return [found] if found else []
 
 
