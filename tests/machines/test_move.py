@@ -255,3 +255,30 @@ def test_nodes_behind_address_translation_are_set_up_with_listen_and_move(rig, t
     move(b, "--address 10.9.2.2 --wait 60")
     rig.together(machines)
     assert addresses(a) == {"a": "10.9.1.1:7410", "b": "10.9.2.2:7410"}
+
+
+def test_a_loopback_address_is_refused_unless_all_nodes_have_one():
+    with Rig(forks=True) as rig:
+        a, b = rig.cluster("ab")
+        for words in "--address 127.0.1.1", "--address localhost", "a=127.0.0.1":
+            assert "is a loopback address" in b.run(f"vsync move {words} --dir DIR").said
+        b.must("vsync leave --yes --dir DIR")
+        assert move(a, "--address 127.0.0.1 --wait 60")["primary"]
+
+
+def test_a_member_that_the_quorum_needs_while_a_voter_is_absent_moves_only_with_others_or_when_stopped():
+    with Rig(forks=True) as rig:
+        a, b, c = rig.cluster("abc")
+        b.power_off()
+        rig.together([a, c])
+        process = (c.dir / "state/lock").read_text()
+        assert "first start b" in c.run("vsync move --address 10.0.0.3:7500 --dir DIR").said
+        move(c, "--address 10.0.0.3")
+        assert (c.dir / "state/lock").read_text() == process
+
+        for machine in a, c:
+            move(machine, "a=10.0.0.1:7500 b=10.0.0.2:7500 c=10.0.0.3:7500")
+        rig.together([a, c])
+        c.must("vsync stop --dir DIR")
+        a.must(f"{move(c, '--address 10.0.0.3:7600')['command']} --dir DIR")
+        rig.together([a, c])

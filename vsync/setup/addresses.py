@@ -26,6 +26,7 @@ __all__ = [
     "choose",
     "host_name",
     "is_local",
+    "is_loopback",
     "listening",
     "port_in_use",
     "usual_addresses",
@@ -88,6 +89,15 @@ def with_port(text: str, default: int) -> str:
 def check_local(address: str) -> None:
     """Raise ``ConfigError`` unless this host has the address. Its ports may be in use."""
     _check_host(parse_address(address)[0])
+
+
+def is_loopback(address: str) -> bool:
+    """True if the address, or its name on this host, leads to the loopback interface."""
+    try:
+        found = socket.getaddrinfo(*parse_address(address), type=socket.SOCK_DGRAM)
+    except (OSError, UnicodeError):
+        return False
+    return ipaddress.ip_address(found[0][4][0]).is_loopback
 
 
 def usual_addresses() -> list[str]:
@@ -195,7 +205,7 @@ def _check_host(host: str) -> None:
         why = "is no address of this host" if error.errno == errno.EADDRNOTAVAIL else "cannot be looked up"
         raise ConfigError(
             f"{host} {why}; ip address lists those that --address may name; behind address translation, also "
-            "give the host's own: --listen for init and join, or listen under [node]"
+            "give the host's own: --listen for init, join and restore, or listen under [node]"
         )
 
 

@@ -17,7 +17,7 @@ from vsync.keystore.folder import StoredNode
 from vsync.management.changes import PATIENCE_S, persist
 from vsync.management.inquiry import ask_nodes, call_as_node, runs_elsewhere
 from vsync.node_list import MAX_BYTES, Moves, NodeList, parse_address
-from vsync.setup.addresses import check_local, check_ports, is_local, with_port
+from vsync.setup.addresses import check_local, check_ports, is_local, is_loopback, with_port
 from vsync.setup.former import node_of_file
 from vsync.setup.moved_config import MovedConfig
 from vsync.setup.place import Place
@@ -51,7 +51,11 @@ def move(place: Place, wishes: Wishes) -> Moved:
     known = host.members[0].node_list if host.members else stored.node_list
     moves = _resolve(known, stored.node, wishes)
     _check(place, stored, known.moved(moves))
+    _check_loopback(known, moves)
     was_running = daemon.is_running()
+    moves_alone = set(moves) == {stored.node}
+    if moves_alone and host.state is HostState.MEMBER:
+        _check_quorum_stays(place, daemon.wait(lambda status: "", START_S), moves[stored.node])
     try:
         result = _apply(place, host, known, moves)
     except VsyncError:
@@ -182,6 +186,35 @@ def _check(place: Place, stored: StoredNode, after: NodeList) -> None:
             check_local(address)
     if not any(map(is_local, listen)):
         raise ConfigError(f"this host does not have {listen[0]}; give its new address as {stored.own.name}=ADDRESS")
+
+
+def _check_loopback(known: NodeList, moves: Moves) -> None:
+    """Refuse a new loopback address, unless all nodes have one on that link."""
+    for link in zip(*(peer.addresses for peer in known.moved(moves).peers), strict=False):
+        new = [address for address in link if address not in known.addresses and is_loopback(address)]
+        if new and not all(map(is_loopback, link)):
+            raise ConfigError(
+                f"{new[0]} is a loopback address here, which other hosts cannot reach; give an IP address in "
+                "the network of the cluster"
+            )
+
+
+def _check_quorum_stays(place: Place, status: Status, wanted: tuple[str, ...]) -> None:
+    """Refuse to end a working quorum that the absent voters could preserve."""
+    own = next(row for row in status["nodes"] if row["id"] == status["node"]["id"])
+    is_primary = status["view"] is not None and status["view"]["primary"]
+    if not is_primary or not own["votes"] or _of_status(status)[own["id"]] == wanted:
+        return
+    others = [row for row in status["nodes"] if row is not own]
+    other_votes = sum(row["votes"] for row in others)
+    present_votes = sum(row["votes"] for row in others if row["member"])
+    majority = (other_votes + own["votes"]) // 2 + 1
+    if present_votes < majority <= other_votes:
+        absent = ", ".join(row["name"] for row in others if row["votes"] and not row["member"])
+        raise ConfigError(
+            f"the other members have no majority without this node, so locks may be lost; first start {absent}; "
+            f"to move anyway, run vsync stop{place.option} and repeat the command"
+        )
 
 
 def _clash(node_list: NodeList) -> str:
