@@ -176,3 +176,24 @@ def test_backup_is_for_operators_and_replaces_only_backups(hosts):
     with vsync.connect(remote_url(hosts, "a")) as client, pytest.raises(vsync.RequestFailed) as refused:
         client.channel.call("node", "backup", {}, 30)
     assert refused.value.code == "denied"
+
+
+def test_backup_does_not_replace_that_of_another_cluster_with_the_same_name(hosts):
+    hosts.init("a")
+    hosts("a", "backup", "saved")
+    before = (hosts.folder / "saved").read_text()
+    hosts.init("b")
+    assert "backup of another cluster" in hosts.refusal("b", "backup", "saved")
+    assert (hosts.folder / "saved").read_text() == before
+    hosts("a", "keys", "rotate")
+    hosts("a", "backup", "saved")
+
+
+def test_backup_finds_the_socket_in_the_configuration_of_its_directory(hosts):
+    hosts.init()
+    hosts.stop("a", signal.SIGKILL)
+    config = hosts.folder / "a/vsyncd.toml"
+    config.write_text(config.read_text().replace("vsyncd.sock", "other.sock"))
+    for words in ["start"], ["backup", "saved"]:
+        subprocess.run([*VSYNC, *words, "--dir", "a"], cwd=hosts.folder, env=hosts.env, check=True)
+    assert [node.name for node in read_backup(hosts.folder / "saved").nodes] == ["a"]

@@ -128,3 +128,11 @@ def test_from_three_empty_hosts_to_a_revoked_client_key(new_host):
     beta("touch /tmp/enough")
     assert until(lambda: beta("cat /tmp/held").partition("\n")[2], "the holder's word") == "valid"
     assert int(epsilon("dlm run --wait 30 job -- sh -c 'echo $DLM_FENCE'")) > int(fence)
+
+    by_manual(alpha, "vsync backup cluster.backup")
+    for host in alpha, beta, epsilon:
+        host("systemctl disable --now vsyncd; rm -r /var/lib/vsync")
+    beta(by_manual(alpha, "vsync restore cluster.backup").splitlines()[-1])
+    assert [(row[1], row[-1]) for row in nodes(beta)] == [("alpha", "member"), ("beta", "member")]
+    assert alpha("systemctl is-enabled vsyncd; stat -c %U /var/lib/vsync/node/record") == "enabled\nvsync"
+    assert int(beta("dlm run --wait 60 job -- sh -c 'echo $DLM_FENCE'")) > int(fence)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import secrets
+import shutil
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -14,15 +15,17 @@ from vsync.errors import ConfigError
 from vsync.helpers.clock import EPOCH_2024_S, first_ring_seq
 from vsync.keystore.backup import Backup, FormerNode
 from vsync.keystore.contents import KeyStore
-from vsync.keystore.folder import StoredNode
+from vsync.keystore.folder import Folder, StoredNode
+from vsync.management.inquiry import ask_nodes
 from vsync.node_list import NodeList, Peer, parse_address
 from vsync.ring.membership.admission import HIGHEST_LEAP, RING_MARGIN
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.state_directory import StateDirectory
 from vsync.settings import Settings
-from vsync.setup import addresses
+from vsync.setup import addresses, readiness
+from vsync.setup.former import own_listen
 from vsync.setup.init import Wishes, check_nobody_calls, init
-from vsync.setup.place import Place
+from vsync.setup.place import Place, writing
 from vsync.setup.service import Daemon
 from vsync.setup.survey import Host, survey
 from vsync.setup.survivors import survivors
@@ -33,6 +36,8 @@ from vsync.transport.key_change import Keys
 __all__ = ["restore"]
 
 _HALF_ID_BYTES = 4
+_FIRST_SERIAL = 1  #: of the key store, until the first invitation or client key is made
+_START_S = 60.0
 
 
 def restore(
@@ -43,22 +48,33 @@ def restore(
     seconds: float,
     tell: Callable[[str], None],
     confirm: Callable[[], None],
+    listen: Sequence[str] = (),
 ) -> tuple[Mapping[str, Any], list[dict[str, Any]]]:
     """Return the same as ``init``. ``confirm`` is called before the node is written. Raises ``VsyncError``."""
-    stored, wishes = place.stored(), Wishes(backup.cluster, name, given, "")
+    wishes = Wishes(backup.cluster, name, given, "", listen=own_listen(place, listen, given))
+    host = survey(place)
+    stored = host.stored
     is_repeated = stored is not None and not stored.invitation and stored.store.cluster.startswith(_mark(backup))
-    if not is_repeated:
-        host = survey(place)
+    if is_repeated:
+        host.decide(Command.INIT)
+        _check_no_second_cluster(place, backup)
+    else:
         _check_host(place, host, backup)
         _check_cluster_is_gone(backup)
-        own = _own_node(backup, name, given, tell)
+        own = _own_node(backup, wishes, tell)
         confirm()
         _check_cluster_is_gone(backup)  # the question may have been open for a long time
         Daemon(place).stop()
         check_nobody_calls(Command.RESTORE, host, own, wishes)
         place.write_state(_first_node(backup, own), partial(_write_past, backup))
     if not place.config.exists():
-        place.write_config(backup.cluster, {"transport": backup.transport, "mtu": backup.mtu})
+        place.write_config(backup.cluster, {"transport": backup.transport, "mtu": backup.mtu}, wishes.listen)
+    if _is_unfinished(place):
+        # Each host answers before it looks, so of two that restore at once, at least one sees the other.
+        daemon = Daemon(place)
+        daemon.start(enable=False)
+        daemon.wait(readiness.for_a_primary_view, max(seconds, _START_S))
+        _check_no_second_cluster(place, backup)
     return init(place, wishes, seconds, tell)
 
 
@@ -89,11 +105,38 @@ def _check_cluster_is_gone(backup: Backup) -> None:
         )
 
 
-def _own_node(backup: Backup, name: str, given: Sequence[str], tell: Callable[[str], None]) -> Peer:
+def _is_unfinished(place: Place) -> bool:
+    """True if the node has invited nobody, and has no keys but those of the backup."""
+    stored = place.stored()
+    return stored is not None and stored.store.serial == _FIRST_SERIAL
+
+
+def _check_no_second_cluster(place: Place, backup: Backup) -> None:
+    """Refuse if a node has the backup's certificate, but another cluster key. An unfinished restore is undone."""
+    stored = place.stored()
+    assert stored is not None
+    found = [address for address in survivors(backup) if address not in stored.own.addresses]
+    of_this_cluster = {answer.address for answer in ask_nodes(stored, found)}
+    foreign = ", ".join(address for address in found if address not in of_this_cluster)
+    if not foreign:
+        return
+    cause = f"an old or separately restored node answers at {foreign}, and two clusters would grant the same locks"
+    if not _is_unfinished(place):
+        raise ConfigError(f"{cause}; end one of them with vsync leave --force on each of its hosts")
+    Daemon(place).stop()
+    with writing(place.state_dir):
+        shutil.rmtree(Folder(place.state_dir).path)  # the configuration may be the operator's, so it stays
+    raise ConfigError(f"{cause}; this restore is undone; restore on one host only, and let the others join it")
+
+
+def _own_node(backup: Backup, wishes: Wishes, tell: Callable[[str], None]) -> Peer:
     """Prefer the addresses that this host had, because the URLs of remote clients contain them."""
+    name, given = wishes.name, wishes.addresses
     former = None if given else _former_node(backup, name or addresses.host_name())
     name = addresses.checked_name(name or (former.name if former else addresses.host_name()), "--name")
-    choice = addresses.choose(former.addresses if former else given)
+    choice = addresses.choose(former.addresses if former else given, listen=wishes.listen)
+    for address in wishes.listen:
+        addresses.check_ports(address)
     if why := f"the address of node {former.name} in the backup" if former else choice.why:
         tell(f"This host takes {parse_address(choice.addresses[0])[0]}: {why}. --address names another.")
     return Peer(1, name, choice.addresses, 1)
@@ -108,7 +151,7 @@ def _first_node(backup: Backup, own: Peer) -> StoredNode:
     settings = _settings_for_joins(backup.settings)
     node_list = replace(NodeList.of_file([own]), settings=settings, files=settings)
     cluster_id = _mark(backup) + secrets.token_bytes(_HALF_ID_BYTES)
-    store = KeyStore(1, cluster_id, Keys(ClusterKey.generate()), backup.node_pem, backup.clients)
+    store = KeyStore(_FIRST_SERIAL, cluster_id, Keys(ClusterKey.generate()), backup.node_pem, backup.clients)
     return StoredNode(backup.cluster, own.node, node_list, b"", store)
 
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from vsync.cli.host.common import node_options, opened_place, report_invitations, report_node, tell
+from vsync.cli.host.common import listen_option, node_options, opened_place, report_invitations, report_node, tell
 from vsync.cli.options import daemon_options, manage, print_json
 from vsync.client.client import connect
 from vsync.errors import ConfigError
@@ -30,12 +30,12 @@ def backup(file: str, folder: str | None, url: str | None, as_json: bool) -> int
     """Save the client keys and settings of a managed cluster in FILE.
 
     Keep the file secret, and away from the nodes. Repeat the command after each change of client keys, settings or
-    nodes. It replaces an earlier backup, but no other file.
+    nodes. It replaces an earlier backup of the same cluster, but no other file.
     """
     from vsync.keystore.backup import Backup
     from vsync.setup.place import Place, writing
 
-    with connect(url if folder is None else Place.of(folder).socket, "vsync") as client:
+    with connect(url if folder is None else Place.of(folder).configured().socket, "vsync") as client:
         text = manage(client, "backup")["text"]
     try:
         saved = Backup.parse(text)
@@ -43,8 +43,7 @@ def backup(file: str, folder: str | None, url: str | None, as_json: bool) -> int
         raise ConfigError(f"the daemon's backup cannot be checked: {e}") from None
     target = Path(os.path.realpath(file))
     with writing(target):
-        if target.exists() and not _may_replace(target):
-            raise ConfigError(f"{file} exists, and is not a backup; name another file")
+        _check_replaceable(target, saved)
         replace_file(target, text.encode(), 0o600)
     if as_json:
         print_json({"file": target, **_summary(saved)})
@@ -56,9 +55,17 @@ def backup(file: str, folder: str | None, url: str | None, as_json: bool) -> int
 @click.command()
 @click.argument("file")
 @node_options
+@listen_option
 @click.option("--yes", is_flag=True, help="Do not ask.")
 def restore(
-    file: str, folder: str | None, name: str, addresses: tuple[str, ...], wait: float, as_json: bool, yes: bool
+    file: str,
+    folder: str | None,
+    name: str,
+    addresses: tuple[str, ...],
+    listen: tuple[str, ...],
+    wait: float,
+    as_json: bool,
+    yes: bool,
 ) -> int:
     """Begin a cluster from a backup, after all disks were lost.
 
@@ -76,7 +83,7 @@ def restore(
             click.confirm("Are all old nodes gone for good, and shall these keys be valid?", abort=True, err=True)
 
     with opened_place(folder) as place:
-        status, invitations = restore(place, saved, name, addresses, wait, tell, confirm)
+        status, invitations = restore(place, saved, name, addresses, wait, tell, confirm, listen)
     missing = _missing_settings(place, saved)
     report_node(place, status, as_json, invitations=invitations, backup=_summary(saved), missing_settings=missing)
     if not as_json:
@@ -87,13 +94,21 @@ def restore(
     return 0
 
 
-def _may_replace(path: Path) -> bool:
+def _check_replaceable(path: Path, saved: Backup) -> None:
+    """The nodes' certificate identifies a cluster: it outlasts a restore, and names are often equal."""
     from vsync.keystore.backup import read_backup
 
+    is_empty = path.is_file() and path.stat().st_size == 0
+    if is_empty or not path.exists():
+        return
     try:
-        return path.is_file() and (path.stat().st_size == 0 or bool(read_backup(str(path))))
+        earlier = read_backup(str(path)) if path.is_file() else None
     except ConfigError:
-        return False
+        earlier = None
+    if earlier is None:
+        raise ConfigError(f"{path} exists, and is not a backup; name another file")
+    if earlier.node_pem != saved.node_pem:
+        raise ConfigError(f"{path} is the backup of another cluster, and may be its only one; name another file")
 
 
 def _summary(saved: Backup) -> dict[str, Any]:

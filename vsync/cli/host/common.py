@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 __all__ = [
     "directory_option",
     "json_option",
+    "listen_option",
     "node_options",
     "opened_place",
     "report_invitations",
@@ -32,6 +33,10 @@ __all__ = [
 directory_option = click.option(
     "--dir", "folder", metavar="DIR", help="The directory with all files of the node. Default: the systemd service."
 )
+listen_option = click.option(
+    "--listen", multiple=True, metavar="HOST[:PORT]",
+    help="The host's own address, if --address is translated to it; one for each --address.",
+)  # fmt: skip
 wait_option = click.option("--wait", type=seconds, default="60s", show_default=True, help="For the other nodes.")
 json_option = click.option("--json", "as_json", is_flag=True, help="JSON instead of sentences.")
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from vsync.cli.host.common import node_options, opened_place, report_invitations, report_node, tell
+from vsync.cli.host.common import listen_option, node_options, opened_place, report_invitations, report_node, tell
 from vsync.cli.options import daemon_options, manage, print_json
 from vsync.client.client import connect
 from vsync.errors import ConfigError
@@ -19,15 +19,10 @@ __all__ = ["adopt", "init", "join"]
 
 _MOST_INPUT = 1 << 16
 
-_listen_option = click.option(
-    "--listen", multiple=True, metavar="HOST[:PORT]",
-    help="The host's own address, if --address is translated to it; one for each --address.",
-)  # fmt: skip
-
 
 @click.command()
 @node_options
-@_listen_option
+@listen_option
 @click.option("--cluster", default="", metavar="NAME", help="Of the cluster. Default: vsync.")
 @click.option("--transport", type=click.Choice(["zmq", "udp"]), help="Default: zmq.")
 @click.option("--force", is_flag=True, help="Do not listen for a cluster that expects a node on this host.")
@@ -50,7 +45,7 @@ def init(folder: str | None, wait: float, as_json: bool, transport: str | None, 
 @click.command()
 @click.argument("words", nargs=-1, metavar="[INVITATION]")
 @node_options
-@_listen_option
+@listen_option
 def join(
     words: tuple[str, ...],
     folder: str | None,
