@@ -205,12 +205,13 @@ def test_removed_node(hosts):
     healthy(hosts)
 
 
-def test_nodes_add_brings_back_a_removed_node_but_adds_no_absent_voter(hosts):
+def test_nodes_add_brings_back_a_removed_node_and_warns_of_an_absent_voter(hosts):
     a, _, c = hosts
     number = c.status()["node"]["id"]
     a.must("vsync nodes remove c --yes")
-    refused = a.run(f"vsync nodes add c {c.address}:7410")
-    assert (refused.code, "vsync invite" in refused.said, sorted(a.votes())) == (1, True, ["a", "b"])
+    added = a.must(f"vsync nodes add c {c.address}:7410")
+    assert "run vsync nodes remove c, and then vsync invite" in added.err
+    a.must("vsync nodes remove c --yes")
     a.must(f"vsync nodes add c {c.address}:7410 --id {number}")
     healthy(hosts)
 

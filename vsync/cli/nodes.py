@@ -64,7 +64,19 @@ def add(url: str | None, as_json: bool, node: int | None, **what: Any) -> int:
     Its own file must list it and at least one of the others. It has no vote before it has been in a primary view.
     In a managed cluster use vsync invite instead.
     """
-    return _change(url, as_json, "add", node, **what)
+
+    def command(client: Client) -> Mapping[str, Any]:
+        is_managed = "key_store" in client.status(brief=True)
+        answer = client.change_nodes("add", node, **what)
+        if is_managed:
+            say(
+                "vsync: this cluster is managed, so the node stays absent unless it has the cluster key and that "
+                f"id already; otherwise run vsync nodes remove {what['name']}, and then vsync invite",
+                err=True,
+            )
+        return answer
+
+    return _run(url, as_json, command)
 
 
 @nodes.command()

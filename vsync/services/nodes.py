@@ -45,10 +45,6 @@ LOST = "the view broke before the change was in force: nothing has been changed;
 NO_QUORUM = "the view is not primary, so nothing can be changed here: {why}"
 CORRECT = "correct the file; or change it for all nodes, with vsync config set or in all files"
 OUTSIDE = Problem("unlisted", "the cluster's nodes do not include this one")
-USE_INVITE = (
-    "in a managed cluster this would add a node that cannot get the keys: run vsync invite instead; "
-    "for a machine that has the cluster key already, such as a removed node, give its --id"
-)
 
 
 @dataclass(slots=True)
@@ -147,7 +143,6 @@ class NodesService(Service):
         node_list, named = self.host.node_list, args.get("node")
         if verb == "add" and named is None:
             named = max((*node_list.nodes, *node_list.removed_ids)) + 1
-            self._check_can_have_key(named)
         peer = next((p for p in node_list.peers if named in (p.node, p.name, str(p.node))), None)
         node = peer.node if peer is not None else named
         if verb == "add" and peer is None and isinstance(node, str) and node.isdecimal() and len(node) < 20:
@@ -159,12 +154,6 @@ class NodesService(Service):
         if change is None:
             raise RequestFailed("invalid", "node and votes are numbers, name is text, addresses is a list of texts")
         return change
-
-    def _check_can_have_key(self, node: int) -> None:
-        """A new node can have the key from hand-written files. One that asks to join the ring has proved it."""
-        is_asking = any(row["node"] == node for row in self.host.engine.status()["refused"])
-        if self.host.config.stored_peers and not is_asking:
-            raise RequestFailed("invalid", USE_INVITE)
 
     def _command(self, session: int, rid: int, change: Change) -> None:
         view, node_list = self.host.view, self.host.node_list
