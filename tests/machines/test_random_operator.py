@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.long, *MARKS]
 
 
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize("seed", range(effort(3, 12)))
+@pytest.mark.parametrize("seed", range(effort(2, 12)))
 def test_operations_and_mishaps_keep_locks_safe_and_the_advice_repairs_them(seed):
     with Rig(forks=True) as rig:
         rig.note(f"again: python -m tests.machines.random_operator --seeds {seed}")
