@@ -16,6 +16,7 @@ import vsync
 from tests.released.cluster import LAST, LIMIT_S, NAMES, Cluster, Package, version_of
 from tests.released.facts import facts
 from tests.released.surface import answers
+from vsync.testing.tools import replay
 
 #: The position that ``locks.table`` shows, if the table is empty at the end. Two kept locks are parked there.
 TABLE_AT = {"68a3f4d": "29"}
@@ -104,3 +105,10 @@ def cells(table: str) -> list[dict[str, str]]:
     return [
         {title: row[start:end].strip() for (title, start), end in zip(titles, ends, strict=True)} for row in rows
     ]
+
+
+@pytest.mark.parametrize("name", ["refusing-member", "removed-node"])
+def test_a_flight_recording_with_the_former_texts_of_refusals_is_replayed(name: str, capsys) -> None:
+    """Release 68a3f4d wrote both while a removed node tried to return."""
+    assert replay.main([str(Path(__file__).with_name("recordings") / f"{name}.rec")]) == 0
+    assert "words differently; no rule is broken" in capsys.readouterr().out
