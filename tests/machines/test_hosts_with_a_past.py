@@ -204,3 +204,28 @@ def test_a_removal_can_be_undone_before_the_node_has_heard_of_it(rig):
     rig.together([a, b, c])
     b.must("vsync leave --yes --dir DIR")
     assert a.votes() == {"a": 1, "c": 1}
+
+
+@pytest.mark.parametrize("past", ["ahead of an override", "added again"])
+def test_a_replaced_disk_neither_moves_nor_removes_its_stopped_successor(rig, past):
+    a, b, c = rig.cluster()
+    if past == "added again":
+        node = c.status()["node"]["id"]
+        a.must("vsync nodes remove c --yes")
+        c.power_off()
+        a.must(f"vsync nodes add c {c.address}:7410 --id {node}")
+    else:
+        a.must("vsync stop --dir DIR")
+        for _ in range(8):
+            b.invite()
+        b.power_off()
+        c.power_off()
+        assert a.boot()
+        override_without(a)
+        a.must("vsync nodes remove b --yes")
+    d = rig.add("d")
+    d.must(f"{a.invite('--replace c')} --dir DIR && vsync stop --dir DIR")
+    c.power_on()
+    assert c.run(f"vsync move --address {c.address} --dir DIR").code == 1
+    c.run("vsync leave --yes --dir DIR")
+    assert ("d", f"{d.address}:7410") in [(row["name"], row["address"]) for row in a.status()["nodes"]]

@@ -86,9 +86,13 @@ class Answers:
     def _leave(self, node: int, added: int) -> dict[str, Any]:
         """Remove a node that has stopped. A replaced machine removes nothing, and a clone no running original."""
         standing = self._node.primary()
-        if standing.node_list.added_in(node) == added:
-            if node in standing.present:
-                raise RequestFailed("busy", f"node {node} is still a member")
+        listed = standing.node_list.added_in(node)
+        if listed not in (None, added):
+            remedy = "if that is this host, start it first; otherwise use vsync leave --force"
+            raise RequestFailed("refused", f"node {node} was added again since this host was a member; {remedy}")
+        if node in standing.present:
+            raise RequestFailed("busy", f"node {node} is still a member")
+        if listed is not None:
             self._node.change_nodes("remove", {"node": node})
         return {}
 

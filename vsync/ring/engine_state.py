@@ -195,7 +195,7 @@ class EngineState:
             # This changes it only in a replayed or simulated node of 0.2.0, which begins with a lower one.
             wire_min=max(self.info.wire_min, least),
             last_primary=self.record.last_primary,
-            node_list=known.version,
+            node_list=max(known.version, self.peers.added_again_in(self.record)),
             digest=known.digest,
         )
 

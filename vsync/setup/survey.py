@@ -69,10 +69,8 @@ def survey(place: Place, new_addresses: Sequence[str] = ()) -> Host:
         tuple(answer for answer in answers if answer.node != stored.node),
         is_only_node=not others,
     )
-    if state := _removal(host, stored.own, record, newest):
-        return replace(host, state=state)
-    added = max([host.added, *(answer.node_list.added_in(stored.node) or 0 for answer in host.members)])
-    return replace(host, state=_state_of_node(place, host, stored, record), added=added)
+    removal = _removal(host, stored.own, record, newest)
+    return replace(host, state=removal or _state_of_node(place, host, stored, record))
 
 
 def _record(place: Place, stored: StoredNode) -> StateRecord:
@@ -86,12 +84,13 @@ def _record(place: Place, stored: StoredNode) -> StateRecord:
 
 def _removal(host: Host, own: Peer, record: StateRecord, known: NodeList) -> HostState | None:
     """Members know better than the record, because a removed node can be added again."""
-    newer = [answer.node_list for answer in host.members if answer.node_list.version > known.version]
-    if any(own.node in answer.node_list.removed_ids for answer in host.members):
+    lists = [answer.node_list for answer in host.members]
+    added_later = [each for each in lists if (each.added_in(own.node) or 0) > host.added]
+    if any(own.node in each.removed_ids for each in lists):
         return HostState.REMOVED
-    if any(names_successor(each, own, known) for each in newer):
+    if any(names_successor(each, own, known) for each in added_later):
         return HostState.REPLACED
-    if record.tells_removal_of(own.node) and not any(each.peer(own.node) for each in newer):
+    if record.tells_removal_of(own.node) and not added_later:
         return HostState.REMOVED if own.node in known.removed_ids else HostState.REPLACED
     return None
 

@@ -60,10 +60,7 @@ def learn(e: EngineState, node_list: NodeList, last_primary: RingId, cluster_id:
     """There is this list, which goes with ``last_primary``: send to its nodes, if no newer one is known."""
     if e.peers.learn(node_list, last_primary, cluster_id, e.record):
         e.update_peers()
-        stored, me = e.record.node_list, e.me.node
-        is_added_again = stored and stored.added_in(me) != node_list.added_in(me) and not e.peers.is_removed
-        if is_added_again and node_list.is_managed:  # otherwise it would be taken for its own predecessor
-            e.info = replace(e.info, node_list=node_list.version)
+        e.info = replace(e.info, node_list=max(e.info.node_list, e.peers.added_again_in(e.record)))
 
 
 def learn_from_entries(e: EngineState, node_list: NodeList | None, entries: Mapping[int, Entry]) -> None:

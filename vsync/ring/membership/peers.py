@@ -85,6 +85,16 @@ class Peers:
         self.newest_frame = NodeListFrame(record.cluster_id, record.last_primary, packed)
         self.is_replaced = record.tells_removal_of(self.own.node) and self.own.node not in self.newest.removed_ids
 
+    def added_again_in(self, record: StateRecord) -> int:
+        """Return the version in which a managed cluster has brought this disk back, or 0.
+
+        The node introduces itself with that version. Otherwise the members would take it for a replaced machine.
+        """
+        newest, stored, me = self.newest, record.node_list, self.own.node
+        if stored is None or not newest.is_managed or stored.added_in(me) == newest.added_in(me):
+            return 0
+        return newest.added_in(me) or 0
+
     def update(self, voting: NodeList) -> bool:
         """Choose the nodes to send to. True if they have changed.
 
