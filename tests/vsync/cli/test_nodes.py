@@ -162,7 +162,7 @@ def test_the_stored_nodes_go_before_the_file(tmp_path: Path, capsys: pytest.Capt
         printed = capsys.readouterr()
         assert "beta" not in printed.out
         assert printed.err == (
-            "vsync: this host's file: has node 2 (beta); the cluster's own word goes first: paste what vsync nodes "
+            "vsync: this host's file: has node 2 (beta); the cluster's own word goes first; paste what vsync nodes "
             "export prints\n"
         )
         assert run(["status", "--url", url]) == 0
