@@ -3,6 +3,7 @@
 All machines share the monotonic clock, so the records of different programs can be compared.
 """
 
+import contextlib
 import itertools
 import json
 import os
@@ -21,7 +22,7 @@ RETRY_S = 0.5
 
 
 class Use(NamedTuple):
-    """A session that takes one exclusive lock again and again."""
+    """A thread that takes one exclusive lock again and again."""
 
     name: str
     url: str | None = None  #: by default the machine's own daemon
@@ -132,21 +133,44 @@ def _watch(number, held, seconds):
         time.sleep(SAMPLE_S)
 
 
-def _work(number, use):
+class _Sessions:
+    """One session for each URL, because each remote session costs both sides CPU time."""
+
+    def __init__(self):
+        self._open, self._failed_at, self._lock = {}, 0, threading.Lock()
+
+    @contextlib.contextmanager
+    def at(self, url):
+        """A session that fails is replaced but not closed: other threads may still have valid locks in it."""
+        with self._lock:
+            if url not in self._open:
+                time.sleep(max(self._failed_at + RETRY_S - time.monotonic(), 0))
+                self._failed_at = time.monotonic()
+                self._open[url], self._failed_at = dlm.connect(url), 0
+            session = self._open[url]
+        try:
+            yield session
+        except dlm.NotConnected:
+            with self._lock:
+                if self._open.get(url) is session:
+                    del self._open[url]
+            raise
+
+
+def _work(number, use, sessions):
     while True:
         try:
-            with dlm.connect(use.url) as locks:
-                while True:
-                    with locks.lock(use.name) as held:
-                        _watch(number, held, use.seconds)
+            with sessions.at(use.url) as locks, locks.lock(use.name) as held:
+                _watch(number, held, use.seconds)
         except dlm.DLMError as error:
             print(f"{time.monotonic():.1f} {use.name}: {error!r}", file=sys.stderr)
             time.sleep(RETRY_S)
 
 
 if __name__ == "__main__":
+    sessions = _Sessions()
     threads = [
-        threading.Thread(target=_work, args=(number, Use(*use)))
+        threading.Thread(target=_work, args=(number, Use(*use), sessions))
         for number, use in enumerate(json.loads(sys.argv[1]))
     ]
     for thread in threads:
