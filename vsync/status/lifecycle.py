@@ -104,7 +104,8 @@ _IS_A_NODE = "this host is node {node} of cluster {cluster} already; run vsync l
 _REFUSALS = {
     _S.NEW: f"this host is not a node, because {{config}} does not exist; to join a cluster, {_INVITE}; "
     "to create one, run vsync init{option}",
-    _S.INITIALIZING: "the creation of cluster {cluster} was interrupted; finish it with vsync init{option}",
+    _S.INITIALIZING: "the creation of cluster {cluster} was interrupted; repeat vsync init{option} or "
+    "vsync restore FILE{option}, whichever began it",
     _S.JOINING: "this host has begun to join cluster {cluster}; finish that with vsync join and the same "
     "invitation, or run vsync leave{option}",
     _S.MEMBER: _IS_A_NODE,
