@@ -33,7 +33,7 @@ OTHERS = [
     "dlm run --@ a --", "vsync config diff", "vsync keys show", "vsync keys reload",
     "vsync init --dir @", "vsync join @ --dir @", "vsync invite --replace @", "vsync adopt", "vsync keys rotate",
     "vsync view", "vsync view set @ --off @", "vsync backup @", "vsync restore @ --dir @",
-    "vsync move @ --address @ --dir @",
+    "vsync move @ --address @ --dir @", "vsync start --dir @", "vsync stop --dir @", "vsync leave --dir @",
 ]  # fmt: skip
 
 

@@ -270,7 +270,10 @@ def address_changes(site):
 
 @operation(_has_spare_disk, weight=1.5)
 def wipe(site):
-    """A playbook then repeats its commands, and all of them must be refused."""
+    """A playbook then repeats its commands, and all of them must be refused.
+
+    Only a host that has kept its secret may join again with its own invitation, as ``docs/hosts.md`` says.
+    """
     machine, keeps_config, is_calm = site.pick(site.sound), site.chance(), site.is_calm()
     site.involve(machine)
     site.unusable.add(machine)
@@ -284,6 +287,8 @@ def wipe(site):
         commands.append(f"vsync restore {site.backup} --yes")
     for command in site.random.sample(commands, min(2, len(commands))):
         done = machine.run(f"{command} {BRIEFLY}")
+        if keeps_config and command.startswith("vsync join") and has_state(machine):
+            return
         assert done.code, f"{command[:20]} succeeds on a wiped host"
     if site.chance() and is_calm and site.kept_quorum and "--replace" in done.said:
         _await_absence(site, machine)
