@@ -115,7 +115,7 @@ def test_a_node_moves_by_an_invitation(hosts):
     hosts("b", "join", hosts.init()[0])
     hosts.stop("b")
     there = f"{hosts.address('m')}:7410"
-    assert "vsync invite --replace" in hosts.refusal("a", "nodes", "set", "b", "--address", there)
+    assert "vsync move --address" in hosts.refusal("a", "nodes", "set", "b", "--address", there)
     hosts("a", "nodes", "set", "b", "--name", "bb")
     moved = hosts("b", "join", hosts.invite("a", "--replace", "bb"), "--address", there, "--name", "bb", "--json")
     assert json.loads(moved)["node"] == {"id": 2, "name": "bb", "address": there, "votes": 0}
@@ -126,7 +126,7 @@ def test_a_node_moves_by_an_invitation(hosts):
     assert "settings_not_applied" not in log.read_text()
 
 
-def test_a_removed_host_with_its_old_file_is_refused_before_it_is_added(hosts):
+def test_a_removed_host_sets_its_old_file_aside_when_it_joins(hosts):
     by_hand(hosts, "abc")
     for name in "abc":
         hosts.start(name)
@@ -134,10 +134,10 @@ def test_a_removed_host_with_its_old_file_is_refused_before_it_is_added(hosts):
     hosts.stop("c")
     hosts("a", "nodes", "remove", "c", "--yes")
     invitation = hosts.invite("a")
-    assert "remove that file" in hosts.refusal("c", "join", invitation, "--wait", "20s")
-    assert hosts.votes("a") == {"a": 1, "b": 1}
-    config(hosts, "c").unlink()
+    former = config(hosts, "c").read_text()
     hosts("c", "join", invitation)
+    assert config(hosts, "c").with_suffix(".toml.old").read_text() == former
+    assert hosts.votes("a") == {"a": 1, "b": 1, "c": 1}
     hosts.together("abc")
 
 
