@@ -79,7 +79,7 @@ def test_export_is_what_the_file_needs(url: str, tmp_path: Path, capsys: pytest.
 
 def test_several_addresses_are_exported_as_a_list() -> None:
     row = {"id": 1, "name": "a", "addresses": ["a:1", "b:1"], "votes": 1}
-    assert "addresses = [\"a:1\", \"b:1\"]" in command._tables({"version": 1, "nodes": [row]})
+    assert 'addresses = ["a:1", "b:1"]' in command._tables({"version": 1, "nodes": [row]})
 
 
 @pytest.mark.parametrize(
