@@ -21,6 +21,7 @@ def test_a_move_is_refused_while_an_old_node_runs_and_an_absent_one_learns_of_it
         move = "move", f"a={hosts.address('a')}:7500"
         assert "upgrade all nodes first" in hosts.refusal("a", *move)
         hosts.stop("c")
+        hosts.stop("a")  # a running member refuses a move that ends the quorum
         for name in "ab":
             hosts(name, *move)
         hosts.together("ab")
