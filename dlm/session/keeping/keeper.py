@@ -104,6 +104,8 @@ class Keeper:
         if (held := kept.note()) is not None:
             held._end_keeping(kept)
         self.locks.pop(kept.note.serial, None)
+        if kept.note.keep is False:  # ``make_ordinary`` may be waiting for this
+            self._connection.changed.notify()
 
     # -- for the program's calls
 

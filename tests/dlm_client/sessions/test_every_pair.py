@@ -193,6 +193,11 @@ def test_a_slow_reader_does_not_end_a_lock_that_has_moved_and_is_ordinary_again(
     search(Session.end_all, "local acquire: restart", "nothing")
 
 
+@fails_with(reverted(Keeper.forget, "kept.note.keep is False", "False"))
+def test_a_persistent_conversion_does_not_hang_if_it_overtakes_the_keeping_of_its_lock():
+    search(LockHandle.begin_keeping, "local acquire: drain", "persist")
+
+
 @fails_with(reverted(LockHandle._doubt, "session is not self._session", "False"))
 def test_a_check_does_not_fail_because_a_whole_restart_overtakes_it():
     search(LockHandle._doubt, "local acquire: check", "restart")
