@@ -108,6 +108,26 @@ class Refusal(TypedDict):
     source: NotRequired[str]  #: only the transport knows it
 
 
+class SickNode(TypedDict):
+    """A node that the primary ring keeps out, because it is on probation or does not answer all members in time.
+
+    The symptoms:
+
+    * ``silent``: it stopped answering.
+    * ``slow``: it answers too late, because it pauses or its network delays packets.
+    * ``lossy``: it answers only some calls.
+    * ``deaf``: it is heard but does not answer, because of a one-way cut or a port that drops large packets.
+    * ``path``: it does not reach one of the members.
+    * ``view_change``: view changes with it stall, usually because of its disk.
+    * ``crashes``: its daemon keeps crashing soon after it has joined.
+    """
+
+    node: int
+    symptom: str
+    failures: int  #: how often it has broken the ring recently
+    probation_us: int  #: what remains; with 0 the node is admitted as soon as it answers all members in time
+
+
 class RingStatus(TypedDict):
     state: str
     ring: str
@@ -120,6 +140,7 @@ class RingStatus(TypedDict):
     gather: dict[str, list[int]]
     backoff: dict[str, int]
     broken_paths: list[dict[str, int]]
+    sick_nodes: NotRequired[list[SickNode]]
     last_change: dict[str, Any]
     refused: list[Refusal]
     aru_held_by: dict[str, int]
