@@ -16,6 +16,7 @@ from typing import Any, Literal, Self
 
 from vsync.client.events import ClusterView
 from vsync.client.group import Group
+from vsync.client.list_changes import change_list
 from vsync.client.session_groups import FINISH_S, SessionGroups, explained
 from vsync.client.watch import GroupWatch
 from vsync.errors import ForkedProcess, NotConnected, RequestFailed, VsyncError
@@ -146,22 +147,20 @@ class Client:
         time, and ``RequestFailed`` with one of these codes:
 
         * ``invalid``: the text says why, and what to do instead
-        * ``overtaken``, ``lost``: another change came first, or the view broke; nothing has been changed
+        * ``busy``, ``overtaken``, ``lost``: names or addresses of nodes have changed meanwhile, or other changes
+          took all the time. The call waits for changes that the cluster makes by itself
         * ``no_quorum``, ``denied``
         """
         args = {"node": node, "name": name, "addresses": list(addresses), "votes": votes}
-        listing: dict[str, Any] = self.channel.call("nodes", kind, args, timeout)
-        return listing
+        return change_list(self.channel, kind, args, timeout)
 
     def add_link(self, addresses: Mapping[str, str], timeout: float = _CALL_S) -> dict[str, Any]:
         """Give every node one more address; ``addresses`` has them by name. Otherwise as ``change_nodes``."""
-        listing: dict[str, Any] = self.channel.call("nodes", "add_link", {"addresses": dict(addresses)}, timeout)
-        return listing
+        return change_list(self.channel, "add_link", {"addresses": dict(addresses)}, timeout)
 
     def remove_link(self, timeout: float = _CALL_S) -> dict[str, Any]:
         """Take the last address from every node, even if no other link works. Otherwise as ``change_nodes``."""
-        listing: dict[str, Any] = self.channel.call("nodes", "remove_link", {}, timeout)
-        return listing
+        return change_list(self.channel, "remove_link", {}, timeout)
 
     def settings(self) -> dict[str, Any]:
         """Return the settings that all nodes have alike.
@@ -174,8 +173,7 @@ class Client:
 
     def change_settings(self, values: Mapping[str, Any], *, timeout: float = _CALL_S) -> dict[str, Any]:
         """Change settings for all nodes, by key. Return what ``settings`` does. Raises as ``change_nodes``."""
-        listing: dict[str, Any] = self.channel.call("nodes", "configure", {"settings": dict(values)}, timeout)
-        return listing
+        return change_list(self.channel, "configure", {"settings": dict(values)}, timeout)
 
     def word(self) -> dict[str, Any]:
         """Return who is to be a member under policy ``manual`` (``docs/manual-membership.md``).
