@@ -400,6 +400,9 @@ class Core:
         self.engine.apply_node_list(node_list, self.now)
         self._store_record()
 
+    def end_probation(self, node: int) -> None:
+        self.engine.end_probation(node, self.now)
+
     def skip_ring_numbers(self) -> None:
         self.engine.skip_ring_numbers(self.ring_clock(), self.now)
 

@@ -40,6 +40,8 @@ from vsync.ring.engine_state import ComposePayload
 from vsync.ring.outputs import Output
 from vsync.timing import Timing
 from vsync.types import ClusterConfig, Peer, QuorumConfig
+from vsync.wire.call_frame import without_padding
+from vsync.wire.frames import FrameType
 
 __all__ = ["INPUTS", "MAGIC", "RecordedEngine", "Recorder", "Recording", "digest"]
 
@@ -58,6 +60,8 @@ NOTE = 12  #: (kind, now, name, fields): what a layer above told operators; not 
 CHECKPOINT = 13  #: (kind, state)
 END = 14
 RELEASE_TOKEN, ISOLATE, SKIP_RING_NUMBERS, WITHDRAW, ASK_RECEIPTS, LOSSY, REQUEST_TOKEN = range(15, 22)  #: inputs
+END_PROBATION = 22  #: an input
+_CALL = bytes([FrameType.CALL])
 
 #: Inputs by name, as ``Engine`` has them. (Every public method of Engine that takes ``now`` must be here: a test.)
 INPUTS = {
@@ -65,7 +69,7 @@ INPUTS = {
     "start_membership_change": MEMBERSHIP_CHANGE, "primary_installed": PRIMARY,
     "non_primary_installed": NON_PRIMARY, "apply_node_list": NODE_LIST, "release_token": RELEASE_TOKEN,
     "isolate": ISOLATE, "skip_ring_numbers": SKIP_RING_NUMBERS, "withdraw": WITHDRAW, "ask_receipts": ASK_RECEIPTS,
-    "host_loses_packets": LOSSY, "request_token": REQUEST_TOKEN,
+    "host_loses_packets": LOSSY, "request_token": REQUEST_TOKEN, "end_probation": END_PROBATION,
 }  # fmt: skip
 
 
@@ -88,6 +92,8 @@ class RecordedEngine(Engine):
         recorder = self.recorder
         if recorder.used > recorder.full:
             recorder.checkpoint(self)
+        if frame[3:4] == _CALL:
+            frame = without_padding(frame)
         recorder.records.append((RECEIVE, now, frame))
         recorder.used += len(frame) + RECORD_BYTES
         Engine.receive(self, frame, now)

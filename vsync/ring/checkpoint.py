@@ -22,7 +22,8 @@ from vsync.ring import engine_state, outputs, state_record, states
 from vsync.ring.engine import Engine
 from vsync.ring.membership import paths, peers, view_change
 from vsync.ring.ordering import window
-from vsync.wire import frames, membership_frames
+from vsync.ring.roll_call import state as roll_call
+from vsync.wire import call_frame, frames, membership_frames
 
 __all__ = ["GIVEN", "capture", "decode", "decode_state", "encode", "held_bytes", "restore"]
 
@@ -31,7 +32,7 @@ GIVEN = frozenset({"config", "timing", "compose_payload", "decode_payload", "rec
 
 _MODULES: tuple[ModuleType, ...] = (
     types, node_list, settings, timing, frames, membership_frames, engine_state, outputs, state_record, states,
-    paths, peers, view_change, window, manual_membership,
+    paths, peers, view_change, window, manual_membership, roll_call, call_frame,
 )  # fmt: skip
 _CLASSES: dict[str, type] = {
     name: cls
@@ -41,6 +42,7 @@ _CLASSES: dict[str, type] = {
 }
 #: By class: attributes that older recordings lack, with the values that change nothing.
 _ADDED: dict[type, dict[str, Any]] = {
+    Engine: {"roll": roll_call.RollCall()},
     node_list.NodeList: {"word": None, "key_store": b""},
     peers.Peers: {"is_replaced": False, "is_silent": False},
     timing.Timing: {"keep": 0},
@@ -165,7 +167,8 @@ def decode(raw: Any) -> Any:
 
 def decode_state(raw: Any) -> dict[str, Any]:
     """Return a recorded checkpoint as ``capture`` would give it today."""
-    return {name: value for name, value in sorted(decode(raw).items()) if name not in _REMOVED[Engine]}
+    state = _copy(_ADDED[Engine]) | decode(raw)
+    return {name: value for name, value in sorted(state.items()) if name not in _REMOVED[Engine]}
 
 
 def _object(cls: Any, items: list[Any]) -> Any:

@@ -25,6 +25,7 @@ from vsync.ring.engine_state import DELIVERIES, EngineState, Gathering
 from vsync.ring.membership import admission, commit, gather, merge_detect, node_lists, outdated, survey
 from vsync.ring.ordering import delivery, lost_token, receipts, token_hold, token_visit
 from vsync.ring.outputs import Output, Stopped
+from vsync.ring.roll_call import budget, calls, probation, roster
 from vsync.ring.states import (
     ASK_TIMER,
     HOLD_TIMER,
@@ -40,6 +41,7 @@ from vsync.ring.states import (
 from vsync.status.node import Refusal, RingStatus
 from vsync.status.problem import Problem
 from vsync.types import MAX_PAYLOAD, Member, RingId, VoterSet, VoterSets
+from vsync.wire.call_frame import decode_call
 from vsync.wire.frames import (
     DATA,
     HEADER_SIZE,
@@ -151,6 +153,12 @@ class Engine(EngineState):
         """The transport has found the loss on the paths of this node. With 0 it takes that back."""
         self.lossy_node, self.heavy_loss = (node, heavily) if node not in (0, self.me.node) else (0, False)
 
+    def end_probation(self, node: int, now: int) -> None:
+        """An operator ends the probation of a node, at all members. It returns as soon as it answers them."""
+        self._at(now)
+        if self.state is not STOPPED:
+            calls.pardon(self, node)
+
     def leave(self, now: int) -> None:
         """Leave the ring. The other members are told, so they form a new ring at once. Ends with ``Stopped``."""
         self._at(now)
@@ -229,6 +237,8 @@ class Engine(EngineState):
         self.update_settings()
         self.introduce()
         here = view == self.ring.id and self.state is OPERATIONAL
+        if here:
+            roster.primary_installed(self)
         if here and node_list is not None and node_lists.exclude_removed(self, node_list):
             if node_list.word is None:
                 # A ring of one is formed at once. The caller asks for it, when its services have seen this view.
@@ -294,6 +304,7 @@ class Engine(EngineState):
             },
             "backoff": {str(m.node): u - self.now for m, (u, _) in sorted(self.backoff.items()) if u > self.now},
             "broken_paths": [{"from": source, "to": target} for source, target in self.paths.broken],
+            "sick_nodes": probation.sick_nodes(self),
             "last_change": self.last_change,
             "refused": self._refused(),
             "aru_held_by": {str(node): visits for node, visits in sorted(self.aru_held.items()) if node},
@@ -360,6 +371,10 @@ class Engine(EngineState):
             elif kind is FrameType.NODE_LIST:
                 node_lists.on_node_list(self, sender, decode_node_list(frame))
                 gather.on_node_list(self, now)
+            elif kind is FrameType.CALL:
+                call = decode_call(frame)
+                if admission.acceptable(self, sender, call.info, 0):
+                    calls.on_call(self, sender, call)
             elif kind is FrameType.PATHS:
                 paths = decode_paths(frame)
                 if admission.acceptable(self, sender, paths.info, 0):
@@ -387,6 +402,11 @@ class Engine(EngineState):
             token_hold.ask_through_another(self)
         elif timer is Timer.JOIN:
             gather.on_join_interval(self, now)
+        elif timer is Timer.CALL:
+            calls.on_timer(self)
+            gather.fail_overdue(self, Reason.SICK, now)
+        elif self._awaits_commit_token(timer) and (until := budget.postponed_to(self)) > now:
+            self.timers[timer] = until
         elif timer is Timer.CONSENSUS:
             gather.on_consensus_timeout(self, now)
         elif timer is TOKEN_TIMER:
@@ -398,6 +418,9 @@ class Engine(EngineState):
         elif timer is Timer.MERGE:
             merge_detect.probe(self, now)
 
+    def _awaits_commit_token(self, timer: Timer) -> bool:
+        return timer is Timer.CONSENSUS or (timer is TOKEN_TIMER and self.state is not OPERATIONAL)
+
     def _token_lost(self, now: int) -> None:
         self.counters[f"{self.state.value}_token_lost"] += 1
         reasons = {
@@ -405,7 +428,8 @@ class Engine(EngineState):
             RECOVERY: Reason.RECOVERY_LOST,
             OPERATIONAL: Reason.TOKEN_LOST,
         }
-        gather.enter(self, reasons[self.state], now)
+        if not gather.fail_overdue(self, reasons[self.state], now):
+            gather.enter(self, reasons[self.state], now)
 
     def _retransmit(self, now: int) -> None:
         forming, ring = self.forming, self.active_ring()

@@ -17,6 +17,7 @@ from vsync.ring.membership.peers import Peers
 from vsync.ring.membership.view_change import ViewChangeLog
 from vsync.ring.ordering.window import RingWindow
 from vsync.ring.outputs import LogEvent, Output, Persist, Send, UpdatePeers
+from vsync.ring.roll_call.state import RollCall
 from vsync.ring.state_record import StateRecord
 from vsync.ring.states import TIMERS, TRANSITIONS, Reason, State, Timer
 from vsync.status.problem import Problem
@@ -135,6 +136,7 @@ class EngineState:
         #: members that are alive but could not be taken in: when to try again, and the delay
         self.backoff: dict[Member, tuple[int, int]] = {}
         self.paths = Paths()
+        self.roll = RollCall()
         self.lossy_node = 0  #: another node, whose host loses packets (``lossy_host``); 0: none
         self.heavy_loss = False
         self.last_change: dict[str, Any] = {}  #: why and how fast the present view was formed

@@ -20,8 +20,8 @@ from enum import Enum
 from vsync.status.node import NODES_CHANGED
 
 __all__ = [
-    "ASK_TIMER", "HOLD_TIMER", "OPERATIONAL", "RECOVERY", "RETRANSMIT_TIMER", "STOPPED", "TIMERS", "TOKEN_TIMER",
-    "TRANSITIONS", "Reason", "State", "Timer",
+    "ASK_TIMER", "CALL_TIMER", "HOLD_TIMER", "OPERATIONAL", "RECOVERY", "RETRANSMIT_TIMER", "STOPPED", "TIMERS",
+    "TOKEN_TIMER", "TRANSITIONS", "Reason", "State", "Timer",
 ]  # fmt: skip
 
 
@@ -46,6 +46,7 @@ class Timer(Enum):
     ASK = "ask for the token again, through another member"
     DELIVER = "deliver the next messages of a long backlog"
     MERGE = "look for other rings"
+    CALL = "send the next call of the roll call"
 
     __hash__ = object.__hash__  # each exists once; Enum would hash its name at every look-up
 
@@ -53,6 +54,7 @@ class Timer(Enum):
 # For code that runs for every frame: a look-up in an enum costs as much as a call.
 OPERATIONAL, RECOVERY, STOPPED = State.OPERATIONAL, State.RECOVERY, State.STOPPED
 ASK_TIMER, HOLD_TIMER, RETRANSMIT_TIMER, TOKEN_TIMER = Timer.ASK, Timer.HOLD, Timer.RETRANSMIT, Timer.TOKEN
+CALL_TIMER = Timer.CALL
 
 #: Legal moves. From GATHER to GATHER: the node has learnt of more members or failures, and asks all again.
 TRANSITIONS = {
@@ -65,10 +67,18 @@ TRANSITIONS = {
 
 #: Timers that may run in a state.
 TIMERS = {
-    State.GATHER: {Timer.JOIN, Timer.CONSENSUS},
-    State.COMMIT: {Timer.TOKEN, Timer.RETRANSMIT},
-    State.RECOVERY: {Timer.TOKEN, Timer.RETRANSMIT},
-    State.OPERATIONAL: {Timer.TOKEN, Timer.RETRANSMIT, Timer.HOLD, Timer.ASK, Timer.DELIVER, Timer.MERGE},
+    State.GATHER: {Timer.JOIN, Timer.CONSENSUS, Timer.CALL},
+    State.COMMIT: {Timer.TOKEN, Timer.RETRANSMIT, Timer.CALL},
+    State.RECOVERY: {Timer.TOKEN, Timer.RETRANSMIT, Timer.CALL},
+    State.OPERATIONAL: {
+        Timer.TOKEN,
+        Timer.RETRANSMIT,
+        Timer.HOLD,
+        Timer.ASK,
+        Timer.DELIVER,
+        Timer.MERGE,
+        Timer.CALL,
+    },
     State.STOPPED: set(),
 }
 
@@ -89,5 +99,6 @@ class Reason(Enum):
     MERGE = "another ring was found"
     STALLED = "a member stopped receiving"
     LOSSY = "a host loses packets"
+    SICK = "a node holds up the ring"
     ASKED = "asked by a layer above"
     NODES = NODES_CHANGED

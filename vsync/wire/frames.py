@@ -67,6 +67,7 @@ class FrameType(IntEnum):
     NODE_LIST = 7  #: the newest node list, for a node that has an older one
     PATHS = 8  #: who hears whom, while a living node is outside the ring
     RECEIPT = 9  #: which packets the sender has; it may ask for the same
+    CALL = 10  #: a call of the roll call, or its answer
 
 
 _KINDS = {int(kind): kind for kind in FrameType}

@@ -18,9 +18,10 @@ from vsync.types import NO_RING, Member, RingId
 from vsync.wire.frames import HEADER_SIZE, MAGIC, MAX_RING_SEQ, MAX_U64, FrameType, bad, pack, read_ring, unpack
 
 __all__ = [
-    "Commit", "CommitEntry", "Join", "MergeDetect", "NodeInfo", "NodeListFrame", "PathsFrame", "RecoveredView",
-    "Row", "claimed_address", "decode_commit", "decode_join", "decode_merge_detect", "decode_node_list",
-    "decode_paths", "encode_commit", "encode_join", "encode_merge_detect", "encode_node_list", "encode_paths",
+    "MAX_MEMBERS", "Commit", "CommitEntry", "Join", "MergeDetect", "NodeInfo", "NodeListFrame", "PathsFrame",
+    "RecoveredView", "Row", "claimed_address", "decode_commit", "decode_join", "decode_merge_detect",
+    "decode_node_list", "decode_paths", "encode_commit", "encode_join", "encode_merge_detect", "encode_node_list",
+    "encode_paths", "node_info_fields", "read_node_info",
 ]  # fmt: skip
 
 MAX_MEMBERS = 1024
@@ -146,7 +147,9 @@ def encode_join(header: bytes, join: Join) -> bytes:
     """A JOIN frame."""
     reach = _pack_rows(join.connectivity)
     sets = (_pack_set(join.proc), _pack_set(join.failed))
-    return header + pack((_fields(join.info), join.ring_seq, *sets, join.leaving, reach, join.why[:MAX_WHY]))
+    return header + pack(
+        (node_info_fields(join.info), join.ring_seq, *sets, join.leaving, reach, join.why[:MAX_WHY])
+    )
 
 
 def decode_join(frame: bytes) -> Join:
@@ -156,20 +159,20 @@ def decode_join(frame: bytes) -> Join:
             if not 0 <= ring_seq < MAX_RING_SEQ:
                 bad(f"ring sequence {ring_seq} does not fit 31 bits")
             sets = _unpack_set(proc), _unpack_set(failed)
-            return Join(_node_info(info), ring_seq, *sets, leaving, _reach(reach), why[:MAX_WHY])
+            return Join(read_node_info(info), ring_seq, *sets, leaving, _reach(reach), why[:MAX_WHY])
     bad("malformed JOIN")
 
 
 def encode_merge_detect(header: bytes, probe: MergeDetect) -> bytes:
     """A MERGE_DETECT frame."""
-    return header + pack((_fields(probe.info), probe.ring))
+    return header + pack((node_info_fields(probe.info), probe.ring))
 
 
 def decode_merge_detect(frame: bytes) -> MergeDetect:
     """Return what a MERGE_DETECT frame says."""
     match unpack(frame[HEADER_SIZE:]):
         case [list(info), list(ring)]:
-            return MergeDetect(_node_info(info), read_ring(ring))
+            return MergeDetect(read_node_info(info), read_ring(ring))
     bad("malformed MERGE_DETECT")
 
 
@@ -199,14 +202,14 @@ def decode_node_list(frame: bytes) -> NodeListFrame:
 
 def encode_paths(header: bytes, paths: PathsFrame) -> bytes:
     """A PATHS frame."""
-    return header + pack((_fields(paths.info), _pack_rows(paths.rows)))
+    return header + pack((node_info_fields(paths.info), _pack_rows(paths.rows)))
 
 
 def decode_paths(frame: bytes) -> PathsFrame:
     """Return what a PATHS frame says."""
     match unpack(frame[HEADER_SIZE:]):
         case [list(info), list(rows)]:
-            return PathsFrame(_node_info(info), _reach(rows))
+            return PathsFrame(read_node_info(info), _reach(rows))
     bad("malformed PATHS")
 
 
@@ -278,12 +281,14 @@ def _unpack_set(packed: bytes) -> frozenset[Member]:
     return frozenset(_members(raw))
 
 
-def _fields(info: NodeInfo) -> tuple[Any, ...]:
+def node_info_fields(info: NodeInfo) -> tuple[Any, ...]:
+    """Return an introduction as it is sent."""
     known = info.cluster_id, info.last_primary, info.node_list, info.digest
     return (info.cluster, info.address, info.wire_min, info.wire_max, info.rules, *known)
 
 
-def _node_info(raw: list[Any]) -> NodeInfo:
+def read_node_info(raw: list[Any]) -> NodeInfo:
+    """Reverse ``node_info_fields``."""
     if [*map(type, raw)] == _NODE_INFO:
         cluster, address, low, high, rules, cluster_id, last_primary, version, digest = raw
         fits = 0 <= cluster_id <= MAX_U64 and version >= 0

@@ -5,6 +5,7 @@ from __future__ import annotations
 from vsync.errors import FrameError
 from vsync.ring.engine_state import EngineState
 from vsync.ring.membership import node_lists, outdated
+from vsync.ring.roll_call import roster
 from vsync.settings import FILE_KEEP, FILE_SETTINGS
 from vsync.status.problem import Problem
 from vsync.types import Member
@@ -109,5 +110,6 @@ def acceptable(e: EngineState, sender: Member, info: NodeInfo, ring_seq: int) ->
         e.left_out -= {sender.node}  # for one view, so that it stores the word and cannot act on an older one
     e.youngest[sender.node] = sender.incarnation
     e.paths.introduced(sender, e.now)
+    roster.introduced(e, sender, info)
     e.highest_ring_seq = max(e.highest_ring_seq, ring_seq)
     return True

@@ -18,13 +18,14 @@ from __future__ import annotations
 
 from vsync.ring.engine_state import EngineState, Gathering
 from vsync.ring.membership import backoff, commit, connectivity, interrupted, lossy_host, node_lists, survey
+from vsync.ring.roll_call import budget, calls, probation, roster
 from vsync.ring.states import Reason, State, Timer
 from vsync.types import Member, RingId
 from vsync.wire.frames import FrameType
 from vsync.wire.membership_frames import Join, MergeDetect, encode_join, encode_merge_detect
 
 __all__ = [
-    "enter", "on_consensus_timeout", "on_join", "on_join_interval", "on_node_list", "on_peer_gone",
+    "enter", "fail_overdue", "on_consensus_timeout", "on_join", "on_join_interval", "on_node_list", "on_peer_gone",
     "on_refused_members", "on_stalled", "send_leave",
 ]  # fmt: skip
 
@@ -34,7 +35,7 @@ __all__ = [
 #: would form ring after ring, one for each of their JOINs.
 MAY_RING_ALONE = {
     Reason.NO_CONSENSUS, Reason.LEAVE, Reason.STALLED, Reason.ASKED, Reason.CONNECTION, Reason.SILENT, Reason.NODES,
-    Reason.LOSSY,
+    Reason.LOSSY, Reason.SICK,
 }  # fmt: skip
 
 SILENT_JOINS = 4  #: join intervals after which a node that no other receives from is failed
@@ -43,18 +44,26 @@ GATHERING_JOINS = 3  #: in half a consensus timeout; they show that a node has n
 
 def enter(e: EngineState, reason: Reason, now: int, **details: object) -> None:
     """Begin to gather, or begin again with what has been learnt so far."""
+    if e.state is State.OPERATIONAL:
+        budget.leave_ring(e)
     interrupted.ring_lost(e)
     e.forming = None
     node_lists.store_removal(e)
     e.enter(State.GATHER, reason, **details)
     e.gathering.proc.add(e.me)
     _close(e.gathering)
+    if needed := probation.needed(e):
+        e.gathering.proc |= needed
+        _close(e.gathering)
+    budget.note_failures(e)
+    calls.watch(e)
     e.gathering.agreed = {e.me}
     e.gathering.intervals = 0
     e.gathering.early_rows = {}
     e.timers[Timer.CONSENSUS] = now + e.timing.consensus
     send_join(e, now)
-    if reason in MAY_RING_ALONE or len(e.config.peers) == 1 or len(e.gathering.candidates()) > 1:
+    may_ring_alone = reason in MAY_RING_ALONE or len(e.config.peers) == 1 or budget.majority(e)
+    if may_ring_alone or len(e.gathering.candidates()) > 1:
         _try_commit(e, now)
 
 
@@ -77,11 +86,21 @@ def on_join_interval(e: EngineState, now: int) -> None:
     silent = connectivity.unreachable(candidates, frozenset(present & candidates), g.rows)
     if e.ring.alone:
         silent -= g.probed  # they wait until this node receives from all of them
-    if silent and g.intervals >= SILENT_JOINS and candidates - silent <= present:
+    others_are_heard = candidates - silent <= present
+    silent -= budget.protected(e)
+    if silent and g.intervals >= SILENT_JOINS and others_are_heard:
         g.failed |= silent
         enter(e, Reason.SILENT, now, failed=sorted(m.node for m in silent))
     else:
         send_join(e, now)
+
+
+def fail_overdue(e: EngineState, reason: Reason, now: int) -> bool:
+    """Form a new ring without the nodes that have held up this one for too long. False if there are none."""
+    if overdue := budget.overdue(e):
+        e.gathering.failed |= overdue
+        enter(e, reason, now, failed=sorted(member.node for member in overdue))
+    return bool(overdue)
 
 
 def on_stalled(e: EngineState, member: Member, now: int) -> None:
@@ -129,6 +148,8 @@ def on_join(e: EngineState, sender: Member, join: Join, now: int) -> None:
         _on_leave(e, sender, now)
     elif sender in e.ring.member_set and join.ring_seq < e.ring.id.seq:
         e.counters["rx_old_join"] += 1  # its sender has committed to this ring since
+    elif probation.keeps_out(e, sender.node):
+        e.counters["merge_backoff"] += 1
     elif e.state is State.GATHER:
         _on_join_in_gather(e, sender, join, now)
     elif e.state is State.OPERATIONAL and _concerns_operational(e, sender, join):
@@ -175,6 +196,7 @@ def on_consensus_timeout(e: EngineState, now: int) -> None:
         # view change, which named no failure, or if it has asked again after a consensus.
         may_have_missed_agreement = not g.failed or e.agreement.members == candidates
         failed = candidates - g.agreed - (_in_commit(e) & g.heard if may_have_missed_agreement else set())
+    failed -= budget.protected(e)
     g.failed |= failed
     g.heard = set()
     enter(e, Reason.NO_CONSENSUS, now, failed=sorted(m.node for m in failed))
@@ -282,7 +304,7 @@ def _concerns_forming(e: EngineState, sender: Member, join: Join) -> bool:
 def _on_join_in_gather(e: EngineState, sender: Member, join: Join, now: int) -> None:
     g = e.gathering
     if sender in g.failed:
-        if e.me in join.failed or join.ring_seq <= g.rejected_by.get(sender, join.ring_seq):
+        if e.me in join.failed or join.ring_seq <= g.rejected_by.get(sender, join.ring_seq) or budget.protected(e):
             return
         g = e.gathering = Gathering({e.me})  # it formed a ring without this node, and asks anew
     if e.me in join.failed and sender not in e.ring.member_set:
@@ -308,16 +330,18 @@ def _learn(e: EngineState, sender: Member, join: Join) -> bool:
     g = e.gathering
     before = (len(g.proc), len(g.failed))
     unheard = sender in g.rows and e.me not in g.rows[sender][1]
+    is_distrusted = sender.node == lossy_host.reported(e) or budget.distrusts(e, sender, join)
+    is_outvoted = e.me in join.failed and budget.is_outvoted(e, join)
     _hear(e, sender, join)
     g.proc |= join.proc | {sender}
     if e.me in join.failed:
         g.failed.add(sender)  # the two cannot be in one ring
         g.rejected_by[sender] = join.ring_seq
-        if unheard and sender in e.ring.member_set and sender.node != e.lossy_node:
+        if (unheard or is_outvoted) and sender in e.ring.member_set and not is_distrusted:
             _step_back(g, (join.proc - join.failed) & e.ring.member_set, join.ring_seq)
-    elif sender.node == e.lossy_node:
+    elif is_distrusted:
         pass  # whom it misses may be alive and well
-    elif sender in e.ring.member_set:
+    elif sender in e.ring.member_set or budget.speaks_for_majority(e, sender):
         g.failed |= join.failed  # what another ring says about members of this one does not count
     elif e.state is State.GATHER and g.intervals >= SILENT_JOINS:
         g.failed |= join.failed - e.ring.member_set  # the sender insists; to wait would split those who remain
@@ -352,6 +376,7 @@ def _close(g: Gathering) -> None:
 
 def _on_leave(e: EngineState, sender: Member, now: int) -> None:
     e.departed.add(sender)
+    roster.said_goodbye(e, sender)
     e.gathering.heard.add(sender)
     known = e.forming.ring.member_set if e.forming else e.gathering.candidates()
     if sender in known:

@@ -1,5 +1,7 @@
 """If a ring must go on without a living node, that is the one whose host loses packets.
 
+These rules apply only to rings without the roll call, such as one with a member of the last release.
+
 In the short time of a view change such a host may miss only one other node. That looks like a broken path, and of
 its two ends the one with the higher id would go. The transport knows more, as it measures all paths all the time,
 and names the host on whose paths the loss is. Then
@@ -16,16 +18,22 @@ A wrong report can cost the named node its place, and nothing else.
 from __future__ import annotations
 
 from vsync.ring.engine_state import EngineState
+from vsync.ring.roll_call import roster
 from vsync.types import Member
 
-__all__ = ["dispensable", "heavy_member", "keeps_out", "token_deadline"]
+__all__ = ["dispensable", "heavy_member", "keeps_out", "reported", "token_deadline"]
+
+
+def reported(e: EngineState) -> int:
+    """Return the node that the transport has named; 0 if there is none, or if the roll call decides about it."""
+    return 0 if roster.covers(e, e.lossy_node) else e.lossy_node
 
 
 def dispensable(e: EngineState) -> Member | None:
     """Return the lossy host if it is a candidate, and the other candidates are there and can do without it."""
     g = e.gathering
     candidates = g.candidates()
-    lossy = next((member for member in candidates if member.node == e.lossy_node and member != e.me), None)
+    lossy = next((member for member in candidates if member.node == reported(e) and member != e.me), None)
     if lossy is None:
         return None
     others = candidates - {lossy}
@@ -34,18 +42,18 @@ def dispensable(e: EngineState) -> Member | None:
 
 def heavy_member(e: EngineState) -> Member | None:
     """Return the member with heavy loss, if the ring can do without it."""
-    lossy = e.ring.by_node.get(e.lossy_node)
+    lossy = e.ring.by_node.get(reported(e))
     return lossy if lossy is not None and e.heavy_loss and e.have_quorum(e.ring.member_set - {lossy}) else None
 
 
 def keeps_out(e: EngineState, member: Member) -> bool:
     """True if the working ring is not to be broken up for this node."""
-    outside = member.node == e.lossy_node and member.node not in e.ring.by_node
+    outside = member.node == reported(e) and member.node not in e.ring.by_node
     return outside and e.heavy_loss and e.have_quorum(e.ring.member_set)
 
 
 def token_deadline(e: EngineState, now: int) -> int:
     """Return when the ring is lost if the token that has just come does not return."""
-    if e.lease_basis is None or e.lossy_node not in e.ring.by_node:
+    if e.lease_basis is None or reported(e) not in e.ring.by_node:
         return now + e.timing.token
     return max(e.lease_basis + e.timing.token + e.timing.hold, now + e.timing.token // 2)

@@ -37,6 +37,7 @@ from vsync.ring.engine_state import EngineState, Forming, Gathering
 from vsync.ring.membership import backoff, interrupted
 from vsync.ring.ordering import delivery
 from vsync.ring.outputs import Install
+from vsync.ring.roll_call import roster
 from vsync.ring.states import State, Timer
 from vsync.wire.frames import (
     Packet,
@@ -122,8 +123,10 @@ def install(e: EngineState, now: int) -> None:
     """Do step 5; first for earlier pending views that turned out to be confirmed (``interrupted``)."""
     forming = e.forming
     assert forming is not None
+    old_members = e.ring.member_set
     for each in interrupted.chain(forming):
         _leave_for(e, each)
+    roster.ring_installed(e, forming, old_members)
     e.forming = None
     start_ring(e, now)
     delivery.deliver(e, e.ring, installing=False)

@@ -30,7 +30,9 @@ from vsync.ring.engine_state import EngineState
 from vsync.ring.membership import lossy_host, recovery
 from vsync.ring.ordering import delivery, lost_token, receipts, token_hold
 from vsync.ring.ordering.window import PACKETS_PER_VISIT, RingWindow
+from vsync.ring.roll_call import budget
 from vsync.ring.states import (
+    CALL_TIMER,
     HOLD_TIMER,
     OPERATIONAL,
     RECOVERY,
@@ -91,6 +93,10 @@ def visit(e: EngineState, ring: RingWindow, token: Token, now: int) -> Member | 
         _request_missing(ring, token)
     if not ring.last_aru == token.aru < token.seq:
         ring.stalled_visits = 0
+        if (roll := e.roll).weights and e.state is OPERATIONAL and not ring.alone:
+            roll.progress_at, roll.renewed_at = now, e.lease_basis or now
+            if not roll.attendances:
+                e.timers[CALL_TIMER] = now + e.timing.token_retransmit
     elif (stalled := _stalled(e, ring, token)) is not None:
         return stalled
     ring.last_aru = token.aru
@@ -240,7 +246,8 @@ def _stalled(e: EngineState, ring: RingWindow, token: Token) -> Member | None:
     ring.stalled_visits += 1
     e.aru_held[token.aru_node] += 1
     guilty = ring.by_node.get(token.aru_node)
-    return guilty if ring.stalled_visits > STALL_VISITS and guilty != e.me else None
+    is_overdue = ring.stalled_visits > STALL_VISITS and not budget.awaits_verdict(e)
+    return guilty if is_overdue and guilty != e.me else None
 
 
 def _may_hold(e: EngineState, ring: RingWindow, token: Token) -> bool:

@@ -1,0 +1,227 @@
+"""One time budget for all membership states: when suspects are failed, and which members must not be.
+
+A ring may make no progress for ``Timing.token``, in whatever states. Then the suspects are failed. Shorter stalls
+add up to a *debt*, with the same limit. For about a lease the timeouts of Gather fail no member, because JOINs do
+not show who is at fault.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Set
+
+from vsync.ring.engine_state import EngineState
+from vsync.ring.roll_call.state import pace_of
+from vsync.ring.roll_call.verdict import Evidence, Verdict
+from vsync.ring.states import OPERATIONAL
+from vsync.types import Member
+from vsync.wire.call_frame import Symptom
+from vsync.wire.membership_frames import Join
+
+__all__ = [
+    "awaits_verdict", "charge", "distrusts", "fresh_since", "is_outvoted", "is_stalled", "leave_ring", "majority",
+    "note_failures", "overdue", "postponed_to", "protected", "speaks_for_majority",
+]  # fmt: skip
+
+FORGIVENESS = 20  #: a debt shrinks by this part of the time that passes
+MAX_DEBT = 2  #: token timeouts
+STUCK_JOINS = 3  #: join intervals without a step, after which repeating the commit token has not helped
+
+
+def fresh_since(e: EngineState) -> int:
+    """Return the time before which reports are out of date."""
+    pace = pace_of(e.timing)
+    return e.now - pace.window - pace.interval
+
+
+def is_stalled(e: EngineState) -> bool:
+    """True if the roll call applies, and the ring has made no progress for longer than an idle ring does."""
+    needs_no_token = e.ring.alone and e.state is OPERATIONAL
+    return bool(e.roll.weights) and not needs_no_token and e.now - e.roll.progress_at >= e.timing.token_retransmit
+
+
+def majority(e: EngineState) -> set[Member]:
+    """Return the members of the ring that can still be in the next one, if they are a majority."""
+    if not e.roll.weights:
+        return set()
+    members = e.gathering.candidates() & e.ring.member_set
+    members -= e.peers.removed(members) | _moved_on(e)
+    return members if e.roll.is_majority(_nodes(members)) else set()
+
+
+def protected(e: EngineState) -> set[Member]:
+    """Return the members that no timeout of Gather may fail now."""
+    roll = e.roll
+    if not roll.weights:
+        return set()
+    waited, patience = e.now - roll.progress_at, pace_of(e.timing).patience
+    paths_are_resuming = roll.excused and _hears_majority(e) and waited < patience + e.timing.token
+    return majority(e) if waited < patience or paths_are_resuming else set()
+
+
+def distrusts(e: EngineState, sender: Member, join: Join) -> bool:
+    """True if a JOIN fails protected members, and its sender is a suspect or is left without a majority."""
+    members = protected(e) if join.failed - e.gathering.failed else set()
+    if not members & join.failed or not _hears_majority(e):
+        return False
+    has_majority = e.roll.is_majority(_nodes(join.proc - join.failed))
+    return not has_majority or sender.node in _evidence(e, _nodes(members)).verdict().suspects
+
+
+def is_outvoted(e: EngineState, join: Join) -> bool:
+    """True if the sender of a JOIN that fails this node has a majority without it."""
+    return e.roll.is_majority(_nodes(join.proc - join.failed))
+
+
+def speaks_for_majority(e: EngineState, sender: Member) -> bool:
+    """True if this node is outside the primary ring, and the sender is a member that takes part in a roll call."""
+    report = e.roll.reports(fresh_since(e)).get(sender.node)
+    return report is not None and report.is_primary and not majority(e)
+
+
+def awaits_verdict(e: EngineState) -> bool:
+    """True while it is too early to fail a member that misses a packet: the sender may be at fault."""
+    return bool(protected(e)) and e.now < _deadline(e) + pace_of(e.timing).window
+
+
+def postponed_to(e: EngineState) -> int:
+    """Return until when to wait for a commit token that is slow but still moving."""
+    pace = pace_of(e.timing)
+    return min(e.roll.moved_at + pace.window, e.roll.stalled_since + pace.patience) if e.roll.attendances else 0
+
+
+def leave_ring(e: EngineState) -> None:
+    """A view change begins. A ring of one node has no token that would have shown its progress."""
+    if e.roll.weights and e.ring.alone:
+        e.roll.progress_at = e.roll.renewed_at = e.now
+
+
+def note_failures(e: EngineState) -> None:
+    """If another node was failed, give the remaining ones half of what is left of the lease."""
+    roll, timing = e.roll, e.timing
+    if roll.weights and len(e.gathering.failed) > roll.failed:
+        roll.failed = len(e.gathering.failed)
+        left = roll.renewed_at + timing.lease - e.now
+        roll.extended_to = e.now + (min(left // 2, timing.token) if left > 0 else timing.token)
+
+
+def charge(e: EngineState, own_pause: int) -> None:
+    """One call interval has passed. If the ring is stalled, add it to the debts of the suspects.
+
+    While no majority answers, the whole network may be down. Its paths resume one by one, and the later the longer
+    it was down. So no node is blamed for as long again.
+    """
+    roll, pace = e.roll, pace_of(e.timing)
+    if not roll.weights:
+        return
+    if own_pause > pace.window:
+        _add_debt(e, e.me.node, own_pause - pace.window)
+    if not _hears_majority(e):
+        roll.excused = min(roll.excused + 1, 3 * pace.allowed)
+    elif roll.excused:
+        roll.excused -= 1
+    elif is_stalled(e) and (members := majority(e)):
+        verdict = _evidence(e, _nodes(members)).verdict()
+        _note_suspects(e, verdict)
+        for node in verdict.suspects:
+            _add_debt(e, node, pace.interval)
+
+
+def overdue(e: EngineState) -> set[Member]:
+    """Return the nodes to fail now."""
+    members = _nodes(majority(e)) if is_stalled(e) and not e.roll.excused else set()
+    if not members:
+        return set()
+    timing, pace, evidence = e.timing, pace_of(e.timing), _evidence(e, members)
+    verdict = evidence.verdict(is_urgent=0 < e.roll.renewed_at + timing.lease - e.now < timing.lease // 5)
+    # If all hosts are equally slow, failing one of them does not help.
+    usual_debt = 2 * e.roll.typical({node: _debt(e, node) for node in members})
+    if e.me.node in verdict.suspects:
+        return set()
+    if e.now < _deadline(e):
+        nodes = {node for node in verdict.suspects if _debt(e, node) - usual_debt >= timing.token}
+    elif verdict.suspects:
+        long_gone = {
+            node for node in verdict.suspects if evidence.silence(node) * pace.interval >= timing.token // 2
+        }
+        stand_out = {node for node in verdict.suspects if _debt(e, node) >= usual_debt}
+        nodes = set(verdict.suspects) if verdict.symptom is Symptom.PATH else long_gone | stand_out
+    else:
+        verdict = _last_resort(e, members)
+        nodes = set(verdict.suspects)
+    _note_suspects(e, verdict)
+    return {member for member in e.gathering.candidates() if member.node in nodes}
+
+
+def _last_resort(e: EngineState, members: Set[int]) -> Verdict:
+    """Return whom to fail if the budget is spent and the members alone show no suspect."""
+    if moved_on := _nodes(_moved_on(e) - e.gathering.failed):
+        return Verdict(frozenset(moved_on))
+    outside = _answering(e) - e.ring.by_node.keys()
+    replaceable = _evidence(e, members | outside).silent() if outside else frozenset()
+    if replaceable & members and e.me.node not in replaceable:
+        return Verdict(replaceable & members)
+    longest_step = max(pace_of(e.timing).window, STUCK_JOINS * e.timing.join)
+    is_stuck = e.agreement.members == e.gathering.candidates() and e.now - e.roll.moved_at >= longest_step
+    newcomers = _nodes(e.gathering.candidates() - e.ring.member_set)
+    if is_stuck and all(node not in e.roll.grades or node in _answering(e) for node in members):
+        # No call shows every fault, but the ring has worked without the newcomers.
+        failed_before = {node for node in newcomers & e.roll.standings.keys() if e.roll.standings[node].points}
+        return Verdict(frozenset(failed_before or newcomers), Symptom.VIEW_CHANGE)
+    return Verdict()
+
+
+def _deadline(e: EngineState) -> int:
+    """Return when the budget is spent. After a slow rotation it is shorter, because the lease is older."""
+    roll, timing = e.roll, e.timing
+    return max(min(roll.progress_at, roll.renewed_at + timing.token_retransmit) + timing.token, roll.extended_to)
+
+
+def _evidence(e: EngineState, voters: Set[int]) -> Evidence:
+    grades = {node: report.grades for node, report in e.roll.reports(fresh_since(e)).items()}
+    grades[e.me.node] = e.roll.grades
+    nodes = _nodes(e.gathering.candidates()) & e.roll.standings.keys() | voters
+    return Evidence(e.roll, pace_of(e.timing), nodes, voters, grades)
+
+
+def _moved_on(e: EngineState) -> set[Member]:
+    """Return the members that have installed a newer ring without this node."""
+    return {
+        e.ring.by_node[node]
+        for node, report in e.roll.reports(0).items()
+        if node in e.ring.by_node and report.ring_seq > e.ring.id.seq and e.me.node not in report.members
+    }
+
+
+def _silent(e: EngineState) -> set[int]:
+    allowed = pace_of(e.timing).allowed
+    return {node for node, grade in e.roll.grades.items() if grade.silence >= allowed}
+
+
+def _answering(e: EngineState) -> set[int]:
+    return {node for node, attendance in e.roll.attendances.items() if attendance.newest} - _silent(e)
+
+
+def _hears_majority(e: EngineState) -> bool:
+    members = _nodes(e.ring.member_set - e.gathering.failed)
+    return e.roll.is_majority((members - _silent(e)) | (_answering(e) - e.ring.by_node.keys()))
+
+
+def _note_suspects(e: EngineState, verdict: Verdict) -> None:
+    for node in verdict.suspects & e.roll.standings.keys():
+        stalls_commit = verdict.symptom is Symptom.SILENT and node in _nodes(e.agreement.members)
+        standing = e.roll.standings[node]
+        standing.suspected_at, standing.symptom = e.now, Symptom.VIEW_CHANGE if stalls_commit else verdict.symptom
+
+
+def _debt(e: EngineState, node: int) -> int:
+    standing = e.roll.standings.get(node)
+    return max(0, standing.debt_ends - e.now) // FORGIVENESS if standing else 0
+
+
+def _add_debt(e: EngineState, node: int, span: int) -> None:
+    if standing := e.roll.standings.get(node):
+        standing.debt_ends = e.now + FORGIVENESS * min(_debt(e, node) + span, MAX_DEBT * e.timing.token)
+
+
+def _nodes(members: Set[Member]) -> set[int]:
+    return {member.node for member in members}

@@ -1,0 +1,169 @@
+"""When a node that has broken the ring may return.
+
+It must first answer the calls of all members. If it keeps breaking the ring, it is also put on *probation*, which
+starts again each time it stops answering. A ring that needs the node for its majority admits it immediately.
+"""
+
+from __future__ import annotations
+
+from vsync.ring.engine_state import EngineState
+from vsync.ring.roll_call import budget
+from vsync.ring.roll_call.state import Standing, pace_of
+from vsync.status.node import SickNode
+from vsync.timing import Timing
+from vsync.types import Member
+from vsync.wire.call_frame import Objection, Symptom
+
+__all__ = [
+    "count_failures", "end", "forgive", "keeps_out", "lengths", "needed", "objections", "on_interval", "sick_nodes",
+    "waiting",
+]  # fmt: skip
+
+STALL_POINTS = 2  #: for a failure that has stalled the ring; one that only cost a view change counts 1
+POINTS = (4, 6)  #: for the short and the long probation
+ENTRY_CALLS, ENTRY_ANSWERS = 8, 6  #: a node must answer so many of so many calls in time
+FORGOTTEN = 2  #: long probations without a failure, after which earlier ones no longer count
+
+
+def lengths(timing: Timing) -> tuple[int, int]:
+    """Return the short and the long probation in µs: 8 s and 32 s with the default timers."""
+    unit = min(timing.lease, pace_of(timing).patience)
+    return 4 * unit, 16 * unit
+
+
+def count_failures(e: EngineState, old_members: frozenset[Member]) -> None:
+    """A new ring is installed. If it continues the primary one, note which nodes were failed without a goodbye."""
+    roll, g = e.roll, e.gathering
+    stayed = {member.node for member in old_members & e.ring.member_set}
+    if not roll.is_majority(stayed):
+        return
+    short, long = lengths(e.timing)
+    for standing in roll.standings.values():
+        if e.now - max(standing.failed_at, standing.probation_ends) > FORGOTTEN * long:
+            standing.points = standing.failures = 0
+    failed = g.failed - e.departed - e.peers.removed(g.failed)
+    for member in sorted(failed):
+        standing = roll.standings.get(member.node)
+        if standing is None or standing.incarnation != member.incarnation or member.node in e.ring.by_node:
+            continue
+        if standing.suspected_at > roll.progress_at:
+            _note_failure(e, member.node, STALL_POINTS, standing.symptom)
+        elif member in g.heard or member in g.rows:
+            _note_failure(e, member.node, 1, Symptom.PATH)
+        elif member in old_members and e.now - standing.joined_at < short:
+            _note_failure(e, member.node, 1, Symptom.CRASHES)
+        else:
+            _note_failure(e, member.node, 0, Symptom.SILENT)
+
+
+def _note_failure(e: EngineState, node: int, points: int, symptom: Symptom) -> None:
+    standings = e.roll.standings
+    standing = standings[node]
+    if standing.is_kept_out and not points:
+        return
+    standing.is_kept_out, standing.symptom, standing.failed_at = True, symptom, e.now
+    standing.failures += 1
+    standing.points += points
+    # If most hosts fail about as often, they are all overloaded, and none of them is to blame.
+    usual = 2 * e.roll.typical({other: each.points for other, each in standings.items()})
+    earned = [
+        span for least, span in zip(POINTS, lengths(e.timing), strict=True) if standing.points - usual >= least
+    ]
+    if earned and points:
+        standing.probation, standing.probation_ends = earned[-1], e.now + earned[-1]
+        e.counters["probations"] += 1
+        details = {"symptom": symptom.name.lower(), "failures": standing.failures}
+        e.log("probation_started", node=node, probation_ms=earned[-1] // 1000, **details)
+
+
+def end(e: EngineState, node: int, why: str) -> None:
+    """End the probation of a node, if it has one."""
+    standing = e.roll.standings[node]
+    if standing.probation:
+        standing.probation, standing.probation_ends = 0, min(standing.probation_ends, e.now)
+        e.log("probation_ended", node=node, why=why)
+
+
+def forgive(e: EngineState, node: int, why: str) -> None:
+    """End the probation of a node, and forget its failures."""
+    if standing := e.roll.standings.get(node):
+        end(e, node, why)
+        standing.points = standing.debt_ends = 0
+
+
+def waiting(e: EngineState) -> set[int]:
+    """Return the nodes that are kept out and were heard recently."""
+    since = e.now - max(2 * e.timing.token, 4 * e.timing.merge)
+    return {node for node, standing in _kept_out(e).items() if standing.heard_at > since}
+
+
+def on_interval(e: EngineState) -> None:
+    """End probations that are over, and start those of silent nodes again."""
+    interval = pace_of(e.timing).interval
+    for node, standing in _kept_out(e).items():
+        grade = e.roll.grades.get(node)
+        silent_for = grade.silence * interval if grade else 0
+        if e.now >= standing.probation_ends:
+            end(e, node, "it is over")
+        elif silent_for >= e.timing.token // 2:
+            standing.probation_ends = e.now + standing.probation
+        is_heard_without_answers = (
+            standing.heard_at > standing.reported_at + e.timing.token and e.now - standing.heard_at > interval
+        )
+        if standing.symptom is Symptom.SILENT and silent_for >= e.timing.token and is_heard_without_answers:
+            standing.symptom = Symptom.DEAF
+
+
+def objections(e: EngineState) -> dict[int, Objection]:
+    """Return the nodes that this member does not admit yet."""
+    return {
+        node: Objection(max(0, standing.probation_ends - e.now), standing.failures, standing.symptom)
+        for node, standing in _kept_out(e).items()
+        if e.now < standing.probation_ends or not _answers_well(e, node)
+    }
+
+
+def keeps_out(e: EngineState, node: int) -> bool:
+    """True if this node must not start or disturb a view change, because a member objects or has yet to say."""
+    if node not in _kept_out(e) or any(member.node == node for member in e.gathering.candidates()):
+        return False
+    members, reports = budget.majority(e), e.roll.reports(budget.fresh_since(e))
+    others = [reports.get(member.node) for member in members - {e.me}]
+    others_object = any(report is None or node in report.objections for report in others)
+    return bool(members) and (node in objections(e) or others_object or budget.is_stalled(e))
+
+
+def needed(e: EngineState) -> set[Member]:
+    """Return the nodes that are kept out and answer, if the members are no majority without them."""
+    answering = _kept_out(e).keys() & e.roll.reports(budget.fresh_since(e)).keys()
+    if not answering or budget.majority(e):
+        return set()
+    return {Member(node, e.roll.standings[node].incarnation) for node in answering}
+
+
+def sick_nodes(e: EngineState) -> list[SickNode]:
+    """Return the rows for the status. A node that is simply down has none."""
+    own, alive = objections(e), waiting(e)
+    found = [(node, each) for node, each in own.items() if each.probation or node in alive]
+    for report in e.roll.reports(budget.fresh_since(e)).values():
+        if e.me.node not in report.members and e.me.node in report.objections and report.is_primary:
+            found.append((e.me.node, report.objections[e.me.node]))
+        elif report.ring_seq == e.ring.id.seq:
+            found += [(node, each) for node, each in report.objections.items() if each.probation or node in alive]
+    longest = dict(sorted(found))
+    return [
+        {"node": node, "symptom": symptom.name.lower(), "failures": failures, "probation_us": probation}
+        for node, (probation, failures, symptom) in longest.items()
+    ]
+
+
+def _kept_out(e: EngineState) -> dict[int, Standing]:
+    roll = e.roll
+    return {node: each for node, each in roll.standings.items() if each.is_kept_out and node in roll.weights}
+
+
+def _answers_well(e: EngineState, node: int) -> bool:
+    attendance = e.roll.attendances.get(node)
+    if attendance is None or e.roll.number - attendance.newest > pace_of(e.timing).allowed:
+        return False
+    return attendance.answers_among(ENTRY_CALLS) >= ENTRY_ANSWERS

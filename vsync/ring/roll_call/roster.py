@@ -1,0 +1,81 @@
+"""Which nodes take part in roll calls, and to which rings the roll call applies."""
+
+from __future__ import annotations
+
+from vsync.ring.engine_state import EngineState, Forming
+from vsync.ring.roll_call import calls, probation
+from vsync.ring.roll_call.state import Standing
+from vsync.types import Member
+from vsync.wire.membership_frames import NodeInfo
+from vsync.wire.versions import ROLL_CALL, ROLL_CALL_ASIDE
+
+__all__ = ["covers", "introduced", "primary_installed", "ring_installed", "said_goodbye"]
+
+
+def covers(e: EngineState, node: int) -> bool:
+    """True if the roll call decides about this node, instead of ``backoff``, ``survey`` and ``lossy_host``."""
+    return node in e.roll.weights and node in e.roll.standings
+
+
+def introduced(e: EngineState, sender: Member, info: NodeInfo) -> None:
+    """An acceptable frame has shown that this member is alive."""
+    if min(info.wire_max, e.info.wire_max) < ROLL_CALL:
+        e.roll.standings.pop(sender.node, None)
+        return
+    standing = _standing(e, sender)
+    standing.heard_at = e.now
+    if standing.is_kept_out and covers(e, sender.node):
+        calls.start(e)
+
+
+def said_goodbye(e: EngineState, sender: Member) -> None:
+    """A node stops as planned. Its goodbye may arrive after the view change that has counted it as failed."""
+    if standing := e.roll.standings.get(sender.node):
+        probation.forgive(e, sender.node, "the node was stopped")
+        standing.is_kept_out, standing.failures = False, 0
+
+
+def ring_installed(e: EngineState, forming: Forming, old_members: frozenset[Member]) -> None:
+    """A ring is installed. The roll call does not apply to it until it is known to be primary."""
+    if e.info.wire_max < ROLL_CALL:
+        return
+    roll = e.roll
+    probation.count_failures(e, old_members)
+    entries = forming.entries.items()
+    taking_part = {node for node, entry in entries if ROLL_CALL_ASIDE in e.decode_payload(entry.payload)[1]}
+    roll.all_take_part = len(taking_part) == len(entries)
+    for node in sorted(taking_part):
+        member = e.ring.by_node[node]
+        standing = _standing(e, member)
+        probation.end(e, node, "the node is a member again")
+        standing.is_kept_out = False
+        if member not in old_members:
+            standing.joined_at = e.now
+    roll.weights = {}
+    roll.progress_at, roll.renewed_at = e.now, e.lease_basis or e.now
+    roll.extended_to = roll.failed = 0
+
+
+def primary_installed(e: EngineState) -> None:
+    """The installed ring is primary. Policies other than ``majority`` let it continue without a majority."""
+    roll, quorum, votes = e.roll, e.config.quorum, e.node_list.votes
+    if not roll.all_take_part or quorum.policy != "majority":
+        return
+    roll.weights = {node: 2 * count for node, count in votes.items()}
+    if quorum.auto_tie_breaker:
+        roll.weights[e.node_list.first_voter] += 1
+    for node in roll.standings.keys() - votes.keys() - e.ring.by_node.keys():
+        del roll.standings[node]
+    calls.watch(e)
+
+
+def _standing(e: EngineState, member: Member) -> Standing:
+    """Return the standing of a node. A new process inherits only the failures and the probation."""
+    roll = e.roll
+    standing = roll.standings.get(member.node) or roll.standings.setdefault(member.node, Standing())
+    if member.incarnation > standing.incarnation:
+        standing.incarnation, standing.report, standing.debt_ends = member.incarnation, None, 0
+        standing.is_kept_out = e.now < standing.probation_ends
+        roll.attendances.pop(member.node, None)
+        roll.grades.pop(member.node, None)
+    return standing

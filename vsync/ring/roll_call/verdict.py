@@ -1,0 +1,95 @@
+"""Name the suspects, given the grades that the nodes give each other.
+
+A bad grade shows a bad *path*, and not which end is at fault. But healthy nodes have good paths to each other. So
+while a majority is healthy, a node that has no good paths to a majority is certainly sick, and no complaint of a
+sick node can make a healthy one look like that. Only a path that is bad by itself is decided by node ids.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Set
+from typing import NamedTuple
+
+from vsync.ring.membership import connectivity
+from vsync.ring.roll_call.state import HISTORY, Pace, RollCall
+from vsync.types import Member
+from vsync.wire.call_frame import Grade, Symptom
+
+__all__ = ["Evidence", "Verdict"]
+
+PERFECT = Grade()
+NOISE = 2  #: a difference in lag below this says nothing
+
+
+class Verdict(NamedTuple):
+    """The nodes that hold up the ring. The others are a majority."""
+
+    suspects: frozenset[int] = frozenset()
+    symptom: Symptom = Symptom.SILENT
+
+
+class Evidence:
+    """The paths between ``nodes``. Only the votes of ``voters`` count. ``grades`` are by caller and called node."""
+
+    def __init__(
+        self,
+        roll: RollCall,
+        pace: Pace,
+        nodes: Set[int],
+        voters: Set[int],
+        grades: Mapping[int, Mapping[int, Grade]],
+    ) -> None:
+        self._roll, self._pace, self._nodes, self._voters = roll, pace, nodes, voters
+        self._paths: dict[tuple[int, int], Grade] = {}
+        for caller in grades.keys() & nodes:
+            for called, grade in grades[caller].items():
+                if called in nodes and called != caller:
+                    worse = Grade(*map(max, grade, self._path(caller, called)))
+                    self._paths[caller, called] = self._paths[called, caller] = worse
+
+    def verdict(self, is_urgent: bool = False) -> Verdict:
+        """Return the suspects. If it ``is_urgent``, the slowest node is one even though it answers in time."""
+        if silent := self.silent():
+            return Verdict(silent, Symptom.SILENT)
+        if unreliable := self._unreliable(is_urgent):
+            return Verdict(unreliable, Symptom.LOSSY)
+        return Verdict(self._ends_of_broken_paths(), Symptom.PATH)
+
+    def silent(self) -> frozenset[int]:
+        """Return the nodes that have no working paths to a majority now."""
+        ends = {node for (node, _), grade in self._paths.items() if grade.silence >= self._pace.allowed}
+        return self._if_dispensable({node for node in ends if self.silence(node) >= self._pace.allowed})
+
+    def silence(self, node: int) -> int:
+        """Return for how many intervals a node has had no working paths to a majority."""
+        return self._roll.typical({voter: self._path(node, voter).silence for voter in self._voters})
+
+    def _lag(self, node: int) -> int:
+        return self._roll.typical({voter: self._path(node, voter).lag for voter in self._voters})
+
+    def _unreliable(self, is_urgent: bool) -> frozenset[int]:
+        """Return the end of the worst path whose other paths are clearly worse than those of the other end."""
+        allowed = self._pace.allowed
+        bad = [(g.silence >= allowed, g.lag, ends) for ends, g in self._paths.items() if g.missed or is_urgent]
+        if not bad:
+            return frozenset()
+        (better_lag, _), (worse_lag, worse) = sorted((self._lag(node), node) for node in max(bad)[2])
+        return self._if_dispensable({worse} if worse_lag >= 2 * better_lag + NOISE else set())
+
+    def _ends_of_broken_paths(self) -> frozenset[int]:
+        """Return the nodes outside the largest group without a broken path. Voters stay rather than newcomers."""
+        lasting = self._pace.lasting
+        broken = {ends for ends, g in self._paths.items() if g.silence >= lasting or 2 * g.missed >= HISTORY}
+        if not broken:
+            return frozenset()
+        members = {Member(node, 0) for node in self._nodes}
+        rows = {a: (0, frozenset(b for b in members if (a.node, b.node) not in broken)) for a in members}
+        voters = connectivity.largest_clique((m for m in members if m.node in self._voters), rows)
+        staying = connectivity.clique(min(voters), members, rows, voters)
+        return self._if_dispensable({member.node for member in members - staying})
+
+    def _if_dispensable(self, suspects: Set[int]) -> frozenset[int]:
+        return frozenset(suspects if self._roll.is_majority(self._voters - suspects) else ())
+
+    def _path(self, a: int, b: int) -> Grade:
+        return self._paths.get((a, b), PERFECT)
