@@ -83,6 +83,11 @@ class NodeList:
         return bool(self.key_store) or any(each and each.timing.keep for each in (self.settings, self.files))
 
     @property
+    def has_answer(self) -> bool:
+        """True if it needs wire version 5 and state record 8, because of the setting ``locks.answer``."""
+        return any(each and each.is_stable for each in (self.settings, self.files))
+
+    @property
     def digest(self) -> bytes:
         """Eight bytes that tell this list from every other."""
         return hashlib.blake2b(_pack(self), digest_size=8).digest()

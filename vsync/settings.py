@@ -1,4 +1,4 @@
-"""The settings that all nodes of a cluster need alike: its timers, and which part of it may act.
+"""The settings that all nodes of a cluster need alike: its timers, its quorum, and when grants are answered.
 
 Each node has them in its configuration file. When all nodes have come together, the cluster agrees on them and
 stores them with its node list. From then on they count, whatever a single file says. ``vsync config set`` changes
@@ -8,18 +8,31 @@ them, and so does the same change in the files of all nodes (``vsync.quorum.coun
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import astuple, dataclass, fields, replace
+from dataclasses import astuple, dataclass, field, fields, replace
 from typing import Any
 
 import msgpack
 
 from vsync.timing import Timing, limits_ms
 
-__all__ = ["FILE_KEEP", "FILE_SETTINGS", "INIT_SETTINGS", "POLICIES", "QuorumConfig", "Settings"]
+__all__ = [
+    "ANSWER",
+    "ANSWERS",
+    "FILE_ANSWER",
+    "FILE_KEEP",
+    "FILE_SETTINGS",
+    "INIT_SETTINGS",
+    "POLICIES",
+    "QuorumConfig",
+    "Settings",
+]
 
 POLICIES = ("majority", "last_man_standing", "two_node", "none", "manual")
 FILE_SETTINGS = 0x103  #: the key of a member's report among its announcements; tags of services are below 0x100
 FILE_KEEP = 0x303  #: the key of the keep time in its file. Every member with wire version 4 reports it
+FILE_ANSWER = 0x603  #: the key of ``locks.answer`` in its file. Every member with wire version 5 reports it
+ANSWER = "locks.answer"
+ANSWERS = ("delivery", "stable")
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,21 +58,32 @@ class QuorumConfig:
             raise ValueError("auto_tie_breaker and wait_for_all have no meaning with policy manual")
 
 
-_TIMERS = tuple(field.name for field in fields(Timing))
-_RULES = tuple(field.name for field in fields(QuorumConfig))
+_TIMERS = tuple(each.name for each in fields(Timing))
+_RULES = tuple(each.name for each in fields(QuorumConfig))
 
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """What must be alike. Each field is a table of the configuration file."""
+    """What must be alike. The configuration file has it in ``[timing]``, ``[quorum]`` and ``[locks]``."""
 
     timing: Timing
     quorum: QuorumConfig
+    #: Of lockspaces that name none. Flight recordings have digests of ``repr``.
+    answer: str = field(default="delivery", repr=False)
+
+    def __post_init__(self) -> None:
+        if self.answer not in ANSWERS:
+            raise ValueError(f"{ANSWER} must be {' or '.join(ANSWERS)}, not {self.answer!r}")
+
+    @property
+    def is_stable(self) -> bool:
+        """True if the answer is ``stable``. Nodes before wire version 5 cannot read such settings."""
+        return self.answer == "stable"
 
     def by_key(self) -> dict[str, Any]:
         """Return the values as in the configuration file: ``{"timing.lease_ms": 2000, …}``."""
         timers = {f"timing.{name}_ms": _milliseconds(getattr(self.timing, name)) for name in _TIMERS}
-        return timers | {f"quorum.{name}": getattr(self.quorum, name) for name in _RULES}
+        return timers | {f"quorum.{name}": getattr(self.quorum, name) for name in _RULES} | {ANSWER: self.answer}
 
     def changed(self, values: Mapping[str, Any]) -> Settings:
         """Return the settings with other values, by key. Raises ``ValueError``, which tells people why not."""
@@ -75,7 +99,8 @@ class Settings:
                 raise ValueError(f"{key} must be between {low} and {high}, not {value!r}")
         known.update({key: value.lower() if isinstance(value, str) else value for key, value in values.items()})
         timers = {name: round(known[f"timing.{name}_ms"] * 1000) for name in _TIMERS}
-        return Settings(Timing(**timers), QuorumConfig(**{name: known[f"quorum.{name}"] for name in _RULES}))
+        rules = {name: known[f"quorum.{name}"] for name in _RULES}
+        return Settings(Timing(**timers), QuorumConfig(**rules), known[ANSWER])
 
     def differences(self, other: Settings) -> dict[str, tuple[Any, Any]]:
         """Return the keys whose values differ: the value here, and there."""
@@ -84,18 +109,19 @@ class Settings:
 
     @property
     def row(self) -> tuple[Any, ...]:
-        """The settings as they are sent and stored. Without a keep time they have the form of wire version 2."""
-        return astuple(self.timing)[: None if self.timing.keep else -1], astuple(self.quorum)
+        """The settings as they are sent and stored. The keep time and the answer appear only if they are set."""
+        row = astuple(self.timing)[: None if self.timing.keep else -1], astuple(self.quorum)
+        return (*row, self.answer) if self.is_stable else row
 
     @classmethod
     def of_row(cls, row: Any) -> Settings:
         """Reverse ``row``. Raises an exception for anything else."""
-        timing, quorum = row
+        timing, quorum, *answer = row
         if not all(type(us) is int for us in timing) or len(timing) not in (len(_TIMERS) - 1, len(_TIMERS)):
             raise ValueError(f"{timing!r} are no timers")
         if [type(value) for value in quorum] != [str, bool, bool, bool]:
             raise ValueError(f"{quorum!r} are no rules of a quorum")
-        return cls(Timing(*timing), QuorumConfig(*quorum))
+        return cls(Timing(*timing), QuorumConfig(*quorum), *answer)
 
     def encode(self) -> bytes:
         """Return small bytes for the commit token."""
@@ -108,7 +134,11 @@ class Settings:
 
     def reports(self) -> dict[int, bytes]:
         """Return the announcements of a member whose file has these settings."""
-        return {FILE_SETTINGS: self.with_keep(0).encode(), FILE_KEEP: self.timing.keep.to_bytes(4, "big")}
+        return {
+            FILE_SETTINGS: replace(self.with_keep(0), answer="delivery").encode(),
+            FILE_KEEP: self.timing.keep.to_bytes(4, "big"),
+            FILE_ANSWER: bytes([self.is_stable]),
+        }
 
     @classmethod
     def decode(cls, data: bytes) -> Settings | None:
@@ -130,4 +160,4 @@ def _kind(key: str, value: Any) -> tuple[tuple[type, ...], str]:
 
 
 #: What ``vsync init`` gives a new cluster. Test rigs, benchmarks and the demo use them too.
-INIT_SETTINGS = Settings(Timing(keep=10_000_000), QuorumConfig())
+INIT_SETTINGS = Settings(Timing(keep=10_000_000), QuorumConfig(), "stable")

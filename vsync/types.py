@@ -10,7 +10,7 @@ agreed order of their ring and are equal at every member.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 from vsync.node_list import NodeList, Peer
@@ -78,11 +78,16 @@ class ClusterConfig:
     former_keep: int = 0  #: µs: the longest keep time that a lock from before this start may have
     #: ``peers`` is from the key store, so it changes without an edit of ``sections``
     stored_peers: bool = field(default=False, repr=False)
+    answer: str = field(default="delivery", repr=False)  #: the setting ``locks.answer``
 
     @property
     def settings(self) -> Settings:
         """What must be alike at all nodes."""
-        return Settings(self.timing, self.quorum)
+        return Settings(self.timing, self.quorum, self.answer)
+
+    def with_settings(self, settings: Settings) -> ClusterConfig:
+        """Return the configuration with other ``settings``."""
+        return replace(self, timing=settings.timing, quorum=settings.quorum, answer=settings.answer)
 
     def peer(self, node: int) -> Peer | None:
         """Return the configured peer with this node id, or ``None``."""

@@ -17,6 +17,9 @@ data:
     [timing]
     keep_ms = 10000
 
+    [locks]
+    answer = "stable"
+
     # For programs in other pods.
     [remote]
     listen = "0.0.0.0:7412"

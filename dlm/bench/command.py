@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from dlm.bench import overview
+from dlm.bench.answers import ANSWER, answers
 from dlm.bench.busy import busy_threads
 from dlm.bench.contention import CONTENDED, RIVALS, contention
 from dlm.bench.failover import outages
@@ -39,6 +40,7 @@ PAIRS = ("lock-private", "lock-cached", "lock-shared", "lock-multi")  #: rows wi
 OTHERS = (
     (contention, (CONTENDED,)),
     (waits, (BYSTANDER,)),
+    (answers, (ANSWER,)),
     (pingpong, ("bast-pingpong",)),
     (busy_threads, ("busy-thread",)),
     (matrix, ("matrix",)),

@@ -1,6 +1,6 @@
 """``python -m dlm.bench.failover``: how long clients wait for locks when a node fails, leaves or joins.
 
-Three ``vsyncd`` on the loopback with their default configuration. Each round hurts another node. Every time is from
+Three ``vsyncd`` on the loopback with ``answer = "delivery"``. Each round hurts another node. Every time is from
 before the signal is sent until a program has the reply, on the clock that all processes of the host share:
 
 - *kill -9 of the holder's daemon*: until the client that waits at a survivor is granted. The floor is the lease:
@@ -47,7 +47,6 @@ LEASE_MS = Timing().lease / 1000
 WATCHED_S = 2.5  #: how long pauses are measured after a failure
 ROUNDS = 3  #: of ``dlm bench``, at most: each node is hurt once, and a round takes ten seconds
 HOPS = 400
-STABLE = '\n[dlm.lockspace.default]\nanswer = "stable"\n'
 LEASE, HOP, CALM = "the lease", "bare hop", "calm"  #: floors; only ``dlm bench`` measures the hop
 
 
@@ -92,7 +91,7 @@ class Failover:
 
     def default(self, rounds: int) -> None:
         """Measure everything but ``answer = "stable"``. Raises ``VsyncError``."""
-        with LocalCluster(settings=self._settings) as cluster:
+        with LocalCluster(settings=self._settings, answer="delivery") as cluster:
             for victim in victims(cluster, rounds, self._tell):
                 self._kill_and_join(cluster, victim)
                 self._leave(cluster, victim)
@@ -149,10 +148,7 @@ class Failover:
 
     def stable(self, rounds: int) -> None:
         """Measure ``answer = "stable"``. Raises ``VsyncError``."""
-        cluster = LocalCluster(settings=self._settings)
-        for node in cluster.nodes:
-            node.config.write_text(node.config.read_text() + STABLE)
-        with cluster:
+        with LocalCluster(settings=self._settings) as cluster:
             for victim in victims(cluster, rounds, lambda text: self._tell(f'answer = "stable", {text}')):
                 self._kill_stable(cluster, victim)
 

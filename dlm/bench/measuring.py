@@ -13,6 +13,7 @@ from vsync.bench.report.options import Options, Tell
 from vsync.bench.report.rounds import Measure, contest
 from vsync.bench.report.rows import Row, Sample, rows_of
 from vsync.bench.worker_processes import cpu_s
+from vsync.settings import INIT_SETTINGS
 from vsync.testing.local_cluster import LocalCluster, LocalNode
 
 __all__ = ["Bench", "Daemons"]
@@ -45,9 +46,9 @@ class Bench:
         """Report progress."""
         self.report(f"{self.transport}: {text}")
 
-    def cluster(self, stack: ExitStack, nodes: int = 3) -> Daemons:
+    def cluster(self, stack: ExitStack, nodes: int = 3, answer: str = INIT_SETTINGS.answer) -> Daemons:
         """Start a cluster and connect to each node; ``stack`` ends both."""
-        cluster = stack.enter_context(LocalCluster(nodes, settings={"transport": self.transport}))
+        cluster = stack.enter_context(LocalCluster(nodes, settings={"transport": self.transport}, answer=answer))
         return Daemons(cluster.nodes, [stack.enter_context(dlm.connect(node.url)) for node in cluster.nodes])
 
     def contest(

@@ -29,6 +29,7 @@ from dlm.node.locks.purges import Purges
 from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.lockspaces.access import LockspaceAccess
+from dlm.node.lockspaces.default_answer import DefaultAnswer
 from dlm.node.notices import notices
 from dlm.node.operators.breaks import Breaks
 from dlm.node.operators.drain import Drain
@@ -123,6 +124,7 @@ class LockNode:
         self.kept = KeptLocks(self.replica, self.sessions, self.operations, self.taken, self.cached.uses)
         self.graceful_stop = GracefulStop(self.replica, self.sessions, self.replies)
         self.parked = ParkedLocks(self.replica)
+        self.default_answer = DefaultAnswer(self.replica, self.configured)
         self.lockspaces = LockspaceAccess(
             self.replica, self.sessions, self.replies, self.operations, self.cached, self.taken, self.jobs,
             self.configured,
@@ -301,6 +303,7 @@ class LockNode:
         replica.entered(view, decision, said)
         leads = me == min(decision.full or said)
         self.lockspaces.entered(view)
+        self.default_answer.entered(view)
         self.recovery.entered(leads)
         self.fencing.entered(decision, {node: summary.agents for node, (_, summary) in said.items()})
         if leads and decision.full and said.keys() - decision.full and not replica.former_holders.waits:

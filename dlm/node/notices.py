@@ -95,7 +95,9 @@ def _other_options(service: LockNode) -> Iterator[Problem]:
         space = service.table.spaces.get(name)
         if space is None:
             continue
-        rows = list(_differences(service.configured.options(name), space.options))
+        # Without an answer in the file, a cluster with ``stable`` leaves the choice to each lockspace.
+        usual = ANSWERS[space.options.stable and service.host.config.settings.is_stable]
+        rows = list(_differences(service.configured.options(name, usual), space.options))
         if rows:
             file, force = (", ".join(f"{row[0]} = {row[at]}" for row in rows) for at in (1, 2))
             command = "dlm space set " + shell_words(name, " ".join(row[3] for row in rows))

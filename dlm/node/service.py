@@ -106,7 +106,7 @@ class DlmService(LockNode, Service):
             waiting=replica.now < replica.lease.grace_until,
             members=forecast.present(),
             replayable_from=forecast.replayable_from if forecast.complete else NOTHING,
-            options=self.configured.options("default"),
+            options=self.default_answer.options,
             split=not self.host.config.quorum.excludes,
             nodes=tuple(peer.node for peer in self.host.config.peers),
             agents=tuple(sorted(self.agents)),

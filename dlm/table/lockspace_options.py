@@ -3,7 +3,8 @@
 They are part of the replicated registry (``dlm.table.lockspaces``), so that all members defer the same answers.
 They are given when a lockspace is created, or changed by an ordered message. The defaults come from
 ``[dlm.lockspace.NAME]`` in the configuration: of the node that creates the lockspace, and for ``default`` of the
-lowest member when a table begins empty (docs/lockspaces.md).
+lowest member when a table begins empty. If the file names no answer, the cluster's setting ``locks.answer`` counts
+(docs/lockspaces.md).
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from typing import Any, NamedTuple
 
 from dlm.arguments import MAX_DELAY_MS, MAX_SPACE_NAME, MAX_VALUE_LIMIT, PERMISSIONS, VALUE_LIMIT, BadArgument
 from vsync.config.table import Section
+from vsync.settings import ANSWERS
 from vsync.types import ClusterConfig
 
 __all__ = [
@@ -22,7 +24,6 @@ __all__ = [
 ]  # fmt: skip
 
 FENCING, RECOVERY, DELAY = 1, 2, 4  #: what a failure can need, as bits
-ANSWERS = ("delivery", "stable")
 SECTION = "dlm"  #: of the configuration
 
 Changes = tuple[bool | None, int | None, bool | None, bool | None]  #: of ``Options``; ``None``: no change
@@ -51,8 +52,7 @@ class Options(NamedTuple):
 
     @property
     def keeps(self) -> bool:
-        """True if locks may be kept. ``fencing`` and ``recovery`` promise that a failed node's holders have ended.
-        """
+        """True if locks may be kept. ``fencing`` and ``recovery`` promise that failed holders have ended."""
         return not (self.fencing or self.recovery)
 
     def changed(self, changes: Iterable[Any]) -> Options:
@@ -111,6 +111,7 @@ class Configured:
         section = Section("", SECTION, config.sections.get(SECTION, {}))
         self._by_name: dict[str, Options] = {}
         self.owners: dict[str, Ownership] = {}  #: of the lockspaces for which the file names one
+        self.with_answer: set[str] = set()  #: the lockspaces for which the file names an answer
         spaces = section.table("lockspace")
         for name, table in spaces.named():
             if not 1 <= len(name.encode()) <= MAX_SPACE_NAME or "\0" in name:
@@ -118,6 +119,8 @@ class Configured:
             if owner := _read_owner(name, table):
                 self.owners[name] = owner
             self._by_name[name] = _read(table)
+            if "answer" in table.values:
+                self.with_answer.add(name)
         section.know("fencing")  # dlm.node.failures.node_fencing reads it
         section.end()
 
@@ -126,9 +129,10 @@ class Configured:
         """The lockspaces whose options come from the file: ``default``, and those that it names."""
         return sorted({"default", *self._by_name})
 
-    def options(self, space: str) -> Options:
-        """Return the defaults of a lockspace."""
-        return self._by_name.get(space, PLAIN)
+    def options(self, space: str, answer: str = "delivery") -> Options:
+        """Return the defaults of a lockspace. ``answer`` is the cluster's setting."""
+        options = self._by_name.get(space, PLAIN)
+        return options if space in self.with_answer else options._replace(stable=answer == "stable")
 
 
 def _read_owner(name: str, table: Section) -> Ownership | None:

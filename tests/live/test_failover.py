@@ -25,21 +25,18 @@ pytestmark = [pytest.mark.live, pytest.mark.long]
 
 LEASE = Timing().lease
 SOON = LEASE // 4  #: nobody has waited for a lease, nor for a lost token
-STABLE = '\n[dlm.lockspace.default]\nanswer = "stable"\n'
 
 
 @pytest.fixture
 def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster() as cluster:
+    """The settings of a cluster that has not opted in to stable answers."""
+    with LocalCluster(answer="delivery") as cluster:
         yield cluster
 
 
 @pytest.fixture
 def stable() -> Iterator[LocalCluster]:
-    cluster = LocalCluster()
-    for node in cluster.nodes:
-        node.config.write_text(node.config.read_text() + STABLE)
-    with cluster:
+    with LocalCluster() as cluster:
         yield cluster
 
 

@@ -36,9 +36,9 @@ def test_all_is_in_order_after(arena: Arena, fault: str) -> None:
 @needs_network
 @pytest.mark.alone  # beside other tests five nodes miss these timers, and lose the token without a fault
 @pytest.mark.parametrize("keep", KEEP_TIMES)
-def test_faults_at_random_with_stable_answers(tmp_path: Path, keep: int) -> None:
+def test_faults_at_random_with_answers_at_delivery(tmp_path: Path, keep: int) -> None:
     """Five nodes; short timers, so that there is more trouble in less time."""
-    with Storm(Plan(seed=23, nodes=5, fast=True, stable=True, keep_leases=keep), short(tmp_path)) as storm:
+    with Storm(Plan(seed=23, nodes=5, fast=True, stable=False, keep_leases=keep), short(tmp_path)) as storm:
         storm.blow(effort(35, 60))
         verdict = storm.finish()
     assert verdict.good, f"{verdict.report()}\nevidence: {tmp_path}"

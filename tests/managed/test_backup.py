@@ -197,3 +197,15 @@ def test_backup_finds_the_socket_in_the_configuration_of_its_directory(hosts):
     for words in ["start"], ["backup", "saved"]:
         subprocess.run([*VSYNC, *words, "--dir", "a"], cwd=hosts.folder, env=hosts.env, check=True)
     assert [node.name for node in read_backup(hosts.folder / "saved").nodes] == ["a"]
+
+
+@pytest.mark.parametrize("answer", ["stable", "delivery"])
+def test_the_answer_of_a_cluster_survives_a_restore_and_a_join(hosts, answer):
+    hosts.init()
+    hosts("a", "config", "set", "timing.keep_ms=0", *["locks.answer=delivery"] * (answer == "delivery"))
+    hosts("a", "backup", "saved")
+    assert f"BACKUP {2 if answer == 'stable' else 1}-" in (hosts.folder / "saved").read_text()
+    lose_disk(hosts, "a")
+    hosts("b", "join", restore(hosts, "a")["invitations"][0]["text"])
+    with dlm.connect(hosts.url("b"), space="later") as locks:
+        assert {space.name: space.answer for space in locks.spaces()} == {"default": answer, "later": answer}

@@ -26,6 +26,7 @@ from vsync.errors import ConfigError
 from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
 from vsync.keystore.folder import Folder, StoredNode
 from vsync.node_list import MAX_BYTES, MAX_NODE, MAX_VOTES, NodeList, parse_address
+from vsync.settings import ANSWERS
 from vsync.settings import Settings as SharedSettings
 from vsync.status.lifecycle import Command, HostState, Names, refusal
 from vsync.timing import Timing, limits_ms
@@ -183,13 +184,17 @@ def _settings(
     timing, quorum = _timing(root.table("timing"), usual.timing), _quorum(root.table("quorum"), usual.quorum)
     if stored is not None and quorum.policy in ("two_node", "none"):
         root.table("quorum").fail("policy", "two parts of a managed cluster could change its keys; write majority")
+    locks = root.table("locks")
+    answer = locks.choice("answer", ANSWERS, usual.answer)
+    locks.end()
     groups = read_groups(root.table("group"))
     client_port = default_client_port((listen or me.addresses)[0], peers, transport.kind) if joined else ""
     remote = read_remote(root.table("remote"), client_port)
     sections = _sections(root) | ({"group": groups} if groups else {}) | ({"remote": remote} if remote else {})
     root.end()
     config = ClusterConfig(name, me.node, peers, timing, history=daemon.history, quorum=quorum, sections=sections)
-    config, transport = replace(config, stored_peers=joined is not None), replace(transport, listen=listen)
+    config = replace(config, stored_peers=joined is not None, answer=answer)
+    transport = replace(transport, listen=listen)
     try:
         check_addresses(config, transport)
     except ConfigError as e:

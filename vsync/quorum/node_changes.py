@@ -46,6 +46,7 @@ from vsync.node_list import (
     Peer,
     parse_address,
 )
+from vsync.settings import ANSWER
 
 __all__ = ["KINDS", "MOVES_ASIDE", "RULES", "Change", "Situation", "changed", "overlap"]
 
@@ -133,6 +134,7 @@ class Situation:
     lone: bool = False
     manual_files: bool = False  #: the files of all members say ``manual``
     all_apply_moves: bool = True  #: no member runs a release that ignores a ``move``
+    all_know_answer: bool = True  #: no member runs a release that refuses the setting ``locks.answer``
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,6 +201,12 @@ def _all_can_read(c: _Case) -> bool:
     return c.node_list.has_new_format or not c.after.has_new_format or complete
 
 
+def _all_can_read_answer(c: _Case) -> bool:
+    """An absent node may be too old for a list with ``locks.answer``."""
+    complete = set(c.node_list.nodes) <= set(c.situation.present)
+    return c.node_list.has_answer or not c.after.has_answer or complete
+
+
 #: For which kinds of change, what must hold, and the refusal if it does not. The first refusal is given.
 RULES: tuple[tuple[tuple[str, ...], Callable[[_Case], object], str], ...] = (
     (("add",), lambda c: c.old is None,
@@ -240,6 +248,10 @@ RULES: tuple[tuple[tuple[str, ...], Callable[[_Case], object], str], ...] = (
      "a cluster is adopted only while all nodes are members: vsync status shows who is absent"),
     (("configure",), _all_can_read,
      "timing.keep_ms begins only while all nodes are members: vsync status shows who is absent"),
+    (("configure",), lambda c: ANSWER not in c.change.settings or c.situation.all_know_answer,
+     "a member runs a release without locks.answer: upgrade all nodes first"),
+    (("configure",), _all_can_read_answer,
+     "locks.answer becomes stable only while all nodes are members: vsync status shows who is absent"),
     (("configure",), _keeps_policy,
      "the [quorum] settings change only while all nodes are members: vsync status shows who is absent"),
     (("remove",), lambda c: len(c.node_list.peers) > 1,

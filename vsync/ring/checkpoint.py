@@ -46,7 +46,8 @@ _ADDED: dict[type, dict[str, Any]] = {
     node_list.NodeList: {"word": None, "key_store": b""},
     peers.Peers: {"is_replaced": False, "is_silent": False},
     timing.Timing: {"keep": 0},
-    types.ClusterConfig: {"former_keep": 0, "stored_peers": False},
+    types.ClusterConfig: {"former_keep": 0, "stored_peers": False, "answer": "delivery"},
+    settings.Settings: {"answer": "delivery"},
 }  # fmt: skip
 #: By class: attributes that the recordings of the last release have, and that no longer exist.
 _REMOVED: dict[type, set[str]] = {Engine: {"counts_passed_aru", "timers_adapt"}, engine_state.Gathering: {"former"}}
@@ -78,7 +79,7 @@ def restore(state: dict[str, Any], config: types.ClusterConfig, payload: Any, de
         raise ValueError(f"a checkpoint has another engine: it differs in {', '.join(sorted(other))}")
     vars(engine).update(state)
     settings = engine.node_list.settings or config.settings
-    engine.config = replace(config, peers=engine.peers.known, timing=settings.timing, quorum=settings.quorum)
+    engine.config = replace(config, peers=engine.peers.known).with_settings(settings)
     engine.timing = settings.timing
     engine.compose_payload, engine.decode_payload = payload, decode_payload
     return engine

@@ -24,7 +24,7 @@ from vsync.status.problem import Problem
 from vsync.types import NO_RING, ClusterConfig, Member, RingId
 from vsync.wire.frames import FrameType, Packet, cluster_tag, encode_header
 from vsync.wire.membership_frames import CommitEntry, NodeInfo, Row
-from vsync.wire.versions import KEPT_LOCKS, LEAST_VERSION, SPOKEN_VERSION
+from vsync.wire.versions import KEPT_LOCKS, LEAST_VERSION, ROLL_CALL, SPOKEN_VERSION
 
 __all__ = ["DELIVERIES", "ComposePayload", "DecodePayload", "EngineState", "Forming", "Gathering"]
 
@@ -185,16 +185,15 @@ class EngineState:
         """Go by the settings that the cluster has agreed on, if they are known, and not by this node's file."""
         settings = self.node_list.settings
         if settings is not None and settings != self.config.settings:
-            self.config = replace(self.config, timing=settings.timing, quorum=settings.quorum)
+            self.config = self.config.with_settings(settings)
             self.timing = settings.timing
 
     def introduce(self) -> None:
         """Tell other nodes in JOIN and MERGE_DETECT which node list this node has."""
         known = self.node_list
-        least = KEPT_LOCKS if known.has_new_format else 0
+        least = ROLL_CALL if known.has_answer else KEPT_LOCKS if known.has_new_format else 0
         self.info = replace(
             self.info,
-            # This changes it only in a replayed or simulated node of 0.2.0, which begins with a lower one.
             wire_min=max(self.info.wire_min, least),
             last_primary=self.record.last_primary,
             node_list=max(known.version, self.peers.added_again_in(self.record)),

@@ -15,8 +15,8 @@ from vsync.wire.frames import MAX_RING_SEQ, pack
 
 __all__ = ["PendingView", "StateRecord", "stored_lease"]
 
-VERSION = 7  #: node lists may have a keep time or a key store. Other records are written as 6
-READABLE = (5, 6, VERSION)  #: in 5, node lists have no settings
+VERSION = 8  #: the newest; a record is written in the oldest version that can hold its node lists
+READABLE = (5, 6, 7, VERSION)  #: in 5, node lists have no settings
 _PLACE = either(int, None)  #: of a node list
 _VIEW = (PAIR, COUNT, [PAIR], bool, _PLACE)
 _RECORD = (int, range(MAX_RING_SEQ), [_VIEW], PAIR, COUNT, [(PAIR, [PAIR])], _PLACE, [bytes], bool)
@@ -81,7 +81,9 @@ class StateRecord:
         places = [None if node_list is None else node_lists.index(node_list.packed) for node_list in named]
         views = [(*view[:4], place) for view, place in zip(self.pending_views, places[1:], strict=True)]
         known = self.last_primary, self.cluster_id, self.voter_sets, places[0], node_lists, self.new_list
-        return pack((VERSION if self.has_new_format else VERSION - 1, self.ring_seq, views, *known))
+        has_answer = any(each and each.has_answer for each in named)
+        version = VERSION if has_answer else 7 if self.has_new_format else 6
+        return pack((version, self.ring_seq, views, *known))
 
     @classmethod
     def decode(cls, stored: bytes) -> StateRecord:

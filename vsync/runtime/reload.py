@@ -26,6 +26,7 @@ _REMEDIES = {
     "cluster.transport": _ALL_AT_ONCE,
     "nodes": "vsync nodes says which nodes are in force, and changes them",
     "timing.": _SHARED,
+    "locks.": _SHARED,
     "quorum.": _SHARED,
 }
 

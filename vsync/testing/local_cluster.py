@@ -98,6 +98,7 @@ class LocalCluster:
     it. ``timing`` are keys of the configuration's ``[timing]`` table, in milliseconds; ``settings`` more keys
     of its ``[cluster]`` table, with texts for values. The nodes share a cluster key made for them, unless ``key``
     is false, and have ``links`` addresses each: 127.0.0.1, 127.0.0.2, …. ``ports`` are free ones by default.
+    ``answer`` is the setting ``locks.answer``.
 
     The settings are those of ``vsync init``. With another lease the keep time is scaled, unless it is given too.
     The first start of each node declares the cluster new, so the first locks do not wait for the keep time.
@@ -114,8 +115,10 @@ class LocalCluster:
         key: bool = True,
         links: int = 1,
         ports: Sequence[int] = (),
+        answer: str = INIT_SETTINGS.answer,
     ) -> None:
         self.name = name
+        self._answer = answer
         self.settings = dict(settings or {})
         ports = ports or free_ports(nodes)
         self._own_folder = folder is None
@@ -288,6 +291,8 @@ class LocalCluster:
         for node in self.nodes:
             addresses = f"addresses = {json.dumps(node.addresses)}"
             lines += ["[[nodes]]", f"id = {node.id}", f'name = "{node.name}"', addresses, ""]
+        if self._answer != "delivery":
+            lines += ["[locks]", f'answer = "{self._answer}"', ""]
         if self._timing:
             lines += ["[timing]", *(f"{key} = {value:g}" for key, value in sorted(self._timing.items())), ""]
         state, sock = self.folder / own.name, own.socket

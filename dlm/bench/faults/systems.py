@@ -40,17 +40,14 @@ class System(Protocol):
 
 
 class Ours(Opened):
-    """Daemons whose default lockspace has this ``answer``."""
+    """Daemons with the settings of ``vsync init``, and this ``answer``."""
 
     def __init__(self, transport: str, answer: str) -> None:
         self._transport = transport
         self._answer = answer
 
     def _open(self, stack: contextlib.ExitStack) -> None:
-        self._cluster = LocalCluster(len(NODES), settings={"transport": self._transport})
-        lockspace = f'\n[dlm.lockspace.default]\nanswer = "{self._answer}"\n'
-        for node in self._cluster.nodes:
-            node.config.write_text(node.config.read_text() + lockspace)
+        self._cluster = LocalCluster(len(NODES), settings={"transport": self._transport}, answer=self._answer)
         stack.enter_context(self._cluster)
 
     def target(self, node: int) -> Target:

@@ -140,7 +140,8 @@ class LockspaceAccess:
             self._refuse(session, rid, "no_quorum", name)
             return
         who = self._sessions[session].who
-        body = creation(self._configured, name) or (how, who.uid, who.gid, *made)
+        body = creation(self._configured, name, self._replica.host.config.answer)
+        body = body or (how, who.uid, who.gid, *made)
         self._start(Pending(session, rid, name, Kind.SPACE_CREATE, body, again=how != EXCLUSIVE))
 
     def close(self, session: int, rid: int, name: str) -> None:
@@ -385,7 +386,7 @@ class LockspaceAccess:
 
     def _create_configured(self, name: str) -> None:
         """Create a lockspace that is missing, if the file names its owner."""
-        made = creation(self._configured, name)
+        made = creation(self._configured, name, self._replica.host.config.answer)
         if made is not None and self._replica.table.spaces.get(name) is None:
             self._replica.send(Kind.SPACE_CREATE, bodies.SpaceCreate(name, 0, 0, *made))
 

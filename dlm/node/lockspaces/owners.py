@@ -19,10 +19,10 @@ from vsync.status.problem import Problem
 __all__ = ["creation", "other_owners", "without_room"]
 
 
-def creation(configured: Configured, name: str) -> tuple[Any, ...] | None:
+def creation(configured: Configured, name: str, answer: str) -> tuple[Any, ...] | None:
     """Return the end of the message that creates a lockspace as the file says; ``None`` if that names no owner."""
     owner = configured.owners.get(name)
-    return None if owner is None else (CREATE, *owner, configured.options(name))
+    return None if owner is None else (CREATE, *owner, configured.options(name, answer))
 
 
 def other_owners(configured: Configured, spaces: Spaces) -> Iterator[Problem]:

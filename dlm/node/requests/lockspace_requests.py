@@ -29,7 +29,7 @@ NO_OPTIONS = LIKE_ALL + "has no options: choose another name"
 def _create(service: LockNode, session: int, rid: int, args: Args) -> None:
     """A new lockspace; without ``exclusive`` an existing one will do, as it is."""
     name, how = arguments.space(args), EXCLUSIVE if args.get("exclusive") else CREATE
-    wanted = service.configured.options(name).changed(options.given(args))
+    wanted = service.configured.options(name, service.host.config.answer).changed(options.given(args))
     if name == EVERYWHERE and wanted.needs:
         raise arguments.BadArgument(NO_OPTIONS)
     made = arguments.permissions(args), arguments.value_limit(args), wanted

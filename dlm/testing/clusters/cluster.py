@@ -26,6 +26,7 @@ __all__ = ["LOG_LINES", "NO_TIMING", "Cluster"]
 MAX_NODES = 16
 LOG_LINES = 10  #: of each node in a report
 NO_TIMING = {"keep_ms": 0}  #: so that the files have no [timing] before ``config`` is added
+NO_ANSWER = "delivery"  #: the same for [locks]
 WAIT_S = 30.0
 SETTLE_S = 90.0  #: by the cluster's clock, and some leases more
 STEP_S = 0.05
@@ -345,10 +346,15 @@ class Cluster(ABC):
 
 
 def _with_init_settings(config: str) -> str:
-    """Return the TOML with the keep time of ``vsync init``, unless it has one of its own."""
+    """Return the TOML with those settings of ``vsync init`` that it does not have itself."""
+    config = _with_default(config, "timing", "keep_ms", str(INIT_SETTINGS.timing.keep // 1000))
+    return _with_default(config, "locks", "answer", f'"{INIT_SETTINGS.answer}"')
+
+
+def _with_default(config: str, table: str, key: str, value: str) -> str:
     with contextlib.suppress(tomllib.TOMLDecodeError, KeyError, TypeError):  # errors are reported when it is loaded
-        if "keep_ms" in tomllib.loads(config)["timing"]:
+        if key in tomllib.loads(config)[table]:
             return config
-    keep = f"keep_ms = {INIT_SETTINGS.timing.keep // 1000}"
-    merged, found = re.subn(r"""(?m)^\s*\[\s*["']?timing["']?\s*\].*""", rf"\g<0>\n{keep}", config, count=1)
-    return merged if found else f"{config}\n[timing]\n{keep}"
+    line = f"{key} = {value}"
+    merged, found = re.subn(rf"""(?m)^\s*\[\s*["']?{table}["']?\s*\].*""", rf"\g<0>\n{line}", config, count=1)
+    return merged if found else f"{config}\n[{table}]\n{line}"

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from dlm.testing.clusters.cluster import LOG_LINES, NO_TIMING, Cluster
+from dlm.testing.clusters.cluster import LOG_LINES, NO_ANSWER, NO_TIMING, Cluster
 from vsync.helpers.clock import boot_us
 from vsync.ipc import socket_channel
 from vsync.runtime.leases import STEP_US
@@ -28,7 +28,7 @@ class DaemonCluster(Cluster):
         return time.monotonic() - self._began
 
     def _files(self, folder: Path) -> LocalCluster:
-        return _Cuttable(len(self.nodes), folder=folder, name="test", timing=NO_TIMING)
+        return _Cuttable(len(self.nodes), folder=folder, name="test", timing=NO_TIMING, answer=NO_ANSWER)
 
     def _start(self, stack: contextlib.ExitStack) -> None:
         self._began = time.monotonic()

@@ -17,7 +17,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from dlm.testing.clusters.cluster import LOG_LINES, NO_TIMING, STEP_S, Cluster
+from dlm.testing.clusters.cluster import LOG_LINES, NO_ANSWER, NO_TIMING, STEP_S, Cluster
 from dlm.testing.clusters.served_node import ServedNode
 from vsync.config.plugins import load_services
 from vsync.core.core import Core
@@ -65,7 +65,9 @@ class MemoryCluster(Cluster):
 
     def _files(self, folder: Path) -> LocalCluster:
         ports = range(1, len(self.nodes) + 1)  # never opened
-        return LocalCluster(len(self.nodes), folder=folder, name="test", timing=NO_TIMING, ports=ports)
+        return LocalCluster(
+            len(self.nodes), folder=folder, name="test", timing=NO_TIMING, answer=NO_ANSWER, ports=ports
+        )
 
     def _start(self, stack: contextlib.ExitStack) -> None:
         self._sockets = _Sockets(self._local)

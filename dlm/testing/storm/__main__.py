@@ -134,7 +134,8 @@ def parse(
     )
     parser.add_argument("--fast", action="store_true", help="short timers: more trouble in less time")
     parser.add_argument("--rough", action="store_true", help="faults on top of each other, often to all nodes")
-    parser.add_argument("--stable", action="store_true", help='with answer = "stable"')
+    parser.add_argument("--stable", action="store_true", default=True, help='answer = "stable", the default')
+    parser.add_argument("--delivery", action="store_false", dest="stable", help='answer = "delivery"')
     parser.add_argument("--transport", default="zmq", choices=("zmq", "udp", "corosync"), help="default zmq")
     parser.add_argument("--loopback", action="store_true", help="without a network that can be cut; needs no root")
     parser.add_argument(

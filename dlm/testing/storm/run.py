@@ -56,7 +56,7 @@ WHOLE_S = 40.0
 RECOVERY_SHARE = 0.3  #: of the faults in a rough storm: the cluster recovers before the next one
 WRITTEN_US = 500_000  #: the longest time until a note is in its file
 SMALL_DISK = "256k"
-STABLE = '\n[dlm.lockspace.default]\nanswer = "stable"\n'
+DELIVERY = '\n[dlm.lockspace.default]\nanswer = "delivery"\n'
 NEMESIS = "nemesis"
 PROOF = "proof"
 
@@ -88,7 +88,7 @@ class Plan:
     rough: bool = False
     namespaces: bool = True
     pace: float = 0.01
-    stable: bool = False
+    stable: bool = True
     transport: str = "zmq"
     spaces: bool = False
     keep_leases: int = KEEP_LEASES
@@ -407,8 +407,8 @@ class Storm:
         else:
             settings = {"transport": plan.transport}
             cluster = LocalCluster(plan.nodes, folder=self.folder, name="storm", timing=timing, settings=settings)
-        for node in cluster.nodes if plan.stable else ():
-            node.config.write_text(node.config.read_text() + STABLE)
+        for node in () if plan.stable else cluster.nodes:
+            node.config.write_text(node.config.read_text() + DELIVERY)
         return cluster
 
     def _mount_small_disk(self) -> None:

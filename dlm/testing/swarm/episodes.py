@@ -141,7 +141,8 @@ class Episodes(Plugin):
         world.met["keep time raised" if keep > self._keep else "keep time lowered"] += 1
         self._keep, world.longest_keep = keep, max(keep, world.longest_keep)
         self._cluster.disturbed()
-        node.request(SESSION, 0, "nodes", "configure", {"settings": {"timing.keep_ms": keep // 1000}})
+        answer = {"locks.answer": "stable"} if self._plan.opts_in else {}
+        node.request(SESSION, 0, "nodes", "configure", {"settings": {"timing.keep_ms": keep // 1000, **answer}})
         yield from self._until(lambda: all(n.core.config.timing.keep == keep for n in self._nodes), "the setting")
         for each in self._nodes if self._rng.random() < 0.3 else ():
             each.config = replace(each.config, timing=replace(each.config.timing, keep=keep))

@@ -13,7 +13,7 @@ from dlm.testing.simulated_clients import split_name
 from dlm.testing.swarm.odd_requests import draw_request
 from vsync.service import Credentials
 from vsync.testing.frame_faults import TYPE_AT
-from vsync.testing.simulator.host import SimNode
+from vsync.testing.simulator.host import SESSION, SimNode
 from vsync.testing.violation import Violation
 from vsync.wire.frames import FrameType
 
@@ -60,6 +60,8 @@ class Operators:
         self._over = False
         if self._plan.acts:
             self._scheduler.at(self._plan.start + self._token // 2, self._act)
+            if self._plan.opts_in:
+                self._scheduler.at(self._plan.start + self._token // 3, self._switch_answer)
 
     def _act(self) -> None:
         """Do one act. Its name is that of a method: ``"crash"`` is ``_crash``."""
@@ -248,6 +250,17 @@ class Operators:
         space = self._rng.choice([name for name in self._plan.spaces if name in strict] or [space])
         plain = {"answer": "delivery", "lock_delay_ms": 0, "recovery": False, "fencing": False}
         self._change(node, "space_set", {"space": space, **plain})
+
+    def _switch_answer(self) -> None:
+        """Give the cluster the other ``locks.answer``, from time to time."""
+        if self._over:
+            return
+        node = self._rng.choice(list(self._cluster.nodes.values()))
+        if node.up:
+            answer = "delivery" if node.core.config.settings.is_stable else "stable"
+            self._cluster.disturbed()
+            node.request(SESSION, 0, "nodes", "configure", {"settings": {"locks.answer": answer}})
+        self._scheduler.sometime(self._rng, 2 * self._token, self._switch_answer)
 
     # -- nodes
 

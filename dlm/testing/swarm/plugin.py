@@ -82,6 +82,8 @@ class SwarmPlugin(LockPlugin):
         plan = self.plan
         found = sections(plan.locks.space._replace(fencing=plan.agents), [peer.name for peer in config.peers])
         found["dlm"]["lockspace"] = {"default": plan.locks.space.row()}
+        if plan.opts_in:
+            del found["dlm"]["lockspace"]["default"]["answer"]
         if plan.owned:
             found["dlm"]["lockspace"]["s"] = {"owner": 0, "mode": "666", **plan.created.row()}
         if plan.remote:

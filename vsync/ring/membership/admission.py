@@ -6,12 +6,12 @@ from vsync.errors import FrameError
 from vsync.ring.engine_state import EngineState
 from vsync.ring.membership import node_lists, outdated
 from vsync.ring.roll_call import roster
-from vsync.settings import FILE_KEEP, FILE_SETTINGS
+from vsync.settings import FILE_ANSWER, FILE_KEEP, FILE_SETTINGS
 from vsync.status.problem import Problem
 from vsync.types import Member
 from vsync.wire.frames import MAX_RING_SEQ
 from vsync.wire.membership_frames import Commit, NodeInfo
-from vsync.wire.versions import AGREED_SETTINGS, KEPT_LOCKS
+from vsync.wire.versions import AGREED_SETTINGS, KEPT_LOCKS, ROLL_CALL
 
 __all__ = ["HIGHEST_LEAP", "RING_MARGIN", "acceptable", "check_ring_seq", "refused_members"]
 
@@ -37,7 +37,8 @@ def refused_members(e: EngineState, token: Commit) -> set[Member]:
         return set()
     entries = zip(token.members, token.entries, strict=True)
     announced = {member: e.decode_payload(entry.payload)[1] for member, entry in entries if entry is not None}
-    return {member for member, keys in announced.items() if FILE_SETTINGS in keys and FILE_KEEP not in keys}
+    needed = FILE_ANSWER if e.info.wire_min >= ROLL_CALL else FILE_KEEP
+    return {member for member, keys in announced.items() if FILE_SETTINGS in keys and needed not in keys}
 
 
 def _too_old(who: str, wire_max: int) -> Problem:
@@ -45,6 +46,9 @@ def _too_old(who: str, wire_max: int) -> Problem:
 
     A node that was upgraded too early has no lock table. If it got the quorum, the others would lose their locks.
     """
+    if wire_max >= KEPT_LOCKS:
+        cause = f"{who} runs a release without the setting locks.answer, which this cluster uses"
+        return Problem("release_too_old", cause, "install this release on that node")
     if wire_max < AGREED_SETTINGS:
         release, following = "release 0.1.0", "the first build of 0.2.0"
     else:

@@ -214,7 +214,7 @@ class KeyStores(Plugin):
                 former.lose_disk()
             host = self.cluster.enlist(peer, node_list.peers, former)
             if node_list.files is not None:
-                host.config = replace(host.config, timing=node_list.files.timing, quorum=node_list.files.quorum)
+                host.config = host.config.with_settings(node_list.files)
             self.cluster.scheduler.after(self._rng.randrange(self.cluster.options.timing.consensus), host.start)
 
 

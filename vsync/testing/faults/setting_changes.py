@@ -1,4 +1,4 @@
-"""An operator changes the settings while everything breaks: the lease, the token timeout and the quorum.
+"""An operator changes the settings while everything breaks: timers, the quorum and ``locks.answer``.
 
 A change is a command at any node, an edit of one node's file, or the same edit of all files. A node restarts after
 its file was edited. Commands may be refused, or get lost with their node or view.
@@ -10,7 +10,7 @@ from dataclasses import replace
 from random import Random
 from typing import Any
 
-from vsync.settings import Settings
+from vsync.settings import ANSWER, ANSWERS, Settings
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SESSION, SimNode
 from vsync.testing.simulator.options import other_leases
@@ -25,6 +25,7 @@ class SettingChanges(Plugin):
 
     def __init__(self, seed: int, interval: int) -> None:
         self._rng = Random(f"settings/{seed}")
+        self._answers = Random(f"settings/answer/{seed}")
         self._interval = interval
         self._active = True
 
@@ -76,6 +77,8 @@ class SettingChanges(Plugin):
             values["quorum.policy"] = rng.choice(["majority", "last_man_standing"])
             values["quorum.auto_tie_breaker"] = rng.random() < 0.5
             values["quorum.wait_for_all"] = rng.random() < 0.15
+        if self._answers.random() < 0.4:
+            values[ANSWER] = self._answers.choice(ANSWERS)
         return values
 
     def _edit(self, nodes: list[SimNode], settings: Settings) -> None:
@@ -90,7 +93,7 @@ class SettingChanges(Plugin):
         if node.incarnation:
             agreed = node.core.node_list.settings is not None
             quorum = settings.quorum if agreed else node.config.quorum
-            node.config = replace(node.config, timing=settings.timing, quorum=quorum)
+            node.config = node.config.with_settings(replace(settings, quorum=quorum))
             node.restart(cleanly=self._rng.random() < 0.5, wanted=lambda: self._active)
         pause = self.cluster.options.timing.consensus
         self.cluster.scheduler.sometime(self._rng, pause, self._edit, rest, settings)

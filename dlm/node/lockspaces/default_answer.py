@@ -1,0 +1,42 @@
+"""Lockspace ``default`` follows the cluster's setting ``locks.answer``, unless the file gives it an answer.
+
+The table never reads the setting. A change reaches it as the ordered message of ``dlm space set``, so all members
+apply it at the same position, and the rules for changing options protect the locks that exist.
+"""
+
+from __future__ import annotations
+
+from dlm.replication.replica import Replica
+from dlm.table.lockspace_options import Configured, Options, given
+from dlm.table.lockspaces import DEFAULT
+from dlm.table.messages import Kind
+from vsync.quorum.counted_node_list import node_list_of
+from vsync.types import View
+
+__all__ = ["DefaultAnswer"]
+
+
+class DefaultAnswer:
+    """Notices changes of the setting at one node."""
+
+    def __init__(self, replica: Replica, configured: Configured) -> None:
+        self._replica, self._configured = replica, configured
+        self._answer = replica.host.config.answer  #: as of the last primary view, or of the start
+
+    @property
+    def options(self) -> Options:
+        """What this node proposes for ``default`` if the table begins empty."""
+        return self._configured.options(DEFAULT.name, self._answer)
+
+    def entered(self, view: View) -> None:
+        """The table is in this primary view.
+
+        A node that gets the table from others stays silent: an operator may have set the option since the change.
+        """
+        node_list = node_list_of(view.entries)
+        if node_list is None or node_list.settings is None:
+            return
+        before = self.options
+        self._answer = node_list.settings.answer
+        if self._replica.complete and self.options != before:
+            self._replica.send(Kind.SPACE_SET, (DEFAULT.name, 0, 0, given({"answer": self._answer})))
