@@ -40,7 +40,7 @@ from vsync.transport.key_change import Fingerprints, Keys, encode_notice
 from vsync.transport.link_monitor import LinkTiming
 from vsync.transport.udp_encryption import Decryptor, Encryptor
 from vsync.types import Member, RingId
-from vsync.wire import frames, membership_frames
+from vsync.wire import call_frame, frames, membership_frames
 from vsync.wire.frames import HEADER_SIZE, FrameType, PacketFlag
 
 TAG = frames.cluster_tag(NAME)
@@ -63,6 +63,7 @@ DECODERS = {
     FrameType.MERGE_DETECT: membership_frames.decode_merge_detect,
     FrameType.NODE_LIST: membership_frames.decode_node_list,
     FrameType.PATHS: membership_frames.decode_paths,
+    FrameType.CALL: call_frame.decode_call,
     FrameType.RECEIPT: frames.decode_receipt,
 }
 
@@ -93,6 +94,12 @@ class Frames(Target):
         engine = story().cluster.cores[1].engine
         paths = membership_frames.PathsFrame(engine.info, {engine.me: (1, engine.ring.member_set)})
         self.seeds.append(membership_frames.encode_paths(engine.headers[FrameType.PATHS], paths))
+        nodes = frozenset(engine.ring.by_node)
+        grades = dict.fromkeys(nodes, call_frame.Grade(5, 14, 2))
+        objections = dict.fromkeys(nodes, call_frame.Objection(8_000_000, 2, call_frame.Symptom.SLOW))
+        for is_answer in (False, True):
+            call = call_frame.Call(engine.info, 1, 7, 3, nodes, nodes, grades, objections, True, True, is_answer)
+            self.seeds.append(call_frame.encode_call(engine.headers[FrameType.CALL], call, 0))
         receipt = frames.Receipt(engine.ring.id, 1, 2)
         self.seeds.append(frames.encode_receipt(engine.headers[FrameType.RECEIPT], receipt))
 

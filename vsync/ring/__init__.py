@@ -2,7 +2,7 @@
 
 When a node fails or joins, the nodes form a new ring. Reading order: ``states`` has the states and timers,
 ``engine_state`` what all phases share, ``engine`` the inputs. ``membership`` forms a ring (``gather``, ``commit``,
-``recovery``), ``ordering`` works in it (``token_visit``).
+``recovery``), ``ordering`` works in it (``token_visit``), and ``roll_call`` keeps sick nodes out of it.
 """
 
 from vsync.ring.engine import Engine

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 from random import Random
 
+from vsync.core.core import Core
 from vsync.ring import State
 from vsync.testing.frame_faults import TYPE_AT
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.wire.frames import FrameType
 
 
-def broken(nodes, *paths, seed=1):
+def broken(nodes, *paths, seed=1, core=Core):
     """A cluster that has had its first pause."""
-    cluster = SimCluster(nodes, seed)
+    cluster = SimCluster(nodes, seed, core_factory=core)
     for node in cluster:
         node.start()
     cluster.settle()

@@ -3,8 +3,10 @@
 import pytest
 
 from tests.mutation import fails_with, reverted
+from vsync.core.core import Core
 from vsync.ring.membership import gather
 from vsync.testing import SimCluster
+from vsync.testing.simulator.former_release import FormerCore
 from vsync.timing import Timing
 
 #: Seconds after the view change has begun: around the first JOINs, and around their repetition.
@@ -17,15 +19,15 @@ CASES = [
 ]
 
 
-def others_stay_together(size, starter, victim, moment, seed, timing=None):
-    with SimCluster(size, seed, timing=timing) as cluster:
+def others_stay_together(size, starter, victim, moment, seed, core, timing=None):
+    with SimCluster(size, seed, timing=timing, core_factory=core) as cluster:
         cluster.settle()
         cluster.advance(0.3)
         others = {node.id for node in cluster} - {victim}
         for node in cluster:
             node.recorder.views.clear()
-        core = cluster[starter].core
-        cluster[starter]._do(lambda now: (core.fire(now), core.reform("a test"), core.fire(now)))
+        first = cluster[starter].core
+        cluster[starter]._do(lambda now: (first.fire(now), first.reform("a test"), first.fire(now)))
         cluster.advance(moment)
         cluster.partition(others, {victim})
         cluster.advance(3)
@@ -33,11 +35,12 @@ def others_stay_together(size, starter, victim, moment, seed, timing=None):
         return all(others <= set(view.nodes) for node in others for view in cluster[node].recorder.views)
 
 
+@pytest.mark.parametrize("core", [Core, FormerCore])
 @pytest.mark.parametrize(("size", "starter", "victim"), CASES)
-def test_a_node_that_is_cut_off_during_a_view_change_does_not_split_the_others(size, starter, victim):
+def test_a_node_that_is_cut_off_during_a_view_change_does_not_split_the_others(size, starter, victim, core):
     moments = enumerate(MOMENTS, 1)
     assert [
-        moment for seed, moment in moments if not others_stay_together(size, starter, victim, moment, seed)
+        moment for seed, moment in moments if not others_stay_together(size, starter, victim, moment, seed, core)
     ] == []
 
 
@@ -45,13 +48,13 @@ def test_a_node_that_is_cut_off_during_a_view_change_does_not_split_the_others(s
 def test_the_same_with_a_longer_join_interval():
     timing = Timing(join=100_000)
     for seed, moment in enumerate(MOMENTS, 1):
-        assert others_stay_together(3, 2, 2, moment, seed, timing)
+        assert others_stay_together(3, 2, 2, moment, seed, FormerCore, timing)
 
 
 @fails_with(reverted(gather.on_consensus_timeout, "not g.failed or", "True or"))
 def test_a_representative_that_fails_as_the_second_node_costs_only_one_consensus_timeout():
     """Any further wait would let the leases of the healthy nodes expire."""
-    with SimCluster(5, 1) as cluster:
+    with SimCluster(5, 1, core_factory=FormerCore) as cluster:
         cluster.settle()
         cluster[5].pause()
         cluster.run_until(lambda: cluster[1].state == "gather", 3)

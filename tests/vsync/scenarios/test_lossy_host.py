@@ -1,10 +1,11 @@
-"""A host that loses packets goes, and not the healthy node that it happens to miss."""
+"""Without the roll call, a host that loses packets goes, and not the healthy node that it happens to miss."""
 
 from itertools import permutations
 
 import pytest
 
 from tests.vsync.scenarios.broken_paths import both, broken, pauses, primary
+from vsync.testing.simulator.former_release import FormerCore
 
 pytestmark = pytest.mark.sampled(3)
 
@@ -16,7 +17,7 @@ def report(cluster, host, heavily):
 
 def misses(lossy, healthy, reported, heavily=False):
     """The path between the two stands still, and the token is lost."""
-    cluster = broken(4)
+    cluster = broken(4, core=FormerCore)
     report(cluster, reported, heavily)
     for path in both(lossy, healthy):
         cluster.network.cut(*path)
@@ -46,7 +47,7 @@ def test_heavy_loss_keeps_it_out_until_it_has_ended():
 
 
 def test_it_stays_if_the_quorum_needs_it():
-    cluster = broken(3)
+    cluster = broken(3, core=FormerCore)
     report(cluster, 2, True)
     cluster[3].crash()
     cluster.advance(1.7)
@@ -54,7 +55,7 @@ def test_it_stays_if_the_quorum_needs_it():
 
 
 def test_a_newcomer_without_a_vote_does_not_take_its_place():
-    cluster = broken(3)
+    cluster = broken(3, core=FormerCore)
     report(cluster, 3, True)
     cluster[2].crash()
     cluster[2].lose_disk()

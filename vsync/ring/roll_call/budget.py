@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Set
 
 from vsync.ring.engine_state import EngineState
-from vsync.ring.roll_call.state import pace_of
+from vsync.ring.roll_call.state import HISTORY, pace_of
 from vsync.ring.roll_call.verdict import Evidence, Verdict
 from vsync.ring.states import OPERATIONAL
 from vsync.types import Member
-from vsync.wire.call_frame import Symptom
+from vsync.wire.call_frame import Grade, Symptom
 from vsync.wire.membership_frames import Join
 
 __all__ = [
@@ -119,26 +119,28 @@ def charge(e: EngineState, own_pause: int) -> None:
         roll.excused = min(roll.excused + 1, 3 * pace.allowed)
     elif roll.excused:
         roll.excused -= 1
-    elif is_stalled(e) and (members := majority(e)):
+    elif members := majority(e):
         verdict = _evidence(e, _nodes(members)).verdict()
         _note_suspects(e, verdict)
         for node in verdict.suspects:
-            _add_debt(e, node, pace.interval)
+            if _waits_for(e, node):
+                _add_debt(e, node, pace.interval)
 
 
 def overdue(e: EngineState) -> set[Member]:
     """Return the nodes to fail now."""
-    members = _nodes(majority(e)) if is_stalled(e) and not e.roll.excused else set()
+    members = _nodes(majority(e)) if e.roll.attendances and not e.roll.excused else set()
     if not members:
         return set()
     timing, pace, evidence = e.timing, pace_of(e.timing), _evidence(e, members)
     verdict = evidence.verdict(is_urgent=0 < e.roll.renewed_at + timing.lease - e.now < timing.lease // 5)
     # If all hosts are equally slow, failing one of them does not help.
     usual_debt = 2 * e.roll.typical({node: _debt(e, node) for node in members})
+    _note_suspects(e, verdict)
     if e.me.node in verdict.suspects:
         return set()
-    if e.now < _deadline(e):
-        nodes = {node for node in verdict.suspects if _debt(e, node) - usual_debt >= timing.token}
+    if e.now < _deadline(e) or not is_stalled(e):
+        nodes = {node for node in verdict.suspects if _keeps_stalling(e, node, usual_debt)}
     elif verdict.suspects:
         long_gone = {
             node for node in verdict.suspects if evidence.silence(node) * pace.interval >= timing.token // 2
@@ -148,7 +150,7 @@ def overdue(e: EngineState) -> set[Member]:
     else:
         verdict = _last_resort(e, members)
         nodes = set(verdict.suspects)
-    _note_suspects(e, verdict)
+        _note_suspects(e, verdict)
     return {member for member in e.gathering.candidates() if member.node in nodes}
 
 
@@ -168,6 +170,24 @@ def _last_resort(e: EngineState, members: Set[int]) -> Verdict:
         failed_before = {node for node in newcomers & e.roll.standings.keys() if e.roll.standings[node].points}
         return Verdict(frozenset(failed_before or newcomers), Symptom.VIEW_CHANGE)
     return Verdict()
+
+
+def _keeps_stalling(e: EngineState, suspect: int, usual_debt: int) -> bool:
+    """True if the ring waits for this suspect again, and the stalls add up to the budget."""
+    standing, grade = e.roll.standings.get(suspect), e.roll.grades.get(suspect, Grade())
+    excess = _debt(e, suspect) - usual_debt
+    if standing is None or excess <= 0 or not _waits_for(e, suspect):
+        return False
+    # It takes the first part of the budget to find a suspect.
+    is_suspect_for_budget = e.now - standing.suspected_since >= e.timing.token * 7 // 10
+    misses_most_calls = 2 * grade.missed >= HISTORY and grade.silence > 1
+    return excess >= e.timing.token or (is_suspect_for_budget and misses_most_calls)
+
+
+def _waits_for(e: EngineState, suspect: int) -> bool:
+    """True if the ring is stalled, or if both the token and the last answer of this suspect are late."""
+    token_is_late = bool(e.late_since) or e.state is not OPERATIONAL
+    return is_stalled(e) or (token_is_late and e.roll.grades.get(suspect, Grade()).silence > 0)
 
 
 def _deadline(e: EngineState) -> int:
@@ -210,6 +230,8 @@ def _note_suspects(e: EngineState, verdict: Verdict) -> None:
     for node in verdict.suspects & e.roll.standings.keys():
         stalls_commit = verdict.symptom is Symptom.SILENT and node in _nodes(e.agreement.members)
         standing = e.roll.standings[node]
+        if standing.suspected_at < fresh_since(e):
+            standing.suspected_since = e.now
         standing.suspected_at, standing.symptom = e.now, Symptom.VIEW_CHANGE if stalls_commit else verdict.symptom
 
 

@@ -46,7 +46,7 @@ def count_failures(e: EngineState, old_members: frozenset[Member]) -> None:
         standing = roll.standings.get(member.node)
         if standing is None or standing.incarnation != member.incarnation or member.node in e.ring.by_node:
             continue
-        if standing.suspected_at > roll.progress_at:
+        if standing.suspected_at > roll.progress_at - pace_of(e.timing).window:
             _note_failure(e, member.node, STALL_POINTS, standing.symptom)
         elif member in g.heard or member in g.rows:
             _note_failure(e, member.node, 1, Symptom.PATH)

@@ -74,6 +74,7 @@ class Standing:
     reported_at: int = 0
     debt_ends: int = 0  #: when the time for which it has held up the ring will be forgiven
     suspected_at: int = 0
+    suspected_since: int = 0  #: without an interruption
     symptom: Symptom = Symptom.SILENT
     joined_at: int = 0
     is_kept_out: bool = False  #: it has to answer all members before it may return
