@@ -9,6 +9,7 @@ import pytest
 
 from vsync.errors import FrameError
 from vsync.types import NO_RING, Member, RingId
+from vsync.wire import call_frame
 from vsync.wire import frames as wire
 from vsync.wire import membership_frames as wire_forming
 
@@ -25,7 +26,12 @@ def header(kind: wire.FrameType) -> bytes:
 CLAIM = wire_forming.RecoveredView(RingId(6, 2), RingId(3, 2), 4, 6, 3, b"if so", (ME,))
 CLAIMING = wire_forming.CommitEntry(RingId(3, 2), 4, 6, b"up", (ME,), 2, (CLAIM,), (RingId(5, 1), RingId(4, 1)))
 
+OBJECTIONS = {3: call_frame.Objection(8_000_000, 2, call_frame.Symptom.SLOW)}
+GRADES = {2: call_frame.Grade(4, 10, 1)}
+CALL = call_frame.Call(HELLO, 9, 7, 0, frozenset({1, 2}), frozenset({4}), GRADES, OBJECTIONS, True, False, False)
+
 FRAMES = {
+    "call": call_frame.encode_call(header(wire.FrameType.CALL), CALL, 0),
     "paths": wire_forming.encode_paths(
         header(wire.FrameType.PATHS), wire_forming.PathsFrame(HELLO, {ME: (3, frozenset({ME, Member(2, 5)}))})
     ),
@@ -52,6 +58,7 @@ FRAMES = {
     ),
 }
 DECODERS = {
+    "call": call_frame.decode_call,
     "paths": wire_forming.decode_paths,
     "data": wire.decode_data,
     "token": wire.decode_token,
@@ -62,6 +69,7 @@ DECODERS = {
     "commit with claims": wire_forming.decode_commit,
 }
 REENCODE = {
+    "call": lambda x: call_frame.encode_call(header(wire.FrameType.CALL), x, 0),
     "paths": lambda x: wire_forming.encode_paths(header(wire.FrameType.PATHS), x),
     "data": lambda x: wire.encode_data(header(wire.FrameType.DATA), *x),
     "token": lambda x: wire.encode_token(header(wire.FrameType.TOKEN), x),
@@ -86,6 +94,12 @@ def test_messages_and_encapsulated_packets_round_trip() -> None:
     packet = wire.Packet(9, 2, 0, wire.pack([b"one", b"two"]))
     assert wire.decode_packet(wire.encode_packet(packet)) == packet
     assert wire.decode_messages(packet.body) == [b"one", b"two"]
+
+
+def test_the_padding_of_a_call_has_no_meaning():
+    padded = call_frame.encode_call(header(wire.FrameType.CALL), CALL, 1400)
+    assert (len(padded), call_frame.decode_call(padded)) == (1400, CALL)
+    assert call_frame.without_padding(padded) == FRAMES["call"]
 
 
 def test_another_cluster_is_named_as_such() -> None:

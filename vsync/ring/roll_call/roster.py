@@ -22,6 +22,10 @@ def introduced(e: EngineState, sender: Member, info: NodeInfo) -> None:
     if min(info.wire_max, e.info.wire_max) < ROLL_CALL:
         e.roll.standings.pop(sender.node, None)
         return
+    known = e.roll.standings.get(sender.node)
+    has_new_disk = known is not None and known.incarnation < sender.incarnation and not info.last_primary.seq
+    if has_new_disk:
+        probation.forgive(e, sender.node, "the node has a new state directory")
     standing = _standing(e, sender)
     standing.heard_at = e.now
     if standing.is_kept_out and covers(e, sender.node):

@@ -1,0 +1,120 @@
+"""When a node that has broken the ring returns."""
+
+import pytest
+
+from tests.mutation import fails_with, reverted
+from tests.vsync.scenarios.broken_paths import pauses, primary
+from tests.vsync.scenarios.sick_nodes import flap, isolate, kill, running, sick, total, until_primary
+from vsync.ring.roll_call import calls, probation, roster
+
+ALL = [1, 2, 3]
+
+
+def on_probation():
+    cluster = running(3)
+    flap(cluster, 3, times=2)
+    assert primary(cluster) == [1, 2]
+    return cluster
+
+
+def test_the_probation_begins_with_the_second_failure_and_grows():
+    cluster = running(3)
+    flap(cluster, 3)
+    assert primary(cluster) == ALL
+    for failures, seconds in ((2, 8), (3, 32)):
+        flap(cluster, 3)
+        for node in cluster:
+            row = sick(node)[3]
+            assert (row["symptom"], row["failures"]) == ("silent", failures)
+            assert seconds - 2.5 < row["probation_us"] / 1e6 < seconds
+        assert pauses(cluster, seconds - 2.5) == 0
+        until_primary(cluster, ALL, 2)
+        assert not any(sick(node) for node in cluster)
+
+
+def test_failures_are_forgotten():
+    cluster = running(3)
+    flap(cluster, 3)
+    cluster.advance(65)
+    flap(cluster, 3)
+    assert primary(cluster) == ALL
+
+
+def test_a_node_that_keeps_flapping_stays_out():
+    cluster = on_probation()
+    view = cluster[1].view.id
+    flap(cluster, 3, times=6)
+    assert cluster[1].view.id == view
+
+
+@fails_with(reverted(calls.pardon, "e.now + e.timing.token", "0"))
+def test_an_operator_ends_the_probation_at_all_members():
+    cluster = on_probation()
+    core = cluster[2].core
+    cluster[2]._do(lambda now: (core.fire(now), core.end_probation(3), core.fire(now)))
+    until_primary(cluster, ALL, 0.6)
+
+
+@pytest.mark.parametrize("failure", [kill, isolate, lambda cluster, node: cluster[node].leave()])
+def test_a_ring_that_needs_the_node_for_its_majority_admits_it_immediately(failure):
+    cluster = on_probation()
+    failure(cluster, 2)
+    until_primary(cluster, [1, 3], 1.2)
+    assert all(view.primary for view in cluster[1].recorder.views)
+
+
+def test_a_crash_loop_leads_to_probation():
+    cluster = running(3)
+    for _ in range(4):
+        assert primary(cluster) == ALL
+        kill(cluster, 3)
+        cluster.advance(0.5)
+        cluster[3].start()
+        cluster.advance(1)
+    assert sick(cluster[1])[3]["symptom"] == "crashes"
+    until_primary(cluster, ALL, 8)
+
+
+@fails_with(reverted(roster.said_goodbye, "if standing :=", "if standing := None and"))
+def test_planned_restarts_lead_to_no_probation_even_if_the_goodbyes_are_late():
+    cluster = running(3)
+    for _ in range(6):
+        cluster.network.stand_still([(3, 1)])
+        cluster[3].leave()
+        until_primary(cluster, [1, 2], 1.2)
+        cluster.go_on()
+        cluster.run_until(lambda: not cluster[3].up, 5)
+        cluster.advance(0.1)
+        cluster[3].start()
+        until_primary(cluster, ALL, 0.5)
+    assert total(cluster, "probations") == 0
+
+
+def test_a_rebuilt_host_does_not_inherit_the_probation():
+    cluster = on_probation()
+    kill(cluster, 3)
+    cluster[3].lose_disk()
+    cluster[3].start()
+    until_primary(cluster, ALL, 1)
+
+
+@fails_with(reverted(probation._note_failure, "usual = 2 *", "usual = 0 *"))
+def test_hosts_that_all_fail_in_turn_get_no_probation():
+    cluster = running(3)
+    for turn in range(12):
+        flap(cluster, 1 + turn % 3)
+    assert total(cluster, "probations") == 0
+
+
+def test_a_node_behind_a_port_that_drops_large_packets_breaks_the_ring_only_once():
+    cluster = running(3)
+    for other in (1, 2):
+        cluster.network.limit(other, 3, 600)
+        cluster.network.limit(3, other, 600)
+    cluster[1].send(size=1000)
+    until_primary(cluster, [1, 2], 1.2)
+    view = cluster[1].view.id
+    cluster.advance(10)
+    assert (cluster[1].view.id, sick(cluster[1])[3]["symptom"]) == (view, "deaf")
+    cluster.heal()
+    until_primary(cluster, ALL, 1.5)

@@ -1,0 +1,161 @@
+"""The roll call fails the node that holds up the ring, in time, and no other."""
+
+from itertools import permutations
+
+import pytest
+
+from tests.mutation import fails_with, reverted
+from tests.vsync.scenarios.broken_paths import both, primary
+from tests.vsync.scenarios.sick_nodes import isolate, kill, running, stayed_together, total, until_primary
+from vsync.ring.roll_call import budget, roster
+from vsync.ring.roll_call.verdict import Evidence
+from vsync.settings import QuorumConfig
+from vsync.testing.frame_faults import TYPE_AT
+from vsync.timing import Timing
+from vsync.wire.frames import FrameType
+
+FAST = Timing(token=250_000, token_retransmit=80_000, hold=60_000)
+
+
+def pause(cluster, node, seconds):
+    cluster[node].pause()
+    cluster.advance(seconds)
+    cluster[node].resume()
+
+
+def test_a_healthy_ring_sends_no_calls_even_through_planned_restarts():
+    cluster = running(5)
+    for node in cluster:
+        node.send(b"x", chat=20)
+        cluster.advance(1)
+        node.leave()
+        cluster.advance(1)
+        node.start()
+        cluster.settle()
+        assert total(cluster, "roll_calls_tx") == 0
+
+
+def test_the_calls_end_when_the_failed_node_stays_away():
+    cluster = running(3)
+    isolate(cluster, 3)
+    cluster.advance(5)
+    before = total(cluster, "roll_calls_tx")
+    cluster.advance(5)
+    assert total(cluster, "roll_calls_tx") == before > 0
+
+
+def test_a_ring_with_a_member_of_the_last_release_sends_no_calls():
+    cluster = running(3, former={2})
+    isolate(cluster, 3)
+    until_primary(cluster, [1, 2], 1.4)
+    assert total(cluster, "roll_calls_tx") == 0
+
+
+@pytest.mark.parametrize("seed", range(1, 6))
+def test_one_pause_of_800_ms_changes_no_view(seed):
+    cluster = running(3, seed)
+    pause(cluster, 1 + seed % 3, 0.8)
+    cluster.advance(3)
+    assert not any(node.recorder.views for node in cluster)
+
+
+@fails_with(reverted(budget._keeps_stalling, "excess <= 0", "True"))
+def test_short_pauses_add_up():
+    cluster = running(3)
+    for _ in range(6):
+        pause(cluster, 1, 0.7)
+        cluster.advance(0.7)
+    assert (2, 3) in [view.nodes for view in cluster[2].recorder.views]
+
+
+@fails_with(reverted(budget.overdue, "usual_debt = 2 *", "usual_debt = 0 *"))
+def test_hosts_that_all_pause_in_turn_stay_together():
+    cluster = running(3)
+    for turn in range(30):
+        pause(cluster, 1 + turn % 3, 0.6)
+        cluster.advance(0.3)
+    assert stayed_together(cluster, [1, 2, 3])
+
+
+@fails_with(reverted(Evidence._lag, "self._path(node, voter).lag", "10 ** node"))
+def test_a_lossy_host_with_the_lowest_id_displaces_no_healthy_one():
+    for seed in range(1, 4):
+        cluster = running(5, seed, FAST)
+        cluster.network.lose(1, 0.3)
+        cluster.advance(5)
+        assert stayed_together(cluster, [2, 3, 4, 5])
+
+
+def test_three_hosts_that_fall_silent_one_after_another_fit_into_a_lease():
+    cluster = running(7)
+    watcher = cluster[7].core.engine
+    lease_began = watcher.lease_basis
+    for node in (1, 2, 3):
+        cluster[node].pause()
+        cluster.run_until(lambda: any(len(n.core.engine.gathering.failed) == node for n in cluster), 1.1)  # noqa: B023
+    until_primary(cluster, [4, 5, 6, 7], 0.1)
+    assert cluster[7].clock() - lease_began < watcher.timing.lease
+
+
+@fails_with(reverted(budget.note_failures, "left // 2", "0"))
+def test_a_short_pause_during_the_exclusion_of_another_host_is_waited_for():
+    cluster = running(5)
+    isolate(cluster, 5)
+    cluster.run_until(lambda: cluster[2].state == "commit", 1.1)
+    pause(cluster, 2, 0.3)
+    until_primary(cluster, [1, 2, 3, 4], 0.1)
+
+
+@fails_with(
+    reverted(budget.protected, "waited < patience or paths_are_resuming", "False"),
+    reverted(budget.charge, "3 * pace.allowed", "1"),
+)
+def test_an_outage_of_the_network_fails_nobody_although_one_node_resumes_later():
+    for seed in range(1, 6):
+        cluster = running(3, seed)
+        cluster.stand_still()
+        cluster.advance(1.5)
+        cluster.network.go_on(permutations({1, 2, 3} - {1 + seed % 3}, 2))
+        cluster.advance(0.45)
+        cluster.go_on()
+        cluster.advance(2)
+        assert stayed_together(cluster, [1, 2, 3])
+        assert primary(cluster) == [1, 2, 3]
+
+
+def test_a_minority_installs_its_view_soon_after_its_lease():
+    cluster = running(5)
+    cluster.partition({1, 2}, {3, 4, 5})
+    cluster.advance(2.5)
+    assert [node.view.nodes for node in cluster] == [(1, 2)] * 2 + [(3, 4, 5)] * 3
+
+
+@fails_with(reverted(roster.primary_installed, "if quorum.auto_tie_breaker:", "if False:"))
+def test_the_half_with_the_tie_breaker_does_not_wait_for_a_majority():
+    cluster = running(4, quorum=QuorumConfig(auto_tie_breaker=True))
+    cluster.partition({1, 3}, {2, 4})
+    until_primary(cluster, [1, 3], 1.1)
+
+
+def test_votes_are_counted_instead_of_nodes():
+    cluster = running(3, votes=(1, 1, 3))
+    isolate(cluster, 3)
+    until_primary(cluster, [3], 1.1)
+
+
+def test_of_the_two_ends_of_a_broken_path_only_the_higher_id_is_failed():
+    cluster = running(4)
+    for path in both(2, 3):
+        cluster.network.cut(*path)
+    until_primary(cluster, [1, 2, 4], 1.1)
+
+
+@fails_with(reverted(budget._last_resort, "if is_stuck and", "if False and"))
+def test_a_newcomer_is_failed_if_the_view_change_is_stuck_and_no_call_shows_why():
+    cluster = running(3)
+    kill(cluster, 2)
+    cluster.advance(1)
+    cluster.network.drop = lambda source, target, frame: source == 2 and frame[TYPE_AT] == FrameType.COMMIT
+    cluster[2].start()
+    cluster.run_until(lambda: cluster[1].state == "commit", 1)
+    until_primary(cluster, [1, 3], 1.1)
