@@ -85,6 +85,13 @@ def test_the_default_is_the_overview(capsys: pytest.CaptureFixture[str], monkeyp
     assert all(row["messages_per_op"] > 0.5 for row in found[2:])
 
 
+def test_stable_beside_delivery(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dlm.bench.answers.WARM_S", 0.0)
+    found = rows(capsys, dlm_main, "--only", "answer")
+    assert [(row["callers"], row["peer"]) for row in found] == [(4, "delivery"), (16, "delivery")]
+    assert all(row["ratio"] > 0 for row in found)
+
+
 def test_ping_pong(capsys: pytest.CaptureFixture[str]) -> None:
     found = rows(capsys, dlm_main, "--only", "bast-pingpong")
     assert beside(found) == {

@@ -26,7 +26,14 @@ NAMED = {
     "removed_ids": "gone",
 }
 #: Fields that a former release may lack, with what they are read as then.
-ADDED = (("settings", None), ("files", None), ("word", None), ("keep", 0), ("key_store", b""))
+ADDED = (
+    ("settings", None),
+    ("files", None),
+    ("word", None),
+    ("keep", 0),
+    ("key_store", b""),
+    ("answer", "delivery"),
+)
 
 
 def facts(folder: Path) -> dict[str, Any]:
