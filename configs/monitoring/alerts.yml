@@ -97,6 +97,15 @@ groups:
           description: >-
             vsync check names the cause. Check that the work of the programs there was finished or repeated.
 
+      - alert: VsyncNodeOnProbation
+        expr: max by (job, peer, symptom) (vsync_sick == 1 and on (job, instance, peer) vsync_probation_seconds > 0)
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.peer }} is on probation in {{ $labels.job }} ({{ $labels.symptom }}) and grants no locks."
+          description: >-
+            vsync check says what to look for on that host. After the repair, wait or run vsync nodes end-probation
+            NODE on a member.
+
       - alert: VsyncLinkDown
         expr: vsync_link_up == 0 and on (job, instance, peer) vsync_member == 1
         for: 2m

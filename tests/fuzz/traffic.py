@@ -102,6 +102,7 @@ MANAGING = [
 #: These would disturb the requests after them.
 LAST_REQUESTS = [
     *(("dlm", verb, {}) for verb in ("record", "record_read", "record_end")),
+    ("nodes", "end_probation", {"node": 2}),
     ("node", "reload_keys", {"force": True}),
     *(("node", verb, {}) for verb in MANAGEMENT_VERBS),  # these cores have no management, and refuse them
     ("node", "bootstrap", {"override": True}),

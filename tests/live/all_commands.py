@@ -24,6 +24,7 @@ OTHERS = [
     "vsync keygen -o @.key", "vsync keygen --show @", "vsync nodes ls", "vsync nodes export", "vsync nodes add @ @",
     "vsync nodes remove @", "vsync nodes replace @", "vsync nodes set @ --votes 1", "vsync nodes add-link @=@",
     "vsync nodes remove-link @", "vsync config show", "vsync config set @=@", "vsync status --url @", "vsync @",
+    "vsync nodes end-probation @",
     "dlm ls --waiting @", "dlm ls --node @",
     "dlm ls @", "dlm ls a @", "dlm ls --space @2", "dlm show @", "dlm history @", "dlm history @ --at 1 --space @",
     "dlm space create @", "dlm space set @2 --recovery", "dlm space release @", "dlm recovered @ 1", "dlm fences",

@@ -107,6 +107,19 @@ tests:
       - {eval_time: 0m, expr: *firing, exp_samples: []}
       - {eval_time: 1m, expr: *firing, exp_samples: [{labels: '{alertname="VsyncNodeDroppedOut"}', value: 1}]}
 
+  - name: a probation is one alert for all nodes, and a node that is kept out for a moment is none
+    interval: 1m
+    input_series:
+      - {series: 'vsync_sick{job="vsync", instance="a", peer="c", symptom="slow"}', values: 1 1 0}
+      - {series: 'vsync_sick{job="vsync", instance="a", peer="c", symptom="deaf"}', values: 0 0 0}
+      - {series: 'vsync_sick{job="vsync", instance="b", peer="c", symptom="slow"}', values: 1 1 0}
+      - {series: 'vsync_probation_seconds{job="vsync", instance="a", peer="c"}', values: 0 30 0}
+      - {series: 'vsync_probation_seconds{job="vsync", instance="b", peer="c"}', values: 0 30 0}
+    promql_expr_test:
+      - {eval_time: 0m, expr: *firing, exp_samples: []}
+      - {eval_time: 1m, expr: *firing, exp_samples: [{labels: '{alertname="VsyncNodeOnProbation"}', value: 1}]}
+      - {eval_time: 2m, expr: *firing, exp_samples: []}
+
   - name: a link to a member
     interval: 1m
     input_series:

@@ -14,11 +14,14 @@ from vsync.cli.render_facts import troubles
 from vsync.health import CHECKS, Level, findings, level, longest_wait
 from vsync.health.finding import Details, warning
 from vsync.health.remedies import CODES, with_remedy
+from vsync.health.sick_hosts import SYMPTOMS
 from vsync.health.steps import Site
+from vsync.metrics.node import NODE
 from vsync.ring.states import Reason
 from vsync.services.view_history import ViewHistory
 from vsync.status.problem import HINTS, Problem
 from vsync.types import ClusterConfig, Member, Peer, QuorumResult, RingId, View
+from vsync.wire.call_frame import Symptom
 
 S = 1_000_000
 NODES = {1: "a", 2: "b", 3: "c"}
@@ -120,6 +123,63 @@ def test_groups_and_other_services_may_use_any_key(status):
 def test_a_long_wait_is_a_warning_only_above_a_limit(status):
     status["services"]["dlm"]["longest_wait"] = {"space": "web", "waited_us": 50 * S}
     assert [longest_wait(status, limit).level for limit in (None, 60 * S, 40 * S)] == [0, 0, 1]
+
+
+def make_sick(status, node, absent, cause, seconds=7, symptom="slow"):
+    status["ring"]["sick_nodes"] = [{"node": node, "symptom": symptom, "failures": 2, "probation_us": seconds * S}]
+    status["services"]["dlm"]["keep_ms"] = 10000
+    status["view"]["primary"] = len(absent) == 1
+    status["absent"] = [{"id": each, "name": NODES[each], "cause": cause, "text": cause} for each in absent]
+    for each in absent:
+        status["nodes"][each - 1]["member"] = False
+        status["facts"][each - 1]["fresh"] = cause in ("apart", "cut")
+
+
+@pytest.mark.parametrize(
+    ("node", "absent", "cause", "codes", "host"),
+    [
+        (3, [3], "apart", ["on_probation"], "a"),
+        (3, [3], "silent", ["on_probation"], "a"),
+        (3, [3], "died", ["on_probation", "absent_died"], "a"),
+        (1, [2, 3], "apart", ["no_quorum_here", "on_probation"], "a member"),
+        (1, [2, 3], "silent", ["no_quorum_here", "on_probation"], "a member"),
+    ],
+)
+def test_a_probation_is_named_and_no_node_is_given_up(status, node, absent, cause, codes, host):
+    make_sick(status, node, absent, cause)
+    found = {each.code: each for each in findings(status)}
+    assert list(found) == codes
+    assert not re.search("nodes remove|switch it on|bootstrap", str(found))
+    assert found["on_probation"].remedy.endswith(f"on {host}: vsync nodes end-probation {NODES[node]}")
+    words = rf"{NODES[node]} is on probation for another 7 s.* too late.* no locks.* keep_ms \(10 s\)"
+    assert re.search(words, found["on_probation"].cause)
+    assert re.search(words, " ".join(troubles(status)))
+
+
+@pytest.mark.parametrize("symptom", [*SYMPTOMS, "of_a_later_release"])
+def test_a_node_that_is_kept_out_has_no_probation_to_end(status, symptom):
+    make_sick(status, 3, [3], "apart", seconds=0, symptom=symptom)
+    (found,) = findings(status)
+    assert (found.code, [step.action for step in found.steps]) == ("kept_out", ["look"])
+
+
+def test_a_broken_path_explains_why_a_node_is_kept_out(status):
+    make_sick(status, 3, [3], "cut", seconds=0)
+    status["facts"][2]["hears"] = [2]
+    assert [each.code for each in findings(status)] == ["path_one_way", "absent_cut"]
+
+
+def test_metrics_name_the_sick_node_unless_the_daemon_is_too_old(status):
+    metrics = [each for each in NODE if each.name in ("vsync_sick", "vsync_probation_seconds")]
+    assert [each.samples(status) for each in metrics] == [[], []]
+    make_sick(status, 3, [3], "apart")
+    assert [row for each in metrics for row in each.samples(status) if row[1]] == [(["c", "slow"], 1), (["c"], 7)]
+
+
+def test_every_symptom_has_words_and_a_row_in_the_manual():
+    page = (Path(__file__).parents[2] / "docs/sick-hosts.md").read_text()
+    assert set(SYMPTOMS) == {each.name.lower() for each in Symptom}
+    assert [symptom for symptom in SYMPTOMS if f"\n| `{symptom}` |" not in page] == []
 
 
 def test_the_page_has_every_check():

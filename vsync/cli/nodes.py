@@ -10,7 +10,7 @@ import click
 
 from vsync.cli.options import EXIT_ERROR, daemon_options, print_json
 from vsync.client.client import Client, connect
-from vsync.errors import RequestFailed
+from vsync.errors import RequestFailed, VsyncError
 from vsync.helpers.option_types import leading_url
 from vsync.helpers.text import as_word
 from vsync.helpers.text_table import say, show
@@ -149,6 +149,28 @@ def _need_last_link(links: list[dict[str, Any]]) -> list[str]:
     last = max((row["link"] for row in links), default=0)
     up = [row for row in links if last and row["state"] != "down"]
     return sorted({row["name"] for row in up} - {row["name"] for row in up if row["link"] < last})
+
+
+@nodes.command("end-probation")
+@daemon_options
+@click.argument("node")
+def end_probation(url: str | None, as_json: bool, node: str) -> int:
+    """End the probation of NODE (name or id) after its host was repaired.
+
+    Run it on any member. The node joins as soon as it answers all members in time.
+    """
+    with connect(url, "vsync") as client:
+        try:
+            answer = client.end_probation(node)
+        except RequestFailed as error:
+            if error.code == "unknown_verb":
+                raise VsyncError("this daemon is too old to put nodes on probation: see vsync check") from None
+            raise
+    if as_json:
+        print_json(answer)
+    else:
+        say(f"The probation of {as_word(node)} has ended. It joins as soon as it answers all members in time.")
+    return 0
 
 
 @nodes.command()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, cast
 
+from vsync.health import finding, sick_hosts
 from vsync.health.versions import pending_upgrade
 from vsync.helpers.text import duration, one_line
 from vsync.helpers.text_table import show
@@ -81,12 +82,19 @@ def troubles(status: Row) -> Iterator[str]:
     spare = status.get("services", {}).get("nodes", {}).get("manual", {}).get("not_named", ())
     for row in status.get("absent", ()):
         yield f"Absent  {row['name']}, {'not named; ' if row['name'] in spare else ''}{row['text']}"
+    yield from _sick(cast(Status, status))
     fresh = [row for row in status.get("facts", ()) if row["fresh"]]
     yield from _links(fresh, status)
     for row in fresh:
         yield from _host(row)
     if pending := pending_upgrade(cast(Status, status)):
         yield f"Upgrade {pending}"
+
+
+def _sick(status: Status) -> Iterator[str]:
+    for node, row in sick_hosts.sick_nodes(status).items():
+        yield f"Sick    {finding.names(status, [node])} is {sick_hosts.condition(row)}"
+        yield f"        {sick_hosts.consequence(status, row)}"
 
 
 def _links(fresh: Sequence[Row], status: Row) -> Iterator[str]:

@@ -162,6 +162,15 @@ class Client:
         """Take the last address from every node, even if no other link works. Otherwise as ``change_nodes``."""
         return change_list(self.channel, "remove_link", {}, timeout)
 
+    def end_probation(self, node: str | int) -> dict[str, Any]:
+        """End the probation of a node, by name or id. It joins as soon as it answers all members in time.
+
+        Return ``node``, ``symptom``, ``failures``, and the ``probation_us`` that remained. Raises ``RequestFailed``
+        with the code ``invalid`` if the node is not on probation, ``no_quorum`` outside the primary view,
+        ``denied``, or ``unknown_verb`` if the daemon is too old.
+        """
+        return dict(self.channel.call("nodes", "end_probation", {"node": node}, _CALL_S))
+
     def settings(self) -> dict[str, Any]:
         """Return the settings that all nodes have alike.
 

@@ -17,6 +17,7 @@ from vsync.health.finding import (
 )
 from vsync.health.join_ports import explained_nodes, sightings
 from vsync.health.network import broken_paths, refused_nodes, troubled_nodes
+from vsync.health.sick_hosts import diagnosed_nodes, sick_nodes
 from vsync.helpers.text import duration
 from vsync.status.node import NODES_CHANGED, Dropped, NodeRow, PastView, Status
 
@@ -27,6 +28,7 @@ BREAKS = 4  #: of the ring in that time, if they cost the same node or none
 
 _ABSENT = ("left", "died", "failed", "disk_hung", "apart")  #: causes that have a code of their own
 _RUNNING = ("cut", "apart", "disk_hung")  #: causes for which a node is absent although its daemon runs
+_VAGUE = ("absent_apart", "absent_lossy", "absent_silent")  #: the finding about a sick host replaces these codes
 _NOT_OURS = ("closed", "silent", "foreign")  #: at a join port: no daemon of this cluster answers
 
 
@@ -65,7 +67,9 @@ def _quorum(status: Status) -> Iterator[Diagnosis]:
     if status["view"] is None:
         yield critical("quorum", "no_view", f"{me} grants no locks: it has no view yet")
     elif not is_primary(status):
-        if code == "no_quorum" and status["node"]["id"] in troubled_nodes(status):
+        if code == "no_quorum" and status["node"]["id"] in diagnosed_nodes(status):
+            code = "no_quorum_here"
+        elif code == "no_quorum" and status["node"]["id"] in troubled_nodes(status):
             code = "no_quorum_lossy"
         details = Details(as_node=_as_node(status)) if code in ("removed", "unlisted") else _if_all_are_gone(status)
         details["hint"] = hint or "docs/quorum.md explains this result"
@@ -103,7 +107,8 @@ def _if_all_are_gone(status: Status) -> Details:
     alive |= {node for node in refused_nodes(status) if seen.get(node) != "foreign"}
     is_looking = "join_ports" in status.get("key_store", {}) and not is_primary(status)
     may_run = any(row["id"] in alive or (is_looking and row["id"] not in seen) for row in absent)
-    if may_run or status["quorum"].get("policy") == "manual":
+    is_called_by_members = status["node"]["id"] in sick_nodes(status)
+    if may_run or is_called_by_members or status["quorum"].get("policy") == "manual":
         return {}
     has_voter = any(row["votes"] for row in status["nodes"] if row["member"])
     return {"removable": {row["name"]: row["votes"] for row in absent}, "needs_vote": not has_voter}
@@ -116,15 +121,19 @@ def _absent(status: Status) -> Iterator[Diagnosis]:
     spare = status["services"].get("nodes", {}).get("manual", {}).get("not_named", ())  # absent on purpose
     if status["node"]["name"] in spare:
         return
-    explained = explained_nodes(status)
+    explained, sick = explained_nodes(status), diagnosed_nodes(status)
     by_code: dict[str, list[tuple[NodeRow, str]]] = {}
     for row in status["nodes"]:
         if not row["member"] and row["name"] not in spare and row["id"] not in explained:
             code, text = _why_absent(status, row["id"])
+            one_side_is_sick = row["id"] in sick or status["node"]["id"] in sick
+            if one_side_is_sick and code in _VAGUE:
+                continue
             by_code.setdefault(code, []).append((row, f"{row['name']}, {text}"))
     can_remove = is_primary(status) and not quorum_code(status)
     for code, rows in by_code.items():
-        removable = {row["name"]: row["votes"] for row, _ in rows} if can_remove else {}
+        on_probation = any(sick[row["id"]]["probation_us"] for row, _ in rows if row["id"] in sick)
+        removable = {row["name"]: row["votes"] for row, _ in rows} if can_remove and not on_probation else {}
         cause = f"absent: {'; '.join(text for _, text in rows)}"
         yield warning("members", code, cause, *(row["name"] for row, _ in rows), removable=removable)
 

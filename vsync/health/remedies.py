@@ -47,6 +47,7 @@ _BY_HAND = {
     "join_port_closed": ("open_port", "open TCP port {port} of {nodes} for all nodes and for hosts that join"),
     "join_port_no_tls": ("look", "allow TLS 1.3 and Ed25519 on both hosts, and run vsync check on {nodes}"),
     "join_port_unusable": ("free_port", "stop the program that has that port (ss -ltnp); vsyncd then opens it"),
+    "kept_out": ("look", "look on {nodes} for {hint}; the node then joins by itself"),
     "key_list_unusable": ("edit_file", "copy it from another node"),
     "key_lists_differ": ("edit_file", "copy the newest list to all nodes (vsync clients ls shows its fingerprint)"),
     "key_store_unwritable": ("repair_disk", "make the state directory of {nodes} writable, and free space there"),
@@ -188,6 +189,19 @@ def _next_start(found: Diagnosis, site: Site) -> list[Step]:
 @_remedy_of("file_unusable")
 def _correct_file(found: Diagnosis, site: Site) -> list[Step]:
     return [_by_hand(*_BEFORE_START["start_bad_file"], found, site)]
+
+
+# -- sick hosts
+
+
+@_remedy_of("on_probation")
+def _on_probation(found: Diagnosis, site: Site) -> list[Step]:
+    end = site.at_daemon(site.member, shlex.join(["vsync", "nodes", "end-probation", found.node]))
+    return [
+        _by_hand("look", "look on {nodes} for {hint}", found, site),
+        Step("wait", "wait until the probation is over; it starts again whenever the node falls silent"),
+        *only_if("repaired", f"if {found.node} is repaired", [end]),
+    ]
 
 
 # -- the quorum

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from vsync.health.membership import dropped
+from vsync.health.sick_hosts import SYMPTOMS
 from vsync.metrics.metric import Metric, one_of, seconds
 from vsync.status.node import Link, NodeFacts, Status
 
@@ -40,6 +41,17 @@ def _dropped(status: Status) -> dict[str, bool]:
     return {row["name"]: row["id"] in nodes for row in status["nodes"]}
 
 
+def _symptoms(status: Status) -> dict[tuple[str, str], bool]:
+    found = {row["node"]: row["symptom"] for row in status["ring"]["sick_nodes"]}
+    symptoms = dict.fromkeys((*SYMPTOMS, *found.values()))
+    return {(row["name"], each): found.get(row["id"]) == each for row in status["nodes"] for each in symptoms}
+
+
+def _probations(status: Status) -> dict[str, float | None]:
+    remaining = {row["node"]: row["probation_us"] for row in status["ring"]["sick_nodes"]}
+    return {row["name"]: seconds(remaining.get(row["id"], 0)) for row in status["nodes"]}
+
+
 def _clock_offsets(status: Status) -> dict[str, float | None]:
     others = [row for row in status["facts"] if row["fresh"] and not row["local"]]
     return {row["name"]: seconds(row["clock_offset_us"]) for row in others}
@@ -62,6 +74,14 @@ NODE: tuple[Metric[Status], ...] = (
            lambda s: {row["name"]: row["member"] for row in s["nodes"]}, ("peer",)),
     Metric("vsync_dropped_out", "For each node: 1 if it has left without a goodbye in the last five minutes.",
            _dropped, ("peer",)),
+    Metric("vsync_sick", "For each node: 1 if the primary view keeps it out because of this symptom.",
+           _symptoms, ("peer", "symptom")),
+    Metric("vsync_probation_seconds", "For each node: its remaining probation, or 0.",
+           _probations, ("peer",)),
+    Metric("vsync_probations_total", "Times that this node has put another one on probation.",
+           _counted("probations")),
+    Metric("vsync_roll_calls_total", "Calls that the node has sent to find a sick host. A healthy ring sends none.",
+           _counted("roll_calls_tx")),
     Metric("vsync_view_changes_total", "Rings that the node has installed.",
            _counted("operational_entered")),
 

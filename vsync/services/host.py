@@ -41,6 +41,9 @@ class NodeHost(Host, Protocol):
     def apply_node_list(self, node_list: NodeList, keep: bool) -> None:
         """Form the next ring by ``node_list``. ``keep``: an operator's override holds for that one, too."""
 
+    def end_probation(self, node: int) -> None:
+        """End the probation of a node at all members."""
+
     def skip_ring_numbers(self) -> None:
         """Skip the ring numbers, and so the fencing tokens, that absent nodes may have used."""
 

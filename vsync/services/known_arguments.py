@@ -27,6 +27,7 @@ NODES = {
     "move": Arguments("after addresses"),
     "configure": Arguments("settings"),
     "key_store": Arguments("after digest stored_at beside"),
+    "end_probation": Arguments("node"),
     "set_view": Arguments("nodes off after wait_ms"),
 }
 

@@ -28,6 +28,7 @@ from vsync.service import Host, Service
 from vsync.services.host import NodeHost, check_administrator
 from vsync.services.known_arguments import NODES
 from vsync.services.manual_commands import WordCommands
+from vsync.services.probation import end_probation
 from vsync.services.settings import file_differences, settings_listing
 from vsync.settings import Settings
 from vsync.status.node import NodeListStatus
@@ -38,7 +39,7 @@ from vsync.wire.versions import ROLL_CALL_ASIDE
 __all__ = ["OUTSIDE", "NodesService"]
 
 TAG = 3
-VERBS = ("ls", "settings", *KINDS, "word", "set_view")
+VERBS = ("ls", "settings", *KINDS, "word", "set_view", "end_probation")
 BUSY = "another change is on its way: wait until it is in force, then repeat the command"
 OVERTAKEN = "the set of nodes has changed meanwhile: look at vsync nodes, and repeat the command if still needed"
 OWN_REMOVAL = "a node cannot see the end of its own removal: run the command at another node"
@@ -103,7 +104,7 @@ class NodesService(Service):
     # ------------------------------------------------------------ commands
 
     def request(self, session: int, rid: int, verb: str, args: Mapping[str, Any], now: int) -> None:
-        """``ls``, ``settings``, ``word``, ``set_view``, and the changes of ``KINDS``."""
+        """``ls``, ``settings``, ``word``, ``set_view``, ``end_probation``, and the changes of ``KINDS``."""
         if verb == "ls":
             self.host.reply(session, rid, self.listing())
         elif verb == "settings":
@@ -113,6 +114,8 @@ class NodesService(Service):
         elif verb == "set_view":
             check_administrator(self.host, session)
             self.words.set(session, rid, args, now)
+        elif verb == "end_probation":
+            self.host.reply(session, rid, end_probation(self.host, session, args.get("node")))
         elif verb not in KINDS:
             raise RequestFailed("unknown_verb", f"nodes know {', '.join(VERBS)}, not {verb!r}")
         else:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from vsync.health.finding import fresh_facts
+from vsync.health.sick_hosts import condition, diagnosed_nodes
 from vsync.helpers.text import duration
 from vsync.status.node import Link, NodeFacts, NodeRow, Status
 from vsync.web.margin import margin
@@ -35,15 +36,17 @@ def describe(status: Status) -> Row:
 def _node(status: Status, row: NodeRow) -> Row:
     facts = next((each for each in fresh_facts(status) if each["id"] == row["id"]), None)
     links = [each for each in status.get("transport", {}).get("links", ()) if each["name"] == row["name"]]
+    absence = next((each["text"] for each in status.get("absent", ()) if each["id"] == row["id"]), "")
+    sick = diagnosed_nodes(status).get(row["id"])
     return {
         "id": row["id"],
         "name": row["name"],
         "address": row["address"],
         "votes": row["votes"],
         "member": row["member"],
-        "state": row["state"],
+        "state": "sick" if sick else row["state"],
         "local": row["local"],
-        "why": next((each["text"] for each in status.get("absent", ()) if each["id"] == row["id"]), ""),
+        "why": condition(sick) if sick else absence,
         "version": facts["version"] if facts else None,
         "uptime": duration(facts["uptime_us"]) if facts else None,
         "pauses": facts["pauses"]["count"] if facts else None,
