@@ -35,6 +35,7 @@ from vsync.transport.bundles import BUNDLE_MAGIC, encode_bundle
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig
 from vsync.transport.corosync.envelopes import Envelopes
+from vsync.transport.datagrams import pieces
 from vsync.transport.facts import FactExchange, encode_facts
 from vsync.transport.key_change import Fingerprints, Keys, encode_notice
 from vsync.transport.link_monitor import LinkTiming
@@ -125,6 +126,26 @@ class Datagrams(Target):
         assert opened is None or key is None or data == self.seeds[0]
         assert decryptor.open(memoryview(data)) is None
         return opened is not None
+
+
+class Pieces(Target):
+    """A series of pieces, each behind its length. A frame consists of pieces that came, and few frames wait."""
+
+    inputs, errors, msgpack_at = 100_000, (FrameError,), None
+
+    def prepare(self):
+        split = [pieces.split(b"a large frame", number, 20) for number in range(6)]
+        series = split[0], split[0][::-1] * 2, [piece for row in zip(*split, strict=True) for piece in row]
+        self.seeds = [b"".join(bytes([len(piece)]) + piece for piece in each) for each in series]
+
+    def take(self, data):
+        reassembler, rest, completed = pieces.Reassembler(), data, 0
+        while rest:
+            piece, rest = rest[1 : 1 + rest[0]], rest[1 + rest[0] :]
+            completed += len(reassembler.add(b"process", piece) or b"")
+            assert completed + reassembler.stored_bytes < len(data) - len(rest)
+            assert len(reassembler._frames) <= pieces.MAX_INCOMPLETE
+        return bool(completed)
 
 
 class CorosyncMessages(Target):
@@ -223,10 +244,12 @@ class UdpFrames(Target):
         links.links._put_link_frame(2, 0, redundant._PONG, self.udp._challenge)
         self.answer = links.links.sent
         valid = *links.seeds, self.answer, udp._OUTDATED.pack(redundant.LINK_MAGIC, 9), story().frames[0]
+        valid += (*pieces.split(story().frames[0], 1, 1000), *pieces.split(self.answer, 2, 30))
         self.seeds = [bytes([proven]) + each for proven in (0, 1) for each in valid]
 
     def take(self, data):
         self.udp._decryptor, self.udp._raises_left = Decryptor(self.key, 1, frozenset({2})), 1
+        self.udp._reassemblers.clear()
         self.udp._life, sender = (1, 1, 1), Encryptor(self.key, 2, 5, 7, 1)
         for frame in [self.answer] * (sum(data[:1]) % 2) + [data[1:]]:
             self.udp.counters["link_frames_bad"] = self.udp.counters["frames_unproven"] = 0

@@ -31,6 +31,7 @@ GUIDES = (
     "vsync.runtime.state_directory", "dlm.arguments", "dlm.table", "dlm.replication", "dlm.node",
     "vsync.config", "vsync.timing", "vsync.transport.config", "vsync.transport.bundles",
     "vsync.transport.key_change.decode_notice", "vsync.transport.udp.UdpTransport._drain",
+    "vsync.transport.datagrams.pieces",
     "vsync.ipc.socket_channel.welcomed", "vsync.ipc.lease_page", "vsync.client.events", "dlm.idle_page",
     "dlm.recipes", "dlm.tooz_driver.layout", "vsync.transport.facts.decode_facts",
     "vsync.keystore", "vsync.management.messages", "vsync.management.admission",

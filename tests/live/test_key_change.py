@@ -127,7 +127,7 @@ class Recorded:
                     forged = bytearray(wire)
                     forged[count % len(wire)] ^= 1
                     for datagram in (forged, wire):
-                        sender.sendto(datagram, (host, port + wire[CHANNEL_AT]))
+                        sender.sendto(datagram, (host, port + (wire[CHANNEL_AT] & 1)))
                     if count % 16 == 0:
                         self.nodes[files.name].status()  # lets the node read, so that its buffers lose nothing
 

@@ -9,7 +9,9 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import time
 from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
 from typing import Self
 
 from vsync.errors import VsyncError
@@ -18,6 +20,7 @@ from vsync.testing.local_cluster import LocalCluster, LocalNode
 __all__ = ["NetnsCluster", "Network", "missing"]
 
 NOBODY = "02:00:00:00:00:ee"  #: a link-layer address that no interface has
+_IFF_UP = 1
 
 
 def missing() -> str:
@@ -116,11 +119,27 @@ class Network:
         table = "add table ip loss; add chain ip loss input { type filter hook input priority 0; }"
         ip("netns", "exec", self._space(node), "nft", f"{table}; add rule ip loss input {rule}")
 
-    def narrow(self, node: str, mtu: int) -> None:
+    def narrow(self, node: str, mtu: int, link: int = 0) -> None:
         """The switch port of this node drops larger packets, and no host is told."""
         for name in self._nodes:  # as on a wire, a packet is one segment
-            ip("-n", self._space(name), "link", "set", "dev", "e0", "gso_max_segs", "1")
-        ip("link", "set", "dev", self._port(node, 0), "mtu", str(mtu))
+            ip("-n", self._space(name), "link", "set", "dev", f"e{link}", "gso_max_segs", "1")
+        ip("link", "set", "dev", self._port(node, link), "mtu", str(mtu))
+
+    def drop_fragments(self) -> None:
+        """All hosts drop the IP fragments that reach them. Needs ``nft``."""
+        chain = "add chain ip fragments early { type filter hook prerouting priority -450; }"
+        rule = "add rule ip fragments early ip frag-off & 0x3fff != 0 drop"
+        for node in self._nodes:
+            ip("netns", "exec", self._space(node), "nft", f"add table ip fragments; {chain}; {rule}")
+
+    def outage(self, seconds: float) -> None:
+        """The first switch passes nothing for this time. The carriers stay. Blocks until it is over."""
+        # A system call keeps the length exact on a busy machine, where starting ``ip`` takes its time.
+        flags = Path("/sys/class/net", self._bridge(0), "flags")
+        working = int(flags.read_text(), 16)
+        flags.write_text(str(working & ~_IFF_UP))
+        time.sleep(seconds)
+        flags.write_text(str(working))
 
     def take_address(self, node: str) -> None:
         """The node's host loses its address."""

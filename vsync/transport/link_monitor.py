@@ -8,6 +8,7 @@ every other second. The reply takes the same link, so a link counts only if it w
 
 The first link by order that is up is used. While one before it is suspect, both are used: a frame that comes twice
 costs little, and one that comes late is what redundant links are there to prevent. When no link is up all are used.
+A link that drops large packets is *avoided*: it comes last in that order.
 
 A link that fails to one peer may fail to others, too. So it is suspect for all of them until they reply. This node
 also tells its peers (``take_fallen``), so that a message that passes several nodes does not wait for each of them
@@ -67,6 +68,7 @@ class Link:
         self.index = index
         self.timing = timing
         self.state = LinkState.DOWN
+        self.avoided = False
         self.rtt_us = 0  #: smoothed
         self.sent = self.answered = self.downs = 0
         self.asked_at = NEVER  #: of the oldest ping without a reply
@@ -253,6 +255,12 @@ class PeerLinks:
         self._choose()
         self._schedule(now)
 
+    def avoid(self, link: int, avoided: bool, now: int) -> None:
+        """Prefer all other links to this one, or give it its place back."""
+        self.links[link].avoided = avoided
+        self._choose()
+        self._schedule(now)
+
     def suspect(self, link: int, now: int) -> None:
         """Another node has trouble with this link. Ping it at once, and do not rely on it before the reply."""
         if link < len(self.links) and self.links[link].state is LinkState.UP and link in self.use:
@@ -298,12 +306,13 @@ class PeerLinks:
 
     def _choose(self) -> None:
         before, links = self.use, self.links
-        first = next((link.index for link in links if link.state is LinkState.UP), None)
+        ranked = sorted(links, key=lambda link: link.avoided)
+        first = next((place for place, link in enumerate(ranked) if link.state is LinkState.UP), None)
         if first is None:
             use = tuple(range(len(links)))
         else:
-            suspects = [link.index for link in links[:first] if link.state is LinkState.SUSPECT]
-            use = (*suspects, first)
+            suspects = [link.index for link in ranked[:first] if link.state is LinkState.SUSPECT]
+            use = (*suspects, ranked[first].index)
         if use != before:
             self.use = use
             if new := tuple(i for i in use if i not in before):

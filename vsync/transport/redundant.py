@@ -18,11 +18,9 @@ from typing import ClassVar
 from vsync.errors import ConfigError, FrameError
 from vsync.helpers.clock import boot_us
 from vsync.helpers.logs import get_logger
-from vsync.node_list import parse_address
 from vsync.status.node import KeyStatus, Link, LinkStatus, NodeKeys
 from vsync.status.problem import Problem
 from vsync.transport import new_counters
-from vsync.transport.address import is_loopback
 from vsync.transport.bundles import Outgoing, by_receiver, decode_bundle, encode_bundle
 from vsync.transport.facts import FactExchange
 from vsync.transport.key_change import Fingerprints, Keys, decode_notice, encode_notice, obstacle
@@ -30,11 +28,11 @@ from vsync.transport.link_monitor import NEVER, LinkState, LinkTiming
 from vsync.transport.quality.watch import PathWatch, Sample
 from vsync.transport.refusals import Refusals
 from vsync.transport.remote_peer import RemotePeer
-from vsync.transport.routes import NoRoutes, Routes, Sockets
+from vsync.transport.routes import NoRoutes, Routes
 from vsync.types import ClusterConfig, Peer
 from vsync.wire.frames import FrameType, cluster_tag
 
-__all__ = ["BATCH", "LINK_MAGIC", "RedundantLinks", "SocketLinks"]
+__all__ = ["BATCH", "LINK_MAGIC", "RedundantLinks"]
 
 BATCH = 32  #: ``receive`` reads no more when it has so many frames
 LINK_MAGIC = b"VL"
@@ -45,6 +43,7 @@ _PING, _PONG, _TOUCH, _TROUBLE = 1, 2, 3, 4  # no reply to a touch; trouble: tha
 _ASK_BUNDLES, _KNOWS_BUNDLES = 5, 6  # release 0.1 ignores them
 _PROBE, _PROBED = 7, 8  # see ``SizeProbe``; the number is 1 for a large probe, which has padding
 _COMMIT = bytes([FrameType.COMMIT])
+_RING_TROUBLE = (_COMMIT, bytes([FrameType.JOIN]), bytes([FrameType.CALL]))  # a healthy ring sends none of these
 _FRAME = struct.Struct("!2sBBQIBI")  # magic, version, kind, cluster tag, sender, link, number
 _VERSION = 1
 _PROBE_START = LINK_MAGIC + bytes([_VERSION, _PROBE])
@@ -115,10 +114,12 @@ class RedundantLinks(ABC):
 
     def send(self, to: Sequence[int], frame: bytes) -> None:
         """Send ``frame`` to each of these nodes over the links in use, or drop it. Never blocks."""
-        if frame[3:4] == _COMMIT:
+        if (kind := frame[3:4]) == _COMMIT:
             self._forget_who_knows_bundles()
         for node in to:
             self._send_to(node, frame, 1)
+            if kind in _RING_TROUBLE and node in self._peers:
+                self._examine_paths(node, boot_us())
 
     def send_together(self, outgoing: Outgoing) -> None:
         """As ``send`` for each of these frames of the ring, but in bundles where that is possible."""
@@ -168,9 +169,9 @@ class RedundantLinks(ABC):
     def tell_facts(self, now: int) -> None:
         """Send the facts of this node to all peers, and those of others to peers that do not hear them."""
         for node, frame in self.facts.notices(self._peers, now):
-            wire = self._wrap(node, frame)
-            for link in self._peers[node].links.use:
-                self._put(node, link, wire)
+            for wire in self._wrap_any_size(node, frame):
+                for link in self._peers[node].links.use:
+                    self._put(node, link, wire)
 
     def facts_changed(self, now: int) -> None:
         """Tell the peers soon."""
@@ -217,6 +218,10 @@ class RedundantLinks(ABC):
         """Return ``frame`` as it travels to ``node``, over whichever link."""
         return frame
 
+    def _wrap_any_size(self, node: int, frame: bytes) -> Sequence[bytes]:
+        """As ``_wrap``, for a frame that may have to travel in several pieces."""
+        return (self._wrap(node, frame),)
+
     @abstractmethod
     def _put(self, node: int, link: int, wire: bytes) -> bool:
         """Send over one link. Return false if that is not possible now."""
@@ -227,6 +232,10 @@ class RedundantLinks(ABC):
 
     def _probe_sizes(self, now: int) -> None:
         """Send the probes that are due. Only a transport with sockets of its own has any."""
+        return
+
+    def _examine_paths(self, node: int, now: int) -> None:
+        """The ring is stalled or changes its view, and the paths to this peer may be the cause."""
         return
 
     def _link_frame(self, frame: bytes) -> None:
@@ -249,7 +258,7 @@ class RedundantLinks(ABC):
         elif kind == _PROBE:
             self._put_link_frame(node, link, _PROBED, number)
         elif kind == _PROBED:
-            self.quality.probes[node, link].answered(bool(number), boot_us())
+            self._probe_answered(remote, link, bool(number))
         elif kind == _TROUBLE:
             self._suspect(link)
         elif kind == _ASK_BUNDLES:
@@ -292,6 +301,9 @@ class RedundantLinks(ABC):
         """Return a ping whose reply comes over ``link`` and repeats ``number``."""
         return _FRAME.pack(LINK_MAGIC, _VERSION, _PING, self._tag, self.me.node, link, number)
 
+    def _probe_frame(self, link: int, large: bool) -> bytes:
+        return _FRAME.pack(LINK_MAGIC, _VERSION, _PROBE, self._tag, self.me.node, link, large)
+
     def _replies_to(self, number: int, frame: bytes) -> bool:
         """True if ``frame`` is the reply to a ping with this number."""
         if len(frame) != _FRAME.size:
@@ -318,16 +330,24 @@ class RedundantLinks(ABC):
         if remote is not None:
             if not remote.woken:
                 self._wake(remote)
-            wire = self._wrap(node, data)
-            for link in remote.links.use:
-                sent = self._put(node, link, wire) or sent
-            if remote.recent is not None:
-                remote.remember(wire, boot_us())
+            for wire in self._wrap_any_size(node, data):
+                for link in remote.links.use:
+                    sent = self._put(node, link, wire) or sent
+                if remote.recent is not None:
+                    remote.remember(wire, boot_us())
         if sent:
             self.counters["frames_sent"] += frames
             self.counters["bytes_sent"] += len(data)
         else:
             self.counters["frames_dropped"] += frames
+
+    def _probe_answered(self, remote: RemotePeer, link: int, large: bool) -> None:
+        probe, now = self.quality.probes[remote.node, link], boot_us()
+        probe.answered(large, now)
+        if probe.avoided != remote.links.links[link].avoided:
+            remote.links.avoid(link, probe.avoided, now)
+            self._moved(remote)
+            self._plan()
 
     def _asked_another(self, remote: RemotePeer, link: int, number: int) -> bool:
         """True if ``remote`` answers a ping for another peer, whose address it has now."""
@@ -458,36 +478,3 @@ class RedundantLinks(ABC):
                 address=remote.peer.addresses[link.index],
                 use=list(remote.links.use),
             )
-
-
-class SocketLinks(RedundantLinks, Sockets):
-    """Base of ``ZmqTransport`` and ``UdpTransport``, which have sockets of their own."""
-
-    _routes: Routes
-
-    def __init__(self, config: ClusterConfig, listen: Sequence[str], keys: Keys, counters: Iterable[str]) -> None:
-        super().__init__(config, listen, keys, counters)
-        self._routes = Routes(self)
-
-    def _start(self) -> None:
-        """Open what can be opened now. Raises ``TransportError``."""
-        self._routes.start(self._own_addresses(), self._peer_addresses(), boot_us())
-
-    @abstractmethod
-    def _put_probe(self, node: int, link: int, frame: bytes, large: bool) -> None:
-        """Send a probe so that its loss holds up no other frame. Pad a ``large`` one to fill a packet."""
-
-    def _probe_sizes(self, now: int) -> None:
-        for (node, link), address in self._peer_addresses().items():
-            if self._link_up(node, link) and not is_loopback(parse_address(address)[0]):
-                for large in self.quality.probes[node, link].due(now):
-                    frame = _FRAME.pack(LINK_MAGIC, _VERSION, _PROBE, self._tag, self.me.node, link, large)
-                    self._put_probe(node, link, frame, large)
-
-    def _numeric(self, address: str) -> list[str]:
-        """Return where a stranger's address leads. A name is looked up for the next time."""
-        try:
-            self._routes.names.ask(address)
-        except ConfigError:
-            return []
-        return self._routes.names.numeric(address)

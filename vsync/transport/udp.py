@@ -7,7 +7,7 @@ for each link receive what comes from other addresses, as a member's packets may
 if they are authentic. A token in a bundle travels as data.
 
 This module neither acknowledges nor repeats anything; the ring repairs what is lost. Packets are as large as the
-path carries in one piece (IP_MTU of the connected socket). The kernel cuts the few frames that are larger.
+path carries in one piece (IP_MTU of the connected socket). The few larger frames travel in ``pieces``.
 """
 
 from __future__ import annotations
@@ -18,28 +18,34 @@ import secrets
 import select
 import socket
 import struct
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Any
 
+from vsync.errors import FrameError
 from vsync.helpers.clock import boot_us
 from vsync.helpers.forked import close_in_child
 from vsync.helpers.logs import get_logger
-from vsync.node_list import parse_address
 from vsync.status.problem import Problem
-from vsync.transport.address import Target, join_address, not_bound, target_of
+from vsync.transport.address import Target, join_address, target_of
 from vsync.transport.bundles import BUNDLE_MAGIC
 from vsync.transport.config import TransportConfig
+from vsync.transport.datagrams.pieces import PIECE_MAGIC, Reassembler, split
+from vsync.transport.datagrams.sockets import BUFFER, channel_address, largest_datagram, open_listener, open_socket
 from vsync.transport.facts import FACTS_MAGIC
 from vsync.transport.key_change import Keys, decode_notice
 from vsync.transport.link_monitor import LinkState, LinkTiming
 from vsync.transport.quality.watch import Sample
-from vsync.transport.redundant import BATCH, LINK_MAGIC, SocketLinks
+from vsync.transport.redundant import BATCH, LINK_MAGIC
 from vsync.transport.refusals import USES_UDP, USES_ZMQ, other_transport, transport_notice
+from vsync.transport.socket_links import SocketLinks
 from vsync.transport.udp_encryption import (
     CHANNEL_AT,
     OVERHEAD,
+    PROCESS_AT,
+    TAKES_PIECES,
     AuthenticationFailed,
     Decryptor,
     Encryptor,
@@ -53,21 +59,17 @@ __all__ = ["ENCAPSULATION", "UdpTransport"]
 
 ENCAPSULATION = 128  #: the most that the ring adds to a packet's payload
 MAX_DATAGRAM = 65_507
-BUFFER = 8 << 20  #: of a data socket, if the system grants it
 ENOUGH = 1 << 20  #: a smaller one is logged as a warning
-DEFAULT_MTU = 1500
 TOUCH_US = 95_000  #: a peer in use is sent something this often: if it is dead, its port refuses
 MIN_PAYLOAD = 400
 READS = 8 * BATCH  #: from one socket at a time, so that datagrams that are dropped cannot keep the loop
-_HEADERS = {socket.AF_INET: 28, socket.AF_INET6: 48}
-_MTU_OPTION = {socket.AF_INET: (socket.IPPROTO_IP, 14), socket.AF_INET6: (socket.IPPROTO_IPV6, 24)}
-_SO_RCVBUFFORCE, _SO_SNDBUFFORCE = 33, 32
-_DATA, _TOKEN = b"\0", b"\1"
+_DATA, _TOKEN = bytes([TAKES_PIECES]), bytes([TAKES_PIECES | 1])
 _CHANNELS = (0, 1)
+_ANY_PATH = 1232  # bytes of a datagram with the least MTU that IPv6 allows
 _KIND_AT = 3  # in frames of the ring
 _TAG_AT = slice(4, 12)
 _TOKENS = (bytes([FrameType.TOKEN]), bytes([FrameType.COMMIT]))
-_LOCAL = (errno.EAGAIN, errno.ENOBUFS, errno.EMSGSIZE)  # says nothing about the way to the peer
+_LOCAL = (errno.EAGAIN, errno.ENOBUFS)  # says nothing about the way to the peer
 _EVIDENCE = "port unreachable, twice"
 _OUTDATED = struct.Struct("!2sQ")  # magic, incarnation; a release that does not know it drops it for its size
 _TELL_US = 20_000  # between two of these
@@ -110,7 +112,7 @@ class UdpTransport(SocketLinks):
     REDUNDANT = LinkTiming(touch=TOUCH_US)
 
     def __init__(self, config: ClusterConfig, options: TransportConfig, incarnation: int) -> None:
-        counters = "frames_repeated", "auth_failures", "frames_duplicate", "frames_unproven"
+        counters = "frames_repeated", "auth_failures", "frames_duplicate", "frames_unproven", "frames_split"
         super().__init__(config, options.listen, options.keys, counters)
         self._options = options
         self._life = config.node, incarnation, new_salt()
@@ -128,14 +130,18 @@ class UdpTransport(SocketLinks):
         self._out: dict[tuple[int, int], list[_Endpoint]] = {}  # (node, link): data, token
         self._poll = select.epoll()
         self._own: dict[tuple[int, str], list[_Endpoint]] = {}  # (link, where it listens): data, token
+        self._reassemblers: defaultdict[int, Reassembler] = defaultdict(Reassembler)  # by node
+        self._largest_datagram = MAX_DATAGRAM
+        self._room = 0  # the largest frame that is sent in one datagram
         try:
             self._start()
-            room = min([MAX_DATAGRAM, *map(self._measure, self._peer_addresses())])
+            self._largest_datagram = min([MAX_DATAGRAM, *map(self._measure, self._peer_addresses())])
         except BaseException:
             self.close()
             raise
         #: what one packet carries to every peer, over every link, as measured now
-        self.packet_bytes = max(MIN_PAYLOAD, room - OVERHEAD - ENCAPSULATION)
+        self.packet_bytes = max(MIN_PAYLOAD, self._largest_datagram - OVERHEAD - ENCAPSULATION)
+        self._measure_room()
         self.pollables = (self._poll.fileno(),)
         close_in_child(self.close)
 
@@ -144,11 +150,15 @@ class UdpTransport(SocketLinks):
         self._decryptor.admit(frozenset(self._peers))
 
     def send_once(self, node: int, address: str, frame: bytes) -> None:
-        """Send it from the own port."""
+        """Send it from the own port. The release there is unknown, so a large frame goes in both forms."""
+        wires, room = [self._wrap(node, frame)], min(self._room, _ANY_PATH - OVERHEAD)
+        if len(frame) > room:
+            wires = self._wrap_pieces(node, frame, room) + wires
         for at in self._numeric(address):
             with contextlib.suppress(OSError):
                 target = target_of(at)
-                self._listener_for(0, target).sendto(self._wrap(node, frame), target[1])
+                for wire in wires:
+                    self._listener_for(0, target).sendto(wire, target[1])
 
     def receive(self) -> list[bytes]:
         """Return a batch of frames, the oldest first for each peer and link, tokens after all data."""
@@ -183,16 +193,29 @@ class UdpTransport(SocketLinks):
             encryptor.use(keys.accepted[0])
 
     def _wrap(self, node: int, frame: bytes) -> bytes:
+        return self._seal(node, frame, frame)
+
+    def _wrap_any_size(self, node: int, frame: bytes) -> Sequence[bytes]:
+        if len(frame) > self._room and self._decryptor.takes_pieces(node):
+            return self._wrap_pieces(node, frame, self._room)
+        return (self._seal(node, frame, frame),)
+
+    def _wrap_pieces(self, node: int, frame: bytes, room: int) -> list[bytes]:
+        self.counters["frames_split"] += 1
+        return [self._seal(node, frame, piece) for piece in split(frame, self.counters["frames_split"], room)]
+
+    def _seal(self, node: int, frame: bytes, content: bytes) -> bytes:
+        """Return a datagram for the channel of ``frame``. Its ``content`` is that frame, or a piece of it."""
         channel = _TOKEN if frame[_KIND_AT : _KIND_AT + 1] in _TOKENS and frame[:2] != LINK_MAGIC else _DATA
         if node not in self._encryptors:
             self._encryptors[node] = Encryptor(self._keys.key, *self._life, node)
-        return self._encryptors[node].seal(frame, channel)
+        return self._encryptors[node].seal(content, channel)
 
     def _put(self, node: int, link: int, wire: bytes) -> bool:
         endpoints = self._out.get((node, link))
         if endpoints is None:
             return False
-        endpoint = endpoints[wire[CHANNEL_AT]]
+        endpoint = endpoints[wire[CHANNEL_AT] & 1]
         for _ in range(2):
             try:
                 endpoint.socket.send(wire)
@@ -200,13 +223,26 @@ class UdpTransport(SocketLinks):
             except ConnectionRefusedError:  # that was an earlier one; this one was not sent
                 self._was_refused(endpoint)
             except OSError as e:
-                if e.errno not in _LOCAL:
+                if e.errno == errno.EMSGSIZE:
+                    self._measure_room()
+                elif e.errno not in _LOCAL:
                     self._link_broke(node, link, boot_us())
                 return False
         return False
 
     def _put_probe(self, node: int, link: int, frame: bytes, large: bool) -> None:
-        self._put(node, link, self._wrap(node, frame.ljust(large * (self.packet_bytes + ENCAPSULATION), b"\0")))
+        self._put(node, link, self._wrap(node, frame.ljust(large * self._room, b"\0")))
+
+    def _probe_sizes(self, now: int) -> None:
+        self._measure_room()
+        super()._probe_sizes(now)
+
+    def _examine_paths(self, node: int, now: int) -> None:
+        """Find out whether a spare link is better, before the ring gives up on the peer."""
+        links = self._peers[node].links.links
+        for link in links if len(links) > 1 else ():
+            if self._can_probe(node, link.index):
+                self._send_probes(node, link.index, self.quality.probes[node, link.index].urgent(now))
 
     def _sample(self, node: int) -> Sample:
         """The datagrams of all links have one numbering, so a bad spare link makes gaps, too."""
@@ -251,7 +287,9 @@ class UdpTransport(SocketLinks):
             except ConnectionRefusedError:
                 self._was_refused(endpoint)
                 continue
-            except OSError:  # unreachable, and the like: the pings will tell
+            except OSError as e:  # unreachable, and the like: the pings will tell
+                if e.errno == errno.EMSGSIZE:
+                    self._measure_room()
                 continue
             try:
                 opened = decryptor.open(view[:size], endpoint.node)
@@ -264,6 +302,9 @@ class UdpTransport(SocketLinks):
                 frames += self._introduction_of_other_machine()
                 continue
             node, frame = opened
+            # The pieces of a frame are sealed in a row, so the last one to arrive shows whether all are proven.
+            if frame[:3] == PIECE_MAGIC and not (frame := self._reassemble(node, bytes(view[PROCESS_AT]), frame)):
+                continue
             if decryptor.unproven is not None and not self._passes_unproven(endpoint, source, node, frame):
                 self.counters["frames_unproven"] += 1
                 continue
@@ -281,6 +322,14 @@ class UdpTransport(SocketLinks):
                 self._raise_incarnation(_OUTDATED.unpack(frame)[1])
             else:
                 self._link_frame(frame)
+
+    def _reassemble(self, node: int, process: bytes, piece: bytes) -> bytes:
+        """Return the frame that this piece completes, or no bytes. A bad piece is counted and dropped."""
+        try:
+            return self._reassemblers[node].add(process, piece) or b""
+        except FrameError:
+            self.counters["link_frames_bad"] += 1
+            return b""
 
     def _introduction_of_other_machine(self) -> list[bytes]:
         """Return an ignored frame if it claims a node's id for another address.
@@ -358,7 +407,7 @@ class UdpTransport(SocketLinks):
     def bind(self, link: int, at: str) -> None:
         """Bind the node's own ports: for datagrams from other addresses, and so that no other program has them."""
         with contextlib.ExitStack() as opened:
-            pair = [_Endpoint(_listener(at, channel, opened), channel, link, at) for channel in _CHANNELS]
+            pair = [_Endpoint(open_listener(at, channel, opened), channel, link, at) for channel in _CHANNELS]
             opened.pop_all()
         granted = pair[0].socket.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF)
         if not self._own and granted < 2 * ENOUGH:  # the kernel reports twice the size
@@ -374,13 +423,14 @@ class UdpTransport(SocketLinks):
         address, path, pair = self._peers[node].peer.addresses[link], _Path(), []
         with contextlib.ExitStack() as opened:
             for channel in _CHANNELS:
-                sock = opened.enter_context(_socket(target[0], channel))
+                sock = opened.enter_context(open_socket(target[0], channel))
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                sock.bind(_channel(own, channel))
-                sock.connect(_channel(target, channel))
+                sock.bind(channel_address(own, channel))
+                sock.connect(channel_address(target, channel))
                 pair.append(_Endpoint(sock, channel, link, address, node, path))
             opened.pop_all()
         self._out[node, link] = self._adopt(pair)
+        self._measure_room()
         self._link_made(node, link, boot_us())
 
     def disconnect(self, node: int, link: int) -> None:
@@ -410,14 +460,11 @@ class UdpTransport(SocketLinks):
         return own[0]
 
     def _measure(self, key: tuple[int, int]) -> int:
-        """Return how much one packet to this node over this link carries. An unknown path counts as Ethernet."""
-        mtu, family = DEFAULT_MTU, socket.AF_INET6
-        if key in self._out:
-            sock = self._out[key][0].socket
-            family = sock.family
-            with contextlib.suppress(OSError):
-                mtu = sock.getsockopt(*_MTU_OPTION[family])
-        return min(mtu, self._options.mtu or mtu) - _HEADERS[family]
+        return largest_datagram(self._out[key][0].socket if key in self._out else None, self._options.mtu)
+
+    def _measure_room(self) -> None:
+        """Follow the MTU of the paths. It changes with a new link, an interface, or the report of a router."""
+        self._room = min([self._largest_datagram, *map(self._measure, self._out)]) - OVERHEAD
 
     def _adopt(self, pair: list[_Endpoint]) -> list[_Endpoint]:
         for endpoint in pair:
@@ -430,32 +477,3 @@ class UdpTransport(SocketLinks):
             del self._endpoints[endpoint.socket.fileno()]
             self._poll.unregister(endpoint.socket)  # closing is not enough while a forked child has it
             endpoint.socket.close()
-
-
-def _listener(at: str, channel: int, opened: contextlib.ExitStack) -> socket.socket:
-    try:
-        target = target_of(at)
-        sock = opened.enter_context(_socket(target[0], channel))
-        sock.bind(_channel(target, channel))
-    except OSError as e:
-        raise not_bound(f"{at} (port {parse_address(at)[1] + channel})", e, "ss -lunp") from e
-    # From now on the port can be shared, but only with sockets that ask for it, such as those to the peers.
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    return sock
-
-
-def _channel(target: Target, channel: int) -> tuple[Any, ...]:
-    """Tokens have the next port."""
-    host, port, *more = target[1]
-    return (host, port + channel, *more)
-
-
-def _socket(family: socket.AddressFamily, channel: int) -> socket.socket:
-    sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
-    if channel == 0:
-        for force, plain in ((_SO_RCVBUFFORCE, socket.SO_RCVBUF), (_SO_SNDBUFFORCE, socket.SO_SNDBUF)):
-            try:
-                sock.setsockopt(socket.SOL_SOCKET, force, BUFFER)  # beyond the system's limit; needs a privilege
-            except OSError:
-                sock.setsockopt(socket.SOL_SOCKET, plain, BUFFER)
-    return sock

@@ -19,6 +19,9 @@ lets no datagram in again.
 A receiver that has restarted has no windows, so it cannot tell a recorded datagram from a new one. It marks those
 of a sender as ``unproven`` until the sender has answered a challenge, and for ever those from before the answer.
 
+The top bit of the channel says that the sender can reassemble pieces. Releases without pieces neither set nor read
+it. So the first datagram of each process tells what it understands.
+
 Without a cluster key (magic ``vu``) the header is the same and nothing is protected. That is allowed on the
 loopback only.
 """
@@ -36,15 +39,20 @@ from vsync.errors import FrameError
 from vsync.status.problem import Problem
 from vsync.transport.cluster_key import ClusterKey
 
-__all__ = ["CHANNEL_AT", "OVERHEAD", "AuthenticationFailed", "Decryptor", "Encryptor", "ReplayWindow", "new_salt"]
+__all__ = [
+    "CHANNEL_AT", "OVERHEAD", "PROCESS_AT", "TAKES_PIECES", "AuthenticationFailed", "Decryptor", "Encryptor",
+    "ReplayWindow", "new_salt",
+]  # fmt: skip
 
 ENCRYPTED, PLAIN = b"vU", b"vu"
 _LIFE = struct.Struct("!IQQ")
 _COUNTER = struct.Struct("!Q")
 CHANNEL_AT = 2  #: place of the channel's byte in a datagram
+TAKES_PIECES = 0x80  #: a bit of that byte
 _HEAD = 3  # magic and channel
 _BODY = _HEAD + _LIFE.size + _COUNTER.size
 _COUNTER_AT = _HEAD + _LIFE.size
+PROCESS_AT = slice(_HEAD, _COUNTER_AT)  #: the bytes of a datagram that identify the sending process
 _TAG = 16
 OVERHEAD = _BODY + _TAG  #: bytes a datagram has besides its frame
 WINDOW = 4096
@@ -119,13 +127,14 @@ class Encryptor:
 
 
 class _Sender:
-    __slots__ = ("ciphers", "incarnation", "is_direct", "node", "prefix", "proven_from", "window")
+    __slots__ = ("ciphers", "incarnation", "is_direct", "node", "prefix", "proven_from", "takes_pieces", "window")
 
     def __init__(self, prefix: bytes, ciphers: list[ChaCha20Poly1305]) -> None:
         self.prefix = prefix
         self.node, self.incarnation, _ = _LIFE.unpack(prefix)
         self.ciphers = ciphers  #: one for each accepted key
         self.is_direct = False  #: its first datagram came from the address of its node
+        self.takes_pieces = False
         self.window = ReplayWindow()
         self.proven_from = 1 << 64 if ciphers else 0  #: the first counter that is known not to be recorded
 
@@ -159,6 +168,10 @@ class Decryptor:
         life = self._by_node.get(node)
         return life.window.take_sample() if life is not None else (0, 0)
 
+    def takes_pieces(self, node: int) -> bool:
+        """True if the latest process of this node can reassemble pieces."""
+        return node in self._by_node and self._by_node[node].takes_pieces
+
     def admit(self, senders: frozenset[int]) -> None:
         """From now on these are the nodes of the cluster."""
         self._senders = senders
@@ -177,7 +190,7 @@ class Decryptor:
         """
         if datagram[:2] != self._magic or len(datagram) < _BODY:
             raise AuthenticationFailed(self._stranger(bytes(datagram[:2])))
-        prefix = bytes(datagram[_HEAD:_COUNTER_AT])
+        prefix = bytes(datagram[PROCESS_AT])
         life = self._lives.get(prefix) or self._meet(prefix)
         (counter,) = _COUNTER.unpack_from(datagram, _COUNTER_AT)
         if not life.window.fresh(counter):
@@ -195,9 +208,11 @@ class Decryptor:
             else:
                 raise AuthenticationFailed(Problem("other_key", "it is not sealed with this cluster's key"))
         life.window.take(counter)
-        if prefix not in self._lives and not self._follow(life, at_address_of == life.node):
-            self.ignored = life.node, frame
-            return None
+        if prefix not in self._lives:
+            life.takes_pieces = bool(datagram[CHANNEL_AT] & TAKES_PIECES)
+            if not self._follow(life, at_address_of == life.node):
+                self.ignored = life.node, frame
+                return None
         self.unproven = (life, counter) if counter < life.proven_from else None
         return life.node, frame
 

@@ -4,7 +4,7 @@ A node has one PULL socket, bound at its own addresses, and one PUSH socket conn
 libzmq connects, reconnects and frames. What else it does is turned off, because the ring wants fresh frames or
 none: queues are short, nothing is queued for an absent peer (IMMEDIATE), and nothing lingers. The ring recognizes
 frames of an old connection by ring id and incarnation. A silent connection is closed after a while (heartbeats,
-TCP_MAXRT), so that TCP's growing pauses do not delay a healed network.
+TCP_MAXRT), so that TCP's growing pauses do not delay a healed network. ``OutageWatch`` covers short outages.
 
 libzmq is given IP addresses only. It would look a name up in the one thread that carries all frames.
 
@@ -40,8 +40,9 @@ from vsync.transport.config import TransportConfig
 from vsync.transport.key_change import Keys
 from vsync.transport.link_monitor import NEVER, LinkTiming
 from vsync.transport.quality.watch import Sample
-from vsync.transport.redundant import BATCH, LINK_MAGIC, SocketLinks
+from vsync.transport.redundant import BATCH, LINK_MAGIC
 from vsync.transport.refusals import USES_UDP, USES_ZMQ, other_transport, transport_notice
+from vsync.transport.socket_links import SocketLinks
 from vsync.transport.zmq_auth import FAILURES, Curve, open_handler, other_key, reason
 from vsync.transport.zmq_connection import EVENTS, Connection, read_events
 from vsync.types import ClusterConfig
@@ -137,6 +138,7 @@ class ZmqTransport(SocketLinks):
                 if connection.probe_at <= now:
                     self._probe(connection)
                 connection.reconnect(now)
+                connection.resume_after_outage(now)
             self._plan_retry()
 
     def status(self) -> dict[str, Any]:
@@ -227,7 +229,7 @@ class ZmqTransport(SocketLinks):
         return self.accepted(node, link) and self._link_up(node, link)
 
     def accepted(self, node: int, link: int) -> bool:
-        return self._connections[node, link].connected
+        return (node, link) in self._connections and self._connections[node, link].connected
 
     def unanswered(self, node: int, link: int) -> None:
         """Ask whether the peer uses udp."""
@@ -240,7 +242,10 @@ class ZmqTransport(SocketLinks):
 
     def _put(self, node: int, link: int, wire: bytes) -> bool:
         try:
-            _send(self._connections[node, link].push, wire, _DONTWAIT)
+            connection = self._connections[node, link]
+            if connection.stuck_frames is not None:
+                connection.stuck_frames.append(wire)
+            _send(connection.push, wire, _DONTWAIT)
         except (KeyError, zmq.Again):
             return False
         return True
@@ -250,6 +255,12 @@ class ZmqTransport(SocketLinks):
         if connection is not None and connection.connected:
             key = next((i for i, curve in enumerate(self._curves) if curve.key == connection.key), 0)
             self._send_apart(connection.url, key, frame.ljust(large * _LARGE_PROBE, b"\0"))
+
+    def _examine_paths(self, node: int, now: int) -> None:
+        for link in self._peers[node].links.links:
+            if (connection := self._connections.get((node, link.index))) is not None:
+                connection.watch_for_outage(now)
+                self._retry = min(self._retry, connection.deadline)
 
     def _send_apart(self, url: str, key: int, frame: bytes) -> None:
         with contextlib.suppress(zmq.ZMQError), self._sender(key) as push:
@@ -334,6 +345,7 @@ class ZmqTransport(SocketLinks):
                 connection.accepted(value, now)
             elif kind == zmq.EVENT_HANDSHAKE_SUCCEEDED:
                 connection.made()
+                self._repeat_stuck_frames(connection)
                 self._dead.discard(connection.node)
                 self.refusals.forget(connection.node)
                 self._link_made(connection.node, connection.link, now)
@@ -349,6 +361,12 @@ class ZmqTransport(SocketLinks):
                     why = reason(kind, value, bool(self._curves))
                     self._refuse("peer_refused", connection.address, why, connection.node)
         self._plan_retry()
+
+    def _repeat_stuck_frames(self, connection: Connection) -> None:
+        frames, connection.stuck_frames = connection.stuck_frames, None
+        for wire in frames or ():
+            self.counters["frames_repeated"] += 1
+            self._put(connection.node, connection.link, wire)
 
     def _probe(self, connection: Connection) -> None:
         def probed(fd: int) -> None:

@@ -14,6 +14,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import struct
+from collections import deque
 from collections.abc import Callable, Sequence
 from socket import SO_ERROR, SOCK_CLOEXEC, SOCK_DGRAM, SOCK_NONBLOCK, SOCK_STREAM, SOL_SOCKET, socket
 
@@ -22,6 +23,7 @@ import zmq
 from vsync.transport.address import target_of
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.link_monitor import NEVER
+from vsync.transport.quality.outage import OutageWatch
 from vsync.transport.quality.tcp import TcpConnection
 from vsync.transport.zmq_auth import Curve
 
@@ -31,6 +33,7 @@ RECONNECT_US = 1_000_000  #: after a handshake that failed
 OTHER_KEY_US = (0, 10_000, 50_000, 200_000)  #: the same if there is another key to try, by the attempts so far
 SILENT_US = 1_000_000  #: a handshake that ends after this time was not answered
 TRIES_US = (0, 5_000, 15_000, 40_000, 100_000)  #: after the break
+REPEATED = 8  #: frames from the end of an outage that the next connection sends again
 EVENTS = (
     zmq.EVENT_CONNECTED
     | zmq.EVENT_HANDSHAKE_SUCCEEDED
@@ -69,6 +72,8 @@ class Connection:
         self.address = address
         self.url = f"tcp://{at}"
         self._target = target_of(at)
+        self._outage = OutageWatch(self._target)
+        self.stuck_frames: deque[bytes] | None = None  #: the latest ones, during an outage
         self.push = push
         self.monitor: zmq.Socket[bytes] = push.get_monitor_socket(EVENTS)
         self.connected = False
@@ -105,6 +110,7 @@ class Connection:
         """libzmq has connected, and the handshake has succeeded."""
         self.connected, self.refused = True, False
         self._hang_ups = self._attempts = 0
+        self._outage.stop()
         self._close_udp()
         self._reconnect_at = None
         self._tries = len(TRIES_US)
@@ -160,6 +166,22 @@ class Connection:
             self._curves.reverse()
             self._connect_again()
 
+    def watch_for_outage(self, now: int) -> None:
+        """If the connection is stuck, start to look for the moment at which the network returns."""
+        if self.connected and self.tcp is not None and self._outage.may_start(now) and self.tcp.is_stuck():
+            self._outage.start(self.tcp.round_trip, now)
+            self.stuck_frames = deque(maxlen=REPEATED)
+
+    def resume_after_outage(self, now: int) -> None:
+        """Replace the connection if the network has returned and TCP has not noticed yet."""
+        if now < self._outage.deadline:
+            return
+        if self._outage.has_ended(now) and (self.tcp is None or self.tcp.is_stuck()):
+            self.connected = False
+            self._connect_again()
+        elif self._outage.deadline == NEVER:
+            self.stuck_frames = None
+
     def _connect_again(self) -> None:
         self._reconnect_at = self.tcp = None
         with contextlib.suppress(zmq.ZMQError):  # it may have given up, or not
@@ -170,8 +192,8 @@ class Connection:
 
     @property
     def deadline(self) -> int:
-        """When to ``reconnect`` or to ``probe``; far away if never."""
-        return min(self._reconnect_at or NEVER, self.probe_at)
+        """When to ``reconnect``, to ``probe`` or to ``resume_after_outage``; far away if never."""
+        return min(self._reconnect_at or NEVER, self.probe_at, self._outage.deadline)
 
     @property
     def probe_at(self) -> int:
@@ -211,6 +233,7 @@ class Connection:
 
     def close(self) -> None:
         """Close the probes."""
+        self._outage.stop()
         self._close_udp()
         if self._probe is not None:
             self._probe.close()
@@ -224,4 +247,6 @@ class Connection:
     def _judge(self, error: int) -> None:
         if error == errno.ECONNREFUSED and not self.connected:
             self.refused = True
+            self._outage.stop()
+            self.stuck_frames = None
             self._tries = len(TRIES_US)

@@ -5,8 +5,9 @@ import socket
 import pytest
 
 from vsync.transport.address import is_lost
+from vsync.transport.link_monitor import PeerLinks
 from vsync.transport.quality.loss import NOBODY, SAMPLES, LossMeter, lossy_host
-from vsync.transport.quality.size_probe import PROOF, SizeProbe
+from vsync.transport.quality.size_probe import PROOF, REPAIRED, URGENT_US, SizeProbe
 from vsync.transport.quality.tcp import TcpConnection
 from vsync.transport.udp_encryption import WINDOW, ReplayWindow
 
@@ -72,6 +73,47 @@ def test_a_narrow_link_is_named_until_it_is_mended():
     assert probe.small_only
     probed(probe, lambda large: True, range(PROOF + 1, 15))
     assert not probe.small_only
+
+
+def test_urgent_probes_find_a_narrow_link_in_a_few_rounds_and_then_end():
+    probe, sent = SizeProbe(), []
+    probed(probe, lambda large: True, range(2))
+    for now in range(2 * SECOND, 3 * SECOND, 1000):
+        if probe.urgent(now):
+            sent.append(now - 2 * SECOND)
+            probe.answered(False, now)
+    assert probe.avoided
+    assert sent == [each * URGENT_US for each in range(PROOF)]
+
+
+def test_a_link_must_carry_more_large_probes_after_each_relapse():
+    probe, seconds = SizeProbe(), iter(range(1000))
+    for needed in (REPAIRED, 2 * REPAIRED, 4 * REPAIRED):
+        while not probe.avoided:
+            probed(probe, lambda large: not large, [next(seconds)])
+        carried = 0
+        while probe.avoided:
+            carried += probed(probe, lambda large: True, [next(seconds)]).count(True)
+        assert carried == needed
+
+
+def test_a_link_that_carries_every_other_large_probe_stays_avoided():
+    probe = SizeProbe()
+    probed(probe, lambda large: not large, range(PROOF + 1))
+    for second in range(10, 60, 2):
+        probed(probe, lambda large: True, [second])
+        probed(probe, lambda large: not large, [second + 1])
+        assert probe.avoided
+
+
+def test_an_avoided_link_is_used_only_without_a_better_one():
+    links = PeerLinks(2, 0)
+    for link, number in links.tick(0):
+        links.pong(link, number, 1)
+    links.avoid(0, True, 2)
+    assert links.use == (1,)
+    links.broke(1, 3)
+    assert links.use == (0,)
 
 
 def test_a_peer_that_answers_nothing_gets_no_large_probe():

@@ -13,9 +13,12 @@ __all__ = ["TcpConnection"]
 
 RETRANSMIT_US = 50_000  #: the least timeout, instead of 200 ms. A receiver may delay its acknowledgement by 40 ms
 _THIN_LINEAR_TIMEOUTS = 16  # do not double the timeout while few packets are under way
+_UNMEASURED = 0xFFFFFFFF
 _RTO_MIN_US = 45  # since Linux 6.15
 #: Of ``struct tcp_info``: timeouts in a row, segments sent again, data segments sent, those that came twice.
 _INFO = struct.Struct("=2xB97xI52xI56xI")
+#: Of the same: timeouts in a row, unanswered probes, the shortest round trip in µs.
+_PROGRESS = struct.Struct("=2xBB144xI")
 
 
 class TcpConnection:
@@ -24,6 +27,7 @@ class TcpConnection:
     def __init__(self, descriptor: int, target: Target) -> None:
         self._descriptor, self._target = descriptor, target
         self._sent = self._lost = 0
+        self.round_trip = 0  #: the shortest one in µs, as of the last call of ``is_stuck``
         for option, value in ((_THIN_LINEAR_TIMEOUTS, 1), (_RTO_MIN_US, RETRANSMIT_US)):
             with contextlib.suppress(OSError), self._borrowed() as sock:
                 sock.setsockopt(IPPROTO_TCP, option, value)
@@ -41,6 +45,19 @@ class TcpConnection:
         sample = sent - self._sent & 0xFFFFFFFF, repeated - needless - self._lost
         self._sent, self._lost = sent, repeated - needless
         return sample
+
+    def is_stuck(self) -> bool:
+        """True if the peer's kernel has not acknowledged a packet in time, or the connection has ended."""
+        try:
+            with self._borrowed() as sock:
+                info = sock.getsockopt(IPPROTO_TCP, TCP_INFO, _PROGRESS.size)
+            timeouts, probes, round_trip = _PROGRESS.unpack(info)
+        except OSError:
+            return True
+        except struct.error:  # the kernel does not tell
+            return False
+        self.round_trip = round_trip if round_trip != _UNMEASURED else 0
+        return bool(timeouts or probes)
 
     @contextlib.contextmanager
     def _borrowed(self) -> Iterator[socket]:

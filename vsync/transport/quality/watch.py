@@ -41,7 +41,9 @@ class PathWatch:
         loss = [(*path, meter.per_mille) for path, meter in self._meters.items() if meter.per_mille]
         hears = self._exchange.hears
         narrow = [key for key, each in self.probes.items() if each.small_only and hears(key[0], now)]
-        rows = {"loss": loss, "small_only": [(node, link, link in used[node]) for node, link in sorted(narrow)]}
+        without_spare = {node for node, _ in narrow if all((node, link) in narrow for link in used[node])}
+        small_only = [(node, link, node in without_spare and link in used[node]) for node, link in sorted(narrow)]
+        rows = {"loss": loss, "small_only": small_only}
         self.facts = {key: value for key, value in rows.items() if value}
         self.lossy_host = lossy_host(self._bad_paths(used, now))
         return True
