@@ -19,6 +19,8 @@ E26  All nodes are in one ring within ``convergence``
      - the change that takes it in may lose its ring once more;
      - each of the two changes takes eight rotations: JOINs, two for the commit token, five for recovery.
 
+     If a node is on probation, the time counts from the end of that (``simulator.deadline``).
+
 E27  Until then a node has at most ``views`` regular views: one for the change that was under way, and two for each
      other node, which comes back, and may be left out once more.
 """

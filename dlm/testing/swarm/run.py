@@ -16,6 +16,7 @@ from dlm.testing.swarm.plan import Plan, draw_plan
 from dlm.testing.swarm.plugin import SwarmPlugin
 from vsync.testing.faults.nemesis import Nemesis
 from vsync.testing.simulator.cluster import SimCluster
+from vsync.testing.simulator.deadline import Deadline
 from vsync.testing.simulator.run import seldom_collected
 from vsync.testing.violation import Violation
 
@@ -112,10 +113,10 @@ def _run(cluster: SimCluster, swarm: SwarmPlugin) -> None:
         plugin.settle(cluster)
     nemesis.mend()
     cluster.network.options = replace(options.links, loss=0.0)
-    until = cluster.scheduler.now + cluster.patience
+    deadline = Deadline(cluster, cluster.patience)
     while missing := cluster.unsettled() if all(node.up for node in cluster.nodes.values()) else "a node is down":
-        if cluster.scheduler.now >= until:
-            raise Violation("EVS-E26", f"no calm {cluster.patience / SECOND:g} s after the last fault: {missing}")
+        if deadline.has_passed():
+            raise Violation("EVS-E26", f"no calm {deadline.span / SECOND:g} s after the last fault: {missing}")
         _advance(cluster, options.timing.join)
     for plugin in cluster.plugins:
         plugin.finish(cluster)

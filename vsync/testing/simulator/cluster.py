@@ -22,6 +22,7 @@ from vsync.ring import State
 from vsync.testing.bounds import convergence
 from vsync.testing.checkers import Checkers
 from vsync.testing.frame_faults import TYPE_AT, Rule
+from vsync.testing.simulator.deadline import Deadline
 from vsync.testing.simulator.host import CoreFactory, SimNode
 from vsync.testing.simulator.network import Network
 from vsync.testing.simulator.options import Options, quiet
@@ -240,18 +241,20 @@ class SimCluster:
     def settle(self, within: float | None = None) -> None:
         """Run until ``unsettled()`` is empty; raises ``Violation`` (EVS-E12/E26) after ``within`` seconds.
 
-        The default is ``bounds.convergence``; plug-ins have two leases more for their own agreement.
+        The default is ``bounds.convergence``; plug-ins have two leases more for their own agreement. The time
+        counts from the end of a probation, if a running node is serving one.
         """
-        timing = self.options.timing
-        if within is None:
-            within = self.patience / SECOND
-        until = self.scheduler.now + round(within * SECOND)
-        pause = max(timing.join // 4, 1_000)
+        self.settle_by(Deadline(self, self.patience if within is None else round(within * SECOND)))
+
+    def settle_by(self, deadline: Deadline) -> None:
+        """The same with a given deadline."""
+        began, pause = self.scheduler.now, max(self.options.timing.join // 4, 1_000)
         missing = "start"
         while missing:
-            if self.scheduler.now >= until:
+            if deadline.has_passed():
+                within = deadline.span / SECOND
                 raise Violation("EVS-E26", f"no calm within {within:g} s after the last fault: {missing}")
-            tick = min(until, self.scheduler.now + pause)
+            tick = min(began + deadline.span, self.scheduler.now + pause)
             while self.scheduler.step(tick):
                 pass
             missing = self.unsettled()

@@ -22,6 +22,7 @@ from vsync.testing.faults.upgrades import Upgrades
 from vsync.testing.frame_faults import Cell
 from vsync.testing.groups.workload import GroupPlugin
 from vsync.testing.simulator.cluster import SimCluster
+from vsync.testing.simulator.deadline import Deadline
 from vsync.testing.simulator.host import SESSION, SimNode
 from vsync.testing.simulator.options import Options
 from vsync.testing.simulator.plugin import Plugin
@@ -173,9 +174,9 @@ def _calm(cluster: SimCluster, nemesis: Nemesis, traffic: Traffic, measured: Mea
 
 def _put_in_order(cluster: SimCluster, registrar: NodeChanges | Words | KeyStores | AddressChanges) -> None:
     """Commands end, and exactly the nodes of the node list run. Each step may cost a view or two."""
-    until = cluster.scheduler.now + 4 * cluster.patience
+    deadline = Deadline(cluster, 4 * cluster.patience)
     while missing := registrar.disorder():
-        if cluster.scheduler.now > until:
+        if deadline.has_passed():
             raise Violation("CHAIN-C8", f"the set of nodes does not come to rest: {missing}")
         cluster.advance(cluster.options.timing.join / SECOND)
 
@@ -184,8 +185,9 @@ def _converge(cluster: SimCluster, measured: Measured) -> None:
     """E26 and E27."""
     nodes, healed = cluster.nodes.values(), cluster.scheduler.now
     before = {node.me: len(node.recorder.views) for node in nodes}
-    cluster.settle()
-    measured["E26 µs until all is calm"] = (cluster.scheduler.now - healed, cluster.patience)
+    deadline = Deadline(cluster, cluster.patience)
+    cluster.settle_by(deadline)
+    measured["E26 µs until all is calm"] = (cluster.scheduler.now - healed, deadline.span)
     measured["E27 views in a token timeout"] = cluster.checkers.liveness.closest
     most = views(cluster.options)
     for node in nodes:
