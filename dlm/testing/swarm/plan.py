@@ -31,7 +31,7 @@ _MOVES = ("rolling_restart", "crash", "crash_after_confirmation", "lose_disk", "
 _DISASTERS = ("break_kept", "break_kept", "lose_all_disks", "lose_quorum", "stall_after_grant")
 _PROGRAMS_ALONE = 0.06  #: the share of seeds that have only programs
 _KEPT = 0.15  #: the share of seeds that have a keep time
-_OPTS_IN = 0.15  #: the share of seeds in which ``locks.answer`` changes
+_OPTS_IN = 7  #: ``locks.answer`` changes in one of so many seeds
 _RANDOM_FAULTS, _PLANNED = 0.2, 0.35  #: shares of those seeds; the others have disasters
 _TAKE_OVER = 0.6  #: the share of seeds with the focus "force" that get the act "take_over" instead
 #: The share of seeds that have an act, if it is not the usual one.
@@ -187,7 +187,7 @@ def _draw(seed: int) -> Plan:
         owned=rng.random() < 0.15,
         agents=agents,
         remote=rng.random() < 0.3,
-        opts_in=Random(f"swarm/answer/{seed}").random() < _OPTS_IN,
+        opts_in=seed % _OPTS_IN == 4,
     )
     plan = replace(plan, locks=replace(plan.locks, programs=_draw_programs(plan)))
     if rng.random() < _PROGRAMS_ALONE:
