@@ -11,6 +11,7 @@ from tests.vsync.transport.ports import free_ports
 from vsync.errors import FrameError
 from vsync.helpers.clock import boot_us
 from vsync.transport import udp
+from vsync.transport.address import is_lost
 from vsync.transport.config import TransportConfig
 from vsync.transport.datagrams.pieces import MAX_BYTES, MAX_INCOMPLETE, Reassembler, split
 from vsync.transport.udp_encryption import Encryptor
@@ -57,6 +58,8 @@ def introduce(a, b):
 @pytest.mark.parametrize("key", [KEY, None], ids=["key", "no_key"])
 @pytest.mark.parametrize(("host", "ip_headers"), [("127.0.0.1", 28), ("[::1]", 48)])
 def test_no_datagram_exceeds_the_mtu(start, key, host, ip_headers):
+    if is_lost(f"{host}:1"):
+        pytest.skip("this host has no IPv6")
     a, b = start(1, key, host), start(2, key, host)
     introduce(a, b)
     sizes, full = sizes_sent(a), a.packet_bytes + udp.ENCAPSULATION
