@@ -47,17 +47,19 @@ from dlm.table.grants import kept_locks
 from dlm.table.grants.resource import Resource
 from dlm.table.names.directory import FenceReserve
 from dlm.table.table import Table
+from dlm.testing.health_rules import HealthRules
 from dlm.testing.programs.habits import Habits
 from dlm.testing.workload import LockOptions, LockPlugin
 from vsync.ipc import lease_page
 from vsync.ipc.remote.lease import Promise
 from vsync.ring.ordering import receipts
+from vsync.ring.roll_call import roster
 from vsync.testing import mutants
 from vsync.testing.mutants import FIRST, Mutant
 from vsync.testing.simulator.options import LinkOptions, Options, scaled
 from vsync.testing.tools.seeds import Plugins
 
-__all__ = ["KEPT", "MUTANTS", "main"]
+__all__ = ["KEPT", "MUTANTS", "NO_ROLL_CALL", "main"]
 
 # ------------------------------------------------------------ faults
 
@@ -86,6 +88,11 @@ DEATHS = _stress(crash=1, evidence=1.0, fault_interval=100_000, links=_CUT)
 UNEQUAL = _stress(pause=1, fault_interval=1_500_000, chaos=6_000_000, leases=(200_000, 200_000, 1_000_000))
 #: Daemons that restart at once, without their tables, also in partitions.
 RESTARTS = _stress(crash=2, partition=3, fast_restart=1.0, fault_interval=50_000, links=_CUT)
+#: A minority is sick again and again, and nothing else fails.
+SICK = _stress(
+    nodes=5, chaos=2_000_000, sick_interval=400_000, fault_interval=10**9, send_interval=500_000,
+    links=LinkOptions(250, 500),
+)  # fmt: skip
 #: Nodes leave cleanly.
 LEAVES = _stress(leave=1, fault_interval=100_000)
 #: A token that takes longer to the next node than the difference of grace period and lease.
@@ -166,6 +173,16 @@ remote = _programs(names=1, interval=100_000, remote=1.0, cut=0.3)
 
 _mutant = partial(Mutant, plugins=_clients())
 
+
+def _watched(seed: int) -> tuple[LockPlugin, HealthRules]:
+    locks = LockPlugin(
+        seed, LockOptions(clients=1, names=3, interval=200_000, own=0.0, end=0.0, late=0, modes=(EX,))
+    )
+    return locks, locks.health_rules
+
+
+NO_ROLL_CALL = Mutant("no ring has a roll call", "HEALTHY", (roster.primary_installed, FIRST, "return"),
+    stress=SICK, plugins=_watched)  # fmt: skip
 MUTANTS = (
     _mutant("a node that comes from a primary view goes on with its own state", "K1",
         (LockNode.enter_primary, "if me in decision.full:", """old = installed.old
@@ -306,6 +323,7 @@ MUTANTS = (
         (Fencing.spawned, "code == 0", "not code"), stress=AWAY, plugins=fencing),
     _mutant("losses are not told", "reported losses",
         (Replies.lose, "self._host.push(", "False and self._host.push("), stress=AWAY, plugins=holding),
+    NO_ROLL_CALL,
 )  # fmt: skip
 
 KEPT = (

@@ -19,6 +19,7 @@ from dlm.plugin import service as make_service
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.testing.client_requests import ClientRequests
 from dlm.testing.failure_rules import FailureRules
+from dlm.testing.health_rules import HealthRules
 from dlm.testing.loss_rules import check_losses, watch_freezes
 from dlm.testing.node_failures import NodeFailures, sections
 from dlm.testing.programs.plugin import Programs
@@ -52,6 +53,7 @@ class LockPlugin(ClientRequests, Plugin):
         self._seed = seed
         self._tables = TableRules()
         self._chain = ChainRules()
+        self.health_rules = HealthRules(self.lockers, lambda: self._tables.damaged)  #: added in random runs only
         self._old_pages: list[tuple[int, Page]] = []  #: by node: the lease pages of daemons that have ended
         self._inputs = 0
         self._compared_every = 1  #: positions from one comparison of the tables to the next
@@ -65,6 +67,7 @@ class LockPlugin(ClientRequests, Plugin):
         if self.options is None:
             options = cluster.options
             self.options = LockOptions.draw(self._seed, options.chaos, options.timing.token)
+            cluster.add(self.health_rules)
         self._late = self.options.late
         self._failures = FailureRules(cluster, self.options.space)
         self._random_clients = self._draw_clients(self.options)

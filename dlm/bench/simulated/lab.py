@@ -21,12 +21,14 @@ LOOK = MS  #: between two looks at a condition
 
 
 class Lab:
-    """So many hosts with default timers, in one view and ready to grant. A packet takes ``delay``, one way.
+    """So many hosts in one view and ready to grant. A packet takes ``delay``, one way.
 
     Links keep the order of their packets. What they lose is lost, as with ``udp``.
     """
 
-    def __init__(self, nodes: int, delay: int, answer: str = "delivery", seed: int = 0) -> None:
+    def __init__(
+        self, nodes: int, delay: int, answer: str = "delivery", seed: int = 0, timing: Timing | None = None
+    ) -> None:
         self.clock = Scheduler()
         self.clock.now = S
         self.delay = delay
@@ -37,15 +39,18 @@ class Lab:
         self.numbers = itertools.count(1)  #: for sessions and new names
         self._chance = Random(f"network/{seed}")
         self._last_arrival: dict[tuple[int, int], int] = {}
-        timing = Timing()
+        timing = timing or Timing()
         peers = tuple(Peer(node, f"n{node}", (f"127.0.0.1:{7000 + node}",), 1) for node in range(1, nodes + 1))
         sections = {"dlm": {"lockspace": {"default": {"answer": answer}}}}
         configs = (ClusterConfig("lab", peer.node, peers, timing, sections=sections) for peer in peers)
-        self.hosts = [Host(self, config) for config in configs]
+        self.hosts = [self._new_host(config) for config in configs]
         for host in self.hosts:
             host.start()
         self.wait(self.agreed, f"{nodes} nodes form no view")
         self.run(timing.lease + timing.token)  # the grace period of a start
+
+    def _new_host(self, config: ClusterConfig) -> Host:
+        return Host(self, config)
 
     def new_name(self) -> bytes:
         """Return a name that was never used."""

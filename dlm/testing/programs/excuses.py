@@ -33,6 +33,11 @@ class Loss:
         span = span or NOTICE_LEASES * self._lease
         return self._incidents.now - time <= span + RESUME_FRAMES * self._program.longest_lag
 
+    def _node_was_healthy(self) -> bool:
+        """The node has belonged to a healthy majority for so long that the program has seen its lease."""
+        since = self._incidents.healthy_since(self._node)
+        return since is not None and not self._is_recent(since, self._lease // 2)
+
     def was_closed(self) -> bool:
         """The program has ended the handle itself."""
         if self._reason == "space_closed":
@@ -70,7 +75,8 @@ class Loss:
     def ring_was_disturbed(self) -> bool:
         """The lease ran out during a fault. A remote client also leaves a node that gives it no lease."""
         is_lapse = self._reason == "lease" or self._program.node is None
-        return not self._is_kept and is_lapse and self._is_recent(self._incidents.ring_disturbed)
+        was_affected = self._is_recent(self._incidents.ring_disturbed) and not self._node_was_healthy()
+        return not self._is_kept and is_lapse and was_affected
 
     def remote_was_silent(self) -> bool:
         """A remote program could not renew its lease."""
@@ -138,7 +144,7 @@ EXCUSES = (
         "no lease",
         Loss.ring_was_disturbed,
         "An ordinary lock is suspended, and a remote one can be lost, while a failure keeps its node from renewing "
-        "the lease.",
+        "the lease, unless that node belongs to a healthy majority.",
     ),
     Excuse(
         "loss not confirmed",

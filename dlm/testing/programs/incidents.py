@@ -6,7 +6,7 @@ All times are those of the scheduler, in µs. Lasting conditions are sampled sev
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from itertools import permutations
 from typing import TYPE_CHECKING, Any
 
@@ -33,6 +33,8 @@ class Incidents:
         self._world = world
         self._cluster = cluster = world.cluster
         self.ring_disturbed = NEVER  #: A link or a process was faulty, or the membership changed.
+        #: Since when a node has belonged to a healthy majority, if it does.
+        self.healthy_since: Callable[[int], int | None] = lambda node: None
         self.table_lost = NEVER
         self.table_damaged = False
         self.node_failed = _times()  #: By node: it crashed, or the others installed a primary view without it.
@@ -75,7 +77,7 @@ class Incidents:
 
     def _is_ring_disturbed(self) -> bool:
         network, nodes = self._cluster.network, self._cluster.nodes
-        if network.options.loss or network.drop is not None:
+        if network.options.loss or network.drop is not None or network.ports.is_active:
             return True
         for node in nodes.values():
             has_quorum = node.view is not None and node.view.primary and node.state == "operational"

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from dlm.testing.health_rules import HealthRules
 from dlm.testing.programs.beliefs import Belief
 from dlm.testing.programs.excuses import CLOSED, EXCUSES, Loss
 from dlm.testing.programs.incidents import Incidents
@@ -31,11 +32,13 @@ RETURN_LEASES = 3  #: The rest of the last lease, and time to notice that the qu
 class LossRules(Plugin):
     """HELD and RETURN for all programs of a run. With ``planned`` there are no faults, so nothing is excused."""
 
-    def __init__(self, world: Programs, planned: bool = False) -> None:
+    def __init__(self, world: Programs, planned: bool = False, health: HealthRules | None = None) -> None:
         self._world = world
         self._planned = planned
         self._lease = world.cluster.options.timing.lease
         self.incidents = Incidents(world)
+        if health is not None:
+            self.incidents.healthy_since = health.covered_since
         world.on_belief = self._check_held
 
     def begin(self, cluster: SimCluster) -> None:

@@ -11,6 +11,7 @@ from dlm.testing.swarm import rare_states
 from dlm.testing.swarm.plan import draw_plan
 from dlm.testing.swarm.run import run_seed
 from vsync.helpers.option_types import SEED
+from vsync.testing.tools.seeds import counts
 from vsync.testing.tools.spread import add_seed_options, spread
 
 __all__ = ["main"]
@@ -24,17 +25,22 @@ def main(argv: Sequence[str] | None = None) -> int:
     add_seed_options(parser, 200)
     parser.add_argument("--seed", type=SEED, metavar="N", help="run this seed alone, and show its plan")
     parser.add_argument("--kept", action="store_true", help="give each seed a keep time")
+    parser.add_argument("--health", action="store_true", help="count sick hosts and healthy time")
     args = parser.parse_args(argv)
     seeds = args.seeds if args.seed is None else [args.seed]
     if args.seed is not None:
         print("\n".join(draw_plan(args.seed, args.kept).lines()))
     failed, cpu, events, granted, met = [], 0.0, 0, 0, Counter[str]()
+    counted = Counter[str]()
     for outcome in spread(partial(run_seed, kept=args.kept), seeds, args.jobs):
         cpu, events, granted = cpu + outcome.cpu, events + outcome.events, granted + outcome.granted
         met += outcome.met
+        counted += outcome.counted
         if outcome.rule:
             failed.append(outcome.seed)
             print(f"seed {outcome.seed}: {outcome.text}", flush=True)
+    if args.health:
+        print("\n".join(counts(counted)))
     gaps = rare_states.gaps(met)
     if met[rare_states.KEPT_SEED]:
         print("\n".join(rare_states.report(met) + gaps))

@@ -9,6 +9,7 @@ from dlm.table.lockspace_options import Options as SpaceOptions
 from dlm.testing.programs.habits import CACHING, CONVERTING, HEALTHY, Habits
 from dlm.testing.random_clients import LockOptions
 from dlm.testing.swarm.budgets import Budgets, draw_budgets
+from vsync.testing.faults.health import LEAST_LEASE, ROTATIONS
 from vsync.testing.simulator.options import LinkOptions, Options, scaled
 from vsync.types import QuorumConfig
 
@@ -32,6 +33,7 @@ _DISASTERS = ("break_kept", "break_kept", "lose_all_disks", "lose_quorum", "stal
 _PROGRAMS_ALONE = 0.06  #: the share of seeds that have only programs
 _KEPT = 0.15  #: the share of seeds that have a keep time
 _OPTS_IN = 7  #: ``locks.answer`` changes in one of so many seeds
+_SICK = 0.08  #: the share of seeds without episodes that have sick hosts
 _RANDOM_FAULTS, _PLANNED = 0.2, 0.35  #: shares of those seeds; the others have disasters
 _TAKE_OVER = 0.6  #: the share of seeds with the focus "force" that get the act "take_over" instead
 #: The share of seeds that have an act, if it is not the usual one.
@@ -88,9 +90,28 @@ def draw_plan(seed: int, kept: bool = False) -> Plan:
     """Return the plan of a seed. Some have a keep time; with ``kept`` all."""
     rng = Random(f"swarm/keep/{seed}")
     if rng.random() >= _KEPT and not kept:
-        return _draw(seed)
+        return _with_sick_hosts(_draw(seed))
     plan, kind = _with_kept_locks(_draw(seed), rng), rng.random()
-    return plan if kind < _RANDOM_FAULTS else _with_episodes(plan, rng, planned=kind < _RANDOM_FAULTS + _PLANNED)
+    if kind < _RANDOM_FAULTS:
+        return _with_sick_hosts(plan)
+    return _with_episodes(plan, rng, planned=kind < _RANDOM_FAULTS + _PLANNED)
+
+
+def _with_sick_hosts(plan: Plan) -> Plan:
+    """Give some runs sick hosts, and the lease and the links with which a healthy majority keeps its locks."""
+    rng = Random(f"swarm/sick/{plan.seed}")
+    if rng.random() >= _SICK:
+        return plan
+    assert plan.locks.programs is not None
+    nodes = rng.choice([3, 3, 3, 5])
+    hop = TOKEN // (ROTATIONS * nodes)
+    ring = replace(
+        plan.ring, nodes=nodes, timing=replace(plan.ring.timing, lease=LEAST_LEASE * TOKEN), chaos=8 * TOKEN,
+        links=LinkOptions(hop // 2, hop), fault_interval=100 * TOKEN, sick_interval=TOKEN * rng.choice([3, 6]),
+    )  # fmt: skip
+    programs = replace(plan.locks.programs, interval=TOKEN // 2, staying=0.9)
+    locks = replace(plan.locks, programs=programs, interval=4 * plan.locks.interval)
+    return replace(plan, ring=ring, locks=locks, start=TOKEN // 3 + ring.timing.lease, acting=8 * plan.acting)
 
 
 def _with_episodes(plan: Plan, rng: Random, planned: bool) -> Plan:

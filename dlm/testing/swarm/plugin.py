@@ -62,9 +62,10 @@ class SwarmPlugin(LockPlugin):
         cluster.trace.subscribe(Noted, self._noted)
         assert self.programs is not None
         self._losses, self.episodes = (
-            LossRules(self.programs, self.plan.planned),
+            LossRules(self.programs, self.plan.planned, self.health_rules),
             Episodes(self.plan, self.programs),
         )
+        cluster.add(self.health_rules)
         cluster.add(self._losses)
         if self.plan.episodes:
             cluster.add(self.episodes)

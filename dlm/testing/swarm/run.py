@@ -41,6 +41,7 @@ class Outcome:
     served: Counter[str]  #: likewise
     trace: str  #: equal runs have equal ones
     met: Counter[str]  #: see ``Programs``
+    counted: Counter[str]  #: see ``SimCluster``
 
 
 def run_seed(seed: int, kept: bool = False) -> Outcome:
@@ -67,7 +68,19 @@ def run_plan(plan: Plan) -> Outcome:
     granted = swarm.granted + (swarm.programs.granted if swarm.programs else 0)
     cpu, events = time.process_time() - began, cluster.scheduler.steps
     met = swarm.programs.met if swarm.programs else Counter()
-    return Outcome(plan.seed, rule, text, events, granted, cpu, swarm.sent, swarm.served, cluster.trace.hash, met)
+    return Outcome(
+        plan.seed,
+        rule,
+        text,
+        events,
+        granted,
+        cpu,
+        swarm.sent,
+        swarm.served,
+        cluster.trace.hash,
+        met,
+        cluster.counted,
+    )
 
 
 class _Raising(logging.Handler):

@@ -116,6 +116,15 @@ def test_the_crash_of_another_node_excuses_no_loss(keep):
         stage.excuses()
 
 
+def test_a_healthy_majority_has_no_excuse_for_a_suspension():
+    stage = JudgedStage()
+    stage.holder(remote=False, keep=None)
+    stage.rules.incidents.healthy_since = lambda node: 0
+    stage.crash(2, 3)
+    with pytest.raises(Violation, match="HELD"):
+        stage.excuses()
+
+
 @fails_with(reverted(Keeps.keep, FIRST, "return"), reverted(Moves.send_batch, FIRST, "return"), raises=Violation)
 @pytest.mark.parametrize("crashes", [False, True])
 def test_a_quick_restart_excuses_no_loss(crashes):

@@ -8,6 +8,7 @@ from random import Random
 
 from vsync.ring.state_record import StateRecord
 from vsync.testing.faults.lossy_hosts import LossyHosts
+from vsync.testing.faults.sick_hosts import SickHosts
 from vsync.testing.faults.silences import Silences
 from vsync.testing.frame_faults import Cell, Rule, draw_rule
 from vsync.testing.simulator.cluster import SimCluster
@@ -49,6 +50,7 @@ class Nemesis:
         """Schedule the first faults."""
         self.silences.begin()
         self._lossy_hosts.begin()
+        SickHosts(self.cluster).begin()
         self._act_later()
 
     def _act_later(self) -> None:

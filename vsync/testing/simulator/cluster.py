@@ -12,6 +12,7 @@ Every event is checked; the first broken property raises ``Violation`` out of ``
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from itertools import permutations
@@ -66,6 +67,8 @@ class SimCluster:
         self.rules: list[Rule] = []  #: frame faults that wait for their frame
         self.on_rule: Callable[[Rule, SimNode, int, bytes], bool] = lambda rule, node, peer, frame: False
         self.on_state: Callable[[SimNode], None] = lambda node: None  #: while rules wait: after each of its inputs
+        self.on_disturbance: Callable[[], None] = lambda: None
+        self.counted: Counter[str] = Counter()  #: what faults and rules report about their coverage
         self.heard: dict[tuple[int, int], tuple[int, bytes]] = {}  #: by receiver and type: the last one
         votes = self.options.votes or (1,) * self.options.nodes
         peers = tuple(Peer(i, f"n{i}", (f"127.0.0.1:{7000 + i}",), vote) for i, vote in enumerate(votes, 1))
@@ -119,6 +122,8 @@ class SimCluster:
         for rule in self.rules:
             if rule.fires(frame, state, side, node.id):
                 self.rules.remove(rule)
+                if rule.action == "drop":
+                    self.network.on_fault((node.id, peer))
                 return self.on_rule(rule, node, peer, frame)
         return False
 
@@ -191,6 +196,7 @@ class SimCluster:
     def disturbed(self) -> None:
         """Something happens to a node or a link. It may cost views (EVS-E27)."""
         self.checkers.liveness.disturbed(self.scheduler.now)
+        self.on_disturbance()
 
     def crash(self, node: int) -> None:
         """Kill a node's process; its disk stays."""

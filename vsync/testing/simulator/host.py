@@ -82,6 +82,8 @@ class SimNode:
         self._frozen_at: int | None = None  # true time at which its clock stopped
         self._lag = 0  # µs that frames wait before a slow process takes them
         self.write_time = 0  #: µs that its disk takes for a record; it stands still meanwhile
+        self.writes_end_by: int | None = None  #: true time at which a slow disk recovers
+        self.vetoed = False
         self._written_at = 0  # true time at which the last write ends
         self._late: deque[tuple[int, bytes]] = deque()  # such frames, with their senders
         self._programs: set[tuple[str, int]] = set()  # that run: service and ticket
@@ -99,6 +101,11 @@ class SimNode:
         """True if this node has been in a primary view, or may have been in one."""
         stored = StateRecord.decode(self.disk) if self.disk is not None else StateRecord(0)
         return bool(stored.pending_views or (stored.last_primary.seq and not stored.tells_removal_of(self.id)))
+
+    @property
+    def is_impaired(self) -> bool:
+        """True if the process is paused or slow, or has a slow disk."""
+        return bool(self.paused or self._lag or self._late or self.write_time)
 
     def clock(self, true: int | None = None) -> int:
         """This host's boot-time clock in µs, at true time ``true`` (default: now)."""
@@ -327,6 +334,8 @@ class SimNode:
     def peer_gone(self, node: int) -> None:
         """The transport reports that the process of this node has ended."""
         self.cluster.disturbed()
+        if node in self.cluster.nodes and self.cluster[node].up:
+            self.cluster.network.on_fault((self.id, node))
         self._input(lambda now: self.core.peer_gone(node, "connection reset, then refused", now))
 
     def host_loses_packets(self, node: int, heavily: bool) -> None:
@@ -336,7 +345,17 @@ class SimNode:
     def veto(self, vetoed: bool) -> None:
         """Corosync forbids a primary view at this node, or does so no longer."""
         self.cluster.disturbed()
+        self.vetoed = vetoed
         self._input(lambda now: self.core.veto(vetoed, now))
+
+    def reform(self) -> None:
+        """Begin a view change with the same members, as an operator's change does."""
+        self._input(self._reform)
+
+    def _reform(self, now: int) -> None:
+        self.core.fire(now)  # tells it the time
+        self.core.reform("an operator's change")
+        self.core.fire(now)
 
     def slow_down(self, lag: int) -> None:
         """From now on frames wait for ``lag`` µs before they are taken; 0: no longer."""
@@ -428,6 +447,7 @@ class SimNode:
             if self._die_at_persist != "before":
                 self.disk = output.record
             self._written_at = max(self._written_at, cluster.scheduler.now) + self.write_time
+            self._written_at = min(self._written_at, self.writes_end_by or self._written_at)
             if self._die_at_persist:
                 self._end(f"crashed {self._die_at_persist} fsync")
                 return False

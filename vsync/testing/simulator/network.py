@@ -11,10 +11,9 @@ from random import Random
 
 from vsync.testing.simulator.options import LinkOptions
 from vsync.testing.simulator.scheduler import Scheduler
+from vsync.testing.simulator.sick_ports import Link, SickPorts
 
 __all__ = ["Link", "Network"]
-
-Link = tuple[int, int]  #: from which node to which
 
 
 class Network:
@@ -41,12 +40,14 @@ class Network:
         self._held: list[tuple[Link, bytes]] = []  # by links that stand still, in the order of arrival
         self.changed: Callable[[], None] = lambda: None  #: called when something happens to links
         self.drop: Callable[[int, int, bytes], bool] | None = None  #: a test's own rule: True loses the frame
+        self.ports = SickPorts(scheduler, seed, self._travel)
+        #: Called with the ends of a link that has a fault for just one frame or report.
+        self.on_fault: Callable[[Iterable[int]], None] = lambda ends: None
 
     # -- cutting and healing ----------------------------------------------------------------
 
     def partition(self, *groups: Iterable[int], nodes: Iterable[int]) -> None:
-        """Only nodes of the same group receive from each other. A node in no group is alone. Replaces earlier cuts.
-        """
+        """Only nodes of the same group hear each other. A node in no group is alone. Replaces earlier cuts."""
         self.changed()
         side = {node: index for index, group in enumerate(groups) for node in group}
         self._cut = {
@@ -81,6 +82,19 @@ class Network:
         """True if frames from ``src`` reach ``dst``."""
         return (src, dst) not in self._cut
 
+    def faulty_links(self) -> tuple[set[Link], ...]:
+        """Return the links that are cut, those that are limited, and those that stand still."""
+        return self._cut, set(self._limits), self._still
+
+    def faulty_ports(self) -> set[int]:
+        """Return the nodes that have a fault on all their links."""
+        node, share = self._lossy
+        return self.ports.faults.keys() | ({node} if share else set())
+
+    def widest_limit(self) -> int:
+        """Return the largest size to which a link is limited; 0 if none is."""
+        return max(self._limits.values(), default=0)
+
     # -- silences ---------------------------------------------------------------------------
 
     def stand_still(self, links: Iterable[Link]) -> None:
@@ -105,18 +119,27 @@ class Network:
         """Hand a frame to the link; it arrives later, perhaps twice, perhaps never."""
         self.sent += 1
         link = (src, dst)
-        if link in self._cut or (self.drop is not None and self.drop(src, dst, frame)):
+        if link in self._cut:
+            return
+        if self.drop is not None and self.drop(src, dst, frame):
+            self.on_fault(link)
             return
         if self._limits and len(frame) > self._limits.get(link, len(frame)):
             return
+        if self.ports.is_active:
+            self.ports.send(link, frame)
+        else:
+            self._travel(link, frame, 0)
+
+    def _travel(self, link: Link, frame: bytes, delay: int) -> None:
         options, rng = self.options, self._rng(link)
         if options.loss and rng.random() < options.loss:
             return
         if self._lossy[0] in link and rng.random() < self._lossy[1]:
             return
-        self._schedule(link, frame, rng)
+        self._schedule(link, frame, rng, delay)
         if options.duplicate and rng.random() < options.duplicate:
-            self._schedule(link, frame, rng)
+            self._schedule(link, frame, rng, delay)
 
     def _rng(self, link: Link) -> Random:
         """Each link has its own random numbers, so one more frame on a link changes nothing on the others."""
@@ -125,9 +148,9 @@ class Network:
             rng = self._rngs[link] = Random(f"link/{self._seed}/{link[0]}/{link[1]}")
         return rng
 
-    def _schedule(self, link: Link, frame: bytes, rng: Random) -> None:
-        options, now = self.options, self._scheduler.now
-        arrival = now + options.delay_low + int(rng.random() * (options.delay_high - options.delay_low))
+    def _schedule(self, link: Link, frame: bytes, rng: Random, delay: int) -> None:
+        options, start = self.options, self._scheduler.now + delay
+        arrival = start + options.delay_low + int(rng.random() * (options.delay_high - options.delay_low))
         if options.reorder and rng.random() < options.reorder:
             arrival += int(rng.random() * options.reorder_delay)  # may be overtaken: not remembered
         else:

@@ -74,6 +74,7 @@ class Options:
     settings_interval: int = 0  #: mean time between two changes of the settings; 0: they stay as they are
     key_store_interval: int = 0  #: mean time between two changes of the key store; 0: none. See ``managed``
     lossy_interval: int = 0  #: mean time for which one host loses packets, then another; 0: none does
+    sick_interval: int = 0  #: mean time for which a minority of the hosts is sick, again and again; 0: none is
     silence: int = 0  #: the network stands still for up to so many µs, again and again; 0: never
 
     @property
@@ -113,10 +114,27 @@ def draw(seed: int, nodes: int, chaos: int | None = None, silence: int = 0) -> O
 
     ``silence`` adds silences of up to so many µs with the default timers. Shorter timers shorten them alike.
     """
-    options = _draw(seed, nodes)
+    options = _with_sick_hosts(_draw(seed, nodes))
     if silence:
         options = _with_silences(options, silence * options.timing.token // Timing().token)
     return options if chaos is None else replace(options, chaos=chaos)
+
+
+def _with_sick_hosts(options: Options) -> Options:
+    """Some runs have sick hosts. Most of those have little else, so that the majority stays healthy."""
+    rng, token = Random(f"options/sick/{options.seed}/{options.nodes}"), options.timing.token
+    if options.nodes < 3 or rng.random() >= 0.2:
+        return options
+    options = replace(options, sick_interval=token * rng.choice([2, 4, 8]))
+    if rng.random() < 0.25:
+        return options
+    hop, chaos = token // (options.nodes * rng.choice([40, 40, 100])), 14 * token
+    return replace(
+        options, chaos=chaos, send_interval=chaos // rng.choice([5, 15, 60]), chat=0.0, leases=(), upgrade=0,
+        links=LinkOptions(hop // 2, hop, duplicate=options.links.duplicate), lossy_interval=0, settings_interval=0,
+        nodes_interval=0, group_interval=4 * options.group_interval,
+        fault_interval=token * rng.choice([10, 1_000, 1_000]), quorum=replace(options.quorum, policy="majority"),
+    )  # fmt: skip
 
 
 def _with_silences(options: Options, longest: int) -> Options:

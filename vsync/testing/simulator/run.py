@@ -54,6 +54,7 @@ class Result:
     cpu: float
     fired: Counter[Cell]  #: faults at one frame (``frame_faults``)
     measured: Measured  #: what ``vsync.testing.bounds`` bounds: how much, and its bound
+    counted: Counter[str]  #: see ``SimCluster``
 
     def line(self) -> str:
         """One line for people."""
@@ -121,6 +122,7 @@ def _run(options: Options, plugins: Sequence[Plugin], keep_events: int | None) -
         cpu=time.process_time() - began,
         fired=nemesis.fired,
         measured=measured,
+        counted=cluster.counted,
     )
 
 

@@ -10,7 +10,7 @@ from vsync.helpers.option_types import SEED, duration, whole
 from vsync.testing.simulator.options import SECOND, Options, draw
 from vsync.testing.simulator.run import Result, run
 from vsync.testing.tools import replay
-from vsync.testing.tools.seeds import Plugins, bounds, coverage, hunt
+from vsync.testing.tools.seeds import Plugins, bounds, counts, coverage, hunt
 from vsync.testing.tools.shrink import parse, shrink, spell
 from vsync.testing.tools.timeline import story
 
@@ -63,6 +63,8 @@ def _hunt(args: argparse.Namespace, prog: str, plugins: Plugins, chaos: int | No
     )
     if args.coverage:
         print("\n".join(coverage(total.fired)))
+    if args.health:
+        print("\n".join(counts(total.counted)))
     if args.bounds:
         print("\n".join(bounds(total.measured)))
     if total.failed:
@@ -111,6 +113,7 @@ def _parse(argv: Sequence[str] | None, prog: str) -> argparse.Namespace:
     )
     parser.add_argument("--keep-going", action="store_true", help="with --seeds: go on after a failure")
     parser.add_argument("--coverage", action="store_true", help="print which frames met a nested fault")
+    parser.add_argument("--health", action="store_true", help="with --seeds: count sick hosts and healthy time")
     parser.add_argument("--bounds", action="store_true", help="with --seeds: how close the runs came to each bound")
     parser.add_argument(
         "--shrink",

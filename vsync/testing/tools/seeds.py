@@ -14,7 +14,7 @@ from vsync.testing.simulator.options import draw
 from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.simulator.run import Measured, run
 
-__all__ = ["STUCK", "Plugins", "Sum", "bounds", "coverage", "hunt"]
+__all__ = ["STUCK", "Plugins", "Sum", "bounds", "counts", "coverage", "hunt"]
 
 Plugins = Callable[[int], Sequence[Plugin]]
 STUCK = "STUCK"  #: in place of a broken rule: the run does not end
@@ -31,6 +31,7 @@ class _Found:
     cpu: float
     fired: Counter[Cell] = field(default_factory=Counter)
     measured: Measured = field(default_factory=dict)
+    counted: Counter[str] = field(default_factory=Counter)
 
 
 @dataclass(slots=True)
@@ -43,6 +44,7 @@ class Sum:
     rules: dict[int, str] = field(default_factory=dict)  #: by seed that failed
     fired: Counter[Cell] = field(default_factory=Counter)
     measured: dict[str, tuple[int, int, int]] = field(default_factory=dict)  #: closest to its bound; which seed
+    counted: Counter[str] = field(default_factory=Counter)
 
     def line(self) -> str:
         """For people."""
@@ -75,6 +77,7 @@ def hunt(
         total.seeds += 1
         total.cpu += found.cpu
         total.fired += found.fired
+        total.counted += found.counted
         for name, (value, bound) in found.measured.items():
             if name not in total.measured or value * total.measured[name][1] > total.measured[name][0] * bound:
                 total.measured[name] = (value, bound, found.seed)
@@ -94,7 +97,7 @@ def _one(seed: int, nodes: int | Sequence[int], plugins: Plugins, chaos: int | N
     count = nodes if isinstance(nodes, int) else nodes[seed % len(nodes)]
     result = run(draw(seed, count, chaos, silence), plugins(seed), 1)
     rule = result.violation.rule if result.violation else ""
-    return _Found(seed, result.line(), rule, result.cpu, result.fired, result.measured)
+    return _Found(seed, result.line(), rule, result.cpu, result.fired, result.measured, result.counted)
 
 
 def _spread(one: Callable[[int], _Found], seeds: Sequence[int], jobs: int) -> Iterator[_Found]:
@@ -117,6 +120,11 @@ def bounds(measured: Mapping[str, tuple[int, int, int]]) -> list[str]:
         f"{name}: {value} of {bound} ({value / bound:.0%}), seed {seed}"
         for name, (value, bound, seed) in sorted(measured.items())
     ]
+
+
+def counts(counted: Counter[str]) -> list[str]:
+    """How often hosts were sick, and for how long the rules about healthy ones applied."""
+    return [f"{count:10} {what}" for what, count in sorted(counted.items())]
 
 
 def coverage(fired: Counter[Cell]) -> list[str]:

@@ -1,0 +1,69 @@
+"""Faults of one host's network port, and outages of all ports. ``Network.heal`` does not end them."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from random import Random
+from typing import NamedTuple
+
+from vsync.testing.simulator.scheduler import Scheduler
+
+__all__ = ["Link", "PortFault", "SickPorts"]
+
+Link = tuple[int, int]  #: from which node to which
+QUEUE = 50  #: frames that a link keeps while it repeats the first one
+QUICK_TRIES, DOUBLINGS = 5, 3  #: after so many tries, the time between two doubles so many times
+
+
+class PortFault(NamedTuple):
+    """What is wrong with a port."""
+
+    loss_in: float = 0.0
+    loss_out: float = 0.0
+    delay: int = 0  #: µs in each direction
+    mtu: int = 1 << 30  #: larger frames are lost
+
+
+WELL = PortFault()
+
+
+class SickPorts:
+    """Loses and delays frames, and hands the others to ``forward(link, frame, delay)``."""
+
+    def __init__(self, scheduler: Scheduler, seed: int, forward: Callable[[Link, bytes, int], None]) -> None:
+        self.faults: dict[int, PortFault] = {}  #: by node
+        self.has_outage = False
+        #: If not 0, a link repeats a lost frame after so many µs and holds back the later ones, like TCP.
+        self.resend_after = 0
+        self._scheduler, self._forward = scheduler, forward
+        self._rng = Random(f"ports/{seed}")
+        self._queues: dict[Link, deque[bytes]] = {}
+
+    @property
+    def is_active(self) -> bool:
+        """False if all frames pass unchanged."""
+        return bool(self.faults or self.has_outage or self._queues)
+
+    def send(self, link: Link, frame: bytes) -> None:
+        """Pass a frame through the ports at both ends of its link."""
+        if link not in self._queues:
+            self._queues[link] = deque([frame])
+            self._flush(link, 0)
+        elif len(self._queues[link]) < QUEUE:
+            self._queues[link].append(frame)
+
+    def _flush(self, link: Link, tries: int) -> None:
+        queue = self._queues[link]
+        sender, receiver = (self.faults.get(node, WELL) for node in link)
+        loss = 1.0 if self.has_outage else max(sender.loss_out, receiver.loss_in)
+        while queue:
+            if len(queue[0]) <= min(sender.mtu, receiver.mtu) and self._rng.random() >= loss:
+                self._forward(link, queue[0], max(sender.delay, receiver.delay))
+                tries = 0
+            elif self.resend_after:
+                wait = self.resend_after << min(max(tries - QUICK_TRIES, 0), DOUBLINGS)
+                self._scheduler.after(wait, self._flush, link, tries + 1)
+                return
+            queue.popleft()
+        del self._queues[link]
