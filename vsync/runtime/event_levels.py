@@ -19,6 +19,7 @@ _PHASES = (
 _LEVELS = {
     **dict.fromkeys(_PHASES, DEBUG),
     **dict.fromkeys(("bad_frame", "group.garbage", "nodes.garbage", "path_broken", "process_pause"), WARNING),
+    "probation_started": WARNING,
     **dict.fromkeys(("cannot_agree", "incarnation_too_low"), ERROR),
 }
 
