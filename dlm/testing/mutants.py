@@ -237,11 +237,11 @@ MUTANTS = (
     _mutant("a lease that has shrunk ends the wait for the longer one", "K10, D1",
         (Lease.installed, "timing.lease", """timing.lease
         self.grace_until = min(self.grace_until, now + stretched(self._own))"""),
-        seed=4, stress=CONFIGURED, plugins=holding),
+        seed=2, stress=CONFIGURED, plugins=holding),
     _mutant("a lease that has grown is waited for as before", "K10, D1",
         (Lease.__init__, FIRST, "self.first = lease"),
         (Lease.left_primary, "self._wait(until,", "self._wait(min(until, now + stretched(self.first)),"),
-        seed=4, stress=CONFIGURED, plugins=holding),
+        seed=30, stress=CONFIGURED, plugins=holding),
     _mutant("nobody waits for leases of those who have vanished", "K10, D1",
         (Lease._wait, FIRST, "return"), stress=DEATHS, plugins=holding),
     _mutant("the grace period is forgotten at the next view", "K10, D3",
