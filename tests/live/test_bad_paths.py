@@ -1,10 +1,14 @@
-"""``vsync check`` names a host that loses packets, drops large ones, or has lost its address."""
+"""``vsync check`` names a host that loses packets, drops large ones, or has lost its address.
+
+The ring uses a spare link in place of one that drops large packets.
+"""
 
 import shutil
 
 import pytest
 
-from tests.live.helpers import status
+import vsync
+from tests.live.helpers import status, view_ids
 from tests.waiting import until
 from vsync.health import findings
 from vsync.testing.network_namespaces import NetnsCluster, missing
@@ -48,6 +52,27 @@ def test_a_switch_port_with_a_small_mtu(transport):
         until(lambda: says(net, "a", "c gets small packets from a, b but no large ones"), "it is named", 60)
         net.network.narrow("c", 1500)
         until(lambda: not says(net, "a", "small packets"), "it is mended", 60)
+
+
+def test_a_spare_link_replaces_a_narrow_one_until_that_is_repaired(transport):
+    def used(net):
+        return {
+            row["link"]
+            for name in net.names
+            for row in status(net, name)["transport"]["links"]
+            if row["used"] and "c" in (name, row["name"])
+        }
+
+    with cluster(transport, links=2) as net, vsync.connect(net["a"].url) as client:
+        until(lambda: used(net) == {0}, "the first link is in use")
+        group, views = client.join("large"), view_ids(net)
+        net.network.narrow("c", 1400)
+        group.send(bytes(20_000), order="safe", wait=True, timeout=30)
+        until(lambda: says(net, "a", "c gets small packets from a, b but no large ones"), "it is named", 60)
+        until(lambda: used(net) == {1}, "the spare link is in use", 60)
+        net.network.narrow("c", 1500)
+        until(lambda: used(net) == {0}, "the first link is in use again", 60)
+        assert view_ids(net) == views
 
 
 def test_a_lost_address_comes_first_and_is_remembered(transport):
