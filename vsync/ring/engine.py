@@ -405,7 +405,7 @@ class Engine(EngineState):
         elif timer is Timer.CALL:
             calls.on_timer(self)
             gather.fail_overdue(self, Reason.SICK, now)
-        elif self._awaits_commit_token(timer) and (until := budget.postponed_to(self)) > now:
+        elif timer in (Timer.CONSENSUS, TOKEN_TIMER) and (until := budget.postponed_to(self)) > now:
             self.timers[timer] = until
         elif timer is Timer.CONSENSUS:
             gather.on_consensus_timeout(self, now)
@@ -417,9 +417,6 @@ class Engine(EngineState):
             delivery.deliver(self, self.ring, installing=False)
         elif timer is Timer.MERGE:
             merge_detect.probe(self, now)
-
-    def _awaits_commit_token(self, timer: Timer) -> bool:
-        return timer is Timer.CONSENSUS or (timer is TOKEN_TIMER and self.state is not OPERATIONAL)
 
     def _token_lost(self, now: int) -> None:
         self.counters[f"{self.state.value}_token_lost"] += 1

@@ -6,6 +6,7 @@ from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.broken_paths import pauses, primary
 from tests.vsync.scenarios.sick_nodes import flap, isolate, kill, running, sick, total, until_primary
 from vsync.ring.roll_call import calls, probation, roster
+from vsync.testing.simulator.options import LinkOptions
 
 ALL = [1, 2, 3]
 
@@ -118,3 +119,23 @@ def test_a_node_behind_a_port_that_drops_large_packets_breaks_the_ring_only_once
     assert (cluster[1].view.id, sick(cluster[1])[3]["symptom"]) == (view, "deaf")
     cluster.heal()
     until_primary(cluster, ALL, 1.5)
+
+
+@fails_with(reverted(probation.has_to_wait, "report.is_primary and", "False and"))
+def test_the_restart_of_a_member_does_not_end_the_probation_of_another_node():
+    cluster = running(5)
+    flap(cluster, 5, times=2)
+    cluster[1].leave()
+    cluster.advance(1)
+    cluster[1].start()
+    until_primary(cluster, [1, 2, 3, 4], 0.5)
+    assert pauses(cluster, 3) == 0
+
+
+@fails_with(reverted(probation.on_interval, "not all_are_slow", "True"))
+def test_a_node_returns_if_no_link_is_fast_enough_for_the_calls():
+    cluster = running(3, links=LinkOptions(104_000, 106_000))
+    isolate(cluster, 3)
+    until_primary(cluster, [1, 2], 8)
+    cluster.heal()
+    until_primary(cluster, ALL, 10)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.vsync.scenarios.sick_nodes import running
 from vsync.testing.simulator.cluster import SimCluster
 
 
@@ -36,3 +37,19 @@ def test_the_next_view_change_begins_with_the_usual_time():
     cluster = after_a_death(6, 100)
     cluster.settle(within=8)
     assert all(node.core.engine.lap_time() == node.config.timing.consensus for node in cluster if node.up)
+
+
+@pytest.mark.parametrize(("nodes", "write_ms"), [(3, 150), (3, 250), (5, 220)])
+@pytest.mark.parametrize("restarted", [1, 2, 3])
+def test_a_restart_fails_no_node_if_all_disks_are_equally_slow(nodes, write_ms, restarted):
+    cluster = running(nodes)
+    for node in cluster:
+        node.write_time = 1000 * write_ms
+    cluster[restarted].leave()
+    cluster.advance(6)
+    cluster[restarted].start()
+    cluster.advance(6)
+    assert [len(view.nodes) for view in cluster[1 + restarted % 3].recorder.views if not view.transitional] == [
+        nodes - 1,
+        nodes,
+    ]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from vsync.ring.engine_state import EngineState
 from vsync.ring.membership import node_lists, survey
-from vsync.ring.roll_call import roster
+from vsync.ring.roll_call import probation
 from vsync.types import Member
 
 __all__ = ["MAX_BACKOFF", "back_off", "backing_off"]
@@ -16,7 +16,7 @@ REMEMBERED = 8  #: a delay is forgotten after this many times its length
 def backing_off(e: EngineState, member: Member) -> bool:
     """True if it is too early to form a ring with this member again."""
     until, _ = e.backoff.get(member, (0, 0))
-    if e.now < until and member not in e.ring.member_set and not roster.covers(e, member.node):
+    if e.now < until and member not in e.ring.member_set and not probation.decides(e, member.node):
         e.counters["merge_backoff"] += 1
         return True
     return False

@@ -148,7 +148,7 @@ def on_join(e: EngineState, sender: Member, join: Join, now: int) -> None:
         _on_leave(e, sender, now)
     elif sender in e.ring.member_set and join.ring_seq < e.ring.id.seq:
         e.counters["rx_old_join"] += 1  # its sender has committed to this ring since
-    elif probation.keeps_out(e, sender.node):
+    elif probation.keeps_out(e, sender.node) or (e.me not in join.proc and probation.has_to_wait(e)):
         e.counters["merge_backoff"] += 1
     elif e.state is State.GATHER:
         _on_join_in_gather(e, sender, join, now)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from vsync.ring.engine_state import EngineState
 from vsync.ring.membership import backoff, gather, lossy_host, node_lists, survey
 from vsync.ring.outputs import Send
-from vsync.ring.roll_call import probation, roster
+from vsync.ring.roll_call import probation
 from vsync.ring.states import Reason, State, Timer
 from vsync.types import Member
 from vsync.wire.frames import FrameType
@@ -21,9 +21,10 @@ __all__ = ["on_merge_detect", "probe"]
 def probe(e: EngineState, now: int) -> None:
     """The merge timer has expired: look for other rings."""
     survey.on_merge_interval(e)
-    refused = {m.node for m, (until, _) in e.backoff.items() if now < until and not roster.covers(e, m.node)}
+    refused = {m.node for m, (until, _) in e.backoff.items() if now < until and not probation.decides(e, m.node)}
     strangers = tuple(n for n in e.others() if n not in e.ring.by_node and n not in refused)
-    if strangers and e.ring.representative == e.me and not node_lists.may_not_probe(e):
+    has_strangers_to_invite = strangers and e.ring.representative == e.me
+    if has_strangers_to_invite and not node_lists.may_not_probe(e) and not probation.has_to_wait(e):
         e.counters["memb_merge_detect_tx"] += 1
         frame = encode_merge_detect(e.headers[FrameType.MERGE_DETECT], MergeDetect(e.info, e.ring.id))
         kept_out = {member.node for member in e.paths.outside if _keeps_out(e, member)}
@@ -36,7 +37,7 @@ def probe(e: EngineState, now: int) -> None:
 
 def on_merge_detect(e: EngineState, sender: Member, now: int) -> None:
     """There is another ring."""
-    if probation.keeps_out(e, sender.node):
+    if probation.keeps_out(e, sender.node) or probation.has_to_wait(e):
         return
     looking = e.state is State.GATHER and e.ring.alone  # then every member of the other ring counts
     if not looking and backoff.backing_off(e, sender):

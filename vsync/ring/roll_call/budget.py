@@ -18,8 +18,8 @@ from vsync.wire.call_frame import Grade, Symptom
 from vsync.wire.membership_frames import Join
 
 __all__ = [
-    "awaits_verdict", "charge", "distrusts", "fresh_since", "is_outvoted", "is_stalled", "leave_ring", "majority",
-    "note_failures", "overdue", "postponed_to", "protected", "speaks_for_majority",
+    "awaits_verdict", "charge", "distrusts", "fresh_since", "hears_majority", "is_outvoted", "is_stalled",
+    "leave_ring", "majority", "note_failures", "overdue", "postponed_to", "protected", "speaks_for_majority",
 ]  # fmt: skip
 
 FORGIVENESS = 20  #: a debt shrinks by this part of the time that passes
@@ -54,14 +54,14 @@ def protected(e: EngineState) -> set[Member]:
     if not roll.weights:
         return set()
     waited, patience = e.now - roll.progress_at, pace_of(e.timing).patience
-    paths_are_resuming = roll.excused and _hears_majority(e) and waited < patience + e.timing.token
+    paths_are_resuming = roll.excused and hears_majority(e) and waited < patience + e.timing.token
     return majority(e) if waited < patience or paths_are_resuming else set()
 
 
 def distrusts(e: EngineState, sender: Member, join: Join) -> bool:
     """True if a JOIN fails protected members, and its sender is a suspect or is left without a majority."""
     members = protected(e) if join.failed - e.gathering.failed else set()
-    if not members & join.failed or not _hears_majority(e):
+    if not members & join.failed or not hears_majority(e):
         return False
     has_majority = e.roll.is_majority(_nodes(join.proc - join.failed))
     return not has_majority or sender.node in _evidence(e, _nodes(members)).verdict().suspects
@@ -84,9 +84,12 @@ def awaits_verdict(e: EngineState) -> bool:
 
 
 def postponed_to(e: EngineState) -> int:
-    """Return until when to wait for a commit token that is slow but still moving."""
-    pace = pace_of(e.timing)
-    return min(e.roll.moved_at + pace.window, e.roll.stalled_since + pace.patience) if e.roll.attendances else 0
+    """Return until when to wait for a view change that is slow but still moving."""
+    roll, g = e.roll, e.gathering
+    is_under_way = e.forming is not None or g.agreed >= g.candidates() or roll.moved_at > roll.stalled_since
+    if not roll.attendances or not is_under_way:
+        return 0
+    return min(roll.moved_at + e.timing.consensus, roll.stalled_since + pace_of(e.timing).patience)
 
 
 def leave_ring(e: EngineState) -> None:
@@ -115,7 +118,7 @@ def charge(e: EngineState, own_pause: int) -> None:
         return
     if own_pause > pace.window:
         _add_debt(e, e.me.node, own_pause - pace.window)
-    if not _hears_majority(e):
+    if not hears_majority(e):
         roll.excused = min(roll.excused + 1, 3 * pace.allowed)
     elif roll.excused:
         roll.excused -= 1
@@ -132,7 +135,7 @@ def overdue(e: EngineState) -> set[Member]:
     members = _nodes(majority(e)) if e.roll.attendances and not e.roll.excused else set()
     if not members:
         return set()
-    timing, pace, evidence = e.timing, pace_of(e.timing), _evidence(e, members)
+    timing, evidence = e.timing, _evidence(e, members)
     verdict = evidence.verdict(is_urgent=0 < e.roll.renewed_at + timing.lease - e.now < timing.lease // 5)
     # If all hosts are equally slow, failing one of them does not help.
     usual_debt = 2 * e.roll.typical({node: _debt(e, node) for node in members})
@@ -142,11 +145,10 @@ def overdue(e: EngineState) -> set[Member]:
     if e.now < _deadline(e) or not is_stalled(e):
         nodes = {node for node in verdict.suspects if _keeps_stalling(e, node, usual_debt)}
     elif verdict.suspects:
-        long_gone = {
-            node for node in verdict.suspects if evidence.silence(node) * pace.interval >= timing.token // 2
+        stand_out = {
+            node for node in verdict.suspects if _debt(e, node) >= usual_debt and evidence.stands_out(node)
         }
-        stand_out = {node for node in verdict.suspects if _debt(e, node) >= usual_debt}
-        nodes = set(verdict.suspects) if verdict.symptom is Symptom.PATH else long_gone | stand_out
+        nodes = set(verdict.suspects) if verdict.symptom is Symptom.PATH else _long_gone(e, evidence) | stand_out
     else:
         verdict = _last_resort(e, members)
         nodes = set(verdict.suspects)
@@ -159,17 +161,24 @@ def _last_resort(e: EngineState, members: Set[int]) -> Verdict:
     if moved_on := _nodes(_moved_on(e) - e.gathering.failed):
         return Verdict(frozenset(moved_on))
     outside = _answering(e) - e.ring.by_node.keys()
-    replaceable = _evidence(e, members | outside).silent() if outside else frozenset()
+    replaceable = _long_gone(e, _evidence(e, members | outside)) if outside else set()
     if replaceable & members and e.me.node not in replaceable:
-        return Verdict(replaceable & members)
+        return Verdict(frozenset(replaceable & members))
     longest_step = max(pace_of(e.timing).window, STUCK_JOINS * e.timing.join)
-    is_stuck = e.agreement.members == e.gathering.candidates() and e.now - e.roll.moved_at >= longest_step
+    has_consensus = e.agreement.members == e.gathering.candidates()
+    is_stuck = has_consensus and e.roll.called_at - e.roll.moved_at >= longest_step
     newcomers = _nodes(e.gathering.candidates() - e.ring.member_set)
     if is_stuck and all(node not in e.roll.grades or node in _answering(e) for node in members):
         # No call shows every fault, but the ring has worked without the newcomers.
         failed_before = {node for node in newcomers & e.roll.standings.keys() if e.roll.standings[node].points}
         return Verdict(frozenset(failed_before or newcomers), Symptom.VIEW_CHANGE)
     return Verdict()
+
+
+def _long_gone(e: EngineState, evidence: Evidence) -> set[int]:
+    """Return the nodes that have been silent for longer than a slow disk or a busy host explains."""
+    interval = pace_of(e.timing).interval
+    return {node for node in evidence.silent() if evidence.silence(node) * interval >= e.timing.token // 2}
 
 
 def _keeps_stalling(e: EngineState, suspect: int, usual_debt: int) -> bool:
@@ -221,7 +230,8 @@ def _answering(e: EngineState) -> set[int]:
     return {node for node, attendance in e.roll.attendances.items() if attendance.newest} - _silent(e)
 
 
-def _hears_majority(e: EngineState) -> bool:
+def hears_majority(e: EngineState) -> bool:
+    """True unless so many nodes fail to answer in time that the others are no majority."""
     members = _nodes(e.ring.member_set - e.gathering.failed)
     return e.roll.is_majority((members - _silent(e)) | (_answering(e) - e.ring.by_node.keys()))
 

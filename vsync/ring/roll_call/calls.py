@@ -46,6 +46,9 @@ def on_timer(e: EngineState) -> None:
     roll.grades = {node: grade for node, grade in grades.items() if grade.lag}
     if budget.is_stalled(e):
         _note_stall(e, frozenset())
+    steps_before, roll.steps = roll.steps, _steps(e)
+    if roll.steps > steps_before and roll.attendances:
+        roll.moved_at = e.now
     due = roll.called_at + pace.interval if roll.attendances else roll.progress_at + e.timing.token_retransmit
     budget.charge(e, own_pause=e.now - due if budget.is_stalled(e) else 0)
     probation.on_interval(e)
@@ -69,7 +72,8 @@ def on_call(e: EngineState, sender: Member, call: Call) -> None:
     if standing is None or sender.node == e.me.node:
         return
     is_candidate = sender in e.gathering.proc and sender not in e.gathering.failed
-    if is_candidate and standing.report is not None and call.steps > standing.report.steps:
+    last = standing.report if standing.report and standing.reported_at > e.now - e.timing.token else call
+    if is_candidate and (call.ring_seq, call.steps) > (last.ring_seq, last.steps):
         roll.moved_at = e.now
     standing.report, standing.reported_at = call, e.now
     if call.is_primary:

@@ -15,8 +15,8 @@ from vsync.types import Member
 from vsync.wire.call_frame import Objection, Symptom
 
 __all__ = [
-    "count_failures", "end", "forgive", "keeps_out", "lengths", "needed", "objections", "on_interval", "sick_nodes",
-    "waiting",
+    "count_failures", "decides", "end", "forgive", "has_to_wait", "keeps_out", "lengths", "needed", "objections",
+    "on_interval", "sick_nodes", "waiting",
 ]  # fmt: skip
 
 STALL_POINTS = 2  #: for a failure that has stalled the ring; one that only cost a view change counts 1
@@ -38,9 +38,9 @@ def count_failures(e: EngineState, old_members: frozenset[Member]) -> None:
     if not roll.is_majority(stayed):
         return
     short, long = lengths(e.timing)
-    for standing in roll.standings.values():
-        if e.now - max(standing.failed_at, standing.probation_ends) > FORGOTTEN * long:
-            standing.points = standing.failures = 0
+    for each in roll.standings.values():
+        if e.now - max(each.failed_at, each.probation_ends) > FORGOTTEN * long:
+            each.points = each.failures = 0
     failed = g.failed - e.departed - e.peers.removed(g.failed)
     for member in sorted(failed):
         standing = roll.standings.get(member.node)
@@ -100,16 +100,19 @@ def waiting(e: EngineState) -> set[int]:
 def on_interval(e: EngineState) -> None:
     """End probations that are over, and start those of silent nodes again."""
     interval = pace_of(e.timing).interval
+    # If the ring works although its members do not answer in time either, the calls prove nothing.
+    all_are_slow = e.roll.excused > pace_of(e.timing).allowed and not (
+        budget.is_stalled(e) or budget.hears_majority(e)
+    )
     for node, standing in _kept_out(e).items():
         grade = e.roll.grades.get(node)
         silent_for = grade.silence * interval if grade else 0
         if e.now >= standing.probation_ends:
             end(e, node, "it is over")
-        elif silent_for >= e.timing.token // 2:
+            standing.is_kept_out = not all_are_slow
+        elif silent_for >= e.timing.token // 2 and not e.roll.excused:
             standing.probation_ends = e.now + standing.probation
-        is_heard_without_answers = (
-            standing.heard_at > standing.reported_at + e.timing.token and e.now - standing.heard_at > interval
-        )
+        is_heard_without_answers = standing.reported_at + e.timing.token < standing.heard_at < e.now - interval
         if standing.symptom is Symptom.SILENT and silent_for >= e.timing.token and is_heard_without_answers:
             standing.symptom = Symptom.DEAF
 
@@ -131,6 +134,17 @@ def keeps_out(e: EngineState, node: int) -> bool:
     others = [reports.get(member.node) for member in members - {e.me}]
     others_object = any(report is None or node in report.objections for report in others)
     return bool(members) and (node in objections(e) or others_object or budget.is_stalled(e))
+
+
+def decides(e: EngineState, node: int) -> bool:
+    """True if the calls decide when this node returns, instead of ``backoff`` and ``survey``."""
+    return node in _kept_out(e)
+
+
+def has_to_wait(e: EngineState) -> bool:
+    """True while the primary ring keeps this node out. It would otherwise slip in with another node that starts."""
+    reports = () if e.roll.weights else e.roll.reports(budget.fresh_since(e)).values()
+    return any(report.is_primary and e.me.node in report.objections for report in reports)
 
 
 def needed(e: EngineState) -> set[Member]:

@@ -13,7 +13,7 @@ __all__ = ["covers", "introduced", "primary_installed", "ring_installed", "said_
 
 
 def covers(e: EngineState, node: int) -> bool:
-    """True if the roll call decides about this node, instead of ``backoff``, ``survey`` and ``lossy_host``."""
+    """True if the roll call applies to the installed ring, and this node takes part."""
     return node in e.roll.weights and node in e.roll.standings
 
 

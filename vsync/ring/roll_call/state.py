@@ -22,7 +22,7 @@ class Pace(NamedTuple):
     allowed: int  #: intervals within which an answer is in time: 4
     window: int  #: the same in µs: 200 ms
     lasting: int  #: intervals after which a single path counts as broken: 8
-    patience: int  #: µs without progress during which only the roll call fails members: 2.2 s
+    patience: int  #: µs without progress during which only the roll call fails members: 2.4 s
 
 
 @lru_cache(maxsize=16)
@@ -31,7 +31,7 @@ def pace_of(timing: Timing) -> Pace:
     interval = max(1, timing.token // 20, min(timing.join, timing.token // 10))
     allowed = max(2, timing.token // 5 // interval)
     lasting = max(2 * allowed, min(timing.consensus, timing.lease // 5) // interval)
-    patience = min(timing.lease + timing.token // 5, timing.token + 3 * timing.consensus)
+    patience = min(timing.lease + timing.token * 2 // 5, timing.token + 4 * timing.consensus)
     return Pace(interval, allowed, allowed * interval, lasting, patience)
 
 
@@ -101,6 +101,7 @@ class RollCall:
     failed: int = 0  #: members that were failed in this view change
     excused: int = 0  #: calls during which no node is blamed, because no majority was answering
     moved_at: int = 0  #: when the view change last advanced at any node
+    steps: int = 0  #: how far it had advanced here at the last call
     # The calls:
     number: int = 0  #: of the last one
     called_at: int = 0

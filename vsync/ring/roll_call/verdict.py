@@ -64,6 +64,10 @@ class Evidence:
         """Return for how many intervals a node has had no working paths to a majority."""
         return self._roll.typical({voter: self._path(node, voter).silence for voter in self._voters})
 
+    def stands_out(self, node: int) -> bool:
+        """True if this node has recently been at least three times as slow as the majority."""
+        return self._lag(node) >= 3 * self._roll.typical({voter: self._lag(voter) for voter in self._voters})
+
     def _lag(self, node: int) -> int:
         return self._roll.typical({voter: self._path(node, voter).lag for voter in self._voters})
 
