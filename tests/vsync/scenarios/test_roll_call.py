@@ -8,10 +8,12 @@ from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.broken_paths import both, primary
 from tests.vsync.scenarios.sick_nodes import isolate, kill, running, stayed_together, total, until_primary
 from vsync.ring.roll_call import budget, roster
+from vsync.ring.roll_call.state import RollCall, pace_of
 from vsync.ring.roll_call.verdict import Evidence
 from vsync.settings import QuorumConfig
 from vsync.testing.frame_faults import TYPE_AT
 from vsync.timing import Timing
+from vsync.wire.call_frame import Grade
 from vsync.wire.frames import FrameType
 
 FAST = Timing(token=250_000, token_retransmit=80_000, hold=60_000)
@@ -159,3 +161,45 @@ def test_a_newcomer_is_failed_if_the_view_change_is_stuck_and_no_call_shows_why(
     cluster[2].start()
     cluster.run_until(lambda: cluster[1].state == "commit", 1)
     until_primary(cluster, [1, 3], 1.1)
+
+
+@fails_with(reverted(Evidence._if_dispensable, "self._heard - suspects", "self._voters - suspects"))
+def test_a_path_that_nobody_has_measured_does_not_count_as_working():
+    """Node 1 is dead. Node 2 wakes from a pause, and reads that node 3 reaches neither of them."""
+    silent = Grade(10, 34, 7)
+    roll, nodes = RollCall(weights={1: 2, 2: 2, 3: 2}), {1, 2, 3}
+    assert (
+        not Evidence(roll, pace_of(Timing()), nodes, nodes, {2: {}, 3: {1: silent, 2: silent}}).verdict().suspects
+    )
+
+
+@fails_with(reverted(budget.overdue, "long_gone or stand_out", "long_gone | stand_out"))
+def test_a_short_pause_at_the_deadline_of_another_host_is_waited_for():
+    for seed in range(1, 4):
+        cluster = running(5, seed)
+        isolate(cluster, 5)
+        cluster.run_until(lambda: total(cluster, "roll_calls_tx"), 1)  # noqa: B023
+        cluster.advance(0.45)
+        pause(cluster, 1, 0.35)
+        until_primary(cluster, [1, 2, 3, 4], 0.1)
+
+
+def test_a_node_that_starts_replaces_a_member_that_has_just_fallen_silent():
+    cluster = running(3)
+    kill(cluster, 3)
+    cluster.advance(1)
+    isolate(cluster, 2)
+    cluster.advance(0.6)
+    cluster[3].start()
+    until_primary(cluster, [1, 3], 0.7)
+
+
+@fails_with(reverted(budget.protected, "roll.futile_calls >=", "0 >="))
+def test_gather_decides_if_no_path_carries_a_call():
+    cluster = running(3)
+    cluster.network.drop = lambda source, target, frame: frame[TYPE_AT] == FrameType.CALL
+    isolate(cluster, 3)
+    until_primary(cluster, [1, 2], 1.5)
+    cluster.advance(3)
+    cluster.heal()
+    until_primary(cluster, [1, 2, 3], 2)

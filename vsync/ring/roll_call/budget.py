@@ -51,7 +51,7 @@ def majority(e: EngineState) -> set[Member]:
 def protected(e: EngineState) -> set[Member]:
     """Return the members that no timeout of Gather may fail now."""
     roll = e.roll
-    if not roll.weights:
+    if not roll.weights or roll.futile_calls >= pace_of(e.timing).allowed:
         return set()
     waited, patience = e.now - roll.progress_at, pace_of(e.timing).patience
     paths_are_resuming = roll.excused and hears_majority(e) and waited < patience + e.timing.token
@@ -118,7 +118,9 @@ def charge(e: EngineState, own_pause: int) -> None:
         return
     if own_pause > pace.window:
         _add_debt(e, e.me.node, own_pause - pace.window)
-    if not hears_majority(e):
+    is_isolated = not hears_majority(e)
+    roll.futile_calls = roll.futile_calls + 1 if is_isolated and _exchanges_joins_with_majority(e) else 0
+    if is_isolated:
         roll.excused = min(roll.excused + 1, 3 * pace.allowed)
     elif roll.excused:
         roll.excused -= 1
@@ -145,10 +147,11 @@ def overdue(e: EngineState) -> set[Member]:
     if e.now < _deadline(e) or not is_stalled(e):
         nodes = {node for node in verdict.suspects if _keeps_stalling(e, node, usual_debt)}
     elif verdict.suspects:
+        long_gone = {node for node in verdict.suspects if _is_long(e, evidence.silence(node))}
         stand_out = {
             node for node in verdict.suspects if _debt(e, node) >= usual_debt and evidence.stands_out(node)
         }
-        nodes = set(verdict.suspects) if verdict.symptom is Symptom.PATH else _long_gone(e, evidence) | stand_out
+        nodes = set(verdict.suspects) if verdict.symptom is Symptom.PATH else long_gone or stand_out
     else:
         verdict = _last_resort(e, members)
         nodes = set(verdict.suspects)
@@ -161,9 +164,10 @@ def _last_resort(e: EngineState, members: Set[int]) -> Verdict:
     if moved_on := _nodes(_moved_on(e) - e.gathering.failed):
         return Verdict(frozenset(moved_on))
     outside = _answering(e) - e.ring.by_node.keys()
-    replaceable = _long_gone(e, _evidence(e, members | outside)) if outside else set()
-    if replaceable & members and e.me.node not in replaceable:
-        return Verdict(frozenset(replaceable & members))
+    silent = _evidence(e, members | outside).silent() if outside else frozenset()
+    replaceable = {node for node in silent & members if _is_long(e, e.roll.grades.get(node, Grade()).silence)}
+    if replaceable and e.me.node not in silent:
+        return Verdict(frozenset(replaceable))
     longest_step = max(pace_of(e.timing).window, STUCK_JOINS * e.timing.join)
     has_consensus = e.agreement.members == e.gathering.candidates()
     is_stuck = has_consensus and e.roll.called_at - e.roll.moved_at >= longest_step
@@ -175,10 +179,9 @@ def _last_resort(e: EngineState, members: Set[int]) -> Verdict:
     return Verdict()
 
 
-def _long_gone(e: EngineState, evidence: Evidence) -> set[int]:
-    """Return the nodes that have been silent for longer than a slow disk or a busy host explains."""
-    interval = pace_of(e.timing).interval
-    return {node for node in evidence.silent() if evidence.silence(node) * interval >= e.timing.token // 2}
+def _is_long(e: EngineState, silence: int) -> bool:
+    """True if a slow disk or a busy host does not explain a silence of this many intervals."""
+    return silence * pace_of(e.timing).interval >= e.timing.token // 2
 
 
 def _keeps_stalling(e: EngineState, suspect: int, usual_debt: int) -> bool:
@@ -234,6 +237,13 @@ def hears_majority(e: EngineState) -> bool:
     """True unless so many nodes fail to answer in time that the others are no majority."""
     members = _nodes(e.ring.member_set - e.gathering.failed)
     return e.roll.is_majority((members - _silent(e)) | (_answering(e) - e.ring.by_node.keys()))
+
+
+def _exchanges_joins_with_majority(e: EngineState) -> bool:
+    since, standings = e.now - 2 * e.timing.join, e.roll.standings
+    hearing = {member.node for member, (_, heard) in e.gathering.rows.items() if e.me in heard}
+    heard = {node for node in hearing & standings.keys() if standings[node].heard_at > since}
+    return e.roll.is_majority(heard | {e.me.node})
 
 
 def _note_suspects(e: EngineState, verdict: Verdict) -> None:

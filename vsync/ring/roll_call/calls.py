@@ -52,7 +52,7 @@ def on_timer(e: EngineState) -> None:
     due = roll.called_at + pace.interval if roll.attendances else roll.progress_at + e.timing.token_retransmit
     budget.charge(e, own_pause=e.now - due if budget.is_stalled(e) else 0)
     probation.on_interval(e)
-    nodes = sorted(_to_call(e).intersection(roll.standings, e.others()))
+    nodes = sorted(_to_call(e).intersection(roll.asked_for.union(roll.standings), e.others()))
     roll.attendances = {node: roll.attendances.get(node) or Attendance(roll.number) for node in nodes}
     roll.grades = {node: grade for node, grade in roll.grades.items() if node in roll.attendances}
     roll.called_at = e.now
@@ -61,7 +61,7 @@ def on_timer(e: EngineState) -> None:
         e.output(Send(tuple(nodes), _frame(e, roll.number, is_answer=False)))
         e.timers[CALL_TIMER] = e.now + pace.interval
     else:
-        roll.excused = 0
+        roll.excused = roll.futile_calls = 0
         watch(e)
 
 
@@ -113,7 +113,7 @@ def _note_stall(e: EngineState, members: frozenset[int]) -> None:
         roll.stalled_since = roll.moved_at = e.now
         roll.asked_for = frozenset()
     roll.stalled_at = e.now
-    roll.asked_for |= members & roll.standings.keys()
+    roll.asked_for |= members.intersection(e.others())
 
 
 def _stall_continues(e: EngineState) -> bool:

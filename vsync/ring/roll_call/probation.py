@@ -59,8 +59,8 @@ def count_failures(e: EngineState, old_members: frozenset[Member]) -> None:
 def _note_failure(e: EngineState, node: int, points: int, symptom: Symptom) -> None:
     standings = e.roll.standings
     standing = standings[node]
-    if standing.is_kept_out and not points:
-        return
+    if standing.is_kept_out:  # its attempt to return has failed
+        points, symptom = max(points, 1), symptom if points else standing.symptom
     standing.is_kept_out, standing.symptom, standing.failed_at = True, symptom, e.now
     standing.failures += 1
     standing.points += points

@@ -82,4 +82,5 @@ def _standing(e: EngineState, member: Member) -> Standing:
         standing.is_kept_out = e.now < standing.probation_ends
         roll.attendances.pop(member.node, None)
         roll.grades.pop(member.node, None)
+        roll.excused = 0  # a majority was missing because this node was down, and not the network
     return standing

@@ -8,6 +8,7 @@ sick node can make a healthy one look like that. Only a path that is bad by itse
 from __future__ import annotations
 
 from collections.abc import Mapping, Set
+from functools import cached_property
 from typing import NamedTuple
 
 from vsync.ring.membership import connectivity
@@ -40,6 +41,7 @@ class Evidence:
         grades: Mapping[int, Mapping[int, Grade]],
     ) -> None:
         self._roll, self._pace, self._nodes, self._voters = roll, pace, nodes, voters
+        self._heard = grades.keys() & voters
         self._paths: dict[tuple[int, int], Grade] = {}
         for caller in grades.keys() & nodes:
             for called, grade in grades[caller].items():
@@ -66,7 +68,11 @@ class Evidence:
 
     def stands_out(self, node: int) -> bool:
         """True if this node has recently been at least three times as slow as the majority."""
-        return self._lag(node) >= 3 * self._roll.typical({voter: self._lag(voter) for voter in self._voters})
+        return self._lag(node) >= self._unusual_lag
+
+    @cached_property
+    def _unusual_lag(self) -> int:
+        return 3 * self._roll.typical({voter: self._lag(voter) for voter in self._voters})
 
     def _lag(self, node: int) -> int:
         return self._roll.typical({voter: self._path(node, voter).lag for voter in self._voters})
@@ -78,12 +84,12 @@ class Evidence:
         if not bad:
             return frozenset()
         (better_lag, _), (worse_lag, worse) = sorted((self._lag(node), node) for node in max(bad)[2])
-        return self._if_dispensable({worse} if worse_lag >= 2 * better_lag + NOISE else set())
+        is_clear = worse_lag >= 2 * better_lag + NOISE and self.stands_out(worse)
+        return self._if_dispensable({worse} if is_clear else set())
 
     def _ends_of_broken_paths(self) -> frozenset[int]:
         """Return the nodes outside the largest group without a broken path. Voters stay rather than newcomers."""
-        lasting = self._pace.lasting
-        broken = {ends for ends, g in self._paths.items() if g.silence >= lasting or 2 * g.missed >= HISTORY}
+        broken = {ends for ends, g in self._paths.items() if self._is_broken(g)}
         if not broken:
             return frozenset()
         members = {Member(node, 0) for node in self._nodes}
@@ -92,8 +98,13 @@ class Evidence:
         staying = connectivity.clique(min(voters), members, rows, voters)
         return self._if_dispensable({member.node for member in members - staying})
 
+    def _is_broken(self, path: Grade) -> bool:
+        is_unusually_lossy = 2 * path.missed >= HISTORY and path.lag >= self._unusual_lag
+        return path.silence >= self._pace.lasting or is_unusually_lossy
+
     def _if_dispensable(self, suspects: Set[int]) -> frozenset[int]:
-        return frozenset(suspects if self._roll.is_majority(self._voters - suspects) else ())
+        # A path that nobody has measured looks perfect, so only nodes that are heard can form the majority.
+        return frozenset(suspects if self._roll.is_majority(self._heard - suspects) else ())
 
     def _path(self, a: int, b: int) -> Grade:
         return self._paths.get((a, b), PERFECT)
