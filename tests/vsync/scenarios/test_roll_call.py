@@ -79,7 +79,7 @@ def test_hosts_that_all_pause_in_turn_stay_together():
     assert stayed_together(cluster, [1, 2, 3])
 
 
-@fails_with(reverted(Evidence._lag, "self._path(node, voter).lag", "10 ** node"))
+@fails_with(reverted(Evidence._unreliable, "{worse} if is_clear else set()", "{max(max(bad)[2])}"))
 def test_a_lossy_host_with_the_lowest_id_displaces_no_healthy_one():
     for seed in range(1, 4):
         cluster = running(5, seed, FAST)
@@ -103,8 +103,8 @@ def test_three_hosts_that_fall_silent_one_after_another_fit_into_a_lease():
 def test_a_short_pause_during_the_exclusion_of_another_host_is_waited_for():
     cluster = running(5)
     isolate(cluster, 5)
-    cluster.run_until(lambda: cluster[2].state == "commit", 1.1)
-    pause(cluster, 2, 0.3)
+    cluster.run_until(lambda: any(node.core.engine.gathering.failed for node in cluster), 1.1)
+    pause(cluster, next(node.id for node in cluster if node.state == "operational"), 0.35)
     until_primary(cluster, [1, 2, 3, 4], 0.1)
 
 
@@ -173,14 +173,14 @@ def test_a_path_that_nobody_has_measured_does_not_count_as_working():
     )
 
 
-@fails_with(reverted(budget.overdue, "long_gone or stand_out", "long_gone | stand_out"))
+@fails_with(reverted(budget.overdue, "long_gone or verdict.suspects", "verdict.suspects"))
 def test_a_short_pause_at_the_deadline_of_another_host_is_waited_for():
     for seed in range(1, 4):
         cluster = running(5, seed)
         isolate(cluster, 5)
         cluster.run_until(lambda: total(cluster, "roll_calls_tx"), 1)  # noqa: B023
-        cluster.advance(0.45)
-        pause(cluster, 1, 0.35)
+        cluster.advance(0.42)
+        pause(cluster, 3, 0.38)
         until_primary(cluster, [1, 2, 3, 4], 0.1)
 
 

@@ -55,7 +55,11 @@ def protected(e: EngineState) -> set[Member]:
         return set()
     waited, patience = e.now - roll.progress_at, pace_of(e.timing).patience
     paths_are_resuming = roll.excused and hears_majority(e) and waited < patience + e.timing.token
-    return majority(e) if waited < patience or paths_are_resuming else set()
+    members = majority(e) if waited < patience or paths_are_resuming else set()
+    present = _nodes(members) - _silent(e)
+    newcomers = _answering(e) & _nodes(e.gathering.candidates() - e.ring.member_set)
+    depends_on_newcomers = not roll.is_majority(present) and roll.is_majority(present | newcomers)
+    return set() if depends_on_newcomers else members
 
 
 def distrusts(e: EngineState, sender: Member, join: Join) -> bool:
@@ -137,25 +141,30 @@ def overdue(e: EngineState) -> set[Member]:
     members = _nodes(majority(e)) if e.roll.attendances and not e.roll.excused else set()
     if not members:
         return set()
-    timing, evidence = e.timing, _evidence(e, members)
-    verdict = evidence.verdict(is_urgent=0 < e.roll.renewed_at + timing.lease - e.now < timing.lease // 5)
-    # If all hosts are equally slow, failing one of them does not help.
-    usual_debt = 2 * e.roll.typical({node: _debt(e, node) for node in members})
+    roll, timing, evidence = e.roll, e.timing, _evidence(e, members)
+    is_urgent = 0 < roll.renewed_at + timing.lease - e.now < timing.lease // 5
+    verdict = evidence.verdict(is_urgent)
     _note_suspects(e, verdict)
-    if e.me.node in verdict.suspects:
+    grades_may_be_stale = _moved_within(e, pace_of(timing).interval) and not is_urgent
+    if e.me.node in verdict.suspects or grades_may_be_stale:
         return set()
-    if e.now < _deadline(e) or not is_stalled(e):
-        nodes = {node for node in verdict.suspects if _keeps_stalling(e, node, usual_debt)}
-    elif verdict.suspects:
-        long_gone = {node for node in verdict.suspects if _is_long(e, evidence.silence(node))}
-        stand_out = {
-            node for node in verdict.suspects if _debt(e, node) >= usual_debt and evidence.stands_out(node)
-        }
-        nodes = set(verdict.suspects) if verdict.symptom is Symptom.PATH else long_gone or stand_out
-    else:
+    # If all hosts are equally slow, failing one of them does not help.
+    usual_debt = 2 * roll.typical({node: _debt(e, node) for node in members})
+    nodes = {node for node in verdict.suspects if _keeps_stalling(e, node, usual_debt)}
+    # A view change that is still moving would only have to start again.
+    is_moving = _moved_within(e, 2 * pace_of(timing).window)
+    is_spent = e.now >= _deadline(e) and is_stalled(e)
+    if is_spent and not verdict.suspects:
         verdict = _last_resort(e, members)
-        nodes = set(verdict.suspects)
         _note_suspects(e, verdict)
+        nodes = set(verdict.suspects)
+    elif is_spent:
+        long_gone = {node for node in verdict.suspects if _is_long(e, evidence.silence(node))}
+        slowest = {node for node in verdict.suspects if _debt(e, node) >= usual_debt and evidence.stands_out(node)}
+        if long_gone or verdict.symptom is Symptom.PATH:
+            nodes |= long_gone or verdict.suspects
+        elif is_urgent or not is_moving:
+            nodes |= slowest
     return {member for member in e.gathering.candidates() if member.node in nodes}
 
 
@@ -168,7 +177,7 @@ def _last_resort(e: EngineState, members: Set[int]) -> Verdict:
     replaceable = {node for node in silent & members if _is_long(e, e.roll.grades.get(node, Grade()).silence)}
     if replaceable and e.me.node not in silent:
         return Verdict(frozenset(replaceable))
-    longest_step = max(pace_of(e.timing).window, STUCK_JOINS * e.timing.join)
+    longest_step = max(2 * pace_of(e.timing).window, STUCK_JOINS * e.timing.join)
     has_consensus = e.agreement.members == e.gathering.candidates()
     is_stuck = has_consensus and e.roll.called_at - e.roll.moved_at >= longest_step
     newcomers = _nodes(e.gathering.candidates() - e.ring.member_set)
@@ -177,6 +186,11 @@ def _last_resort(e: EngineState, members: Set[int]) -> Verdict:
         failed_before = {node for node in newcomers & e.roll.standings.keys() if e.roll.standings[node].points}
         return Verdict(frozenset(failed_before or newcomers), Symptom.VIEW_CHANGE)
     return Verdict()
+
+
+def _moved_within(e: EngineState, span: int) -> bool:
+    """True if the view change has advanced at any node during this time."""
+    return e.roll.moved_at > max(e.roll.stalled_since, e.now - span)
 
 
 def _is_long(e: EngineState, silence: int) -> bool:
