@@ -47,7 +47,10 @@ _BY_HAND = {
     "join_port_closed": ("open_port", "open TCP port {port} of {nodes} for all nodes and for hosts that join"),
     "join_port_no_tls": ("look", "allow TLS 1.3 and Ed25519 on both hosts, and run vsync check on {nodes}"),
     "join_port_unusable": ("free_port", "stop the program that has that port (ss -ltnp); vsyncd then opens it"),
-    "kept_out": ("look", "look on {nodes} for {hint}; the node then joins by itself"),
+    "kept_out": (
+        "look",
+        "look on {nodes} for {hint}; if that host is always slower than the others, raise token_ms and lease_ms",
+    ),
     "key_list_unusable": ("edit_file", "copy it from another node"),
     "key_lists_differ": ("edit_file", "copy the newest list to all nodes (vsync clients ls shows its fingerprint)"),
     "key_store_unwritable": ("repair_disk", "make the state directory of {nodes} writable, and free space there"),
