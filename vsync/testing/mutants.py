@@ -162,6 +162,8 @@ CRASHES = Options(
 LOSSES = Options(
     nodes=4, chaos=1_000_000, timing=scaled(0.2), partition=1, send_interval=3_000, links=LinkOptions(loss=0.1)
 )
+#: A busy ring. In an idle one, accepted duplicates of the token would multiply without end before they do harm.
+DUPLICATES = Options(nodes=3, timing=scaled(0.2), send_interval=3_000, links=LinkOptions(duplicate=0.02))
 #: Members restart within milliseconds while their last packets are on a long way, and some reach one survivor only.
 LATE = Options(
     nodes=3, timing=scaled(0.2), crash=4, fast_restart=1.0, fault_interval=60_000, send_interval=3_000,
@@ -204,7 +206,8 @@ MUTANTS = (
     Mutant("a packet behind a SAFE one is confirmed too early", "",
         (RingWindow.confirmable, "not self.alone", "False")),
     Mutant("a duplicate token is accepted", "",
-        (token_visit.on_token, "token.token_seq <= ring.token_seq", "token.token_seq < ring.token_seq"), seed=2),
+        (token_visit.on_token, "token.token_seq <= ring.token_seq", "token.token_seq < ring.token_seq"),
+        stress=DUPLICATES),
     Mutant("the ring's sequence is restored when recovery fails", "corosync 6aa47fde",
         (gather.enter, FIRST, "if e.state is State.RECOVERY: e.ring_seq = e.highest_ring_seq = e.ring.id.seq"),
         seed=3),

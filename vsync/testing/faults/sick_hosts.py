@@ -74,7 +74,8 @@ class SickHosts:
 
     def _note(self, node: SimNode, what: str) -> None:
         self._cluster.counted[f"spell: {what}"] += 1
-        self._cluster.trace.add(Noted(node.me, f"** {what} **", {"ms": self._left() // 1000}), self._scheduler.now)
+        event = Noted(node.me, f"** {what} **", {"ms": self._left() // 1000})
+        self._cluster.trace.add(event, self._scheduler.now)
 
     def _left(self) -> int:
         return max(0, self._spell_ends - self._scheduler.now)
