@@ -33,6 +33,8 @@ def test_all_nodes_keep_their_locks_through_an_outage(transport):
             until(lambda: all(lock.valid for lock in held), "all locks are valid", 20)
             views = [view for name in net.names for view in status(net, name)["history"]]
             assert not [view for view in views if view["left"] and view["id"] not in earlier], seconds
+            if transport == "zmq" and seconds > 1:  # new connections have overtaken the retransmissions of TCP
+                assert any(status(net, name)["io"]["frames_repeated"] for name in net.names)
 
 
 @pytest.mark.skipif(not shutil.which("nft"), reason="nft is not installed")
