@@ -117,7 +117,7 @@ def test_a_list_with_an_impossible_node_is_refused(wrong):
         NodeList.unpack(NodeList.of_file([replace(PEERS[0], **wrong)]).packed)
 
 
-@pytest.mark.parametrize(("path", "value"), [([3, 0], "x"), ([4], -1), ([0], 8)])
+@pytest.mark.parametrize(("path", "value"), [([3, 0], "x"), ([4], -1), ([0], 9)])
 def test_a_malformed_state_record_is_refused(path, value):
     with pytest.raises(ValueError, match="unknown form"):
         StateRecord.decode(changed(StateRecord(1).encode(), path, value))
