@@ -203,3 +203,17 @@ def test_gather_decides_if_no_path_carries_a_call():
     cluster.advance(3)
     cluster.heal()
     until_primary(cluster, [1, 2, 3], 2)
+
+
+@fails_with(reverted(budget.awaits_stragglers, "bool(is_incomplete_merge)", "False"))
+def test_after_a_long_outage_the_first_majority_waits_a_moment_for_the_others():
+    for late in (1, 2, 3):
+        cluster = running(3, late)
+        cluster.partition()
+        cluster.advance(3)
+        isolate(cluster, late)
+        cluster.advance(0.2)
+        cluster.heal()
+        until_primary(cluster, [1, 2, 3], 1)
+        views = [view for node in cluster for view in node.recorder.views if not view.transitional]
+        assert {view.nodes for view in views if view.primary} == {(1, 2, 3)}

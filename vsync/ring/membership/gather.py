@@ -78,6 +78,7 @@ def send_join(e: EngineState, now: int) -> None:
 def on_join_interval(e: EngineState, now: int) -> None:
     """Send JOIN again. Fail a node early if no other receives from it while all others agree."""
     g = e.gathering
+    has_waited = budget.awaits_stragglers(e)
     g.intervals += 1
     if e.timers[Timer.CONSENSUS] - now > e.timing.consensus // 2:
         g.early_rows = dict(g.rows)
@@ -93,6 +94,8 @@ def on_join_interval(e: EngineState, now: int) -> None:
         enter(e, Reason.SILENT, now, failed=sorted(m.node for m in silent))
     else:
         send_join(e, now)
+        if has_waited:
+            _try_commit(e, now)
 
 
 def fail_overdue(e: EngineState, reason: Reason, now: int) -> bool:
@@ -386,7 +389,7 @@ def _on_leave(e: EngineState, sender: Member, now: int) -> None:
 
 def _try_commit(e: EngineState, now: int) -> None:
     candidates = e.gathering.candidates()
-    if e.gathering.agreed >= candidates:
+    if e.gathering.agreed >= candidates and not budget.awaits_stragglers(e):
         if e.heavy_loss and (lossy := lossy_host.dispensable(e)) is not None:
             _give_up(e, lossy, Reason.LOSSY, now)
             return

@@ -18,8 +18,9 @@ from vsync.wire.call_frame import Grade, Symptom
 from vsync.wire.membership_frames import Join
 
 __all__ = [
-    "awaits_verdict", "charge", "distrusts", "fresh_since", "hears_majority", "is_outvoted", "is_stalled",
-    "leave_ring", "majority", "note_failures", "overdue", "postponed_to", "protected", "speaks_for_majority",
+    "awaits_stragglers", "awaits_verdict", "charge", "distrusts", "fresh_since", "hears_majority", "is_outvoted",
+    "is_stalled", "leave_ring", "majority", "note_failures", "overdue", "postponed_to", "protected",
+    "speaks_for_majority",
 ]  # fmt: skip
 
 FORGIVENESS = 20  #: a debt shrinks by this part of the time that passes
@@ -85,6 +86,13 @@ def speaks_for_majority(e: EngineState, sender: Member) -> bool:
 def awaits_verdict(e: EngineState) -> bool:
     """True while it is too early to fail a member that misses a packet: the sender may be at fault."""
     return bool(protected(e)) and e.now < _deadline(e) + pace_of(e.timing).window
+
+
+def awaits_stragglers(e: EngineState) -> bool:
+    """True while a merge after a long outage waits for more paths to resume. A majority would evict the rest."""
+    g = e.gathering
+    is_incomplete_merge = e.roll.cut_off_from - g.proc and g.candidates() - e.ring.member_set
+    return bool(is_incomplete_merge) and g.intervals < e.timing.consensus * 2 // 3 // e.timing.join
 
 
 def postponed_to(e: EngineState) -> int:

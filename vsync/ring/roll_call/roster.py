@@ -55,6 +55,8 @@ def ring_installed(e: EngineState, forming: Forming, old_members: frozenset[Memb
         standing.is_kept_out = False
         if member not in old_members:
             standing.joined_at = e.now
+    if roll.weights and roll.excused:
+        roll.cut_off_from = old_members - e.departed
     roll.weights = {}
     roll.progress_at, roll.renewed_at = e.now, e.lease_basis or e.now
     roll.extended_to = roll.failed = 0
@@ -63,6 +65,7 @@ def ring_installed(e: EngineState, forming: Forming, old_members: frozenset[Memb
 def primary_installed(e: EngineState) -> None:
     """The installed ring is primary. Policies other than ``majority`` let it continue without a majority."""
     roll, quorum, votes = e.roll, e.config.quorum, e.node_list.votes
+    roll.cut_off_from = frozenset()
     if not roll.all_take_part or quorum.policy != "majority":
         return
     roll.weights = {node: 2 * count for node, count in votes.items()}

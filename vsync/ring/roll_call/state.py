@@ -8,6 +8,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from vsync.timing import Timing
+from vsync.types import Member
 from vsync.wire.call_frame import Call, Grade, Symptom
 
 __all__ = ["HISTORY", "Attendance", "Pace", "RollCall", "Standing", "pace_of"]
@@ -94,6 +95,9 @@ class RollCall:
     #: By node: its share in a majority. It is empty unless the roll call applies to the installed ring.
     weights: dict[int, int] = field(default_factory=dict)
     standings: dict[int, Standing] = field(default_factory=dict)  #: by node, including this one
+    cut_off_from: frozenset[Member] = (
+        frozenset()
+    )  #: the last primary ring, if it ended because no majority answered
     # The time budget:
     progress_at: int = 0  #: when a token last showed that the ring works
     renewed_at: int = 0  #: when that token had left this node; the lease counts from then
