@@ -182,7 +182,7 @@ def _watched(seed: int) -> tuple[LockPlugin, HealthRules]:
 
 
 NO_ROLL_CALL = Mutant("no ring has a roll call", "HEALTHY", (roster.primary_installed, FIRST, "return"),
-    stress=SICK, plugins=_watched)  # fmt: skip
+    stress=SICK, plugins=_watched, seed=3)  # fmt: skip
 MUTANTS = (
     _mutant("a node that comes from a primary view goes on with its own state", "K1",
         (LockNode.enter_primary, "if me in decision.full:", """old = installed.old
@@ -192,7 +192,7 @@ MUTANTS = (
     _mutant("a state is named by its view alone", "K2, C1",
         (StateSummary.encode, "self.applied", "1"), stress=PARTS, seed=2),
     _mutant("what follows a hole counts in a minority, too", "K3, C2",
-        (LockNode.enter_frozen, "in prefix", "in prefix + _"), seed=2, stress=CALM_5, plugins=unheard),
+        (LockNode.enter_frozen, "in prefix", "in prefix + _"), seed=1, stress=CALM_5, plugins=unheard),
     _mutant("what was held back counts in the epoch of the old view", "K3, B3",
         (surviving_state.primary_view, FIRST, "prefix, rest = [*prefix, *rest], []"),
         seed=124, stress=CALM, plugins=unheard_at_rest),
@@ -205,7 +205,7 @@ MUTANTS = (
     _mutant("purged is who has left the view", "K5, C4",
         (surviving_state.ended_members, FIRST,
             "return sorted(m.node for m in members if m.said_goodbye or m.node in {x.node for x in view.left})"),
-        seed=7, stress=RESTARTS),
+        seed=9, stress=RESTARTS),
     _mutant("any serial counts", "K6",
         (Table.apply, "sender.serial + 1 != message.serial", "False"), stress=AWAY),
     _mutant("messages of former lives count", "K6, C10",
@@ -217,10 +217,10 @@ MUTANTS = (
     _mutant("what a view has dropped is not sent again", "K6", (Outbox.rewind, FIRST, "return"), stress=AWAY,
         seed=2),
     _mutant("the state after an attempt is not announced", "K7",
-        (DlmService.announce, "in attempts", "in ()"), seed=8, stress=RESTARTS),
+        (DlmService.announce, "in attempts", "in ()"), seed=1, stress=RESTARTS),
     _mutant("a state that has been overtaken goes on", "K8, C5",
         (surviving_state.decide_view, "best_ring < newest_primary(view.entries.values())", "False"),
-        seed=3, stress=RESTARTS, plugins=holding),
+        seed=6, stress=RESTARTS, plugins=holding),
     _mutant("answers are given before the verdict", "K9",
         (LockNode._carry, "replica.backlog.start(self._resume(done))", """lease = replica.lease
     grace, lease.grace_until = lease.grace_until, 0
@@ -237,7 +237,7 @@ MUTANTS = (
     _mutant("a lease that has shrunk ends the wait for the longer one", "K10, D1",
         (Lease.installed, "timing.lease", """timing.lease
         self.grace_until = min(self.grace_until, now + stretched(self._own))"""),
-        seed=2, stress=CONFIGURED, plugins=holding),
+        seed=10, stress=CONFIGURED, plugins=holding),
     _mutant("a lease that has grown is waited for as before", "K10, D1",
         (Lease.__init__, FIRST, "self.first = lease"),
         (Lease.left_primary, "self._wait(until,", "self._wait(min(until, now + stretched(self.first)),"),
@@ -250,11 +250,11 @@ MUTANTS = (
     _mutant("who begins anew waits for nobody's leases", "K10, D3",
         (Lease.entered_primary, FIRST, "return"), stress=DEATHS, plugins=holding),
     _mutant("private names of any age need not wait", "K10, D1",
-        (Lease.left_primary, FIRST, "applied = 1 << 60"), seed=4, stress=CALM, plugins=claiming),
+        (Lease.left_primary, FIRST, "applied = 1 << 60"), seed=2, stress=CALM, plugins=claiming),
     _mutant("a member forges receipts for packets that it lacks", "K10, D1",
         (receipts.on_receipt, "answer(e, ring)",
             "e.send(sender.node, encode_receipt(e.headers[RECEIPT], Receipt(ring.id, receipt.wanted, 0)))"),
-        seed=6, stress=CALM, plugins=unheard_stable),
+        seed=18, stress=CALM, plugins=unheard_stable),
     _mutant("the grace period does not mind drifting clocks", "K10, D3",
         (lease.stretched, FIRST, "return lease"), seed=141, stress=DRIFT, plugins=holding),
     _mutant("a lease in a minority's ring", "K10",
@@ -273,20 +273,20 @@ MUTANTS = (
     return"""), stress=LEAVES, plugins=flagged),
     _mutant("an owner overtakes its own messages", "K12, A1",
         (PrivateNames.local, " or key in replica.outbox.under_way", ""),
-        seed=6, stress=PAUSES, plugins=sharing),
+        seed=5, stress=PAUSES, plugins=sharing),
     _mutant("a publication is composed when the name is yielded", "K13, A3",
         (Replica.send, FIRST, """
     if kind is Kind.YIELD and (resource := self.table.local(body.key)):
         vars(self).setdefault("early", {})[body.key, body.epoch] = resource.encode()"""),
         (LockNode.outcomes, "effect.contents)",
             "vars(self.replica).get('early', {}).get((effect.key, effect.epoch), effect.contents))"),
-        seed=37, stress=BLIPS, plugins=queueing),
+        seed=12, stress=BLIPS, plugins=queueing),
     _mutant("who goes while a name changes hands stays in its queue", "K13, A4",
         (Table.operate, "HANDOVER:\n        entry", "HANDOVER:\n        op.kind == Kind.END or entry"),
         seed=2, stress=PAUSES, plugins=ending),
     _mutant("a name is given back whoever owns it by then", "A2",
         (Table._on_give_back, "self._private_since(sender, key, epoch) is not None", "key in self.names"),
-        seed=105, stress=PAUSES, plugins=claiming),
+        seed=7, stress=PAUSES, plugins=claiming),
     _mutant("a name has its own fence counter", "K14",
         (Table.refill_fences, FIRST, "self.last_fence = 0"), stress=CALM, plugins=visiting),
     _mutant("a node has its own range of fences", "K14, B2",
@@ -298,7 +298,7 @@ MUTANTS = (
         stress=CALM, plugins=keeping),
     _mutant("a kept lock is taken again whatever its lease says", "D9, K10",
         (CachedLocks.take, "entry.generation != lease[0] or now >= lease[1]", "False"),
-        seed=9, stress=AWAY, plugins=keeping_late),
+        seed=13, stress=AWAY, plugins=keeping_late),
     _mutant("a client reads its daemon's deadline by its own clock", "K10",
         (lease_page.clock_shift, FIRST, "return 0"), (lease_page.clock_changed, FIRST, "return False"),
         stress=DEATHS, plugins=elsewhere),

@@ -57,7 +57,7 @@ MUTANTS = (
     Mutant("stricter options shorten a grace period", "GRANT-Q2",
         (deferred_replies.known_here, " and table.spaces.changed_at(key) <= lease.agreed_position", ""), seed=106),
     Mutant("a forced release waits for no holder", "GRANT-Q2",
-        (FormerHolders.released, FIRST, "return"), seed=36),
+        (FormerHolders.released, FIRST, "return"), seed=7),
     Mutant("a holder that has not confirmed a forced release keeps its lease", "GRANT-Q2",
         (TakenLocks.give_notice, "self._hold_lease(session)", "pass"), seed=7),
     Mutant("a node that has missed a forced release waits for no holder", "GRANT-Q2",
