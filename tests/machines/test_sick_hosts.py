@@ -7,6 +7,7 @@ Fixed times in this file are the lengths of faults.
 import contextlib
 import json
 import re
+import shlex
 import shutil
 import time
 
@@ -24,6 +25,13 @@ pytestmark = [pytest.mark.long, *MARKS]
 both_transports = pytest.mark.parametrize("transport", ["zmq", "udp"])
 
 SHORT_PROBATION_S = 8
+PAUSES = """
+import os, signal, sys, time
+for length in sys.argv[2:]:
+    for number, seconds in ((signal.SIGSTOP, float(length)), (signal.SIGCONT, 0.002)):
+        os.kill(int(sys.argv[1]), number)
+        time.sleep(seconds)
+"""
 
 
 @pytest.fixture
@@ -63,8 +71,7 @@ def had_probation(machines):
 
 def pause(machine, *lengths):
     """Stop the daemon for each of these times, with a few milliseconds in between."""
-    pauses = (f"kill -STOP $daemon; sleep {seconds}; kill -CONT $daemon; sleep 0.003" for seconds in lengths)
-    machine.must(f"set -e; daemon=$(cat DIR/state/lock); {'; '.join(pauses)}")
+    machine.must(f"python -Sc {shlex.quote(PAUSES)} $(cat DIR/state/lock) {' '.join(map(str, lengths))}")
 
 
 def flap_until_probation(sick, member, longer_than=0):
@@ -98,13 +105,13 @@ def test_a_hung_disk_costs_no_other_host_a_lock(rig, transport):
     a, b, c, sick, e = machines = rig.cluster("abcde", f"--transport {transport}")
     use_fuse_disk(sick)
     rig.together(machines)
-    with undisturbed(a, c, e):
+    with undisturbed(a, b, c, e):
         sick.must("kill -STOP $(cat disk.pid)")
-        b.must("vsync stop --dir DIR")  # a node writes when the view changes
-        wait_for_members(a, "ace")
+        a.must("vsync config set timing.keep_ms=11s")  # a change makes every node write
+        wait_for_members(a, "abce")
     assert eventually(lambda: "disk_hung" in [row["code"] for row in findings(a)], PATIENCE_S)
     sick.must("kill -CONT $(cat disk.pid)")
-    rig.together([a, c, sick, e])
+    rig.together(machines)
 
 
 @pytest.mark.alone
@@ -135,7 +142,7 @@ def test_a_starved_host_costs_no_other_host_a_lock(rig):
             assert eventually(lambda: probation_s(a) or are_together(rig.machines), PATIENCE_S)
             if probation_s(a):
                 break
-        assert had_probation([a])
+    assert had_probation([a])
 
 
 @pytest.mark.alone
