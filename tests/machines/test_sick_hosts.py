@@ -102,13 +102,15 @@ def use_fuse_disk(machine):
 @pytest.mark.skipif(not shutil.which("bindfs"), reason="bindfs is not installed")
 @both_transports
 def test_a_hung_disk_costs_no_other_host_a_lock(rig, transport):
-    a, b, c, sick, e = machines = rig.cluster("abcde", f"--transport {transport}")
+    """The sick host is in the middle of the ring, so only some nodes get the commit token."""
+    machines = rig.cluster("abcde", f"--transport {transport}")
+    a, b, sick, d, e = sorted(machines, key=lambda machine: machine.status()["node"]["id"])
     use_fuse_disk(sick)
     rig.together(machines)
-    with undisturbed(a, b, c, e):
+    with undisturbed(a, b, d, e):
         sick.must("kill -STOP $(cat disk.pid)")
         a.must("vsync config set timing.keep_ms=11s")  # a change makes every node write
-        wait_for_members(a, "abce")
+        wait_for_members(a, [each.name for each in (a, b, d, e)])
     assert eventually(lambda: "disk_hung" in [row["code"] for row in findings(a)], PATIENCE_S)
     sick.must("kill -CONT $(cat disk.pid)")
     rig.together(machines)
