@@ -27,7 +27,7 @@ __all__ = [
 
 Cell = tuple[str, str, str, str]  #: type, state, side, action
 
-#: As in ``vsync.wire.FrameType``, from 1 on. (NODE_LIST, PATHS and RECEIPT are no steps of the protocol.)
+#: As in ``vsync.wire.FrameType``, from 1 on. (NODE_LIST, PATHS, RECEIPT and CALL are no steps of the protocol.)
 TYPES = ("DATA", "TOKEN", "JOIN", "COMMIT", "MERGE_DETECT", "HOLD_CANCEL")
 STATES = ("gather", "commit", "recovery", "operational")
 SIDES = ("sent", "received")

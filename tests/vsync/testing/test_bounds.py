@@ -18,6 +18,7 @@ from vsync.ring.states import Reason, Timer
 from vsync.testing import Options, SimCluster, Violation, run
 from vsync.testing.bounds import convergence, delivery
 from vsync.testing.liveness_rules import LivenessRules
+from vsync.testing.simulator.former_release import FormerCore
 from vsync.testing.simulator.options import scaled
 from vsync.testing.simulator.plugin import no_plugins
 from vsync.testing.tools.seeds import bounds, hunt
@@ -92,13 +93,13 @@ class TestDelivery:
 def apart_for(tokens: int) -> float:
     """Nodes 1 and 3 do not hear each other for so long, 2 hears both: the share of E26 until all are one ring.
 
-    They make no survey of the paths, so they try again and again.
+    They have no roll call and make no survey of the paths, so they try again and again.
     """
     options = Options(seed=1, nodes=3, timing=scaled(0.2))
     with (
         mock.patch.object(survey, "keeps_out", return_value=False),
         mock.patch.object(survey, "on_merge_interval"),
-        SimCluster(options=options) as cluster,
+        SimCluster(options=options, core_factory=FormerCore) as cluster,
     ):
         cluster.settle()
         cluster.network.cut(1, 3)
