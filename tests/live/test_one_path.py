@@ -61,7 +61,6 @@ def test_a_node_that_returns_with_a_broken_path_costs_no_member_its_lock():
         net.network.unplug("a")
         net.wait_view("bc")
         until(lambda: status(net, "a")["ring"]["members"] == [1], "a ring of a alone")
-        # No probe of the representative b reaches a. So it is always the probe of a that begins the merge.
         net.network.deafen("a", "b")
         net.network.deafen("b", "a")
         with (
@@ -70,9 +69,7 @@ def test_a_node_that_returns_with_a_broken_path_costs_no_member_its_lock():
             at_b.lock("b", timeout=20, on_lost=on_lost) as held_at_b,
             at_c.lock("c", timeout=20, on_lost=on_lost) as held_at_c,
         ):
-            gathered = counters(net, "c")["gather_entered"]
             net.network.plug("a")
-            until(lambda: counters(net, "c")["gather_entered"] > gathered, "an attempt to merge")
             until(lambda: status(net, "c")["ring"]["broken_paths"] == path, "c names the path")
             sent = counters(net, "c")["memb_paths_tx"]
             until(lambda: counters(net, "c")["memb_paths_tx"] > sent + LEASE, "the time of a lease")

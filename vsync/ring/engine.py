@@ -405,6 +405,7 @@ class Engine(EngineState):
         elif timer is Timer.CALL:
             calls.on_timer(self)
             gather.fail_overdue(self, Reason.SICK, now)
+            merge_detect.invite_recovered(self)
         elif timer in (Timer.CONSENSUS, TOKEN_TIMER) and (until := budget.postponed_to(self)) > now:
             self.timers[timer] = until
         elif timer is Timer.CONSENSUS:

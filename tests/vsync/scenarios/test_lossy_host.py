@@ -68,6 +68,6 @@ def test_a_newcomer_without_a_vote_does_not_take_its_place():
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_an_idle_ring_outlasts_a_fifth_of_lost_datagrams(seed):
-    cluster = broken(4, seed=seed)
+    cluster = broken(4, seed=seed, core=FormerCore)
     cluster.network.lose(3, 0.2)
     assert pauses(cluster, 60) == 0

@@ -468,9 +468,10 @@ class TestC6:
         for node in (1, 2):
             chain.cluster[node].pause()
         last = chain.together(3, 4, 5, primary=True)
+        chain.cluster.crash(3)
+        chain.together(4, 5, primary=False)  # until then they would keep 1 and 2 out
         for node in (1, 2):
             chain.cluster[node].resume()
-        chain.cluster.crash(3)
         view = chain.together(1, 2, 4, 5, primary=True)
         assert view.entries[1].old_ring == view.entries[2].old_ring == first
         assert {node: entry.last_primary for node, entry in view.entries.items()} == {

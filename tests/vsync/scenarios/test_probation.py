@@ -139,3 +139,11 @@ def test_a_node_returns_if_no_link_is_fast_enough_for_the_calls():
     until_primary(cluster, [1, 2], 8)
     cluster.heal()
     until_primary(cluster, ALL, 10)
+
+
+def test_a_node_returns_although_only_one_member_has_seen_it_fail():
+    cluster = on_probation()
+    cluster[2].pause()
+    until_primary(cluster, [1, 3], 1.2)
+    cluster[2].resume()
+    until_primary(cluster, ALL, 2)

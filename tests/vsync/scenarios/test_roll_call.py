@@ -205,7 +205,7 @@ def test_gather_decides_if_no_path_carries_a_call():
     until_primary(cluster, [1, 2, 3], 2)
 
 
-@fails_with(reverted(budget.awaits_stragglers, "bool(is_incomplete_merge)", "False"))
+@fails_with(reverted(budget.awaits_stragglers, "not primary_ring_exists", "False"))
 def test_after_a_long_outage_the_first_majority_waits_a_moment_for_the_others():
     for late in (1, 2, 3):
         cluster = running(3, late)
@@ -217,3 +217,15 @@ def test_after_a_long_outage_the_first_majority_waits_a_moment_for_the_others():
         until_primary(cluster, [1, 2, 3], 1)
         views = [view for node in cluster for view in node.recorder.views if not view.transitional]
         assert {view.nodes for view in views if view.primary} == {(1, 2, 3)}
+
+
+@fails_with(reverted(budget.awaits_stragglers, "not primary_ring_exists", "True"))
+def test_a_node_that_was_cut_off_alone_does_not_wait_for_a_process_that_has_ended():
+    cluster = running(5, timing=FAST)
+    isolate(cluster, 1)
+    cluster.advance(2.5)
+    kill(cluster, 5)
+    cluster.advance(0.5)
+    cluster.heal()
+    cluster.run_until(lambda: cluster[2].state != "operational", 1)
+    until_primary(cluster, [1, 2, 3, 4], 0.15)

@@ -167,7 +167,9 @@ def on_join(e: EngineState, sender: Member, join: Join, now: int) -> None:
             # After a lost token no node knows what is broken, and its next JOIN tells from whom it still receives.
             _note_agreement(e, sender, join, now)
     elif e.state in (State.COMMIT, State.RECOVERY) and _concerns_forming(e, sender, join):
-        _learn(e, sender, join)
+        is_from_outage = e.roll.cut_off_from and e.me in join.failed and sender not in e.ring.member_set
+        if not is_from_outage:  # a transport may have queued it
+            _learn(e, sender, join)
         enter(e, Reason.JOIN, now, node=sender.node)
         _note_agreement(e, sender, join, now)
 

@@ -15,7 +15,7 @@ from vsync.types import Member
 from vsync.wire.frames import FrameType
 from vsync.wire.membership_frames import MergeDetect, encode_merge_detect
 
-__all__ = ["on_merge_detect", "probe"]
+__all__ = ["invite_recovered", "on_merge_detect", "probe"]
 
 
 def probe(e: EngineState, now: int) -> None:
@@ -26,13 +26,26 @@ def probe(e: EngineState, now: int) -> None:
     has_strangers_to_invite = strangers and e.ring.representative == e.me
     if has_strangers_to_invite and not node_lists.may_not_probe(e) and not probation.has_to_wait(e):
         e.counters["memb_merge_detect_tx"] += 1
-        frame = encode_merge_detect(e.headers[FrameType.MERGE_DETECT], MergeDetect(e.info, e.ring.id))
         kept_out = {member.node for member in e.paths.outside if _keeps_out(e, member)}
         kept_out |= {node for node in probation.waiting(e) if probation.keeps_out(e, node)}
         if invited := tuple(node for node in strangers if node not in kept_out):
-            e.output(Send(invited, frame))
+            e.output(Send(invited, _frame(e)))
         node_lists.send_now_and_then(e, strangers)
     e.timers[Timer.MERGE] = now + e.timing.merge
+
+
+def invite_recovered(e: EngineState) -> None:
+    """Invite the nodes that have passed the roll call, without waiting for the merge timer."""
+    if e.state is not State.OPERATIONAL or e.ring.representative != e.me:
+        return
+    passed = [node for node in sorted(probation.waiting(e)) if not probation.keeps_out(e, node)]
+    if invited := tuple(node for node in passed if not survey.has_broken_path(e, node)):
+        e.counters["memb_merge_detect_tx"] += 1
+        e.output(Send(invited, _frame(e)))
+
+
+def _frame(e: EngineState) -> bytes:
+    return encode_merge_detect(e.headers[FrameType.MERGE_DETECT], MergeDetect(e.info, e.ring.id))
 
 
 def on_merge_detect(e: EngineState, sender: Member, now: int) -> None:
@@ -53,4 +66,4 @@ def on_merge_detect(e: EngineState, sender: Member, now: int) -> None:
 
 
 def _keeps_out(e: EngineState, member: Member) -> bool:
-    return survey.keeps_out(e, member) or lossy_host.keeps_out(e, member)
+    return probation.keeps_out(e, member.node) or survey.keeps_out(e, member) or lossy_host.keeps_out(e, member)

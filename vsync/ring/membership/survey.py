@@ -16,12 +16,12 @@ from collections.abc import Iterable
 from vsync.ring.engine_state import EngineState
 from vsync.ring.membership import connectivity
 from vsync.ring.outputs import Send
-from vsync.ring.roll_call import probation
+from vsync.ring.roll_call import roster
 from vsync.types import Member
 from vsync.wire.frames import FrameType
 from vsync.wire.membership_frames import PathsFrame, encode_paths
 
-__all__ = ["keeps_out", "on_merge_interval", "on_paths", "ring_installed"]
+__all__ = ["has_broken_path", "keeps_out", "on_merge_interval", "on_paths", "ring_installed"]
 
 WINDOW = 4  #: merge intervals for which a frame proves a path
 FORGOTTEN = 4  #: such times after which a node that none has heard counts as dead
@@ -35,8 +35,13 @@ def keeps_out(e: EngineState, member: Member) -> bool:
         and member not in paths.welcome
         and member.node not in e.ring.by_node  # a member has restarted: the ring is broken anyway
         and e.record.last_primary == e.ring.id
-        and not probation.decides(e, member.node)
+        and (not roster.covers(e, member.node) or has_broken_path(e, member.node))
     )
+
+
+def has_broken_path(e: EngineState, node: int) -> bool:
+    """True if a path between this node and a member is known to be broken. That member may not know the node."""
+    return any(node in ends and not e.ring.by_node.keys().isdisjoint(ends) for ends in e.paths.broken)
 
 
 def ring_installed(e: EngineState, left_out: Iterable[Member]) -> None:

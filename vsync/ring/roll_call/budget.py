@@ -14,13 +14,12 @@ from vsync.ring.roll_call.state import HISTORY, pace_of
 from vsync.ring.roll_call.verdict import Evidence, Verdict
 from vsync.ring.states import OPERATIONAL
 from vsync.types import Member
-from vsync.wire.call_frame import Grade, Symptom
+from vsync.wire.call_frame import Call, Grade, Symptom
 from vsync.wire.membership_frames import Join
 
 __all__ = [
-    "awaits_stragglers", "awaits_verdict", "charge", "distrusts", "fresh_since", "hears_majority", "is_outvoted",
-    "is_stalled", "leave_ring", "majority", "note_failures", "overdue", "postponed_to", "protected",
-    "speaks_for_majority",
+    "awaits_stragglers", "awaits_verdict", "charge", "distrusts", "fresh_since", "is_outvoted", "is_stalled",
+    "leave_ring", "majority", "note_failures", "overdue", "postponed_to", "protected", "speaks_for_majority",
 ]  # fmt: skip
 
 FORGIVENESS = 20  #: a debt shrinks by this part of the time that passes
@@ -45,8 +44,10 @@ def majority(e: EngineState) -> set[Member]:
     if not e.roll.weights:
         return set()
     members = e.gathering.candidates() & e.ring.member_set
-    members -= e.peers.removed(members) | _moved_on(e)
-    return members if e.roll.is_majority(_nodes(members)) else set()
+    moved_on = _moved_on(e)
+    members -= e.peers.removed(members) | moved_on.keys()
+    has_successor = any(report.is_primary for report in moved_on.values())
+    return members if e.roll.is_majority(_nodes(members)) and not has_successor else set()
 
 
 def protected(e: EngineState) -> set[Member]:
@@ -55,7 +56,7 @@ def protected(e: EngineState) -> set[Member]:
     if not roll.weights or roll.futile_calls >= pace_of(e.timing).allowed:
         return set()
     waited, patience = e.now - roll.progress_at, pace_of(e.timing).patience
-    paths_are_resuming = roll.excused and hears_majority(e) and waited < patience + e.timing.token
+    paths_are_resuming = roll.excused and _hears_majority(e) and waited < patience + e.timing.token
     members = majority(e) if waited < patience or paths_are_resuming else set()
     present = _nodes(members) - _silent(e)
     newcomers = _answering(e) & _nodes(e.gathering.candidates() - e.ring.member_set)
@@ -66,7 +67,7 @@ def protected(e: EngineState) -> set[Member]:
 def distrusts(e: EngineState, sender: Member, join: Join) -> bool:
     """True if a JOIN fails protected members, and its sender is a suspect or is left without a majority."""
     members = protected(e) if join.failed - e.gathering.failed else set()
-    if not members & join.failed or not hears_majority(e):
+    if not members & join.failed or not _hears_majority(e):
         return False
     has_majority = e.roll.is_majority(_nodes(join.proc - join.failed))
     return not has_majority or sender.node in _evidence(e, _nodes(members)).verdict().suspects
@@ -92,7 +93,11 @@ def awaits_stragglers(e: EngineState) -> bool:
     """True while a merge after a long outage waits for more paths to resume. A majority would evict the rest."""
     g = e.gathering
     is_incomplete_merge = e.roll.cut_off_from - g.proc and g.candidates() - e.ring.member_set
-    return bool(is_incomplete_merge) and g.intervals < e.timing.consensus * 2 // 3 // e.timing.join
+    if not is_incomplete_merge or g.intervals >= e.timing.consensus * 2 // 3 // e.timing.join:
+        return False
+    reports = e.roll.reports(e.now - e.timing.token - e.timing.consensus).values()
+    primary_ring_exists = any(report.is_primary and e.me.node not in report.members for report in reports)
+    return not primary_ring_exists
 
 
 def postponed_to(e: EngineState) -> int:
@@ -130,8 +135,9 @@ def charge(e: EngineState, own_pause: int) -> None:
         return
     if own_pause > pace.window:
         _add_debt(e, e.me.node, own_pause - pace.window)
-    is_isolated = not hears_majority(e)
-    roll.futile_calls = roll.futile_calls + 1 if is_isolated and _exchanges_joins_with_majority(e) else 0
+    is_isolated = not _hears_majority(e)
+    is_futile = is_isolated and (not is_stalled(e) or _exchanges_joins_with_majority(e))
+    roll.futile_calls = roll.futile_calls + 1 if is_futile else 0
     if is_isolated:
         roll.excused = min(roll.excused + 1, 3 * pace.allowed)
     elif roll.excused:
@@ -178,7 +184,8 @@ def overdue(e: EngineState) -> set[Member]:
 
 def _last_resort(e: EngineState, members: Set[int]) -> Verdict:
     """Return whom to fail if the budget is spent and the members alone show no suspect."""
-    if moved_on := _nodes(_moved_on(e) - e.gathering.failed):
+    moved_on = _nodes(_moved_on(e).keys() - e.gathering.failed)
+    if moved_on and e.roll.is_majority(members & _answering(e) | {e.me.node}):
         return Verdict(frozenset(moved_on))
     outside = _answering(e) - e.ring.by_node.keys()
     silent = _evidence(e, members | outside).silent() if outside else frozenset()
@@ -210,7 +217,7 @@ def _keeps_stalling(e: EngineState, suspect: int, usual_debt: int) -> bool:
     """True if the ring waits for this suspect again, and the stalls add up to the budget."""
     standing, grade = e.roll.standings.get(suspect), e.roll.grades.get(suspect, Grade())
     excess = _debt(e, suspect) - usual_debt
-    if standing is None or excess <= 0 or not _waits_for(e, suspect):
+    if standing is None or excess <= 0 or not grade.silence or not _waits_for(e, suspect):
         return False
     # It takes the first part of the budget to find a suspect.
     is_suspect_for_budget = e.now - standing.suspected_since >= e.timing.token * 7 // 10
@@ -237,10 +244,10 @@ def _evidence(e: EngineState, voters: Set[int]) -> Evidence:
     return Evidence(e.roll, pace_of(e.timing), nodes, voters, grades)
 
 
-def _moved_on(e: EngineState) -> set[Member]:
+def _moved_on(e: EngineState) -> dict[Member, Call]:
     """Return the members that have installed a newer ring without this node."""
     return {
-        e.ring.by_node[node]
+        e.ring.by_node[node]: report
         for node, report in e.roll.reports(0).items()
         if node in e.ring.by_node and report.ring_seq > e.ring.id.seq and e.me.node not in report.members
     }
@@ -255,7 +262,7 @@ def _answering(e: EngineState) -> set[int]:
     return {node for node, attendance in e.roll.attendances.items() if attendance.newest} - _silent(e)
 
 
-def hears_majority(e: EngineState) -> bool:
+def _hears_majority(e: EngineState) -> bool:
     """True unless so many nodes fail to answer in time that the others are no majority."""
     members = _nodes(e.ring.member_set - e.gathering.failed)
     return e.roll.is_majority((members - _silent(e)) | (_answering(e) - e.ring.by_node.keys()))

@@ -101,9 +101,7 @@ def on_interval(e: EngineState) -> None:
     """End probations that are over, and start those of silent nodes again."""
     interval = pace_of(e.timing).interval
     # If the ring works although its members do not answer in time either, the calls prove nothing.
-    all_are_slow = e.roll.excused > pace_of(e.timing).allowed and not (
-        budget.is_stalled(e) or budget.hears_majority(e)
-    )
+    all_are_slow = e.roll.futile_calls >= pace_of(e.timing).allowed
     for node, standing in _kept_out(e).items():
         grade = e.roll.grades.get(node)
         silent_for = grade.silence * interval if grade else 0
@@ -137,7 +135,7 @@ def keeps_out(e: EngineState, node: int) -> bool:
 
 
 def decides(e: EngineState, node: int) -> bool:
-    """True if the calls decide when this node returns, instead of ``backoff`` and ``survey``."""
+    """True if the calls decide when this node returns, instead of ``backoff``."""
     return node in _kept_out(e)
 
 

@@ -30,6 +30,7 @@ def introduced(e: EngineState, sender: Member, info: NodeInfo) -> None:
     standing.heard_at = e.now
     if standing.is_kept_out and covers(e, sender.node):
         calls.start(e)
+        e.paths.outside.setdefault(sender, e.now)  # the survey names broken paths in the status
 
 
 def said_goodbye(e: EngineState, sender: Member) -> None:

@@ -104,7 +104,7 @@ class RollCall:
     extended_to: int = 0  #: the end of the budget after a node was failed
     failed: int = 0  #: members that were failed in this view change
     excused: int = 0  #: calls during which no node is blamed, because no majority was answering
-    futile_calls: int = 0  #: in a row that no majority answered although its JOINs arrive: the paths are unfit
+    futile_calls: int = 0  #: in a row that no majority answered although its JOINs or tokens arrive
     moved_at: int = 0  #: when the view change last advanced at any node
     steps: int = 0  #: how far it had advanced here at the last call
     # The calls:

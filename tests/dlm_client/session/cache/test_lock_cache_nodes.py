@@ -210,6 +210,7 @@ def outage(three: Three, mine: dlm.Client) -> None:
     for number in (1, 2, 3):
         three.cut_off(number)
     until(lambda: mine.session.lease()[1] < mine.session.clock_us(), "the end of the lease")
+    until(lambda: not any(three.nodes[name].status()["view"]["primary"] for name in "abc"), "the end of the view")
 
 
 def ended(three: Three) -> None:
