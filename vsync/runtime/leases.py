@@ -15,6 +15,7 @@ __all__ = ["Leases"]
 
 PASS_US = 10_000  #: leases that differ between sessions are all looked at this often
 STEP_US = 50_000  #: a deadline that moves by less is not published
+STEPS_PER_LEASE = 40  #: a short lease has shorter steps, or they would use up the time for excluding a sick host
 STEP_PER_SESSION_US = 100  #: with very many sessions the steps are longer for those that get no reply
 
 
@@ -34,6 +35,7 @@ class Leases:
         self._timing = timing
         self._own = own
         self._last_pass = 0
+        self._step = 0
         self._seen = 0, 0  #: the common lease in the last turn
         self._renewed = 0  #: the deadline that all sessions have
 
@@ -58,8 +60,9 @@ class Leases:
         generation, deadline = lease
         if generation != self._seen[0] or deadline < self._seen[1]:
             return True
-        if deadline - self._renewed < STEP_US:
+        if deadline - self._renewed < self._step:
             return False
         timing = self._timing()
+        self._step = min(STEP_US, timing.lease // STEPS_PER_LEASE)
         spare = timing.lease - timing.least_lease  # what a lease has beyond the time of a view change
-        return deadline - self._renewed >= min(sessions * STEP_PER_SESSION_US, spare // 3)
+        return deadline - self._renewed >= max(self._step, min(sessions * STEP_PER_SESSION_US, spare // 3))

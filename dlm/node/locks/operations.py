@@ -214,7 +214,7 @@ class Operations:
                 continue
             if request.timed_out:
                 self.end_request(handle, "timeout")  # its cancel cannot be ordered now
-            elif request.fails:
+            elif request.fails or request.flags & NOQUEUE:
                 self.end_request(handle, "no_quorum", "the primary view is gone")
         self._replies.tell_suspended(True)
 
