@@ -1,4 +1,4 @@
-"""The settings that all nodes of a cluster need alike: its timers, its quorum, and when grants are answered.
+"""The settings that all nodes of a cluster must share: its timers, its quorum, and when grants are answered.
 
 Each node has them in its configuration file. When all nodes have come together, the cluster agrees on them and
 stores them with its node list. From then on they count, whatever a single file says. ``vsync config set`` changes
@@ -64,7 +64,7 @@ _RULES = tuple(each.name for each in fields(QuorumConfig))
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """What must be alike. The configuration file has it in ``[timing]``, ``[quorum]`` and ``[locks]``."""
+    """What all nodes share. The configuration file has it in ``[timing]``, ``[quorum]`` and ``[locks]``."""
 
     timing: Timing
     quorum: QuorumConfig

@@ -22,7 +22,7 @@ __all__ = ["config"]
 
 @click.group()
 def config() -> None:
-    """Show and change the settings that all nodes have alike: [timing], [quorum] and [locks].
+    """Show and change the settings that all nodes share: [timing], [quorum] and [locks].
 
     The cluster agrees on them when all nodes have come together. From then on they count, whatever a single file
     says.

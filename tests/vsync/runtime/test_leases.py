@@ -36,3 +36,11 @@ def test_a_new_generation_or_a_shorter_lease_reaches_all_at_once(then):
     assert (pages[6].shown, pages[7].shown) == ((1, 2_000_000), (1, 2_100_000))
     leases.publish(pages, {}, False, 0)
     assert {page.shown for page in pages.values()} == {then}
+
+
+def test_a_short_lease_is_published_in_short_steps():
+    timing = Timing(100_000, 23_800, 18_000, 5_000, 40_000, lease=200_000)
+    page, leases = Page(), Leases(lambda _: (1, now + timing.lease), True, lambda: timing)
+    for now in range(0, 100_000, 1000):
+        leases.publish({1: page}, {}, True, now)
+        assert now + timing.lease - page.shown[1] < 5_000
