@@ -264,7 +264,7 @@ MUTANTS = (
     Mutant("what was reached is not claimed", "CHAIN-K7",
         (interrupted.recovered_views, FIRST, "return ()"), seed=6, stress=ATTEMPTS),
     Mutant("who missed an attempt does not make it void", "CHAIN-K7",
-        (interrupted.resolve, "for ring in entry.not_recovered", "for ring in ()"), stress=ATTEMPTS, seed=3),
+        (interrupted.resolve, "for ring in entry.not_recovered", "for ring in ()"), stress=ATTEMPTS, seed=10),
     Mutant("the members of a view in doubt are the only electorate", "CHAIN-K7",
         (policy._required_majorities, "for base in voter_sets", "for base in voter_sets[:1]"),
         seed=15, stress=LAST_MAN),
@@ -276,15 +276,15 @@ MUTANTS = (
         (policy._certain_cluster_id, FIRST, "return 0"),
         (policy.eligible, " if entry.cluster_id in chains", ""), stress=FOREIGN),
     Mutant("majorities before and after a change need not meet", "CHAIN-C8",
-        (node_changes.overlap, FIRST, "return True"), seed=18, stress=NODES_CHANGE),
+        (node_changes.overlap, FIRST, "return True"), seed=1, stress=NODES_CHANGE),
     Mutant("the highest version of the nodes counts, not the newest", "CHAIN-C8",
         (counted_node_list._choose, FIRST, """
     best = max((each for names in named.values() for each in names), key=lambda n: (n.node_list.version, n[0]))
     if best.node_list.version:
-        return best.node_list, (), "" """), seed=3, stress=NODES_HURRY),
+        return best.node_list, (), "" """), seed=13, stress=NODES_HURRY),
     Mutant("what a ring that never came to be would count by counts", "CHAIN-C8",
         (counted_node_list._choose, FIRST, "named = {node: names[:1] for node, names in named.items()}"),
-        seed=3, stress=NODES_HURRY),
+        seed=19, stress=NODES_HURRY),
     Mutant("the nodes change while a view is installed", "CHAIN-C8",
         (NodesService.deliver, "installing or view is None or not self.host.in_view()", "view is None"),
         seed=38, stress=NODES_HURRY),

@@ -1,7 +1,7 @@
 """Bugs on purpose in process groups and replicated state, one or more for each rule. Do the seeds find them?
 
-    python -m vsync.testing.groups.mutants                  each with the seed that is known to find it
-    python -m vsync.testing.groups.mutants --seeds 1..200   how many of these seeds find each
+python -m vsync.testing.groups.mutants                  each with the seed that is known to find it
+python -m vsync.testing.groups.mutants --seeds 1..200   how many of these seeds find each
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ __all__ = ["MUTANTS", "broken_rule", "main"]
 
 MUTANTS = (
     Mutant("parts give their transitional views one id", "CPG-G1",
-        (Stream._transitional, "-{min(nodes)}", ""), seed=11),
+        (Stream._transitional, "-{min(nodes)}", ""), seed=7),
     Mutant("a message overtakes deferred work", "CPG-G2",
-        (Backlog.add, ".append((job, size))", ".insert(1, (job, size))"), seed=7),
+        (Backlog.add, ".append((job, size))", ".insert(1, (job, size))"), seed=2),
     Mutant("a member that leaves is said to have died", "CPG-G3",
         (Stream._leave, '"leave"', '"procdown"'), seed=1),
     Mutant("strangers are heard during a merge", "CPG-G4",
@@ -36,29 +36,29 @@ MUTANTS = (
     Mutant("only those are lost that the regular view lacks", "CPG-VS",
         (Stream._transitional, "self.ring, nodes)", "self.ring, view.entries)"), seed=1),
     Mutant("messages do not wait for a merge", "CPG-MERGE",
-        (Stream.deliver, "if self.merge is None:", "if self.merge is None or group:"), seed=1),
+        (Stream.deliver, "if self.merge is None:", "if self.merge is None or group:"), seed=3),
     Mutant("nodes from one ring are one part, whatever has become of its merge", "CPG-MERGE",
         (Merge.parts, FIRST, """parts = {self.view.entries[n].old_ring: h.part for n, h in self.headings.items()}
-    return sorted(parts.values(), key=lambda part: part.nodes)"""), seed=11),
+    return sorted(parts.values(), key=lambda part: part.nodes)"""), seed=39),
     Mutant("a transitional view is as primary as the rings around it", "CPG-PRIMARY",
         (Stream._transitional, "evaluate(own).primary", "True"), seed=8),
     Mutant("a send is confirmed in a minority", "CPG-SAFE",
         (Stream._answer, "send.safe and", "False and"), seed=1),
     Mutant("messages of lost members are dropped", "CPG-SAFE",
-        (Table.hand_out, " or group.lost.get(key)", ""), seed=11),
+        (Table.hand_out, " or group.lost.get(key)", ""), seed=20),
     Mutant("writes behind a transitional view are confirmed", "DICT-ORDER",
-        (Copy.follow, "if self._transitional", "if False"), seed=56),
+        (Copy.follow, "if self._transitional", "if False"), seed=16),
     Mutant("writes behind a transitional view are dropped", "DICT-ORDER",
         (Copy._begin, "self._tail = self._tail[:shared]", "self._tail = []"),
-        (Copy.claim_data, "self._marks()[-1]", "self._mark"), seed=31),
+        (Copy.claim_data, "self._marks()[-1]", "self._mark"), seed=26),
     Mutant("a write counts in any ring", "DICT-KEPT",
         (Copy.follow, ' and event.seq.partition(":")[0] == self.ring', ""), seed=47),
     Mutant("writes that came with a transfer are sent again", "DICT-ORDER",
-        (Copy.own_results, FIRST, "return []"), seed=17),
+        (Copy.own_results, FIRST, "return []"), seed=5),
     Mutant("any copy may go on", "DICT-ORDER",
-        (Epochs.claim, "newest.ring <= held.ring and", "(held != NO_EPOCH or newest == NO_EPOCH) and"), seed=16),
+        (Epochs.claim, "newest.ring <= held.ring and", "(held != NO_EPOCH or newest == NO_EPOCH) and"), seed=1),
     Mutant("members out of sight count as ended", "DICT-KEPT",
-        (Epochs.keep_only, "record.absent |=", "_ ="), seed=1),
+        (Epochs.keep_only, "record.absent |=", "_ ="), seed=8),
     Mutant("a state that is loaded lacks an entry", "DICT-EQUAL",
         (Entries.load, "msgpack.Unpacker(BytesIO(state))", "list(msgpack.Unpacker(BytesIO(state)))[1:]"), seed=3),
 )  # fmt: skip
