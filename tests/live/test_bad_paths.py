@@ -54,6 +54,7 @@ def test_a_switch_port_with_a_small_mtu(transport):
         until(lambda: not says(net, "a", "small packets"), "it is mended", 60)
 
 
+@pytest.mark.alone  # beside other tests the change of the link can take longer than the token timeout
 def test_a_spare_link_replaces_a_narrow_one_until_that_is_repaired(transport):
     def used(net):
         return {
