@@ -1,7 +1,8 @@
 """A few faults in real clusters with short timers, while clients lock.
 
 The histories of the clients are judged; after each fault every client must get locks again, and at the end every
-lock must be free. ``test_storm_long`` has all faults; random ones: ``python -m dlm.testing.storm --nodes 5``.
+lock must be free. ``test_storm_each_fault`` has all faults.
+Random ones: ``python -m dlm.testing.storm --nodes 5``.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ pytestmark = [pytest.mark.live, pytest.mark.timeout(180), pytest.mark.long]
 
 @pytest.fixture(scope="module")
 def arena(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Arena]:
-    """Short timers and no keep time. ``test_storm_long.py`` has the settings of ``vsync init``."""
+    """Short timers and no keep time. ``test_storm_each_fault.py`` has the settings of ``vsync init``."""
     arena = Arena(Plan(seed=11, clients=3, fast=True, keep_leases=0), tmp_path_factory)
     yield arena
     arena.finish()

@@ -1,36 +1,20 @@
-"""Storms on five nodes with the timers that a cluster has by default, and faults at random."""
+"""Storms with faults at random, and the command that runs them."""
 
 from __future__ import annotations
 
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from dlm.testing.calls import Verb, What, parse
-from dlm.testing.storm.faults import FAULTS
 from dlm.testing.storm.run import Plan, Storm
 from dlm.testing.storm.space_faults import SPACE_FAULTS
 from tests.effort import effort
-from tests.live.arena import KEEP_TIMES, Arena, needs_network, short
+from tests.live.arena import KEEP_TIMES, needs_network, short
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(400)]
-
-
-@pytest.fixture(scope="module", params=KEEP_TIMES)
-def arena(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Arena]:
-    arena = Arena(Plan(seed=5, nodes=5, keep_leases=request.param), tmp_path_factory)
-    yield arena
-    arena.finish()
-
-
-@pytest.mark.rotating(4)
-@needs_network
-@pytest.mark.parametrize("fault", list(FAULTS))
-def test_all_is_in_order_after(arena: Arena, fault: str) -> None:
-    arena.strike(fault)
 
 
 @needs_network
