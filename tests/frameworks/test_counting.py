@@ -67,7 +67,7 @@ def make_faults(cluster, daemons, total):
         due = time.monotonic() + PERIOD_S
         cluster.wait_view(cluster.names)
         order("die", other)
-        if not events()["lock after a loss"]:
+        if number == signal.SIGKILL and not events()["lock after a loss"]:  # an orderly restart keeps the lock
             order("stay", team)
         cluster.kill(daemons[team].name, number)
         cluster.restart(daemons[team].name)
