@@ -278,5 +278,7 @@ def test_a_busy_node_loses_no_lock_if_the_lease_is_raised_first(managed: Hosts, 
             check_locks()
         managed("a", *lowering)
         managed.together(NAMES)
-        assert json.loads(managed("a", "config", "show", "--json"))["settings"] == before
+        assert json.loads(managed("a", "config", "show", "--json"))["settings"] == before | {
+            "locks.answer": "delivery"
+        }
         check_locks()

@@ -12,10 +12,12 @@ from vsync.timing import Timing
 #: Seconds after the view change has begun: around the first JOINs, and around their repetition.
 MOMENTS = [*(step * 0.0001 for step in range(15)), *(0.05 + step * 0.0007 for step in range(15))]
 CASES = [
-    pytest.param(size, starter, victim, marks=[pytest.mark.long] * (size > 3))
+    pytest.param(size, starter, victim, core, marks=[pytest.mark.long] * (size > 3))
     for size in (3, 5)
     for starter in range(1, size + 1)
     for victim in range(1, size + 1)
+    for core in (FormerCore, Core)
+    if core is FormerCore or starter == 1  # only the rules without a roll call go by the order of the JOINs
 ]
 
 
@@ -35,8 +37,7 @@ def others_stay_together(size, starter, victim, moment, seed, core, timing=None)
         return all(others <= set(view.nodes) for node in others for view in cluster[node].recorder.views)
 
 
-@pytest.mark.parametrize("core", [Core, FormerCore])
-@pytest.mark.parametrize(("size", "starter", "victim"), CASES)
+@pytest.mark.parametrize(("size", "starter", "victim", "core"), CASES)
 def test_a_node_that_is_cut_off_during_a_view_change_does_not_split_the_others(size, starter, victim, core):
     moments = enumerate(MOMENTS, 1)
     assert [

@@ -166,10 +166,18 @@ def test_a_try_is_answered_after_a_view_in_which_the_node_was_not_primary() -> N
     asked, _ = bus.lock(2, noqueue=True)
     deliver(bus)
     bus.view([1], primary=False)
-    bus.view([2], primary=False)
     bus.view([1, 2, 3])
     bus.advance(LEASE)
     assert bus.result(asked) == "again"
+
+
+def test_a_try_that_is_under_way_is_refused_when_its_node_loses_the_quorum() -> None:
+    bus = bus_with("shared")
+    held(bus)
+    asked, _ = bus.lock(2, noqueue=True)
+    deliver(bus)
+    bus.view([2], primary=False)
+    assert bus.result(asked) == "no_quorum"
 
 
 # -- deadlocks -----------------------------------------------------------------------------------------------
