@@ -16,7 +16,7 @@ from collections.abc import Iterable
 from vsync.ring.engine_state import EngineState
 from vsync.ring.membership import connectivity
 from vsync.ring.outputs import Send
-from vsync.ring.roll_call import roster
+from vsync.ring.roll_call import probation
 from vsync.types import Member
 from vsync.wire.frames import FrameType
 from vsync.wire.membership_frames import PathsFrame, encode_paths
@@ -35,7 +35,7 @@ def keeps_out(e: EngineState, member: Member) -> bool:
         and member not in paths.welcome
         and member.node not in e.ring.by_node  # a member has restarted: the ring is broken anyway
         and e.record.last_primary == e.ring.id
-        and (not roster.covers(e, member.node) or has_broken_path(e, member.node))
+        and (not probation.decides(e, member.node) or has_broken_path(e, member.node))
     )
 
 

@@ -76,7 +76,10 @@ def on_call(e: EngineState, sender: Member, call: Call) -> None:
     if is_candidate and (call.ring_seq, call.steps) > (last.ring_seq, last.steps):
         roll.moved_at = e.now
     standing.report, standing.reported_at = call, e.now
-    if call.is_primary and (call.is_stalled or e.me.node in call.objections):
+    if e.me.node in call.objections:
+        roll.objected_at = e.now
+    is_being_readmitted = e.now - roll.objected_at < e.timing.consensus
+    if call.is_primary and (call.is_stalled or is_being_readmitted):
         e.backoff.pop(sender, None)  # the members decide when this node returns, and may need it at any moment
     for node in sorted(call.pardons) if sender in e.ring.member_set else ():
         probation.forgive(e, node, PARDONED)

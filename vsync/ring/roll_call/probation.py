@@ -135,7 +135,7 @@ def keeps_out(e: EngineState, node: int) -> bool:
 
 
 def decides(e: EngineState, node: int) -> bool:
-    """True if the calls decide when this node returns, instead of ``backoff``."""
+    """True if the calls decide when this node returns, instead of ``backoff`` and ``survey``."""
     return node in _kept_out(e)
 
 

@@ -110,6 +110,7 @@ class RollCall:
     # The calls:
     number: int = 0  #: of the last one
     called_at: int = 0
+    objected_at: int = 0  #: when a member last said that it does not admit this node yet
     stalled_at: int = 0  #: when this node or another one last found the ring stalled
     stalled_since: int = 0
     asked_for: frozenset[int] = frozenset()  #: the members of that ring
