@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from vsync.errors import RequestFailed
+from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.channel import Channel
 
 __all__ = ["change_list"]
@@ -24,10 +25,10 @@ _PAUSE_S = 0.02
 
 def change_list(channel: Channel, verb: str, args: Mapping[str, Any], timeout: float | None) -> dict[str, Any]:
     """Return the reply when the change is in force. Raises ``RequestFailed`` or ``TimeoutError``."""
-    began = time.monotonic()
+    began, limit = time.monotonic(), seconds_to_wait(timeout)
 
     def time_left() -> float | None:
-        return None if timeout is None else max(began + timeout - time.monotonic(), 0)
+        return None if limit is None else max(began + limit - time.monotonic(), 0)
 
     def machines() -> list[tuple[Any, ...]]:
         rows = channel.call("nodes", "ls", {}, time_left())["nodes"]
