@@ -14,6 +14,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.effort import THOROUGH, source_seed
+from tests.simulated import is_simulated, limit_cpu_time
 
 # Every run tries the same examples, so a failure repeats. ``--hypothesis-profile=search`` draws new ones.
 # Hypothesis judges no times, as they depend on the load of the machine.
@@ -66,10 +67,20 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item in items:
         if (sampled := item.get_closest_marker("sampled")) and zlib.crc32(item.name.encode()) % sampled.args[0]:
             item.add_marker(pytest.mark.long)
+        if is_simulated(item):
+            item.add_marker(pytest.mark.simulated)
     if config.option.rotate and not THOROUGH:
         resting = not_drawn(items, source_seed())
         config.hook.pytest_deselected(items=list(resting))
         items[:] = [item for item in items if item not in resting]
+
+
+def pytest_timeout_set_timer(item: pytest.Item, settings) -> bool | None:
+    """Count CPU time in the selection ``simulated``, because it may have to wait for an idle CPU."""
+    if item.config.option.markexpr != "simulated":
+        return None
+    limit_cpu_time(item, settings.timeout)
+    return True
 
 
 def not_drawn(items: list[pytest.Item], seed: int) -> set[pytest.Item]:

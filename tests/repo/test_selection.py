@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from tests.effort import ROOT, hash_of_source
+from tests.simulated import EXCEPTIONS, PATHS
 
 MATRICES = """
 import pytest; pytestmark = [pytest.mark.long, pytest.mark.rotating(50)]
@@ -20,6 +21,14 @@ def test_large(case): ...
 def test_small(case): ...
 
 def test_single(): ...
+"""
+WAITING_AND_SPINNING = """
+import pytest, time; pytestmark = pytest.mark.simulated
+
+def test_waits(): time.sleep(1)
+
+def test_spins():
+    while True: ...
 """
 SKIPS = {
     "call": "def test_it(): pytest.skip('no jq')",
@@ -73,6 +82,20 @@ def test_an_unexpected_skip_fails_in_ci_only(project, kind):
     strict = run_pytest("-n", "1", cwd=project, FAIL_ON_SKIP="1", EXPECTED_SKIPS="IPv6")
     assert strict.returncode
     assert "unexpected skip: no jq" in strict.stdout
+
+
+def test_no_simulated_test_searches_for_a_real_time():
+    files = {str(path.relative_to(ROOT)): path for path in ROOT.glob("tests/**/test_*.py")}
+    listed = {name: path.read_text() for name, path in files.items() if name.startswith(PATHS)}
+    assert {name for name, text in listed.items() if re.search(r"hunt_for|import time\b", text)} == set(EXCEPTIONS)
+
+
+@pytest.mark.long
+def test_the_timeout_of_a_simulated_test_counts_cpu_time(project):
+    (project / "test_it.py").write_text(WAITING_AND_SPINNING)
+    output = run_pytest("-m", "simulated", "--timeout", "0.5", cwd=project).stdout
+    assert "test_spins - Failed: timeout" in output
+    assert "1 failed, 1 passed" in output
 
 
 @pytest.mark.long
