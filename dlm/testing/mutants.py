@@ -320,7 +320,7 @@ MUTANTS = (
     _mutant("a joiner works with a table that is not whole", "K15",
         (LockNode._begin_anew, FIRST, "full = frozenset()"), stress=DEATHS),
     _mutant("an agent whose result is unknown has fenced the node", "FENCED",
-        (Fencing.spawned, "code == 0", "not code"), stress=AWAY, plugins=fencing),
+        (Fencing.spawned, "code == 0", "not code"), seed=6, stress=AWAY, plugins=fencing),  # no agent hangs in it
     _mutant("losses are not told", "reported losses",
         (Replies.lose, "self._host.push(", "False and self._host.push("), stress=AWAY, plugins=holding),
     NO_ROLL_CALL,
