@@ -69,11 +69,17 @@ class Browser:
     def boxes(self, selector):
         return self.each(selector, "getBoundingClientRect().toJSON()")
 
-    def wait(self, selector, words=""):
-        """Wait until such an element shows the words; return its text."""
+    def wait(self, selector, words="", scroll=False):
+        """Wait until such an element shows the words; return its text.
+
+        ``scroll`` keeps its section in sight meanwhile. The first list of names can be one that the server made
+        for an earlier viewer, and the page renews it only while it is in sight.
+        """
         end = time.monotonic() + LIMIT_S
         while not (found := [text for text in self.each(selector) if words in text]):
             assert time.monotonic() < end, f"no {words!r} in {selector}: {self.each('body')} {self.errors()}"
+            if scroll:
+                self.each(selector, "closest('section').scrollIntoView()")
             time.sleep(0.1)
         return found[0]
 

@@ -29,7 +29,7 @@ def address(cluster):
 @pytest.fixture
 def page(browser, address):
     browser.open(address)
-    browser.wait("#names", "orders")
+    browser.wait("#names", "orders", scroll=True)
     yield browser
     assert browser.errors() == []  # also what the content security policy has refused
 
@@ -48,7 +48,7 @@ def test_it_shows_who_waits_for_whom_and_names_stay_text(page, address):
 
 def test_search_theme_and_pause_by_keyboard(page):
     page.press("/ow/")
-    page.wait("#names tbody tr:last-child", "row/24")
+    page.wait("#names:not(.old) tbody tr:last-child", "row/24")  # the list for "ow" ends with that name, too
     page.press(TAB + TAB + ENTER)
     page.wait("#names-note", "5 names on page 2")
     page.press(ESCAPE)

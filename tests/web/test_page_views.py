@@ -40,7 +40,7 @@ def test_from_a_search_to_a_lock_and_a_node_and_back(browser, address):
     browser.click("#holders a", "b")
     browser.wait("#facts", "the quorum stays")
     browser.wait("#node-waits", "migrate")
-    assert "row/" not in browser.wait("#names", "schema")
+    assert "row/" not in browser.wait("#names", "schema", scroll=True)
     browser.call("/back")
     browser.wait("#heading", "schema")
     browser.call("/back")
@@ -60,8 +60,8 @@ def test_odd_names_have_addresses_and_a_phone_has_all_on_its_screen(browser, add
         programs.start(cluster["b"].url, "waiter", wants=long)
         browser.open(address, 390, height=844)
         for shown, holder in ((r"%2F#?/\xffWWW", "holder"), (ODD_SHOWN, f"{ODD_SHOWN} 1")):
-            browser.value("document.getElementById('locks').scrollIntoView()")
-            browser.wait("#names", shown)
+            browser.wait("#waits", shown)
+            browser.wait("#names", shown, scroll=True)
             assert fits()
             assert browser.boxes("#graph rect")[0]["bottom"] - browser.boxes("main")[0]["top"] < 700
             browser.click("#names a", shown)
@@ -75,6 +75,15 @@ def test_odd_names_have_addresses_and_a_phone_has_all_on_its_screen(browser, add
             assert fits()
             browser.click("#back")
     assert browser.errors() == []
+
+
+def test_a_list_that_was_out_of_sight_gets_new_names_when_it_is_seen(browser, address, cluster):
+    browser.open(address, 390, height=844)
+    browser.wait("#names", "orders", scroll=True)
+    browser.value("scrollTo(0, 0)")
+    with Programs() as programs:
+        programs.start(cluster["a"].url, "latecomer", ["added"])
+        browser.wait("#names", "latecomer", scroll=True)
 
 
 def test_a_view_stays_live_and_follows_a_chain_of_waits(browser, address, cluster):

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import json
 import os
 import re
 import select
 import subprocess
+import sys
 import termios
 
 import pytest
@@ -21,10 +23,18 @@ from vsync.web.monitor import Monitor
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
 HOME, OWN_SCREEN, SHELL_SCREEN = "\x1b[H", "\x1b[?1049h", "\x1b[?1049l"
+#: ``vsync`` whose snapshots all come from the file in the first argument.
+WITH_ONE_SNAPSHOT = """
+import json, pathlib, sys
+from vsync import cli
+from vsync.web.monitor import Monitor
+Monitor.snapshot = lambda self: json.loads(pathlib.Path(sys.argv[1]).read_text())
+sys.exit(cli.run(sys.argv[2:]))
+"""
 
 
 class Terminal(contextlib.ExitStack):
-    def __init__(self, url):
+    def __init__(self, url, program=VSYNC):
         super().__init__()
         self.outer, self.inner = os.openpty()
         self.callback(os.close, self.outer)
@@ -36,7 +46,7 @@ class Terminal(contextlib.ExitStack):
         }
         streams = dict.fromkeys(("stdin", "stdout", "stderr"), self.inner)
         self.top = self.enter_context(
-            subprocess.Popen([*VSYNC, "top", "-u", url], env=env, start_new_session=True, **streams)
+            subprocess.Popen([*program, "top", "-u", url], env=env, start_new_session=True, **streams)
         )
         self.callback(self.top.kill)
 
@@ -71,7 +81,14 @@ def test_keys_a_new_size_and_a_restart_of_the_daemon(cluster):
         assert termios.tcgetattr(terminal.inner) == terminal.mode
 
 
-def test_every_wait_can_be_reached_on_a_small_screen(cluster):
+def test_every_wait_can_be_reached_on_a_small_screen(cluster, tmp_path):
+    """The snapshot is fixed, because a busy machine causes findings, and each one changes the size of a page."""
+
+    def complete_snapshot():
+        state = monitor.snapshot()
+        has_all_waits = not state["gone"] and len(state["locks"].get("waits", ())) == 30
+        return has_all_waits and all(node["member"] for node in state["cluster"]["nodes"]) and state
+
     def press(keys, first):
         os.write(terminal.outer, keys)
         screen = terminal.wait(lambda screen: re.search(rf"\(waits {first}-\d+ of 30:", screen))
@@ -82,7 +99,11 @@ def test_every_wait_can_be_reached_on_a_small_screen(cluster):
     with Programs() as programs:
         for number in range(26):
             programs.start(cluster["a"].url, f"w{number}", wants=f"row/{number:02}")
-        with Terminal(cluster["a"].url) as terminal:
+        with contextlib.closing(Monitor(cluster["a"].url, "test")) as monitor:
+            (tmp_path / "snapshot").write_text(json.dumps(until(complete_snapshot) | {"findings": []}))
+        with Terminal(
+            cluster["a"].url, [sys.executable, "-c", WITH_ONE_SNAPSHOT, tmp_path / "snapshot"]
+        ) as terminal:
             screen, page = press(b"", 1)
             assert "May still fail: 1 node" in screen
             assert "j/k  scroll" in screen
@@ -109,8 +130,11 @@ def test_ctrl_z_and_sigterm_give_the_terminal_back(cluster):
 
 
 def test_a_pipe_gets_one_whole_frame(cluster, tmp_path, capsys):
-    until(lambda: cli.run(["top", "-u", cluster["a"].url]) == 0)
-    text = capsys.readouterr().out
+    def frame_with_waits():
+        code, text = cli.run(["top", "-u", cluster["a"].url]), capsys.readouterr().out
+        return code == 0 and "WAITS FOR" in text and text
+
+    text = until(frame_with_waits)
     assert re.search(r"orders +EX +\d+/migrate@b +\d+/backup@a", text)
     assert ODD_SHOWN in text
     assert "\x1b" not in text
