@@ -73,7 +73,8 @@ def test_one_container_is_active_across_its_end_and_a_restart(container, cluster
 @pytest.fixture
 def host(container, tmp_path):
     """The command for a container with the files of the page about cron. All of them share ``/srv``."""
-    Page("cron", {"30 2 * * *": "@reboot"}).write_files(tmp_path)
+    # cron drops the environment, and the package may be installed from a checkout that the container lacks.
+    Page("cron", {"30 2 * * *": f"PYTHONPATH={ROOT}\n@reboot"}).write_files(tmp_path)
     for folder in ("etc/pam.d", "srv/reports"):
         (tmp_path / folder).mkdir(parents=True)
     for name, text in ETC.items():

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from contextlib import ExitStack
 
 import pytest
 
 import dlm
-from tests.released.cluster import LIMIT_S, Cluster, Package
+from tests.released.cluster import Cluster, Package
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -23,17 +24,19 @@ with dlm.connect(sys.argv[1]) as locks, locks.counter("shared") as counter:
 """
 
 
+@pytest.mark.timeout(400)  # the 200 turns can take a minute on a busy machine
 def test_they_exclude_each_other(mixed: Cluster, old: Package, today: Package) -> None:
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "cwd": mixed.folder}
-    with dlm.connect(mixed.url("c")) as locks, locks.counter("shared"):
-        programs = [
-            subprocess.Popen([sys.executable, "-c", PROGRAM, mixed.url(node)], env=package.env, **pipes)
-            for package in (old, today)
-            for node in "ab"
-        ]
+    with dlm.connect(mixed.url("c")) as locks, locks.counter("shared"), ExitStack() as stack:
+        programs = []
+        for package in (old, today):
+            for node in "ab":
+                command = [sys.executable, "-c", PROGRAM, mixed.url(node)]
+                programs.append(stack.enter_context(subprocess.Popen(command, env=package.env, **pipes)))
+                stack.callback(programs[-1].kill)
         for program in programs:
             assert program.stdout.readline() == "ready\n"
         for program in programs:
             print(file=program.stdin, flush=True)
-        lines = [line for program in programs for line in program.communicate(timeout=LIMIT_S)[0].splitlines()]
+        lines = [line for program in programs for line in program.communicate()[0].splitlines()]
     assert sorted(tuple(map(int, line.split())) for line in lines) == [(n, n + 1) for n in range(1, 400, 2)]

@@ -13,6 +13,7 @@ import pytest
 
 import vsync
 from tests.dlm_client.sessions.steps import Stepper, Strike
+from tests.waiting import until
 from vsync.client.send_buffer import SendBuffer
 from vsync.testing.local_cluster import LocalCluster
 
@@ -61,8 +62,17 @@ def test_members_and_watchers_see_the_data(host):
         group.send(b"two", wait=True)
         assert next(group).sender == next(group).sender == me
         json.dumps(host.status())
-    assert list(late) == list(late) == []
-    assert [view.left[0].data for view in early] == [me.data]
+        late.close()
+        group.leave()
+        # At an embedded node a watch has its own session, so the view can arrive after ``leave`` has returned.
+        assert early.receive(LONG_S).left[0].data == me.data
+    assert list(late) == list(late) == list(early) == []
+
+
+def test_a_closed_watch_still_gives_the_views_that_it_has_received(host):
+    with host.watch("unread") as watch:
+        until(watch.has_events, "the first view")
+    assert [view.members for view in watch] == [()]
 
 
 def test_wrong_data_and_names_are_refused(host):
