@@ -22,7 +22,7 @@ from vsync.settings import Settings
 
 __all__ = ["Backup", "FormerNode", "read_backup"]
 
-VERSION = 2  #: the settings may have ``locks.answer``. Other backups are written as 1
+VERSION = 1
 _MAX_MIB = 8
 _SUM_BYTES = 16
 _COMMENT = "# A backup for vsync restore. Keep it secret."
@@ -57,8 +57,7 @@ class Backup:
         cluster = self.cluster, self.transport, self.mtu, self.ring_seq, self.settings.encode()
         body = msgpack.packb((self.made, *cluster, self.nodes, self.node_pem, self.clients))
         lines = base64.encodebytes(body + _checksum(body)).decode()
-        version = VERSION if self.settings.is_stable else 1
-        return f"{_COMMENT}\n-----BEGIN VSYNC BACKUP {version}-----\n{lines}-----END VSYNC BACKUP {version}-----\n"
+        return f"{_COMMENT}\n-----BEGIN VSYNC BACKUP {VERSION}-----\n{lines}-----END VSYNC BACKUP {VERSION}-----\n"
 
     @classmethod
     def parse(cls, text: str) -> Backup:
@@ -69,7 +68,7 @@ class Backup:
         if len(blocks) > 1:
             raise ValueError("it contains several backups; keep only the newest one in the file")
         version, letters = blocks[0]
-        if not 1 <= int(version) <= VERSION:
+        if int(version) != VERSION:
             raise ValueError(f"it has format {version}; install the release that wrote it, or a later one")
         try:
             return cls._decode(base64.b64decode("".join(letters.split()), validate=True))

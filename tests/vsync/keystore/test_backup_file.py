@@ -33,7 +33,7 @@ def test_every_changed_letter_and_every_cut_is_noticed():
 
 @pytest.mark.parametrize(
     ("text", "cause"),
-    [("", "not a backup"), (TEXT * 2, "several backups"), (TEXT.replace("BACKUP 2", "BACKUP 3"), "format 3")],
+    [("", "not a backup"), (TEXT * 2, "several backups"), (TEXT.replace("BACKUP 1", "BACKUP 2"), "format 2")],
     ids=["empty", "appended", "later release"],
 )
 def test_a_refusal_names_its_cause(tmp_path, text, cause):
