@@ -134,6 +134,7 @@ class Core:
         self._tokens = 0
         self._lag = DeliveryLag()
         self._leave_by: int | None = None
+        self._last_own_seq = 0  # the last packet of this node that the current ring delivered during the leave
         self._waiting = True  # not in a primary view since the start (wait_for_all)
         self._outdated: Outdated | None = None  # what the frame that is being handled has said
         self._stored_incarnation = incarnation
@@ -467,12 +468,22 @@ class Core:
                     service.token(now)
         if self.under_way.postponed and not any(service.postponed_inputs for service in self.services):
             self.under_way.caught_up()
-        if self._leave_by is not None and (now >= self._leave_by or all(s.may_leave() for s in self.services)):
+        if self._leave_by is not None and (now >= self._leave_by or self._may_leave()):
             self._leave_by = None
             engine.leave(now)
             self._drain(now)
 
+    def _may_leave(self) -> bool:
+        """True if the services are done, and no member can still ask for their last messages.
+
+        A view change ends the wait for the members, because the next view would admit this node again.
+        """
+        is_in_flight = self.engine.state is OPERATIONAL and self.engine.ring.stable < self._last_own_seq
+        return not is_in_flight and all(service.may_leave() for service in self.services)
+
     def _deliver(self, packet: Deliver, now: int) -> None:
+        if self._leave_by is not None and packet.origin == self.me:
+            self._last_own_seq = packet.seq
         for position, message in enumerate(packet.messages, packet.seq << INDEX_BITS):
             if message and message[0] in self._by_tag:
                 self._by_tag[message[0]].deliver(packet.origin, position, message, packet.installing, now)
@@ -483,7 +494,7 @@ class Core:
             view = without_bootstrap(view)
         fields = view_fields(view, self.view, self.engine.last_change, self.config.name)
         if not view.transitional:
-            self.view = view
+            self.view, self._last_own_seq = view, 0
             self._log_decisions(view)
             self._tell_ring(view, now)
             self._store_record()
