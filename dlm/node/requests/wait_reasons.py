@@ -41,7 +41,7 @@ def _node(service: LockNode) -> Iterator[WaitReason]:
     since, state = service.replica.now - lease.entered, service.replica.state.value
     if state == "no quorum":
         absent = ", ".join(_absent(service)) or "none"
-        remedy = f"start the missing nodes ({absent}) or repair what is between them; vsync status says why"
+        remedy = f"start the missing nodes ({absent}); if they are running, vsync check says why they are missing"
         text = f"no quorum since {_span(since)}: this node is not in a primary view, so it grants no locks"
         yield _row("quorum", text, remedy, since)
     elif state == "catching up":

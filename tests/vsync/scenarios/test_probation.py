@@ -4,7 +4,16 @@ import pytest
 
 from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.broken_paths import pauses, primary
-from tests.vsync.scenarios.sick_nodes import flap, isolate, kill, running, sick, total, until_primary
+from tests.vsync.scenarios.sick_nodes import (
+    flap,
+    isolate,
+    kill,
+    running,
+    sick,
+    stayed_together,
+    total,
+    until_primary,
+)
 from vsync.ring.roll_call import calls, probation, roster
 from vsync.testing.simulator.options import LinkOptions
 
@@ -147,3 +156,19 @@ def test_a_node_returns_although_only_one_member_has_seen_it_fail():
     until_primary(cluster, [1, 3], 1.2)
     cluster[2].resume()
     until_primary(cluster, ALL, 2)
+
+
+@fails_with(reverted(probation.brought_along, "if is_plain_merge", "if False"))
+@pytest.mark.parametrize(("flapping", "other"), [(4, 5), (1, 2), (5, 1)])
+def test_a_node_on_probation_does_not_return_with_the_other_node_of_its_ring(flapping, other):
+    cluster = running(5)
+    healthy = sorted({1, 2, 3, 4, 5} - {flapping, other})
+    flap(cluster, flapping)
+    cluster.partition(healthy, (flapping, other))
+    cluster.advance(3.5)
+    cluster.heal()
+    cluster.advance(2)
+    assert primary(cluster) == sorted([*healthy, other])
+    assert sick(cluster[3])[flapping]["failures"] == 2
+    until_primary(cluster, [1, 2, 3, 4, 5], 7)
+    assert stayed_together(cluster, healthy)

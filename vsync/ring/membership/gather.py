@@ -338,6 +338,7 @@ def _learn(e: EngineState, sender: Member, join: Join) -> bool:
     is_distrusted = sender.node == lossy_host.reported(e) or budget.distrusts(e, sender, join)
     is_outvoted = e.me in join.failed and budget.is_outvoted(e, join)
     _hear(e, sender, join)
+    g.failed |= probation.brought_along(e, sender, join)
     g.proc |= join.proc | {sender}
     if e.me in join.failed:
         g.failed.add(sender)  # the two cannot be in one ring

@@ -13,10 +13,11 @@ from vsync.status.node import SickNode
 from vsync.timing import Timing
 from vsync.types import Member
 from vsync.wire.call_frame import Objection, Symptom
+from vsync.wire.membership_frames import Join
 
 __all__ = [
-    "count_failures", "decides", "end", "forgive", "has_to_wait", "keeps_out", "lengths", "needed", "objections",
-    "on_interval", "sick_nodes", "waiting",
+    "brought_along", "count_failures", "decides", "end", "forgive", "has_to_wait", "keeps_out", "lengths", "needed",
+    "objections", "on_interval", "sick_nodes", "waiting",
 ]  # fmt: skip
 
 STALL_POINTS = 2  #: for a failure that has stalled the ring; one that only cost a view change counts 1
@@ -45,6 +46,8 @@ def count_failures(e: EngineState, old_members: frozenset[Member]) -> None:
     for member in sorted(failed):
         standing = roll.standings.get(member.node)
         if standing is None or standing.incarnation != member.incarnation or member.node in e.ring.by_node:
+            continue
+        if e.now < standing.probation_ends:  # it was refused, and has not failed again
             continue
         if standing.suspected_at > roll.progress_at - pace_of(e.timing).window:
             _note_failure(e, member.node, STALL_POINTS, standing.symptom)
@@ -132,6 +135,17 @@ def keeps_out(e: EngineState, node: int) -> bool:
     others = [reports.get(member.node) for member in members - {e.me}]
     others_object = any(report is None or node in report.objections for report in others)
     return bool(members) and (node in objections(e) or others_object or budget.is_stalled(e))
+
+
+def brought_along(e: EngineState, sender: Member, join: Join) -> set[Member]:
+    """Return the nodes on probation that the JOIN of a newcomer names, because they were in its ring.
+
+    If a member has failed or the ring is stalled, they may be needed for the majority.
+    """
+    g, members = e.gathering, e.ring.member_set
+    on_probation = {node for node, standing in _kept_out(e).items() if e.now < standing.probation_ends}
+    is_plain_merge = sender not in members and not members & (g.failed | join.failed) and not budget.is_stalled(e)
+    return {member for member in join.proc - g.proc if member.node in on_probation} if is_plain_merge else set()
 
 
 def decides(e: EngineState, node: int) -> bool:
