@@ -61,7 +61,7 @@ MUTANTS = (
     Mutant("a holder that has not confirmed a forced release keeps its lease", "GRANT-Q2",
         (TakenLocks.give_notice, "self._hold_lease(session)", "pass"), seed=29),
     Mutant("a node that has missed a forced release waits for no holder", "GRANT-Q2",
-        (FormerHolders.installed, "if witnesses:", "if False:"), seed=29),
+        (FormerHolders.installed, "if witnesses:", "if False:"), seed=82),
     Mutant("a refused multi-lock reviews a name that has gone", "EVS-E28",
         (Table.after_operation, "self.names.get(key)", "self.names[key]"), seed=6),
     Mutant("a grant goes by options that only its node has", "GRANT-Q2",
