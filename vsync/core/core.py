@@ -135,6 +135,7 @@ class Core:
         self._lag = DeliveryLag()
         self._leave_by: int | None = None
         self._last_own_seq = 0  # the last packet of this node that the current ring delivered during the leave
+        self._awaited_seq: int | None = None  # the same, at the moment when the services were done
         self._waiting = True  # not in a primary view since the start (wait_for_all)
         self._outdated: Outdated | None = None  # what the frame that is being handled has said
         self._stored_incarnation = incarnation
@@ -478,8 +479,12 @@ class Core:
 
         A view change ends the wait for the members, because the next view would admit this node again.
         """
-        is_in_flight = self.engine.state is OPERATIONAL and self.engine.ring.stable < self._last_own_seq
-        return not is_in_flight and all(service.may_leave() for service in self.services)
+        if not all(service.may_leave() for service in self.services):
+            return False
+        if self._awaited_seq is None:  # later messages of clients must not prolong the wait
+            self._awaited_seq = self._last_own_seq
+        is_in_flight = self.engine.state is OPERATIONAL and self.engine.ring.stable < self._awaited_seq
+        return not is_in_flight
 
     def _deliver(self, packet: Deliver, now: int) -> None:
         if self._leave_by is not None and packet.origin == self.me:
@@ -494,7 +499,7 @@ class Core:
             view = without_bootstrap(view)
         fields = view_fields(view, self.view, self.engine.last_change, self.config.name)
         if not view.transitional:
-            self.view, self._last_own_seq = view, 0
+            self.view, self._last_own_seq, self._awaited_seq = view, 0, None
             self._log_decisions(view)
             self._tell_ring(view, now)
             self._store_record()

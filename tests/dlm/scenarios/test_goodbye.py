@@ -6,14 +6,14 @@ from dlm.testing.workload import LockOptions, LockPlugin
 from tests.mutation import fails_with, reverted
 from vsync.core.core import Core
 from vsync.testing import SimCluster
-from vsync.testing.simulator.options import Options
+from vsync.testing.simulator.options import LinkOptions, Options
 
 IDLE = LockOptions(clients=0, names=1, interval=1_000_000, own=0.0, end=0.0, late=1, modes=())
 
 
-def started(nodes):
+def started(nodes, **options):
     locks = LockPlugin(1, IDLE)
-    cluster = SimCluster(options=Options(nodes=nodes), plugins=[locks])
+    cluster = SimCluster(options=Options(nodes=nodes, **options), plugins=[locks])
     for node in cluster:
         node.start()
     cluster.advance(3)
@@ -47,3 +47,15 @@ def test_the_wait_for_the_other_members_is_short(nodes, leaving):
     for node in leaving:
         cluster[node].leave()
     cluster.run_until(lambda: not any(cluster[node].up for node in leaving), 0.1)
+
+
+@fails_with(reverted(Core._may_leave, "self._awaited_seq is None", "True"))
+def test_a_program_that_keeps_sending_does_not_delay_the_stop():
+    cluster, _ = started(5, links=LinkOptions(5000, 5000))
+    for step in range(70):
+        if step == 20:
+            cluster[3].leave()
+        if cluster[3].up:
+            cluster[3].send()
+        cluster.advance(0.01)
+    assert not cluster[3].up
