@@ -37,7 +37,7 @@ class Network:
         self._rngs: dict[Link, Random] = {}
         self._last_arrival: dict[Link, int] = {}
         self._still: set[Link] = set()
-        self._held: list[tuple[Link, bytes]] = []  # by links that stand still, in the order of arrival
+        self._held: list[tuple[Link, bytes]] = []  # by stalled links, in the order of arrival
         self.changed: Callable[[], None] = lambda: None  #: called when something happens to links
         self.drop: Callable[[int, int, bytes], bool] | None = None  #: a test's own rule: True loses the frame
         self.ports = SickPorts(scheduler, seed, self._travel)
@@ -83,7 +83,7 @@ class Network:
         return (src, dst) not in self._cut
 
     def faulty_links(self) -> tuple[set[Link], ...]:
-        """Return the links that are cut, those that are limited, and those that stand still."""
+        """Return the links that are cut, those that are limited, and those that are stalled."""
         return self._cut, set(self._limits), self._still
 
     def faulty_ports(self) -> set[int]:
