@@ -67,7 +67,8 @@ class NodeFailures:
         options = dict(line.split("=", 1) for line in wanted.stdin.decode().splitlines())
         after, code, output = self._switch(options["nodename"])
         run = node.id, options["nodename"]
-        self._unproven = self._unproven - {run} if code == 0 else self._unproven | {run}
+        if options["action"] != "status":  # an operator's query proves nothing about an attempt that is running
+            self._unproven = self._unproven - {run} if code == 0 else self._unproven | {run}
         return after, code, output
 
     def _switch(self, name: str) -> tuple[int, int | None, bytes]:
