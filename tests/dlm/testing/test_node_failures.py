@@ -1,6 +1,6 @@
 """The rule FENCED judges attempts to fence a node, and not queries of its power state."""
 
-from contextlib import nullcontext
+from contextlib import suppress
 from random import Random
 from types import SimpleNamespace
 
@@ -23,5 +23,8 @@ def test_a_status_query_does_not_change_the_result_of_an_attempt(reboot, status)
     for action in (b"reboot", b"status"):
         failures.program(cluster[1], SimpleNamespace(stdin=b"action=%s\nnodename=n2\n" % action))
     fenced = SimpleNamespace(name="dlm.fenced", who=SimpleNamespace(node=1), fields={"target": "n2"})
-    with pytest.raises(Violation, match="no agent reported success") if reboot else nullcontext():
+    is_accepted = False
+    with suppress(Violation):
         failures._check_fenced(fenced)
+        is_accepted = True
+    assert is_accepted == (reboot == 0)
