@@ -18,15 +18,18 @@ from typing import TYPE_CHECKING, Any
 from vsync.errors import (
     Backpressure,
     ConfigError,
+    Diverged,
     ForkedProcess,
     MessageTooLarge,
     NotConnected,
     NotMember,
     NotSafe,
+    OutdatedMember,
     RequestFailed,
     ResultLost,
     StateDirectoryError,
     StateLost,
+    TransferFailed,
     TransportError,
     VsyncError,
 )
@@ -52,10 +55,11 @@ __version__ = "0.3.0.dev0"
 
 __all__ = [
     "MISSING", "AsyncClient", "AsyncGroup", "AsyncGroupWatch", "AsyncReplica", "AsyncReplicatedDict",
-    "Backpressure", "Client", "ClusterConfig", "ClusterKey", "ClusterView", "ConfigError", "ForkedProcess", "Group",
-    "GroupWatch", "Message", "MessageTooLarge", "Node", "NodeLife", "NotConnected", "NotMember", "NotSafe", "Part",
-    "Peer", "Process", "Replica", "ReplicatedDict", "RequestFailed", "ResultLost", "StateDirectoryError",
-    "StateLost", "Timing", "TransportConfig", "TransportError", "View", "VsyncError", "connect", "load_key",
+    "Backpressure", "Client", "ClusterConfig", "ClusterKey", "ClusterView", "ConfigError", "Diverged",
+    "ForkedProcess", "Group", "GroupWatch", "Message", "MessageTooLarge", "Node", "NodeLife", "NotConnected",
+    "NotMember", "NotSafe", "OutdatedMember", "Part", "Peer", "Process", "Replica", "ReplicatedDict",
+    "RequestFailed", "ResultLost", "StateDirectoryError", "StateLost", "Timing", "TransferFailed",
+    "TransportConfig", "TransportError", "View", "VsyncError", "connect", "load_key",
 ]  # fmt: skip
 
 _HOME = {

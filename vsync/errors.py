@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from typing import Any
 
 __all__ = [
-    "Backpressure", "ConfigError", "ForkedProcess", "FrameError", "MessageTooLarge", "NotConnected", "NotMember",
-    "NotSafe", "ProtocolError", "RecordingError", "RequestFailed", "ResultLost", "StateDirectoryError", "StateLost",
-    "TransportError", "VsyncError",
+    "Backpressure", "ConfigError", "Diverged", "ForkedProcess", "FrameError", "MessageTooLarge", "NotConnected",
+    "NotMember", "NotSafe", "OutdatedMember", "ProtocolError", "RecordingError", "RequestFailed", "ResultLost",
+    "StateDirectoryError", "StateLost", "TransferFailed", "TransportError", "VsyncError",
 ]  # fmt: skip
 
 
@@ -45,12 +45,23 @@ class NotSafe(VsyncError):
 
 
 class StateLost(VsyncError):
-    """Confirmed writes of a replicated state may be missing. A write that raises it may or may not have been done.
-    """
+    """Confirmed writes of a replicated state may be missing. A write that raises it may have been done."""
 
 
 class ResultLost(VsyncError):
     """A write was done while this member was cut off, but what it returned has not come along with the state."""
+
+
+class Diverged(VsyncError):
+    """A write raised at some members only, so this copy differs from the others. The replica has ended."""
+
+
+class OutdatedMember(VsyncError):
+    """A write needs a higher ``version`` than one of the members has. Nothing was written."""
+
+
+class TransferFailed(VsyncError):
+    """This member cannot get the state, because ``save`` raises at every member that has it. It keeps trying."""
 
 
 class MessageTooLarge(VsyncError, ValueError):

@@ -171,6 +171,9 @@ class Claim(NamedTuple):
     accepted: bool
     epoch: tuple[int, int, int]
     data: bytes
+    last_write: tuple[int, int, int] | None = None
+    returning: tuple[str, ...] = ()
+    absent: tuple[str, ...] = ()
 
     @classmethod
     def from_dict(cls, data: Mapping[str, Any]) -> Claim:

@@ -11,7 +11,7 @@ from typing import Any
 from vsync.client.inbox import Ended
 from vsync.client.membership import Membership, checked_message
 from vsync.errors import MessageTooLarge, NotConnected, NotMember, VsyncError
-from vsync.ipc.reply import Reply, Signal
+from vsync.ipc.reply import Signal
 from vsync.replication.copy import Machine
 from vsync.replication.member import Member
 from vsync.replication.outbox import MAX_WRITE, Call
@@ -54,11 +54,10 @@ class Calls:
         return event is not None
 
     def handed_over(self) -> Callable[[], bool]:
-        """Return what is true when the member may leave: all that have joined so far can get the state without it.
-        """
-        member, seen = self.member, Reply()
-        self.start(None, seen.settle)
-        return lambda: bool(self.error) or not member.can_serve() or (seen.settled and not member.is_needed())
+        """Begin to close. Return what is true when the member may leave."""
+        self.member.closing = True
+        self.group.wake()
+        return lambda: bool(self.error) or self.member.handed_over is not None
 
     def patience(self) -> float | None:
         """Return the seconds until ``step`` is due without an event."""

@@ -13,24 +13,26 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 import msgpack
 
 from vsync.client.events import Claim, View
-from vsync.errors import ResultLost
-from vsync.helpers.shapes import PAIR, unpacked
-from vsync.replication.messages import EPOCH, NO_EPOCH, Batch, Epoch, Key
+from vsync.helpers.shapes import either, unpacked
+from vsync.replication.applier import VERDICTS, Applier
+from vsync.replication.link import Link
+from vsync.replication.messages import EPOCH, NO_EPOCH, Batch, Epoch, Outcome, Place, place_of
+from vsync.replication.writers import ROWS, Writers
 from vsync.types import RingId
 
-__all__ = ["Copy", "Event", "Failed", "Machine"]
+__all__ = ["Copy", "Event", "Machine", "Saved"]
 
 EPOCHS_KEPT = 256  #: by which a copy that is replaced can tell whether its own writes are in the other one
 
-Event = View | Claim | Batch
-_HEAD = (str, EPOCH, bytes, int, [(EPOCH, int)], [(PAIR, bytes, int, [(int, tuple)])])
-_PLAIN = (type(None), bool, int, float, str, bytes)
+Event = View | Claim | Batch | Outcome
+Saved = tuple[bytes, bytes | Iterable[bytes]]  #: the head, which says where a copy stands, and the program's state
+_LEGACY_HEAD = (str, EPOCH, bytes, int, [(EPOCH, int)], ROWS)
+_HEAD = either(_LEGACY_HEAD, (*_LEGACY_HEAD, ROWS, int, VERDICTS, bool))
 
 
 class Machine(NamedTuple):
@@ -41,51 +43,67 @@ class Machine(NamedTuple):
     load: Callable[[bytes], object]
 
 
-class Failed(NamedTuple):
-    """In place of a result: ``apply`` has raised this."""
-
-    error: Exception
-
-
-@dataclass(slots=True)
-class _Writer:
-    """What a member must learn about its own writes if it gets them by a transfer."""
-
-    name: bytes
-    last: int = 0  #: number of its last applied batch
-    results: dict[int, list[Any]] = field(default_factory=dict)  #: by batch
-
-
 class Copy:
-    """``name`` is this member's own, and unique. ``applied`` is told the number and the results of its batches."""
+    """``applied`` is told the number and the results of this member's batches."""
 
-    def __init__(self, machine: Machine, name: bytes, applied: Callable[[int, list[Any]], None]) -> None:
+    def __init__(self, link: Link, machine: Machine, applied: Callable[[int, list[Any]], None]) -> None:
         self.generation = ""  #: empty while it has no state
         self.epoch = NO_EPOCH
-        self.ring = ""  #: the ring of that epoch; empty if another epoch has followed
-        self.length = 0  #: applied batches
-        self._machine, self._name, self._applied = machine, name, applied
-        self._mark = name  # no other member can go on from an initial state, which is this program's
+        self.ring = ""  #: the ring of that epoch; empty if another epoch has followed, or after an interruption
+        self.length = 0  #: batches with writes that have counted
+        self.own_counted = 0  #: the number of this member's last batch that has counted
+        self.interrupted = False  #: it has missed events since it was last current
+        self.has_gap = False  #: writes of its own epoch may be among those
+        self.applier = Applier(link, machine.apply, self._confirm)
+        self.writers = Writers()
+        self._machine, self._name, self._applied = machine, link.name, applied
+        self._mark = link.name  # no other member can go on from an initial state, which is this program's
+        self._seen = "0.0:0"
         self._tail: list[Batch] = []
         self._transitional = False
-        self._writers: dict[Key, _Writer] = {}
+        self._ring_has_ended = True
         self._lengths: dict[Epoch, int] = {}  #: after the last write of each epoch, the oldest first
 
-    def claim_data(self, anew: bool) -> bytes:
-        """Return what a claim tells the other copies. ``anew``: it begins a generation."""
-        packed: bytes = msgpack.packb(("" if anew else self.generation, self._marks()[-1]))
+    @property
+    def seen(self) -> Place:
+        """The copy has every write up to this place, without its tail."""
+        return place_of(self._seen)
+
+    def claim_data(self, new_generation: bool = False, with_tail: bool = True) -> bytes:
+        """Return what a claim tells the other copies."""
+        mark = self._marks()[-1] if with_tail else self._marks()[0]
+        packed: bytes = msgpack.packb(("" if new_generation else self.generation, mark))
         return packed
 
+    def fingerprint(self) -> bytes:
+        """Return what is equal for copies with equal states. It is empty during a dispute."""
+        return b"" if self.applier.disputes else self._marks()[0]
+
+    def interrupt(self) -> None:
+        """Events are missing from here on."""
+        self.ring, self.interrupted = "", bool(self.generation)
+        self.has_gap |= not self._ring_has_ended
+
     def follow(self, event: Event) -> None:
-        """Take the next event of the group."""
+        """Take the next event of the group. Raises ``Diverged``."""
         if isinstance(event, Batch):
             if event.epoch == self.epoch and event.seq.partition(":")[0] == self.ring:
                 self._tail.append(event) if self._transitional else self._apply(event)
+        elif isinstance(event, Outcome):
+            self._on_outcome(event)
         elif isinstance(event, View):
             self._transitional = event.transitional
-            self._forget_writers(event)
+            self._ring_has_ended |= not event.transitional and event.ring != self.ring
+            self.writers.on_view(event)
         elif event.accepted:
             self._begin(event)
+
+    def _on_outcome(self, outcome: Outcome) -> None:
+        if (outcome.epoch, outcome.seq.partition(":")[0]) == (self.epoch, self.ring):
+            self.applier.on_outcome(outcome)
+            if not self._transitional:
+                self._seen = outcome.seq
+                self.applier.run()
 
     def _begin(self, claim: Claim) -> None:
         try:
@@ -94,101 +112,89 @@ class Copy:
         except ValueError:
             self.ring = ""
             return
-        self.epoch, self.ring = claim.epoch, str(RingId(*claim.epoch[:2]))
-        self.generation = generation or f"{self.ring}:{claim.epoch[2]}"
+        self._enter(claim.epoch)
+        place = f"{self.ring}:{claim.epoch[2]}"
+        self.generation = generation or place
         self._tail = self._tail[:shared]
+        self.applier.on_epoch()
         if not self._transitional:
+            self.applier.run()
             tail, self._tail = self._tail, []
             for batch in tail:
                 self._apply(batch)
+            self._seen = place
+
+    def _enter(self, epoch: Epoch) -> None:
+        self.epoch, self.ring = epoch, str(RingId(*epoch[:2]))
+        self.interrupted = self.has_gap = self._ring_has_ended = False
 
     def _marks(self) -> list[bytes]:
-        """Return the mark now, and after each batch of the tail."""
-        marks = [self._mark]
+        """Return the mark now, and after each batch of the tail. Copies with different verdicts do not match."""
+        marks, verdicts = [self._mark], self.applier.digest()
         for batch in self._tail:
             marks.append(_next_mark(marks[-1], batch))
-        return marks
+        return [mark + verdicts for mark in marks]
 
     def _apply(self, batch: Batch) -> None:
-        results: list[Any] = []
-        apply = self._machine.apply
-        for write in batch.writes:
-            try:
-                results.append(apply(write))
-            except Exception as error:  # noqa: BLE001 - it is the writer's result, and alike at all copies
-                results.append(Failed(error))
-        if results:
+        self._seen = batch.seq
+        if batch.writes:
             self._mark, self.length = _next_mark(self._mark, batch), self.length + 1
-            self._note(batch, results)
+            self._lengths[batch.epoch] = self.length
+            if len(self._lengths) > EPOCHS_KEPT:
+                del self._lengths[next(iter(self._lengths))]
+        if batch.writer == self._name:
+            self.own_counted = batch.number
+        self.applier.add(batch)
+
+    def _confirm(self, batch: Batch, length: int, results: list[Any]) -> None:
+        if results:
+            self.writers.note(batch, length, results)
         if batch.writer == self._name:
             self._applied(batch.number, results)
 
-    def _note(self, batch: Batch, results: list[Any]) -> None:
-        self._lengths[batch.epoch] = self.length
-        if len(self._lengths) > EPOCHS_KEPT:
-            del self._lengths[next(iter(self._lengths))]
-        writer = self._writers.get(batch.sender)
-        if writer is None or writer.name != batch.writer:
-            writer = self._writers[batch.sender] = _Writer(batch.writer)
-        writer.last, writer.results[batch.number] = batch.number, results
-        for number in [number for number in writer.results if number <= batch.answered]:
-            del writer.results[number]
-
-    def _forget_writers(self, view: View) -> None:
-        """A writer has ended if it has left by itself, or if its node is here without it."""
-        ended = {(process.node, process.session) for process in view.left if process.reason != "nodedown"}
-        if view.parts:
-            nodes, members = {p.node for p in view.members}, {(p.node, p.session) for p in view.members}
-            ended |= {key for key in self._writers if key[0] in nodes and key not in members}
-        for key in ended:
-            self._writers.pop(key, None)
-
     # -- transfers, which begin where the tail is empty
 
-    def save(self) -> tuple[bytes, bytes | Iterable[bytes]]:
-        """Return where this copy stands, and the program's state."""
-        writers = [
-            (key, writer.name, writer.last, [(n, list(map(_packed, row))) for n, row in writer.results.items()])
-            for key, writer in self._writers.items()
-        ]
-        row = self.generation, self.epoch, self._mark, self.length, list(self._lengths.items()), writers
-        return msgpack.packb(row), self._machine.save()
+    def prepare_save(self, seq: str, fingerprint: bytes | None) -> Callable[[], Saved]:
+        """Return the function that saves the copy as of this message. Call it when the applier has come so far.
 
-    def load(self, head: bytes, state: bytes) -> bool:
+        ``fingerprint`` is the receiver's, or ``None`` for a legacy member. An equal copy gets only the head.
+        """
+        self._seen = seq
+        position = self.generation, self.epoch, self._mark, self.length, list(self._lengths.items())
+        equal, writers = bool(fingerprint) and fingerprint == self.fingerprint(), self.writers
+
+        def save() -> Saved:
+            head = [*position, writers.rows(departed=False)]
+            if fingerprint is not None:
+                head += [writers.rows(departed=True), writers.complete_after, self.applier.verdicts(), equal]
+            return msgpack.packb(head), b"" if equal else self._machine.save()
+
+        return save
+
+    def load(self, seq: str, head: bytes, state: bytes) -> bool:
         """Become the saved copy. Return whether it has all that this one has applied, as far as that is known."""
-        generation, epoch, mark, length, lengths, writers = unpacked(head, _HEAD)
-        self._machine.load(state)
-        own, self._lengths = self._lengths, dict(lengths)
-        self.generation, self.epoch, self._mark, self.length = generation, epoch, mark, length
-        self.ring, self._tail, self._transitional = str(RingId(*epoch[:2])), [], False
-        self._writers = {
-            key: _Writer(name, last, {number: list(map(_unpacked, row)) for number, row in results})
-            for key, name, last, results in writers
-        }
-        if not own or (len(lengths) == EPOCHS_KEPT and max(own) < min(self._lengths)):
-            return True
-        return own[max(own)] <= self._lengths.get(max(own), 0)
+        generation, epoch, mark, length, lengths, present, *more = unpacked(head, _HEAD)
+        departed, complete_after, verdicts, equal = more or ((), length, (b"", length, ()), False)
+        if not equal:
+            self._machine.load(state)
+        has_all = self._is_part_of(dict(lengths)) and self.applier.agrees_with(verdicts[2])
+        self._enter(epoch)
+        self.generation, self._mark, self.length, self._lengths = generation, mark, length, dict(lengths)
+        self._seen, self._tail, self._transitional, self.own_counted = seq, [], False, 0
+        self.writers.load(present, departed, length, complete_after)
+        self.applier.load(length, *verdicts)
+        return has_all
 
-    def own_results(self) -> Iterable[tuple[int, list[Any]]]:
+    def _is_part_of(self, lengths: dict[Epoch, int]) -> bool:
+        own = self._lengths
+        if not own or (len(lengths) == EPOCHS_KEPT and max(own) < min(lengths)):
+            return True
+        return own[max(own)] <= lengths.get(max(own), 0)
+
+    def own_results(self) -> list[tuple[int, list[Any]]]:
         """Return this member's batches that the copy has: number and results."""
-        own = [writer for writer in self._writers.values() if writer.name == self._name]
-        return [pair for writer in own for pair in sorted(writer.results.items())]
+        return self.writers.results_of(self._name)
 
 
 def _next_mark(mark: bytes, batch: Batch) -> bytes:
     return hashlib.blake2b(mark + batch.seq.encode(), digest_size=16).digest() if batch.writes else mark
-
-
-def _packed(result: Any) -> bytes:
-    """Only a value that comes back as it was can travel."""
-    try:
-        packed: bytes = msgpack.packb(result) if type(result) in _PLAIN else b""
-    except (ValueError, OverflowError):
-        return b""
-    return packed
-
-
-def _unpacked(packed: bytes) -> Any:
-    if packed:
-        return msgpack.unpackb(packed)
-    return Failed(ResultLost("the write was done while this member was cut off; read the state to see its effect"))

@@ -1,293 +1,369 @@
 """One member of a replicated state. It has no thread and reads no clock; times are seconds.
 
-In each primary ring a member claims to go on, and the nodes accept the first claim of a newest copy
-(``vsync.services.groups.epochs``). A member whose copy goes on in that epoch is *active*: it applies and sends
-writes. Any other one sends NEED, takes the first OFFER of an active one, and sends FETCH. No step waits for all
-members, so one that is stopped holds nobody up. If all members are in need, the newest state is lost.
+In each primary ring the nodes accept the first claim of a newest copy, which begins an epoch (``recovery``). A
+member whose copy continues in that epoch is *active*: it applies and sends writes. Any other one gets the state
+from an active one (``transfer``). This module passes the group's events to those parts, and answers calls that
+cannot succeed.
 """
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from vsync.client.events import Claim, Message, Part, Process, View
+from vsync.client.events import Claim, Message, View
 from vsync.client.membership import Membership
-from vsync.errors import RequestFailed, StateLost
+from vsync.errors import NotConnected, RequestFailed, StateLost, TransferFailed
+from vsync.replication import messages
 from vsync.replication.copy import Copy, Event, Machine
-from vsync.replication.messages import (
-    ACK,
-    FETCH,
-    NEED,
-    NO_EPOCH,
-    OFFER,
-    PIECE,
-    RESUME,
-    WRITES,
-    Batch,
-    Epoch,
-    Key,
-    decode,
-    encode,
-)
+from vsync.replication.handover import Handover
+from vsync.replication.link import Link
+from vsync.replication.messages import Batch, Epoch, Key, Outcome, Status
 from vsync.replication.outbox import Outbox
-from vsync.replication.transfer import Receiving, Sending
+from vsync.replication.peers import Peer, describe, key_of
+from vsync.replication.recovery import Recovery
+from vsync.replication.transfer import Receiver, Receiving, Sender
+from vsync.replication.versions import Versions
 from vsync.types import REPLICA_DATA
 
 __all__ = ["Member"]
 
-YIELD_S = 0.5  #: a smaller part lets the largest one claim first, so that fewer members may need a transfer
-CLAIM_AGAIN_S = 1.0  #: a node without room drops a claim
-STALLED_S = 10.0  #: without a piece, until another member is asked; it doubles each time, as ``save`` may be slow
-
 _LOST = (
-    "no member with the newest state of {!r} is present: wait until one is back, or call resume() to go on from "
+    "no member with the newest state of {!r} is present{}: wait until one is back, or call resume() to go on from "
     "the best copy here, without the writes that it lacks"
 )
 _REPLACED = (
     "the copy of {!r} was replaced by one that lacks writes which were confirmed here; later calls use that one"
 )
+_UNKNOWN_FATE = "the connection was lost during this write to {!r}; read the state to see whether it was done"
+_NOT_SENT = "no member can send the state of {!r}: {}. Fix save, or remove the value that it cannot handle"
 
 
 class Member:
-    """``group`` was joined with ``REPLICA_DATA``. ``name`` is 16 random bytes.
+    """``group`` was joined with ``REPLICA_DATA``. ``name`` is 16 random bytes. ``version`` is the program's.
 
     Give it each event with ``handle``, and call ``act`` after each event and each new call, and at ``due``.
     """
 
-    def __init__(self, group: Membership, machine: Machine, name: bytes) -> None:
-        self.outbox = Outbox(name)
-        self.copy = Copy(machine, name, self.outbox.applied)
+    def __init__(self, group: Membership, machine: Machine, name: bytes, version: int = 0) -> None:
+        self._link = link = Link(group, name)
+        self._versions = Versions(link, version)
+        self.outbox = Outbox(name, self._versions)
+        self.copy = copy = Copy(link, machine, self.outbox.applied)
+        self._sender, self._receiver = Sender(link, copy), Receiver(link, copy)
+        self._recovery, self._handover = Recovery(link, copy), Handover(link, copy)
+        self.notices, self.sending = link.notices, self._sender.sending
         self.active = False
-        self.lost = False  #: no member has the newest state
-        self.resuming = False  #: the program wants to go on then; set by any thread
-        self.due: float | None = None
-        self.sending: dict[Key, Sending] = {}  #: by receiver
-        self.answers = 0  #: how many pieces its receivers have answered
-        self._group, self._me = group, _key(group.me)
-        self._view: View | None = None
-        self._without_state: set[Key] = set()  #: members that have joined or were in need, and have got none since
+        self.resuming = False  #: the program wants to go on if the state is lost; set by any thread
+        self.closing = False  #: the program wants to leave; set by any thread
+        self.handed_over: bool | None = None  #: when it may leave: whether a member that stays has the state
         self._replaced = False  #: the next call is to be told
-        self._receiving: Receiving | None = None
-        self._stalled_s = STALLED_S
-        self._claim_at = self._stalled_at = 0.0
-        self._newest: Epoch | None = None  #: as the last answer in this ring has named it; ``None`` before our own
-        self._round = ""
-        self._needs: dict[Key, tuple[Epoch, int]] = {}  #: of this round: who, and how new its copy is
-        self._sent: set[int] = set()  #: kinds of messages that it has sent in this round
-        self._asked_to_resume = False  #: in this round
-        self._handlers: dict[int, Callable[..., None]] = {
-            NEED: self._on_need, OFFER: self._on_offer, FETCH: self._on_fetch, RESUME: self._on_resume,
-            PIECE: self._on_piece, ACK: self._on_ack,
+        self._announced: Status | None = None
+        self._wrote_as = key_of(group.me)  #: the session through which the unanswered batches were sent
+        self._reconnected = False  #: since they were sent
+        self._in_round: dict[int, Callable[..., None]] = {
+            messages.NEED: self._on_need, messages.OFFER: self._on_offer, messages.FETCH: self._on_fetch,
+            messages.RESUME: self._on_resume,
         }  # fmt: skip
+        self.attach(group)
+
+    # -- what any thread may ask
+
+    @property
+    def current(self) -> bool:
+        """True while the copy follows the writes of the group."""
+        return self.active
+
+    @property
+    def lost(self) -> bool:
+        """True if no member that is present has the newest state."""
+        return self._recovery.lost
+
+    @property
+    def due(self) -> float | None:
+        """When ``act`` must be called, even without an event."""
+        return self._link.due
+
+    @property
+    def answers(self) -> int:
+        """How many pieces its receivers have answered."""
+        return self._sender.answers
+
+    @property
+    def version(self) -> int:
+        """The version of this member's program."""
+        return self._versions.own
+
+    @property
+    def common_version(self) -> int:
+        """The lowest version among the members in the last view."""
+        return self._versions.common
+
+    @property
+    def state(self) -> str:
+        """A word for operators."""
+        view = self._link.view
+        if self.active:
+            return "current"
+        if not self._link.connected:
+            return "disconnected"
+        if view is not None and not view.primary:
+            return "no quorum"
+        if self._receiver.receiving is not None:
+            return "loading"
+        if self._is_reported_lost():
+            return "lost"
+        return "waiting" if self.lost or self.copy.generation else "joining"
 
     def waits_for(self) -> str:
         """Return why calls are not answered, for people."""
-        view = self._view
+        link, view = self._link, self._link.view
+        if not link.connected:
+            return "it has lost the connection to its node"
         if view is None or not view.primary:
             return "its node has no quorum"
-        if self._receiving is not None:
+        if self._receiver.receiving is not None:
             return "it is still getting the state"
+        if self.active and (awaited := describe(peer.process for peer in self.copy.applier.awaited())):
+            return f"a write has raised, and it waits for the outcome at {awaited}"
         if self.active:
             return "its node is busy or cut off"
-        silent = [
-            member for member in _replicas(view) if _key(member) not in self._needs and member != self._group.me
-        ]
-        return "it waits for the state from " + (
-            ", ".join(f"pid {p.pid} at node {p.node}" for p in silent) or "others"
-        )
+        if self.lost and (nodes := self._recovery.awaited_nodes()):
+            return f"it waits for a member with the state to return at node {', '.join(nodes)}"
+        silent = [peer.process for peer in link.peers.others() if key_of(peer.process) not in self._recovery.needs]
+        return f"it waits for the state from {describe(silent) or 'others'}"
 
-    def is_needed(self) -> bool:
-        """True if other replicas are present, and this is the only one that has the state."""
-        view = self._view
-        others = {_key(member) for member in _replicas(view)} - {self._me} if view else set()
-        return bool(others) and others <= self._without_state.copy()
+    def timed_out(self, text: str) -> Exception:
+        """Return the error of a call whose timeout has expired."""
+        return self._lost_error() if self._is_reported_lost() else TimeoutError(text)
 
-    def can_serve(self) -> bool:
-        """True if it is active, or is likely to be after a view change."""
-        return self.active or bool(self._view and self._view.primary and self.copy.ring and NEED not in self._sent)
+    def _is_reported_lost(self) -> bool:
+        recovery = self._recovery
+        will_go_on = self.resuming or recovery.asked_to_resume or recovery.has_no_record or recovery.expects_return
+        return recovery.lost and not will_go_on
+
+    def _lost_error(self) -> StateLost:
+        nodes = ", ".join(self._recovery.awaited_nodes())
+        return StateLost(_LOST.format(self._link.group.name, f" (one may be at node {nodes})" if nodes else ""))
+
+    # -- interruptions
+
+    def detach(self) -> None:
+        """The connection is lost. Call it after all messages that have arrived together, or before all of them."""
+        link = self._link
+        self._interrupt()
+        link.connected, link.view, link.due = False, None, None
+        self._reconnected, self._receiver.receiving, self._recovery.lost_at = True, None, None
+        self.sending.clear()
+        self._begin_round("")
+
+    def attach(self, group: Membership) -> None:
+        """Continue with the membership of a new connection."""
+        self._link.group, self._link.connected = group, True
+        self._link.peers.reset(key_of(group.me))
+
+    def skip(self) -> None:
+        """Batches were dropped at this point of the event stream, so the member must get the state again."""
+        self._recovery.skipped |= self.active
+        self._interrupt()
+        self._receiver.stop()
+
+    def _interrupt(self) -> None:
+        if self.active:
+            self._recovery.note_holders()
+        self.active = False
+        self.copy.interrupt()
 
     # -- events
 
     def handle(self, event: View | Message | Claim, now: float) -> None:
-        """Take the next event of the group. Raises what ``save`` and ``load`` raise."""
+        """Take the next event of the group. Raises ``Diverged``, and what ``load`` raises."""
         if isinstance(event, View):
             self._on_view(event, now)
         elif isinstance(event, Claim):
-            self._on_claim(event, now)
-        elif event.sender.data == REPLICA_DATA and (message := decode(event.data)) is not None:
+            self._on_claim(event)
+        elif event.sender.data == REPLICA_DATA and (message := messages.decode(event.data)) is not None:
             kind, fields = message
-            if kind == WRITES:
-                self._follow(Batch(_key(event.sender), event.seq, *fields))
-            elif kind in (PIECE, ACK):
-                self._handlers[kind](_key(event.sender), now, *fields)
-            elif fields[0] == self._round:
-                self._handlers[kind](event, now, *fields[1:])
+            if kind == messages.WRITES:
+                self._follow(Batch(key_of(event.sender), event.seq, *fields))
+                return
+            if kind == messages.OUTCOME:
+                self._follow(Outcome(event.sender, event.seq, *fields))
+            if (peer := self._link.peers.get(key_of(event.sender))) is not None:
+                peer.silent = False
+                self._on_control(peer, event.seq, kind, fields, now)
 
     def _follow(self, event: Event) -> None:
         self.copy.follow(event)
-        if self._receiving is not None:
-            self._receiving.since.append(event)
+        if self._receiver.receiving is not None:
+            self._receiver.receiving.since.append(event)
 
     def _on_view(self, view: View, now: float) -> None:
         if not view.id:
             raise RequestFailed("unknown_verb", "this vsyncd knows no replicated state: upgrade it")
-        if self._view is None or view.ring != self._view.ring:
-            leads = not view.parts or self._group.me in max(view.parts, key=_weight).members
-            self._newest, self._claim_at = None, now if leads else now + YIELD_S
-        self._view = view
+        link, receiving = self._link, self._receiver.receiving
+        if self.active and view.transitional:
+            self._recovery.note_holders()
+        if link.view is None or view.ring != link.view.ring:
+            self._recovery.on_ring(view, now)
+        link.view = view
+        link.peers.on_view(view)
+        self._versions.update(now if view.joined else None)
         self._follow(view)
-        self._without_state.update(_key(process) for process in view.joined if process.reason == "join")
-        for key in map(_key, view.left):
-            self._without_state.discard(key)
+        for key in map(key_of, view.left):
             self.sending.pop(key, None)
-            if self._receiving is not None and self._receiving.sender == key:
-                self._receiving = None
+            if receiving is not None and receiving.sender == key:
+                self._receiver.receiving = None
         self._begin_round(view.id)
 
-    def _on_claim(self, claim: Claim, now: float) -> None:
+    def _on_claim(self, claim: Claim) -> None:
         self._follow(claim)
-        if self._newest is not None or _key(claim.sender) == self._me:
-            self._newest = claim.epoch
+        self._recovery.on_claim(claim)
         if claim.accepted:
-            self._without_state.discard(_key(claim.sender))
-            self._claim_at = now
+            self._link.peers.on_epoch(key_of(claim.sender))
             self._begin_round(str(claim.epoch))
 
     def _begin_round(self, name: str) -> None:
-        self._round, self._needs, self._sent, self._asked_to_resume, self.lost = name, {}, set(), False, False
+        self._link.round, self._announced = name, None
+        self._recovery.begin_round()
+        self._receiver.begin_round()
+        self._handover.unanswered.clear()
         self._update()
 
     def _update(self) -> None:
-        view = self._view
+        view = self._link.view
         self.active = view is not None and not view.transitional and view.ring == self.copy.ring
         if self.active:
-            self.resuming = False
-            self._stop_receiving()
+            self.resuming, self._recovery.skipped, self._recovery.lost_at = False, False, None
+            self._receiver.stop()
 
-    def _on_need(self, message: Message, now: float, epoch: Epoch, length: int) -> None:
-        assert self._view is not None
-        sender = _key(message.sender)
-        self._needs[sender] = epoch, length
+    def _on_control(self, peer: Peer, seq: str, kind: int, fields: tuple[Any, ...], now: float) -> None:
+        if kind == messages.STATUS:
+            peer.status = Status(*fields)
+            self._versions.update()
+            self._handover.on_status(peer.status)
+        elif kind == messages.KEEP:
+            self._handover.on_keep(peer, *fields)
+        elif kind == messages.FAILED:
+            self._receiver.on_failed(peer, now, *fields)
+        elif kind == messages.ACK:
+            name, wanted = fields
+            peer.has_state |= not wanted
+            self._sender.on_ack(key_of(peer.process), name, wanted)
+        elif kind == messages.PIECE:
+            if whole := self._receiver.on_piece(key_of(peer.process), now, *fields):
+                assert self._receiver.receiving is not None
+                self._load(self._receiver.receiving, *whole)
+        elif kind in self._in_round and fields[0] == self._link.round:
+            peer.legacy = peer.status is None
+            self._in_round[kind](peer, seq, now, *fields[1:])
+
+    def _on_need(self, peer: Peer, seq: str, now: float, epoch: Epoch, length: int) -> None:
+        sender = key_of(peer.process)
+        peer.has_state, peer.lacks_state = False, True
+        self._recovery.on_need(sender, epoch, length)
         self.sending.pop(sender, None)
         if self.active:
-            self._send(OFFER, self._round, sender)
-        self._without_state.add(sender)
-        replicas = map(_key, _replicas(self._view))
-        self.lost = not self.active and not self._view.transitional and all(key in self._needs for key in replicas)
+            self._announce()
+            self._link.send(messages.OFFER, self._link.round, sender)
 
-    def _on_offer(self, message: Message, now: float, receiver: Key) -> None:
-        if receiver == self._me and not self.active and self._receiving is None:
-            self._send_once(FETCH, _key(message.sender))
+    def _on_offer(self, peer: Peer, seq: str, now: float, receiver: Key) -> None:
+        peer.has_state = True
+        if receiver == self._link.peers.me:
+            self._receiver.on_offer(key_of(peer.process))
 
-    def _on_fetch(self, message: Message, now: float, sender: Key) -> None:
-        if sender == self._me and self.active:
-            self.sending[_key(message.sender)] = Sending(message.seq, *self.copy.save())
-        elif _key(message.sender) == self._me and not self.active:
-            self._receiving, self._stalled_at = Receiving(message.seq, sender), now + self._stalled_s
+    def _on_fetch(self, peer: Peer, seq: str, now: float, sender: Key) -> None:
+        me, receiver = self._link.peers.me, key_of(peer.process)
+        peer.lacks_state = False
+        self._recovery.on_fetch(receiver)
+        if sender == me and self.active:
+            self._sender.on_fetch(peer, seq)
+        elif sender == me:
+            self._link.send(messages.FAILED, seq, "")
+        elif receiver == me and not self.active:
+            self._receiver.on_fetch(seq, sender, now)
 
-    def _on_ack(self, receiver: Key, now: float, name: str, wanted: bool) -> None:
-        if not wanted:
-            self._without_state.discard(receiver)
-        if (sending := self.sending.get(receiver)) is not None and sending.name == name:
-            sending.room, self.answers = sending.room + 1, self.answers + 1
-            if not wanted:
-                del self.sending[receiver]
+    def _on_resume(self, peer: Peer, seq: str, now: float) -> None:
+        self._recovery.asked_to_resume = True
 
-    def _on_piece(self, sender: Key, now: float, name: str, section: int, data: bytes) -> None:
-        receiving = self._receiving
-        if receiving is None or (receiving.name, receiving.sender) != (name, sender):
-            return
-        self._stalled_at, whole = now + self._stalled_s, receiving.add(section, data)
-        if whole is None:
-            self._send(ACK, name, True)
-            return
-        self._stalled_s = STALLED_S
-        if self.copy.load(*whole):
-            for number, results in self.copy.own_results():
+    def _load(self, receiving: Receiving, head: bytes, state: bytes) -> None:
+        copy, name = self.copy, self._link.group.name
+        had = copy.applier.confirmed_length
+        if copy.load(receiving.name, head, state):
+            for number, results in copy.own_results():
                 self.outbox.applied(number, results)
+            may_be_forgotten = not copy.writers.results_of(self._link.name) and had < copy.writers.complete_after
+            if self._reconnected and may_be_forgotten:
+                self.outbox.fail_sent_writes(partial(NotConnected, _UNKNOWN_FATE.format(name)))
         else:
-            self._replaced = not self.outbox.fail(self._error(_REPLACED))
+            self.notices.append((logging.ERROR, _REPLACED.format(name)))
+            self._replaced = not self.outbox.fail(partial(StateLost, _REPLACED.format(name)))
+        self.outbox.must_resend = True
         for event in receiving.since:
-            self.copy.follow(event)
+            copy.follow(event)
         self._update()
-        self._stop_receiving()
-
-    def _on_resume(self, message: Message, now: float) -> None:
-        if not self._asked_to_resume:
-            self._asked_to_resume, self._claim_at = True, now
+        self._receiver.stop()
 
     # -- what it does by itself
 
     def act(self, now: float) -> None:
         """Send what is to be sent, and answer calls that cannot succeed."""
-        self.due = None
-        if self._replaced and self.outbox.fail(self._error(_REPLACED)):
+        link, closing = self._link, self.closing
+        link.due = None
+        if self._replaced and self.outbox.fail(partial(StateLost, _REPLACED.format(link.group.name))):
             self._replaced = False
+        self._announce()
         if self.active:
-            for message in self.outbox.due(self.copy.epoch):
-                self._group.send_buffer.put(message, "safe")
+            self._serve(now)
         else:
             self.outbox.drop_given_up()
             self._seek_state(now)
-        for receiver, sending in self.sending.items():
-            for message in sending.due():
-                self._group.send_buffer.put(message, receiver)
+        if self.sending:
+            self._sender.act()
+        if closing and self.handed_over is None:
+            self.handed_over = self._handover.result(self.lost and not self._recovery.has_no_record)
+
+    def _announce(self) -> None:
+        link, last, closing = self._link, self._announced, self.closing
+        still_current = self.active and last is not None and last.seen is None
+        if (still_current and not closing) or not link.in_primary:
+            return
+        seen, fingerprint = (None, b"") if self.active else (self.copy.seen, self.copy.fingerprint())
+        finished, gave_up = closing and not self.outbox.has_sent_writes(), self._recovery.gave_up
+        self._announced = Status(link.round, link.name, self.version, closing, finished, seen, fingerprint, gave_up)
+        if self._announced != last:
+            link.send(messages.STATUS, *self._announced)
+
+    def _serve(self, now: float) -> None:
+        link, copy = self._link, self.copy
+        if copy.applier.disputes:
+            copy.applier.act(copy.epoch, now)
+        if self.closing:
+            return
+        self._handover.answer()
+        if self._reconnected and self._former_session_may_write():
+            return
+        for message in self.outbox.due(copy.epoch, copy.own_counted, now):
+            link.group.send_buffer.put(message, "safe")
+            self._wrote_as, self._reconnected = link.peers.me, False
+
+    def _former_session_may_write(self) -> bool:
+        """Its node has not noticed its end yet. Sending its batches again could apply them twice."""
+        is_present = self._link.peers.get(self._wrote_as) is not None
+        return is_present and self.outbox.epoch == self.copy.epoch and self.outbox.has_sent_writes()
 
     def _seek_state(self, now: float) -> None:
-        view = self._view
-        if self._receiving is not None and now < self._stalled_at:
-            self.due = self._stalled_at
+        link, recovery = self._link, self._recovery
+        if self._receiver.is_under_way(now) or not link.in_primary or recovery.claim(now):
             return
-        if self._receiving is not None:
-            self._stop_receiving()
-            self._sent, self._stalled_s = set(), 2 * self._stalled_s
-        if view is None or view.transitional or not view.primary:
-            return
-        if self._newest is None:
-            self._claim(view, self.copy.epoch, False, now)
-            return
-        self._send_once(NEED, self.copy.epoch if self.copy.generation else NO_EPOCH, self.copy.length)
-        if not self.lost:
-            return
-        if self.resuming:
-            self._send_once(RESUME)
-        elif not self._asked_to_resume:
-            self.outbox.fail(self._error(_LOST))
-        if self._asked_to_resume and max(self._needs, key=lambda key: (self._needs[key], key)) == self._me:
-            self._claim(view, self._newest, True, now)
-
-    def _claim(self, view: View, epoch: Epoch, force: bool, now: float) -> None:
-        if now >= self._claim_at:
-            self._claim_at = now + CLAIM_AGAIN_S
-            self._group.claim(view.ring, epoch, force, self.copy.claim_data(anew=force))
-        self.due = self._claim_at
-
-    def _stop_receiving(self) -> None:
-        if self._receiving is not None:
-            self._send(ACK, self._receiving.name, False)
-            self._receiving = None
-
-    def _send_once(self, kind: int, *fields: Any) -> None:
-        if kind not in self._sent:
-            self._sent.add(kind)
-            self._send(kind, self._round, *fields)
-
-    def _send(self, kind: int, *fields: Any) -> None:
-        self._group.send_buffer.put(encode(kind, *fields), "agreed")
-
-    def _error(self, text: str) -> Callable[[], Exception]:
-        return partial(StateLost, text.format(self._group.name))
-
-
-def _key(process: Process) -> Key:
-    return process.node, process.session
-
-
-def _replicas(view: View) -> list[Process]:
-    return [member for member in view.members if member.data == REPLICA_DATA]
-
-
-def _weight(part: Part) -> tuple[bool, int]:
-    return part.primary, len(part.members)
+        self._receiver.ask(now)
+        recovery.act(self.resuming, now)
+        self._announce()
+        if failure := self._receiver.failure():
+            self.outbox.fail_waiting(partial(TransferFailed, _NOT_SENT.format(link.group.name, failure)))
+        elif self._is_reported_lost() and not recovery.may_still_be_found():
+            self.outbox.fail(self._lost_error)
+        elif self._is_reported_lost() and recovery.has_waited_enough(now):
+            self.outbox.fail_without_timeout(self._lost_error)

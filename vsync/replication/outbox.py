@@ -1,7 +1,8 @@
 """A member's own calls, until their place in the order is confirmed.
 
 Calls that come while batches are under way go together in the next one. A batch counts only in the epoch that it
-names. So those that are unanswered when another epoch begins have not counted, and are sent again.
+names. So those that are unanswered when another epoch begins have not counted, and are sent again, without
+the calls that were given up.
 """
 
 from __future__ import annotations
@@ -11,8 +12,9 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from vsync.replication.copy import Failed
-from vsync.replication.messages import NO_EPOCH, WRITES, Epoch, encode
+from vsync.replication.messages import BYTES_UNDER_WAY, NO_EPOCH, WRITES, Epoch, encode
+from vsync.replication.versions import Versions
+from vsync.replication.writers import Failed, lost_result
 
 __all__ = ["MAX_WRITE", "Call", "Outbox"]
 
@@ -20,46 +22,69 @@ MAX_WRITE = 1_000_000  #: bytes; with the head of its batch it fits into a messa
 BATCH_BYTES = 32_000
 BATCH_CALLS = 1000
 UNDER_WAY = 4  #: batches
+_LOST = object()
 
 
 class Call:
     """A write, or without ``data`` a look at the state. ``done`` is called once, with a result or an error."""
 
-    __slots__ = ("data", "done", "given_up")
+    __slots__ = ("data", "done", "given_up", "has_timeout", "version")
 
-    def __init__(self, data: bytes | None, done: Callable[[Any, Exception | None], None]) -> None:
+    def __init__(
+        self,
+        data: bytes | None,
+        done: Callable[[Any, Exception | None], None],
+        version: int = 0,
+        has_timeout: bool = False,
+    ) -> None:
         self.data = data
         self.done = done
         self.given_up = False  #: nobody waits for it, so it need not be sent
+        self.version = version  #: that all members must have
+        self.has_timeout = has_timeout
+
+    def abandon(self, error: Exception) -> None:
+        """End it with an error, although it keeps its place in a queue or a batch."""
+        done, self.done, self.given_up = self.done, lambda *_: None, True
+        done(None, error)
 
 
 class Outbox:
     """Any thread may append to ``waiting``. All else is for the member."""
 
-    def __init__(self, name: bytes) -> None:
+    def __init__(self, name: bytes, versions: Versions) -> None:
         self.waiting: deque[Call] = deque()
-        self._name = name
+        self._name, self._versions = name, versions
         self._batches: dict[int, list[Call]] = {}  #: under way, by number, the oldest first
         self._number = 0
-        self._epoch = NO_EPOCH  #: in which those were sent
+        self._sizes: dict[int, int] = {}  #: of their messages
+        self.epoch = NO_EPOCH  #: in which those were sent
+        self.must_resend = False  #: even in that epoch, because a transfer has shown that they did not count
 
-    def due(self, epoch: Epoch) -> Iterator[bytes]:
-        """Return the messages that are to be sent in this epoch now."""
-        if epoch != self._epoch:
-            self._epoch = epoch
-            yield from map(self._encode, self._batches)
-        while self.waiting and len(self._batches) < UNDER_WAY:
-            if calls := self._take():
-                self._number += 1
-                self._batches[self._number] = calls
-                yield self._encode(self._number)
+    def due(self, epoch: Epoch, counted: int, now: float) -> Iterator[bytes]:
+        """Return the messages to send in this epoch now. Batches up to ``counted`` only wait for their results."""
+        if epoch != self.epoch or self.must_resend:
+            again = {number: calls for number, calls in self._batches.items() if number > counted}
+            if not all(self._check_version(call, now) for calls in again.values() for call in calls):
+                return
+            self.epoch, self.must_resend = epoch, False
+            for number, calls in again.items():
+                calls[:] = [call for call in calls if not call.given_up]
+                yield self._encode(number)
+        while self.waiting and self._has_room() and (calls := self._take(now)):
+            self._number += 1
+            self._batches[self._number] = calls
+            yield self._encode(self._number)
 
     def applied(self, number: int, results: Iterable[Any]) -> None:
         """A batch has counted. So have earlier ones; those that are left have no writes."""
         while self._batches and (first := next(iter(self._batches))) <= number:
             remaining = iter(results if first == number else ())
+            del self._sizes[first]
             for call in self._batches.pop(first):
-                result = None if call.data is None else next(remaining)
+                result = None if call.data is None else next(remaining, _LOST)
+                if result is _LOST:
+                    result = lost_result()
                 if type(result) is Failed:
                     call.done(None, result.error)
                 else:
@@ -69,9 +94,22 @@ class Outbox:
         """End all calls with an error. Return whether anybody has waited for one."""
         calls = [call for batch in self._batches.values() for call in batch]
         self._batches.clear()
+        self._sizes.clear()
         for call in calls:
             call.done(None, error())
         return self.fail_waiting(error) or not all(call.given_up for call in calls)
+
+    def fail_sent_writes(self, error: Callable[[], Exception]) -> None:
+        """End the writes that were sent and have no answer."""
+        for call in [call for batch in self._batches.values() for call in batch if call.data is not None]:
+            call.abandon(error())
+
+    def fail_without_timeout(self, error: Callable[[], Exception]) -> None:
+        """End the calls that would otherwise wait indefinitely."""
+        for batch in (*self._batches.values(), self.waiting.copy()):
+            for call in batch:
+                if not call.has_timeout and not call.given_up:
+                    call.abandon(error())
 
     def fail_waiting(self, error: Callable[[], Exception]) -> bool:
         """As ``fail``, for those that were never sent. Any thread may call it."""
@@ -83,6 +121,10 @@ class Outbox:
                 call.done(None, error())
         return awaited
 
+    def has_sent_writes(self) -> bool:
+        """True if a write was sent and has no answer."""
+        return any(call.data is not None for batch in self._batches.values() for call in batch)
+
     def has_writes(self) -> bool:
         """True if somebody waits for a write. Any thread may call it."""
         batches = (self.waiting.copy(), *self._batches.copy().values())
@@ -93,17 +135,31 @@ class Outbox:
         while self.waiting and self.waiting[0].given_up:
             self.waiting.popleft()
 
-    def _take(self) -> list[Call]:
+    def _take(self, now: float) -> list[Call]:
         calls: list[Call] = []
         waiting, size = self.waiting, 0
         while waiting and len(calls) < BATCH_CALLS:
             size += len(waiting[0].data or b"")
-            if calls and size > BATCH_BYTES:
+            is_full = calls and size > BATCH_BYTES
+            if is_full or (waiting[0].version and not self._check_version(waiting[0], now)):
                 break
             if not (call := waiting.popleft()).given_up:
                 calls.append(call)
         return calls
 
+    def _check_version(self, call: Call, now: float) -> bool:
+        """End the call if a member is too old for it. Return ``False`` if that is not known yet."""
+        if call.given_up or call.version <= self._versions.common:
+            return True
+        if error := self._versions.refusal(call.version, now):
+            call.abandon(error)
+        return error is not None
+
+    def _has_room(self) -> bool:
+        return len(self._batches) < UNDER_WAY and sum(self._sizes.values()) < BYTES_UNDER_WAY
+
     def _encode(self, number: int) -> bytes:
         writes = [call.data for call in self._batches[number] if call.data is not None]
-        return encode(WRITES, self._epoch, self._name, number, next(iter(self._batches)) - 1, writes)
+        message = encode(WRITES, self.epoch, self._name, number, next(iter(self._batches)) - 1, writes)
+        self._sizes[number] = len(message)
+        return message

@@ -6,22 +6,28 @@ the events that follow. The receiver answers each piece, so few are under way ho
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+import logging
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from io import BytesIO
 from itertools import chain
 
-from vsync.replication.copy import Event
-from vsync.replication.messages import PIECE, Key, encode
+from vsync.replication.copy import Copy, Event, Saved
+from vsync.replication.link import Link
+from vsync.replication.messages import ACK, FAILED, FETCH, NEED, NO_EPOCH, PIECE, Key, encode
+from vsync.replication.peers import Peer, describe, key_of
 
-__all__ = ["Receiving", "Sending"]
+__all__ = ["Receiver", "Receiving", "Sender", "Sending"]
 
 PIECE_BYTES = 128_000
 UNDER_WAY = 4  #: pieces
+STALLED_S = 10.0  #: without a piece, until another member is asked; it doubles each time, as ``save`` may be slow
+RETRY_S = 5.0  #: after ``save`` has raised
 _HEAD, _STATE, _END = range(3)
 
 
 class Sending:
-    """``name`` is the place of the FETCH. ``head`` and ``state`` are what ``Copy.save`` has returned."""
+    """``name`` is the place of the FETCH. ``head`` and ``state`` are those of a saved copy."""
 
     def __init__(self, name: str, head: bytes, state: bytes | Iterable[bytes]) -> None:
         self.name = name
@@ -30,6 +36,8 @@ class Sending:
         chunks = [state] if isinstance(state, bytes | bytearray | memoryview) else state
         if isinstance(chunks, str) or not isinstance(chunks, Iterable):
             raise TypeError(f"save must return bytes or an iterable of bytes, not {type(state).__name__}")
+        if isinstance(chunks, list | tuple):  # the program may go on changing the list, or a buffer in it
+            chunks = [chunk if type(chunk) is bytes else memoryview(chunk).tobytes() for chunk in chunks]
         self._pieces = chain(_pieces(_HEAD, [head]), _pieces(_STATE, chunks), [(_END, b"")])
 
     def due(self) -> Iterator[bytes]:
@@ -69,3 +77,130 @@ class Receiving:
             self._sections[section].write(data)
             return None
         return self._sections[_HEAD].getvalue(), self._sections[_STATE].getvalue()
+
+
+class Sender:
+    """The transfers that a member serves. One that fails leaves the member and its copy as they are."""
+
+    def __init__(self, link: Link, copy: Copy) -> None:
+        self.sending: dict[Key, Sending] = {}  #: by receiver
+        self.answers = 0  #: how many pieces the receivers have answered
+        self._link, self._copy = link, copy
+
+    def on_fetch(self, receiver: Peer, name: str) -> None:
+        """Begin a transfer at this place in the order."""
+        save = self._copy.prepare_save(name, receiver.status.fingerprint if receiver.status else None)
+        self._copy.applier.add(partial(self._start, receiver, name, save))
+
+    def _start(self, receiver: Peer, name: str, save: Callable[[], Saved]) -> None:
+        try:
+            if receiver in self._link.peers:
+                self.sending[key_of(receiver.process)] = Sending(name, *save())
+        except Exception as error:  # noqa: BLE001 - the receiver is told
+            self._fail(name, error)
+
+    def on_ack(self, receiver: Key, name: str, wanted: bool) -> None:
+        """The receiver wants another piece, or no more."""
+        if (sending := self.sending.get(receiver)) is not None and sending.name == name:
+            sending.room, self.answers = sending.room + 1, self.answers + 1
+            if not wanted:
+                del self.sending[receiver]
+
+    def act(self) -> None:
+        """Send the pieces for which there is room."""
+        for receiver, sending in list(self.sending.items()):
+            try:
+                messages = list(sending.due())
+            except Exception as error:  # noqa: BLE001 - the iterable that ``save`` returned has raised
+                del self.sending[receiver]
+                self._fail(sending.name, error)
+                continue
+            for message in messages:
+                self._link.group.send_buffer.put(message, receiver)
+
+    def _fail(self, name: str, error: Exception) -> None:
+        reason = f"{type(error).__name__}: {error}"[:500].encode(errors="replace").decode()
+        text = f"the state of {self._link.group.name!r} cannot be sent to another member: save raised {reason}"
+        self._link.notices.append((logging.ERROR, text))
+        self._link.send(FAILED, name, reason)
+
+
+class Receiver:
+    """Asks for the state, and takes one offer after another until a transfer succeeds."""
+
+    def __init__(self, link: Link, copy: Copy) -> None:
+        self.receiving: Receiving | None = None
+        self._link, self._copy = link, copy
+        self._stalled_s, self._stalled_at, self._retry_at = STALLED_S, 0.0, 0.0
+        self.begin_round()
+
+    def begin_round(self) -> None:
+        """Forget the request and its answers."""
+        self._sent_need = self._sent_fetch = False
+        self._offers: list[Key] = []
+        self._failures: dict[Key, str] = {}
+
+    def ask(self, now: float) -> None:
+        """Send NEED, and FETCH when there is an offer."""
+        link, copy = self._link, self._copy
+        if self._failures and not self._sent_fetch and link.reached(self._retry_at, now):
+            self.begin_round()
+        if not self._sent_need:
+            self._sent_need = True
+            link.send(NEED, link.round, copy.epoch if copy.generation else NO_EPOCH, copy.length)
+        if self._offers and not self._sent_fetch:
+            self._sent_fetch = True
+            link.send(FETCH, link.round, self._offers.pop(0))
+
+    def failure(self) -> str:
+        """Return what went wrong if every member with the state has failed to send it."""
+        if not self._failures or self._sent_fetch:
+            return ""
+        current = [peer for peer in self._link.peers.others() if peer.status and peer.status.seen is None]
+        all_tried = all(key_of(peer.process) in self._failures for peer in current)
+        return "; ".join(self._failures.values()) if all_tried else ""
+
+    def on_offer(self, sender: Key) -> None:
+        """A member offers its state to this one."""
+        if self._sent_need and sender not in self._offers:
+            self._offers.append(sender)
+
+    def on_fetch(self, name: str, sender: Key, now: float) -> None:
+        """This member's FETCH has found its place in the order."""
+        self.receiving, self._stalled_at = Receiving(name, sender), now + self._stalled_s
+
+    def on_piece(self, sender: Key, now: float, name: str, section: int, data: bytes) -> tuple[bytes, bytes] | None:
+        """Take a piece. After the last one return the head and the state."""
+        receiving = self.receiving
+        if receiving is None or (receiving.name, receiving.sender) != (name, sender):
+            return None
+        self._stalled_at, whole = now + self._stalled_s, receiving.add(section, data)
+        if whole is None:
+            self._link.send(ACK, name, True)
+        else:
+            self._stalled_s = STALLED_S
+        return whole
+
+    def on_failed(self, sender: Peer, now: float, name: str, reason: str) -> None:
+        """The sender cannot complete a transfer."""
+        if self.receiving is None or self.receiving.name != name:
+            return
+        self.receiving, self._sent_fetch, self._retry_at = None, False, now + RETRY_S
+        if reason:
+            self._failures[key_of(sender.process)] = f"at {describe([sender.process])}, save raised {reason}"
+        else:
+            self.begin_round()
+
+    def is_under_way(self, now: float) -> bool:
+        """True while a transfer makes progress. One that has stalled is stopped."""
+        if self.receiving is not None and self._link.reached(self._stalled_at, now):
+            self.stop()
+            self._stalled_s *= 2
+        return self.receiving is not None
+
+    def stop(self) -> None:
+        """End the transfer, if there is one. A member that still needs the state asks again."""
+        if self.receiving is not None:
+            self._link.send(ACK, self.receiving.name, False)
+            self.receiving = None
+            self.begin_round()

@@ -8,7 +8,6 @@ import pytest
 
 from vsync import MISSING, ResultLost, StateLost
 from vsync.ipc.reply import Reply
-from vsync.replication import member as protocol
 from vsync.replication import transfer
 from vsync.replication.entries import change, change_if
 from vsync.replication.outbox import Call
@@ -123,7 +122,7 @@ def test_a_write_at_the_moment_of_a_cut_is_done_once_and_keeps_its_result(world,
 
 
 def test_a_result_that_cannot_travel_is_said_to_be_lost(monkeypatch):
-    monkeypatch.setattr("vsync.replication.copy._PLAIN", ())
+    monkeypatch.setattr("vsync.replication.writers._PLAIN", ())
     errors = set()
     for after_us in range(0, 12_000, 750):
         world = World()
@@ -222,7 +221,7 @@ def test_when_all_members_have_ended_it_begins_empty_in_a_new_generation(world, 
 @pytest.mark.parametrize("fate", ["dies", "stops", "stays through a view change"])
 def test_a_transfer_outlives_its_sender(world, monkeypatch, fate):
     monkeypatch.setattr(transfer, "PIECE_BYTES", 10)
-    monkeypatch.setattr(protocol, "STALLED_S", 2)
+    monkeypatch.setattr(transfer, "STALLED_S", 2)
     programs = {1: world.join(1), 2: world.join(2)}
     world.set(programs[1], big="x" * 3000)
     late = world.join(1, wait=0)

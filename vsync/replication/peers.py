@@ -1,0 +1,91 @@
+"""What a member knows about the replicas in its view, itself included."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+
+from vsync.client.events import Process, View
+from vsync.replication.messages import Key, Status
+from vsync.types import REPLICA_DATA
+
+__all__ = ["Peer", "Peers", "describe", "key_of"]
+
+
+@dataclass(slots=True, eq=False)
+class Peer:
+    """One replica. A library that predates the STATUS message is called *legacy*."""
+
+    process: Process
+    status: Status | None = None  #: its latest
+    legacy: bool = False
+    has_state: bool = False  #: it has shown that it has the state; all that a legacy member ever confirms
+    lacks_state: bool = False  #: it certainly applies no writes now
+    silent: bool = False  #: it did not answer a question in time, and has not been heard since
+
+    @property
+    def version(self) -> int:
+        """The version of its program, or 0 if that is unknown."""
+        return self.status.version if self.status else 0
+
+    @property
+    def closing(self) -> bool:
+        """True if it has announced that it will leave."""
+        return self.status is not None and self.status.closing
+
+
+class Peers:
+    """Only the member changes it. Other threads may iterate over it."""
+
+    def __init__(self) -> None:
+        self.me: Key = (0, 0)
+        self._peers: dict[Key, Peer] = {}
+
+    def __iter__(self) -> Iterator[Peer]:
+        return iter(self._peers.values())
+
+    def __len__(self) -> int:
+        return len(self._peers)
+
+    def get(self, key: Key) -> Peer | None:
+        """Return a replica, or ``None`` if it is not in the view."""
+        return self._peers.get(key)
+
+    def others(self) -> list[Peer]:
+        """Return all but this member."""
+        return [peer for key, peer in self._peers.items() if key != self.me]
+
+    def reset(self, me: Key) -> None:
+        """Forget all, because this member has a new session."""
+        self.me, self._peers = me, {}
+
+    def on_view(self, view: View) -> None:
+        """Add those that have joined, and forget those that have left."""
+        joined = {key_of(process): process.reason for process in view.joined}
+        peers = {}
+        for process in view.members:
+            if process.data == REPLICA_DATA:
+                key = key_of(process)
+                known = None if key in joined else self._peers.get(key)
+                peers[key] = known or Peer(process, lacks_state=joined.get(key) == "join")
+        self._peers = peers
+
+    def on_epoch(self, claimant: Key) -> None:
+        """A claim was accepted. Every copy that equals the claimant's continues without a word."""
+        for key, peer in self._peers.items():
+            peer.lacks_state = False
+            peer.has_state |= key == claimant
+
+    def all_identified(self) -> bool:
+        """True if the library and the version of every other replica are known."""
+        return all(peer.status or peer.legacy for peer in self.others())
+
+
+def key_of(process: Process) -> Key:
+    """Return what identifies a member within a view."""
+    return process.node, process.session
+
+
+def describe(processes: Iterable[Process]) -> str:
+    """Name members for people."""
+    return ", ".join(f"{process.name} (pid {process.pid} at node {process.node})".strip() for process in processes)

@@ -1,0 +1,202 @@
+"""How a member whose copy is not current finds out which copy continues, or that the state is lost.
+
+A copy that has seen every event claims with its own epoch, and the nodes judge. An interrupted copy may lack writes
+of that very epoch, which they cannot tell. So it only *probes* for their record, and claims when it has a proof
+that it lacks nothing. ``docs/design/replication.md`` explains the proofs.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from vsync.client.events import Claim, Part, View
+from vsync.replication.copy import Copy
+from vsync.replication.link import Link
+from vsync.replication.messages import NO_EPOCH, RESUME, Epoch, Key
+from vsync.replication.peers import key_of
+from vsync.types import RingId
+
+__all__ = ["Recovery"]
+
+YIELD_S = 0.5  #: a smaller part lets the largest one claim first, so that fewer members may need a transfer
+CLAIM_AGAIN_S = 1.0  #: a node without room drops a claim
+GATHER_S = 5.0  #: for other copies to reconnect, if the nodes have no record of the state
+ABSENT_S = 30.0  #: calls without a timeout wait so long for a node that may have the state
+RETURNING_S = 300.0  #: all calls wait so long for the members at a node that was stopped gracefully
+
+_PROBE: Epoch = (0, 0, 1)  #: no record has this epoch, so a forced claim with it is always refused
+
+
+class Recovery:
+    """The member calls ``claim`` and ``act`` in a regular primary view, while it has no transfer."""
+
+    def __init__(self, link: Link, copy: Copy) -> None:
+        self.answer: Claim | None = None  #: the nodes' record; ``None`` before their answer in this ring
+        self.lost_at: float | None = None
+        self.skipped = False  #: the interruption may lie between two messages with one position
+        self._link, self._copy = link, copy
+        self._holders: set[bytes | None] = set()  #: names of those that could apply writes when this copy last did
+        self._holders_as_of = NO_EPOCH, copy.seen
+        self._yield_until = self._claim_at = 0.0
+        self.begin_round()
+
+    def begin_round(self) -> None:
+        """Forget what the members have said."""
+        self.needs: dict[Key, tuple[Epoch, int]] = {}  #: who needs the state, and how new its copy is
+        self.asked_to_resume = self._sent_resume = False
+        self._reconsider()
+
+    def _reconsider(self) -> None:
+        self.gave_up = self.lost = False
+        self.expects_return = False  #: the state is lost only until a planned restart is over
+        self._answer_is_final = False  #: it came when all members needed the state, so nobody has written since
+        self._last_claim: tuple[Epoch, bool] | None = None
+
+    # -- events
+
+    def on_ring(self, view: View, now: float) -> None:
+        """This is the first view of a ring, or of a session."""
+        leads = not view.parts or self._link.group.me in max(view.parts, key=_weight).members
+        self.answer, self._yield_until = None, now if leads else now + YIELD_S
+        if not view.primary:
+            self.lost_at = None
+
+    def on_claim(self, claim: Claim) -> None:
+        """Take the nodes' answer to any member's claim."""
+        if key_of(claim.sender) == self._link.peers.me:
+            self.answer, self._answer_is_final = claim, self._all_in_need()
+        elif claim.accepted and self.answer is not None:
+            self.answer = claim
+        if claim.accepted:
+            self._yield_until = 0.0
+
+    def on_need(self, sender: Key, epoch: Epoch, length: int) -> None:
+        """A member needs the state."""
+        self.needs[sender] = epoch, length
+        if self._all_in_need():
+            self._reconsider()
+
+    def on_fetch(self, sender: Key) -> None:
+        """A member is getting the state."""
+        if self._all_in_need():
+            self._reconsider()
+        self.needs.pop(sender, None)
+
+    def note_holders(self) -> None:
+        """The copy stops being current now."""
+        able = [peer for peer in self._link.peers.others() if not peer.lacks_state]
+        self._holders = {peer.status.name if peer.status else None for peer in able} - {self._link.name}
+        self._holders_as_of = self._copy.epoch, self._copy.seen
+
+    # -- claims
+
+    def claim(self, now: float) -> bool:
+        """Ask the nodes, or claim with a proof. Return ``False`` if this copy cannot continue by itself."""
+        answer, view = self.answer, self._link.view
+        assert view is not None
+        if answer is None:
+            self._ask(now)
+            return True
+        begun_in_this_ring = str(RingId(*answer.epoch[:2])) == view.ring
+        others_may_write = begun_in_this_ring and not self._answer_is_final
+        if others_may_write or answer.epoch == NO_EPOCH or not self._copy.generation:
+            return False
+        with_tail = self._has_whole_epoch(answer.epoch)
+        if not with_tail and not self._has_last_write(answer):
+            return False
+        self._send(answer.epoch, begun_in_this_ring, self._copy.claim_data(with_tail=with_tail), now)
+        self.gave_up = self.lost = False
+        return True
+
+    def _has_last_write(self, answer: Claim) -> bool:
+        """The nodes know of no write after the last place that this copy has seen."""
+        last, seen = answer.last_write, self._copy.seen[:3]
+        return last is not None and (last < seen if self.skipped else last <= seen)
+
+    def _has_whole_epoch(self, newest: Epoch) -> bool:
+        """The copy is of the newest epoch, and no member has applied more of it."""
+        copy = self._copy
+        if not copy.has_gap:
+            return copy.interrupted and newest[:2] <= copy.epoch[:2]
+        return newest <= copy.epoch and self._is_ahead_of_all_holders()
+
+    def _is_ahead_of_all_holders(self) -> bool:
+        link, seen = self._link, self._copy.seen
+        statuses = [peer.status for peer in link.peers.others() if peer.status and peer.status.round == link.round]
+        all_are_back = self._holders <= {status.name for status in statuses}
+        none_is_ahead = all(status.seen is not None and status.seen <= seen for status in statuses)
+        return self._holders_as_of == (self._copy.epoch, seen) and all_are_back and none_is_ahead
+
+    def _ask(self, now: float) -> None:
+        if self._copy.interrupted:
+            self._send(_PROBE, True, b"", now)
+        else:
+            self._send(self._copy.epoch, False, self._copy.claim_data(), now)
+
+    def _send(self, epoch: Epoch, force: bool, data: bytes, now: float) -> None:
+        link = self._link
+        assert link.view is not None
+        if link.reached(self._claim_at if (epoch, force) == self._last_claim else self._yield_until, now):
+            self._last_claim, self._claim_at = (epoch, force), now + CLAIM_AGAIN_S
+            link.group.claim(link.view.ring, epoch, force, data)
+            link.reached(self._claim_at, now)
+
+    # -- when no member has the state
+
+    def _all_in_need(self) -> bool:
+        return len(self.needs) == len(self._link.peers)
+
+    def act(self, resuming: bool, now: float) -> None:
+        """Find out whether the state is lost. If it is and a program wants that, continue from the best copy."""
+        link, answer = self._link, self.answer
+        if answer is None or not self._all_in_need():
+            return
+        self.gave_up = self._answer_is_final
+        self.lost = self.gave_up and all(peer.status.gave_up for peer in link.peers.others() if peer.status)
+        if self.lost:
+            self.lost_at = now if self.lost_at is None else self.lost_at
+            self.expects_return = bool(answer.returning) and not link.reached(self.lost_at + RETURNING_S, now)
+            if not self._sent_resume and (resuming or self._resumes_by_itself(self.lost_at, now)):
+                self._sent_resume = True
+                link.send(RESUME, link.round)
+        has_best_copy = max(self.needs, key=lambda key: (self.needs[key], key)) == link.peers.me
+        if self.lost and self.asked_to_resume and has_best_copy:
+            self._send(answer.epoch, True, self._copy.claim_data(new_generation=True), now)
+        elif answer.returning or not self._answer_is_final:
+            self._ask(now)
+
+    @property
+    def has_no_record(self) -> bool:
+        """True if the nodes take all members for ended, so that a new one would begin with an empty state."""
+        return self.answer is not None and self.answer.epoch == NO_EPOCH
+
+    def _resumes_by_itself(self, lost_at: float, now: float) -> bool:
+        """A copy that has returned is better than an empty state."""
+        if not self.has_no_record:
+            return False
+        if not self._is_ahead_of_all_holders() and not self._link.reached(lost_at + GATHER_S, now):
+            return False
+        text = (
+            f"the nodes have no record of {self._link.group.name!r}, so it continues in a new generation, "
+            "from the best copy that has reconnected"
+        )
+        self._link.notices.append((logging.WARNING, text))
+        return True
+
+    def awaited_nodes(self) -> tuple[str, ...]:
+        """Return the names of the nodes whose return may end the doubt."""
+        answer = self.answer
+        return (*answer.returning, *answer.absent) if answer else ()
+
+    def may_still_be_found(self) -> bool:
+        """True if waiting can help. Old daemons do not say so, but other members may be reconnecting."""
+        old_daemon = self.answer is not None and self.answer.last_write is None
+        return bool(self.awaited_nodes()) or (old_daemon and self._copy.interrupted)
+
+    def has_waited_enough(self, now: float) -> bool:
+        """True if calls without a timeout are to fail."""
+        return self.lost_at is not None and self._link.reached(self.lost_at + ABSENT_S, now)
+
+
+def _weight(part: Part) -> tuple[bool, int]:
+    return part.primary, len(part.members)
