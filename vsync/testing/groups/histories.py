@@ -12,7 +12,7 @@ from typing import NamedTuple
 from vsync.testing.violation import Violation
 from vsync.testing.wgl import NEVER, Call, Undecided, linearize
 
-__all__ = ["ABSENT", "Operation", "check_history"]
+__all__ = ["ABSENT", "Operation", "check_history", "generation_order"]
 
 ABSENT = 0  #: in place of a value; values are positive
 _ANY = -1  #: the value with which a generation begins that was resumed from an older copy
@@ -48,6 +48,12 @@ def check_history(operations: Iterable[Operation], resumed_at: int | None) -> in
         end = max(call.returned for call in calls)
         _search(generation, [*calls, *(call for call in unknown.get(key, ()) if call.called <= end)], start)
     return sum(map(len, answered.values()))
+
+
+def generation_order(generation: str) -> tuple[int, int]:
+    """Return a key that sorts generations from the oldest to the newest."""
+    ring, _, position = generation.partition(":")
+    return int(ring.partition(".")[2] or "0", 16), int(position or 0)
 
 
 def _search(generation: str, calls: list[Call[Operation]], start: int) -> None:

@@ -25,7 +25,7 @@ from vsync.replication.entries import MISSING, Entries, change, change_if
 from vsync.replication.member import Member
 from vsync.replication.outbox import Call
 from vsync.services.groups import clients
-from vsync.testing.groups.histories import ABSENT, Operation, check_history
+from vsync.testing.groups.histories import ABSENT, Operation, check_history, generation_order
 from vsync.testing.groups.sessions import SessionsPlugin, SimSession
 from vsync.testing.violation import Violation
 from vsync.types import REPLICA_DATA
@@ -239,10 +239,11 @@ class ReplicaPlugin(SessionsPlugin):
             (each, each.member) for each in self._programs.values() if each.group.name == name and each.member
         ]
         if name in self._resuming:
-            self._resumed_in[name] = max(generation, self._resumed_in.get(name, ""), key=_place)
+            self._resumed_in[name] = max(generation, self._resumed_in.get(name, ""), key=generation_order)
             self._resuming -= set() if any(its.resuming for _, its in others) else {name}
         for other, its in others if not self.cluster.options.nodes_interval else ():  # a removed node may run on
-            counts = _place(self._resumed_in.get(name, "")) <= _place(its.copy.generation) < _place(generation)
+            resumed = generation_order(self._resumed_in.get(name, ""))
+            counts = resumed <= generation_order(its.copy.generation) < generation_order(generation)
             if counts and other.had_state and not other.session.node.leaving:
                 text = f"{name} begins empty in {generation}, while session {other.session.number} has a copy"
                 raise Violation("DICT-KEPT", text)
@@ -283,8 +284,3 @@ class ReplicaPlugin(SessionsPlugin):
             if any(copy != copies[0] for copy in copies):
                 raise Violation("DICT-EQUAL", f"the copies of {name} are {copies}")
             self.met["linearized"] += check_history(history, self._resumed_at.get(name))
-
-
-def _place(generation: str) -> tuple[int, int]:
-    ring, _, position = generation.partition(":")
-    return int(ring.partition(".")[2] or "0", 16), int(position or 0)

@@ -1,25 +1,31 @@
-"""Seeds of the simulator in which groups and replicated dictionaries are always busy."""
+"""Seeds of the simulator for groups and replicated state: with faults, with planned operations, or with both."""
 
 from __future__ import annotations
 
 import argparse
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from random import Random
 from typing import NamedTuple
 
 from vsync.helpers.option_types import SEED
 from vsync.testing.groups.divisions import Divisions
+from vsync.testing.groups.planned.operations import Operations
+from vsync.testing.groups.planned.workload import PlannedPlugin
 from vsync.testing.groups.replicas import ReplicaPlugin
 from vsync.testing.groups.workload import GroupPlugin
 from vsync.testing.simulator.options import LinkOptions, Options, draw
+from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.simulator.run import run
 from vsync.testing.tools.spread import add_seed_options, spread
+from vsync.timing import Timing
 
-__all__ = ["Outcome", "main", "options", "run_seed"]
+__all__ = ["KINDS", "Outcome", "kind_of", "main", "options", "run_seed"]
 
 PROG = "python -m vsync.testing.groups"
+KINDS = ("planned", "faults", "planned", "mixed")  #: the seeds take turns
 ACTIONS = 200  #: of each of the two workloads in one run; a quarter of them beside bursts
 
 
@@ -33,9 +39,25 @@ class Outcome(NamedTuple):
     cpu: float
 
 
+def kind_of(seed: int) -> str:
+    """Return one of ``KINDS``."""
+    return KINDS[seed % len(KINDS)]
+
+
 def options(seed: int) -> Options:
-    """Return the faults of a seed: in every third those of the simulator, in the others none beside ``Divisions``.
-    """
+    """Return the options of a seed."""
+    if kind_of(seed) == "faults":
+        return _with_faults(seed // len(KINDS) + 1)
+    if kind_of(seed) == "mixed":  # the operator restarts nodes, so nothing else may replace or reconfigure them
+        return replace(_with_faults(seed), upgrade=0, nodes_interval=0, settings_interval=0, sick_interval=0)
+    rng, timing = Random(f"groups/options/{seed}"), Timing()
+    hop, chaos = timing.token // rng.choice((100, 200)), 8 * timing.token
+    nodes = rng.choice((2, 3, 3, 3, 3, 3, 4, 5))
+    return Options(seed, nodes, chaos, timing, links=LinkOptions(hop // 4, hop), send_interval=chaos)
+
+
+def _with_faults(seed: int) -> Options:
+    """Every third seed has the faults of the simulator. The others have none beside ``Divisions``."""
     rng = Random(f"groups/options/{seed}")
     drawn = draw(seed, rng.choice((3, 3, 3, 4, 5)))
     if seed % 3:
@@ -50,14 +72,22 @@ def options(seed: int) -> Options:
     )  # fmt: skip
 
 
-def run_seed(seed: int) -> Outcome:
-    """Run one seed."""
-    chosen = options(seed)
-    interval = chosen.chaos // (ACTIONS // 4 if seed % 3 else ACTIONS)
-    groups, replicas = GroupPlugin(seed, interval), ReplicaPlugin(seed, interval)
-    aimed = [Divisions(seed, (groups.burst, replicas.burst))] if seed % 3 else []
-    result = run(chosen, (groups, replicas, *aimed), 1)
-    found, met = result.violation, groups.met + replicas.met
+def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
+    """Run one seed. ``trace`` gets a line for each step of a planned or mixed one."""
+    chosen, kind = options(seed), kind_of(seed)
+    has_divisions = kind != "planned" and chosen.seed % 3 > 0
+    workloads: list[GroupPlugin | ReplicaPlugin | PlannedPlugin]
+    drivers: list[Plugin] = []
+    if kind == "faults":
+        interval = chosen.chaos // (ACTIONS // 4 if has_divisions else ACTIONS)
+        workloads = [GroupPlugin(chosen.seed, interval), ReplicaPlugin(chosen.seed, interval)]
+    else:
+        world = PlannedPlugin(seed, kind == "planned", trace)
+        workloads, drivers = [world], [Operations(seed, world)]
+    if has_divisions:
+        drivers.append(Divisions(chosen.seed, [workload.burst for workload in workloads]))
+    result = run(chosen, (*workloads, *drivers), 1)
+    found, met = result.violation, sum((workload.met for workload in workloads), Counter[str]())
     return Outcome(seed, found.rule if found else "", str(found or ""), met, result.cpu)
 
 
@@ -66,16 +96,21 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog=PROG, description=__doc__)
     add_seed_options(parser, 200)
     parser.add_argument("--seed", type=SEED, metavar="N", help="run this seed alone, and show its options")
+    parser.add_argument("--kind", choices=sorted(set(KINDS)), help="run only the seeds of this kind")
+    parser.add_argument("--trace", action="store_true", help="show each step of planned and mixed seeds")
     args = parser.parse_args(argv)
     seeds = args.seeds if args.seed is None else [args.seed]
+    seeds = [seed for seed in seeds if args.kind in (None, kind_of(seed))]
+    if not seeds:
+        parser.error(f"none of these seeds is of the kind {args.kind}")
     if args.seed is not None:
         print(" ".join(options(args.seed).lines()))
     failed, cpu, met = [], 0.0, Counter[str]()
-    for outcome in spread(run_seed, seeds, args.jobs):
+    for outcome in spread(partial(run_seed, trace=print if args.trace else None), seeds, args.jobs):
         cpu, met = cpu + outcome.cpu, met + outcome.met
         if outcome.rule:
             failed.append(outcome.seed)
-            print(f"seed {outcome.seed}: {outcome.text}", flush=True)
+            print(f"seed {outcome.seed} ({kind_of(outcome.seed)}): {outcome.text}", flush=True)
     print("; ".join(f"{name}: {count}" for name, count in sorted(met.items())))
     verdict = f"{len(failed)} with a violation; repeat one: {PROG} --seed {failed[0]}" if failed else "no violation"
     print(f"{len(seeds)} seeds, {cpu / len(seeds):.3f} s CPU per seed, {verdict}")

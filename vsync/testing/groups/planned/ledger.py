@@ -1,0 +1,228 @@
+"""The rules for replicas of a ``Log``. Each copy shows its history, so no search for an order is needed.
+
+DICT-ORDER      The copies of a generation are prefixes of one history, and each call has its place in it.
+DICT-ONCE       No write is applied twice. One that was given up is not sent again, and a refused one is not applied.
+DICT-DIVERGED   Confirmed calls agree on which writes have raised. ``Diverged`` needs a write with two outcomes.
+DICT-KEPT       A program whose copy loses writes gets ``StateLost`` before its next answer.
+DICT-PLANNED    Without faults there is no ``StateLost`` and no new generation while an open replica has all writes.
+DICT-HANDOVER   Without faults, a replica that closes beside one that stays passes the state on, and does not hang.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+from vsync.client.events import View
+from vsync.errors import Diverged, NotConnected, OutdatedMember, ResultLost, StateLost, TransferFailed
+from vsync.replication import messages
+from vsync.testing.groups.histories import generation_order
+from vsync.testing.groups.planned.state import Rejected, Write
+from vsync.testing.violation import Violation
+
+if TYPE_CHECKING:
+    from vsync.testing.groups.planned.program import Program, Request
+
+__all__ = ["Ledger"]
+
+
+@dataclass
+class _Generation:
+    applied: list[int] = field(default_factory=list)  #: the writes that any copy has had
+    confirmed: list[int] = field(default_factory=list)  #: the entries that any answer has vouched for
+
+
+class Ledger:
+    """Is told what the ``programs`` do, and raises ``Violation``. ``planned``: the run has no faults."""
+
+    def __init__(self, programs: list[Program], planned: bool) -> None:
+        self._programs, self._planned = programs, planned
+        self._generations: dict[str, _Generation] = {}
+        self._newest = ""
+        self._seen: dict[Program, tuple[str, list[int]]] = {}  # generation and entries at the last look
+        self._outcomes: set[int] = set()  # every entry that ``apply`` has made
+        self._disputed: set[int] = set()  # risky writes that have had both outcomes
+        self._given_up: set[bytes] = set()
+        self._refused: set[int] = set()
+        self._a_save_has_failed = False
+        self._owed_an_error: set[Program] = set()  # their copies have lost writes
+        self._witnesses: set[Program] = set()  # they have lived through a real loss, and have had no answer since
+        self._beside: dict[Program, set[Program]] = {}  # for an undisturbed close: who was there when it began
+        self._heirs: set[Program] = set()  # they stayed at the last close, so they must get the state
+
+    # -- copies
+
+    def applied(self, write: Write, entry: int) -> None:
+        """``apply`` has made this entry. The member would swallow a ``Violation`` here."""
+        self._outcomes.add(entry)
+        if write.kind == "risky" and -entry in self._outcomes:
+            self._disputed.add(write.number)
+
+    def look_at(self, program: Program) -> None:
+        """Check a copy that may have changed."""
+        name, entries = program.generation, program.log.entries
+        former_name, former = self._seen.get(program, ("", []))
+        if not name or (name, entries) == (former_name, former):
+            return
+        if name not in self._generations:
+            self._begin_generation(program)
+        self._seen[program] = name, entries.copy()
+        numbers, history = program.log.numbers(), self._generations[name].applied
+        if len(set(numbers)) < len(numbers) or self._refused.intersection(numbers):
+            raise Violation("DICT-ONCE", f"{program} has the writes {numbers}; refused: {sorted(self._refused)}")
+        if not _extend(history, numbers):
+            raise Violation("DICT-ORDER", f"{program} has {numbers} in {name}, and another copy had {history}")
+        if numbers[: len(former)] != list(map(abs, former)):
+            self._owed_an_error.add(program)
+
+    def _begin_generation(self, program: Program) -> None:
+        name = program.generation
+        if generation_order(name) > generation_order(self._newest):
+            self.check_loss(f"{program} begins the generation {name}")
+            self._witnesses = set(self._programs) if self._newest else set()
+            self._newest = name
+            self._heirs.clear()
+        self._generations[name] = _Generation()
+
+    def lag(self, program: Program) -> int:
+        """Return how many writes of its generation another copy has applied, and this one has not."""
+        generation = self._generations.get(program.generation)
+        return len(generation.applied) - len(program.log.entries) if generation else 0
+
+    def diverged(self, program: Program, error: Exception) -> None:
+        """A replica ends with ``Diverged``."""
+        self.interrupted(program)
+        if not self._disputed.intersection(program.log.numbers()):
+            raise Violation("DICT-DIVERGED", f"{program} has no risky write with two outcomes, but: {error}")
+
+    # -- calls
+
+    def confirmed_lengths(self) -> dict[str, int]:
+        """Return how many writes are confirmed in each generation."""
+        return {name: len(generation.confirmed) for name, generation in self._generations.items()}
+
+    def given_up(self, request: Request) -> None:
+        """A call has timed out."""
+        if request.write is not None:
+            self._given_up.add(request.write.encode())
+
+    def sent(self, program: Program, message: bytes) -> None:
+        """A member sends a message."""
+        if messages.is_batch(message) and (late := sorted(data for data in self._given_up if data in message)):
+            raise Violation("DICT-ONCE", f"{program} sends {late} after the caller has given up")
+
+    def answered(self, program: Program, request: Request, result: Any, error: Exception | None) -> None:
+        """A call has returned or raised."""
+        self.look_at(program)
+        write = request.write
+        if error is None or isinstance(error, Rejected | ResultLost):
+            self._confirm(program, request, result, error)
+        elif isinstance(error, StateLost):
+            if program not in self._owed_an_error | self._witnesses:
+                self.check_loss(f"{program} gets {error!r}")
+            self._owed_an_error.discard(program)
+        elif isinstance(error, OutdatedMember) and write and write.version:
+            self._refused.add(write.number)
+            if self._outcomes & {write.number, -write.number}:
+                raise Violation("DICT-ONCE", f"{write} was applied, but {program} gets {error!r}")
+        elif isinstance(error, Diverged):
+            self.diverged(program, error)
+        elif not self._is_expected(program, error):
+            raise Violation("DICT-ORDER", f"{write or 'a read'} of {program} has raised {error!r}")
+
+    def _is_expected(self, program: Program, error: Exception) -> bool:
+        if isinstance(error, NotConnected):  # the fate of a write may be unknown after a fault or a loss
+            return not self._planned or program in self._witnesses
+        return self._a_save_has_failed if isinstance(error, TransferFailed) else isinstance(error, TimeoutError)
+
+    def _confirm(self, program: Program, request: Request, result: Any, error: Exception | None) -> None:
+        name, entries, write = program.generation, program.log.entries, request.write
+        if not name:
+            raise Violation("DICT-ORDER", f"{program} gets an answer without a copy")
+        if program in self._owed_an_error:
+            raise Violation("DICT-KEPT", f"the copy of {program} has lost writes, and it gets no StateLost")
+        if name == self._newest:
+            self._witnesses.discard(program)
+        place = _place_of(write, program, result, error) if write else len(entries)
+        if place < (least := request.confirmed.get(name, 0)):
+            text = f"{write or 'a read'} of {program} follows {place} writes, but {least} were confirmed before"
+            raise Violation("DICT-ORDER", text)
+        confirmed = self._generations[name].confirmed
+        if not _extend(confirmed, entries[: place + 1]):
+            raise Violation("DICT-DIVERGED", f"{program} confirms {entries[: place + 1]}, another one {confirmed}")
+
+    # -- needless loss
+
+    def check_loss(self, what: str) -> None:
+        """The state counts as lost, as ``what`` says. Without faults, no open replica may have it."""
+        if not self._planned:
+            return
+        for program in filter(self._has_everything, self._programs):
+            raise Violation("DICT-PLANNED", f"{what}, although {program} has all writes of {self._newest}")
+        for program in filter(self._heirs.__contains__, self._programs):
+            raise Violation("DICT-HANDOVER", f"{what}, although {program} stayed when the last copy was closed")
+
+    def _has_everything(self, program: Program) -> bool:
+        is_open = not program.ended and (program.habits.reconnects or program.group is not None)
+        name, entries = self._seen.get(program, ("", []))
+        if not is_open or not name or name != self._newest:
+            return False
+        generation = self._generations[name]
+        may_be_overruled = self._disputed.intersection(map(abs, set(entries) - set(generation.confirmed)))
+        return len(entries) == len(generation.applied) and not may_be_overruled
+
+    def closing(self, program: Program) -> None:
+        """A program calls ``close``."""
+        view = program.view
+        if program.group is not None and view is not None and view.primary and program.generation:
+            present = (each for each in self._programs if each.group and each.group.me in view.members)
+            self._beside[program] = set(present)
+
+    def closed(self, program: Program, handed_over: bool | None) -> None:
+        """``close`` returns; with ``None`` if its time is over."""
+        beside = self._beside.pop(program, None)
+        has_everything = self._has_everything(program)
+        if self._planned and beside is not None and has_everything and handed_over is None:
+            raise Violation("DICT-HANDOVER", f"the close of {program} hangs: {program.member.waits_for()}")
+        stayers = {each for each in beside or () if not each.closing and not each.ended}
+        if has_everything:
+            self._heirs = stayers
+        elif program.generation or program in self._heirs:
+            self._heirs &= stayers
+
+    def viewed(self, program: Program, view: View) -> None:
+        """Without a quorum, a member that closes cannot reach anybody."""
+        if not view.primary:
+            self._beside.pop(program, None)
+
+    def save_failed(self, program: Program) -> None:
+        """``save`` raises, so this program may be unable to hand its state over."""
+        self._a_save_has_failed = True
+        self._beside.pop(program, None)
+
+    def interrupted(self, program: Program) -> None:
+        """A program ends or misses events. It may be the one to which the state was handed."""
+        self._heirs.clear()
+        self._beside.pop(program, None)
+        for beside in self._beside.values():
+            beside.discard(program)
+
+
+def _place_of(write: Write, program: Program, result: Any, error: Exception | None) -> int:
+    """Return the index of a confirmed write in the copy of its writer, and check its result."""
+    entries, numbers = program.log.entries, program.log.numbers()
+    if write.number not in numbers:
+        raise Violation("DICT-ORDER", f"{write} is confirmed, but {program} has {entries}")
+    place = numbers.index(write.number)
+    is_right = isinstance(error, Rejected) if entries[place] < 0 else result == place
+    if not is_right and not isinstance(error, ResultLost):
+        raise Violation("DICT-ORDER", f"{write} gives {error or result!r}, but {program} has {entries}")
+    return place
+
+
+def _extend(history: list[int], copy: list[int]) -> bool:
+    """Return whether one list is a prefix of the other. If so, ``history`` becomes the longer one."""
+    if history[: len(copy)] != copy[: len(history)]:
+        return False
+    history.extend(copy[len(history) :])
+    return True

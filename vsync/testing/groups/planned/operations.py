@@ -1,0 +1,209 @@
+"""The operator: restarts daemons and deploys programs, one operation after the other or two side by side."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from random import Random
+
+from vsync.service import Service
+from vsync.testing.groups.planned.program import Program
+from vsync.testing.groups.planned.workload import PlannedPlugin
+from vsync.testing.simulator.cluster import SimCluster
+from vsync.testing.simulator.host import SimNode
+from vsync.testing.simulator.plugin import Plugin
+from vsync.types import ClusterConfig
+
+__all__ = ["Operations"]
+
+Steps = Iterator[int]  #: an operation yields the µs until its next step
+
+
+class _SlowStop(Service):
+    """Keeps a stopping node in the ring for ``delay`` µs, as the lock service does while jobs end."""
+
+    name = "slow_stop"
+    tag = 201
+
+    def __init__(self, delay: int) -> None:
+        self._delay = delay
+        self._until: int | None = None
+
+    def leaving(self, now: int) -> None:
+        self._until = now + self._delay if self._delay else None
+
+    def waits_to_leave(self) -> int:
+        return self._until or 0
+
+    def next_deadline(self) -> int | None:
+        return self._until
+
+    def fire(self, now: int) -> None:
+        if self._until is not None and now >= self._until:
+            self._until = None
+
+    def may_leave(self) -> bool:
+        return self._until is None
+
+
+class Operations(Plugin):
+    """The seed draws the number of programs and a few kinds of operations."""
+
+    def __init__(self, seed: int, world: PlannedPlugin) -> None:
+        rng = self._rng = Random(f"planned/operations/{seed}")
+        self._world = world
+        self._size = rng.choice((1, 1, 2, 2, 3, 3, 4))
+        planned: list[Callable[[], Steps]] = [
+            self._restart_in_turn,
+            self._restart_several,
+            self._join_during_a_stop,
+            self._deploy,
+            self._close_together,
+            self._stall_a_program,
+        ]
+        self._kinds = rng.sample(planned, rng.randint(1, 4))
+        if not world.planned:
+            self._kinds += rng.sample([self._crash_nodes, self._break_a_connection, self._kill_a_program], 2)
+
+    def begin(self, cluster: SimCluster) -> None:
+        self.cluster = cluster
+        for _ in range(self._rng.choice((1, 1, 2))):
+            cluster.scheduler.after(self._world.token // 2, self._step, self._operate())
+
+    def services(self, config: ClusterConfig) -> Sequence[Service]:
+        return [_SlowStop(self._rng.choice((0, self._world.token // 3)))]
+
+    def _step(self, steps: Steps) -> None:
+        if self._world.active:
+            self.cluster.scheduler.after(next(steps), self._step, steps)
+
+    def _operate(self) -> Steps:
+        world = self._world
+        while True:
+            for _ in range(self._size - len(world.living())):
+                world.start()
+            for program in world.living()[: -self._size]:
+                program.close()
+            yield self._rng.randrange(world.token // 2, 2 * world.token)
+            operation = self._rng.choice(self._kinds)
+            world.note(None, "will" + operation.__name__.replace("_", " "))
+            yield from operation()
+
+    # -- parts of operations
+
+    def _moment(self) -> int:
+        return self._rng.randint(0, self._world.hop * self._rng.choice((0, 4, 20)))
+
+    def _pause(self) -> int:
+        return self._rng.randrange(self._world.token // self._rng.choice((20, 2, 1)))
+
+    def _until(self, condition: Callable[[], bool]) -> Steps:
+        """Wait for the condition, but no longer than three token timeouts."""
+        for _ in range(60):
+            if not condition():
+                yield self._world.token // 20
+
+    def _shuffled_nodes(self) -> list[SimNode]:
+        return self._rng.sample(list(self.cluster.nodes.values()), len(self.cluster.nodes))
+
+    def _one_program(self) -> list[Program]:
+        """Draw a program; the list is empty if none runs."""
+        programs = self._world.living()
+        return self._rng.sample(programs, min(len(programs), 1))
+
+    def _stop(self, nodes: Sequence[SimNode]) -> Steps:
+        self._world.burst()
+        gap = self._rng.choice((self._moment, self._moment, self._pause))
+        for node in nodes:
+            yield gap()
+            if not node.leaving:
+                node.leave()
+
+    def _start(self, nodes: Sequence[SimNode]) -> Steps:
+        yield from self._until(lambda: not any(node.leaving for node in nodes))
+        for node in self._rng.sample(nodes, len(nodes)):
+            yield self._pause()
+            node.start()
+        yield from self._until(lambda: all(node.view and node.view.primary for node in nodes))
+
+    # -- planned operations
+
+    def _restart_in_turn(self) -> Steps:
+        for node in self._shuffled_nodes():
+            yield from self._stop([node])
+            yield from self._start([node])
+            yield self._pause()
+
+    def _restart_several(self) -> Steps:
+        nodes = self._shuffled_nodes()[: self._rng.choice((2, None))]
+        yield from self._stop(nodes)
+        yield from self._start(nodes)
+
+    def _join_during_a_stop(self) -> Steps:
+        for node in [program.node for program in self._one_program()]:
+            yield from self._stop([node])
+            yield self._moment()
+            self._world.start()
+            yield from self._start([node])
+
+    def _deploy(self) -> Steps:
+        self._world.version += 1
+        starts_first = self._size == 1 or self._rng.random() < 0.5
+        for program in self._world.living():
+            yield from self._replace([program], starts_first)
+            yield self._pause()
+
+    def _close_together(self) -> Steps:
+        yield from self._replace(self._world.living(), starts_first=True)
+
+    def _replace(self, programs: Sequence[Program], starts_first: bool) -> Steps:
+        world = self._world
+        world.burst()
+        if starts_first:
+            joiner = world.start()
+            joiner.stalled_until = self.cluster.scheduler.now + self._pause()
+            yield from self._until(lambda: joiner.has_joined)
+        for program in programs:
+            yield self._moment()
+            program.close()
+        yield from self._until(lambda: all(program.ended for program in programs))
+        if not starts_first:
+            world.start()
+
+    def _stall_a_program(self) -> Steps:
+        world = self._world
+        for program in self._one_program():
+            world.burst()
+            yield self._moment()
+            duration = self._rng.randrange(world.token // 4, 3 * world.token)
+            world.note(program, "stalls", duration)
+            program.stalled_until = self.cluster.scheduler.now + duration
+            world.burst()
+            yield duration // 2
+            # A backlog exceeds the library's bound only if another member keeps applying writes.
+            if not program.ended and program.backlog and world.ledger.lag(program):
+                program.drop_backlog()
+
+    # -- faults
+
+    def _crash_nodes(self) -> Steps:
+        nodes = self._shuffled_nodes()[: self._rng.choice((1, 1, 2, None))]
+        self._world.burst()
+        for node in nodes:
+            yield self._moment()
+            node.crash()
+        yield from self._start(nodes)
+
+    def _break_a_connection(self) -> Steps:
+        self._world.burst()
+        yield self._moment()
+        for program in self._one_program():
+            if program.session is not None:
+                program.node.interrupted(program.session.number, "disconnected")
+            if program.session is not None:  # unless the node has crashed in that
+                self._world.disconnect(program.session)
+
+    def _kill_a_program(self) -> Steps:
+        self._world.burst()
+        yield self._moment()
+        for program in self._one_program():
+            program.end()
