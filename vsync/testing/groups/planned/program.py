@@ -125,8 +125,9 @@ class Program:
             return
         self._world.note(self, "loses events" if lost_events else "loses its connection")
         self._ledger.interrupted(self)
-        for _ in range(lost_events):
-            self.backlog.pop()
+        lost = [self.backlog.pop() for _ in range(lost_events)]
+        while lost and isinstance(first := lost[-1], Message) and messages.place_of(first.seq)[3]:
+            self.backlog.append(lost.pop())  # messages that were sent together arrive in one frame
         if self._attached:
             self._wake(self.habits.latency)
         else:
