@@ -13,7 +13,7 @@ from vsync import Message, Part, Process, View
 from vsync.testing.groups.histories import Operation, check_history
 from vsync.testing.groups.mutants import MUTANTS, broken_rule
 from vsync.testing.groups.rules import GroupRules
-from vsync.testing.groups.seeds import main, run_seed
+from vsync.testing.groups.seeds import kind_of, main, run_seed
 from vsync.testing.violation import Violation
 
 A, B, C = (Process(node, 7, "program") for node in (1, 2, 3))
@@ -128,10 +128,18 @@ def test_the_first_seeds_break_no_rule(capsys):
     assert "no violation" in capsys.readouterr().out
 
 
+def test_a_planned_seed_repeats_its_trace(capsys):
+    lines = []
+    run_seed(2, lines.append)
+    assert main(["--seeds", "1..3", "--kind", "planned", "--trace"]) == 0
+    assert capsys.readouterr().out.splitlines()[:-2] == lines
+    assert any("operator will" in line for line in lines)
+
+
 @pytest.mark.long
 def test_further_seeds_break_no_rule_and_meet_all_that_matters():
     met = Counter()
-    for outcome in map(run_seed, range(5, effort(35, 65))):
+    for outcome in map(run_seed, range(5, effort(85, 260))):
         assert not outcome.rule, f"python -m vsync.testing.groups --seed {outcome.seed}: {outcome.text}"
         met += outcome.met
     wanted = (
@@ -142,6 +150,14 @@ def test_further_seeds_break_no_rule_and_meet_all_that_matters():
         "StateLost",
         "resumes",
         "flushes",
+        "program reconnects",
+        "program loses events",
+        "program hands over",
+        "program skips writes",
+        "program fails to save",
+        "program diverges",
+        "program gets OutdatedMember",
+        "program gets TimeoutError",
     )
     assert all(met[name] for name in wanted), met
 
@@ -151,11 +167,13 @@ def test_further_seeds_break_no_rule_and_meet_all_that_matters():
 def test_a_mutant_is_found(index):
     """The known seed comes first. The others are needed only after a change has shifted what the seeds do."""
     mutant = MUTANTS[index]
-    assert any(broken_rule(index, seed) == mutant.origin for seed in (mutant.seed, *range(1, 101))), (
+    others = [seed for seed in range(1, 401) if kind_of(seed) == kind_of(mutant.seed)][:100]
+    assert any(broken_rule(index, seed) == mutant.origin for seed in (mutant.seed, *others)), (
         "find a seed: python -m vsync.testing.groups.mutants -h"
     )
 
 
 def test_every_rule_has_a_mutant():
     rules = {rule for rule, _, _ in BAD.values()} | {"DICT-ORDER", "DICT-KEPT", "DICT-EQUAL"}
+    rules |= {"DICT-ONCE", "DICT-DIVERGED", "DICT-PLANNED", "DICT-HANDOVER"}
     assert {mutant.origin for mutant in MUTANTS} == rules

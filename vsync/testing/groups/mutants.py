@@ -10,8 +10,12 @@ import argparse
 import sys
 from collections.abc import Sequence
 
+from vsync.replication.applier import Applier
 from vsync.replication.copy import Copy
 from vsync.replication.entries import Entries
+from vsync.replication.handover import Handover
+from vsync.replication.outbox import Outbox
+from vsync.replication.recovery import Recovery
 from vsync.services.groups.backlog import Backlog
 from vsync.services.groups.epochs import Epochs
 from vsync.services.groups.merge import Merge
@@ -25,42 +29,55 @@ __all__ = ["MUTANTS", "broken_rule", "main"]
 
 MUTANTS = (
     Mutant("parts give their transitional views one id", "CPG-G1",
-        (Stream._transitional, "-{min(nodes)}", ""), seed=7),
+        (Stream._transitional, "-{min(nodes)}", ""), seed=25),
     Mutant("a message overtakes deferred work", "CPG-G2",
-        (Backlog.add, ".append((job, size))", ".insert(1, (job, size))"), seed=2),
+        (Backlog.add, ".append((job, size))", ".insert(1, (job, size))"), seed=5),
     Mutant("a member that leaves is said to have died", "CPG-G3",
         (Stream._leave, '"leave"', '"procdown"'), seed=1),
     Mutant("strangers are heard during a merge", "CPG-G4",
         (Stream.deliver, "if self.merge is None:", "if self.merge is None or group:"),
-        (Table.hand_out, "group.lost.get(key)", "group.lost.get(key, Process(*key, '', 0))"), seed=3),
+        (Table.hand_out, "group.lost.get(key)", "group.lost.get(key, Process(*key, '', 0))"), seed=9),
     Mutant("only those are lost that the regular view lacks", "CPG-VS",
         (Stream._transitional, "self.ring, nodes)", "self.ring, view.entries)"), seed=1),
     Mutant("messages do not wait for a merge", "CPG-MERGE",
-        (Stream.deliver, "if self.merge is None:", "if self.merge is None or group:"), seed=3),
+        (Stream.deliver, "if self.merge is None:", "if self.merge is None or group:"), seed=9),
     Mutant("nodes from one ring are one part, whatever has become of its merge", "CPG-MERGE",
         (Merge.parts, FIRST, """parts = {self.view.entries[n].old_ring: h.part for n, h in self.headings.items()}
-    return sorted(parts.values(), key=lambda part: part.nodes)"""), seed=39),
+    return sorted(parts.values(), key=lambda part: part.nodes)"""), seed=153),
     Mutant("a transitional view is as primary as the rings around it", "CPG-PRIMARY",
-        (Stream._transitional, "evaluate(own).primary", "True"), seed=8),
+        (Stream._transitional, "evaluate(own).primary", "True"), seed=29),
     Mutant("a send is confirmed in a minority", "CPG-SAFE",
         (Stream._answer, "send.safe and", "False and"), seed=1),
     Mutant("messages of lost members are dropped", "CPG-SAFE",
-        (Table.hand_out, " or group.lost.get(key)", ""), seed=20),
+        (Table.hand_out, " or group.lost.get(key)", ""), seed=77),
     Mutant("writes behind a transitional view are confirmed", "DICT-ORDER",
-        (Copy.follow, "if self._transitional", "if False"), seed=16),
+        (Copy.follow, "if self._transitional", "if False"), seed=61),
     Mutant("writes behind a transitional view are dropped", "DICT-ORDER",
         (Copy._begin, "self._tail = self._tail[:shared]", "self._tail = []"),
-        (Copy.claim_data, "self._marks()[-1]", "self._mark"), seed=26),
+        (Copy.claim_data, "self._marks()[-1]", "self._mark"), seed=101),
     Mutant("a write counts in any ring", "DICT-KEPT",
-        (Copy.follow, ' and event.seq.partition(":")[0] == self.ring', ""), seed=47),
+        (Copy.follow, ' and event.seq.partition(":")[0] == self.ring', ""), seed=185),
     Mutant("writes that came with a transfer are sent again", "DICT-ORDER",
-        (Copy.own_results, FIRST, "return []"), seed=5),
+        (Copy.own_results, FIRST, "return []"), seed=17),
     Mutant("any copy may go on", "DICT-ORDER",
         (Epochs.claim, "newest.ring <= held.ring and", "(held != NO_EPOCH or newest == NO_EPOCH) and"), seed=1),
     Mutant("members out of sight count as ended", "DICT-KEPT",
-        (Epochs.keep_only, "record.absent |=", "_ ="), seed=8),
+        (Epochs.keep_only, "record.absent |=", "_ ="), seed=29),
     Mutant("a state that is loaded lacks an entry", "DICT-EQUAL",
-        (Entries.load, "msgpack.Unpacker(BytesIO(state))", "list(msgpack.Unpacker(BytesIO(state)))[1:]"), seed=3),
+        (Entries.load, "msgpack.Unpacker(BytesIO(state))", "list(msgpack.Unpacker(BytesIO(state)))[1:]"), seed=9),
+    Mutant("a member hands over to one that is closing, too", "DICT-HANDOVER",
+        (Handover.result, "if not staying:",
+            "if not staying or any(peer.status and peer.status.seen is None for peer in link.peers.others()):"),
+        seed=2),
+    Mutant("a write that raises is not compared", "DICT-DIVERGED",
+        (Applier._execute, "if raised or (", "if ("), seed=2),
+    Mutant("a write that was given up is sent again", "DICT-ONCE",
+        (Outbox.due, " if not call.given_up]", "]"), seed=3),
+    Mutant("a returning copy claims without a proof", "DICT-ORDER",
+        (Recovery._has_last_write, FIRST, "return self._copy.interrupted"), seed=2),
+    Mutant("a returning copy counts for nothing", "DICT-PLANNED",
+        (Recovery.claim, "or not self._copy.generation", "or not self._copy.generation or self._copy.interrupted"),
+        seed=2),
 )  # fmt: skip
 
 

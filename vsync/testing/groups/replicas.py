@@ -18,8 +18,7 @@ from unittest.mock import patch
 
 from vsync.client.membership import Membership
 from vsync.errors import NotConnected, ResultLost, StateLost
-from vsync.replication import member as protocol
-from vsync.replication import outbox, transfer
+from vsync.replication import outbox, recovery, transfer
 from vsync.replication.copy import Machine
 from vsync.replication.entries import MISSING, Entries, change, change_if
 from vsync.replication.member import Member
@@ -82,8 +81,9 @@ class ReplicaPlugin(SessionsPlugin):
         for module, name, values in (
             (transfer, "PIECE_BYTES", (30, 128_000)), (transfer, "UNDER_WAY", (1, 4)),
             (outbox, "BATCH_CALLS", (1, 1000)), (outbox, "UNDER_WAY", (1, 4)),
-            (protocol, "YIELD_S", (0, token / 2)), (protocol, "CLAIM_AGAIN_S", (token / 10, token)),
-            (protocol, "STALLED_S", (token / 10, token)), (clients, "RECORDS_AT_ONCE", (1, 100)),
+            (recovery, "YIELD_S", (0, token / 2)), (recovery, "CLAIM_AGAIN_S", (token / 10, token)),
+            (transfer, "STALLED_S", (token / 10, token)), (clients, "RECORDS_AT_ONCE", (1, 100)),
+            (recovery, "ABSENT_S", (0, token)), (recovery, "RETURNING_S", (0, token)),
         ):  # fmt: skip
             self._patches.enter_context(patch.object(module, name, rng.choice(values)))
         cluster.scheduler.sometime(rng, self._interval, self._act)
