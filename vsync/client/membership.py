@@ -21,6 +21,7 @@ class Membership(Inbox):
 
     me: Process  #: this member, as it stands in ``View.members`` and ``Message.sender``
     confirms = False  #: a replica tells of each write itself, so the end of the session need not
+    reconnects = False  #: a replica that outlives its daemon, and joins again with the copy that it has
 
     def __init__(self, channel: Channel, name: str, left: Callable[[Membership], None]) -> None:
         """For the session, which joins it and is told when it was ``left``."""
