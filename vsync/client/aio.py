@@ -10,23 +10,28 @@ import asyncio
 import contextlib
 import os
 from collections.abc import Callable, Mapping
-from typing import Any, Protocol, Self, cast
+from typing import Any, Protocol, Self, cast, runtime_checkable
 
 from vsync.client.events import Message, View
 from vsync.client.inbox import Ended, Inbox
 from vsync.client.membership import Membership, Order, checked_message, translated
-from vsync.client.session_groups import FINISH_S, SessionGroups, explained
+from vsync.client.redial import Redial
+from vsync.client.session_groups import FINISH_S, SessionGroups, explained, join_timed_out
 from vsync.client.watch import Watching
 from vsync.errors import Backpressure, NotConnected, VsyncError
-from vsync.helpers.timeouts import seconds_to_wait
+from vsync.helpers.timeouts import countdown, seconds_to_wait
 from vsync.ipc.aio import LoopChannel, connect
 from vsync.ipc.channel import Channel
 from vsync.ipc.reply import Reply, Signal
+from vsync.ipc.socket_channel import url_of
 
-__all__ = ["AsyncClient", "AsyncGroup", "AsyncGroupWatch", "until"]
+__all__ = ["AsyncClient", "AsyncGroup", "AsyncGroupWatch", "Embedded", "until"]
 
 
-class _Embedded(Protocol):
+@runtime_checkable
+class Embedded(Protocol):
+    """A ``Node``."""
+
     async def async_channel(self, name: str = ...) -> LoopChannel: ...
 
 
@@ -81,8 +86,6 @@ class _AsyncInbox(Inbox):
 
 class AsyncGroup(_AsyncInbox, Membership):
     """As ``Group``: ``async for event in group``, and ``async with`` leaves it."""
-
-    gone: Reply | None = None  #: if its join was cancelled: comes when it has left again
 
     async def send(
         self, data: bytes, *, order: Order = "agreed", wait: bool = False, timeout: float | None = None
@@ -161,12 +164,26 @@ class AsyncGroupWatch(_AsyncInbox, Watching):
         self.close()
 
 
-def _undo_join(groups: SessionGroups, group: AsyncGroup, error: Exception | None, gone: Reply) -> None:
-    if error is None:
-        group.start_leaving().then(lambda: gone.settle(None, None))
-    else:
-        groups.forget(group)
-        gone.settle(None, None)
+class _LoopRedial(Redial):
+    _task: asyncio.Task[None] | None = None
+
+    def close_if_unused(self) -> None:
+        super().close_if_unused()
+        is_needed = self.changed.listeners and not self.closed
+        if self._task is not None and not is_needed:
+            self._task.cancel()
+
+    def _start(self) -> None:
+        if self._task is None or self._task.done():
+            self._task = asyncio.create_task(self._dial(), name="vsync-redial")
+
+    async def _dial(self) -> None:
+        for pause in self._pauses():
+            await asyncio.sleep(pause)
+            try:
+                self._connected(await connect(self._url, self._name))
+            except (VsyncError, OSError) as error:
+                self.failure = str(error)
 
 
 class AsyncClient:
@@ -175,8 +192,9 @@ class AsyncClient:
     ``node``: the URL of a daemon as for ``vsync.connect``, or an embedded ``Node``. ``name``: what operators see.
     """
 
-    def __init__(self, node: str | os.PathLike[str] | _Embedded | None = None, name: str | None = None) -> None:
+    def __init__(self, node: str | os.PathLike[str] | Embedded | None = None, name: str | None = None) -> None:
         self._node, self._name = node, name
+        self.redial: Redial | None = None  # for replicas, which outlive the session
         self._session: tuple[LoopChannel, SessionGroups] | None = None
 
     async def open(self) -> Self:
@@ -185,18 +203,25 @@ class AsyncClient:
             raise VsyncError("an AsyncClient can be opened once; make another one")
         if self._node is None or isinstance(self._node, str | os.PathLike):
             channel: LoopChannel = await connect(self._node, self._name)
+            self.redial = _LoopRedial(url_of(self._node), self._name, channel)
         else:
             channel = await self._node.async_channel(self._name or "embedded")
         self._session = channel, SessionGroups(channel)
         return self
 
     async def join(
-        self, group: str, data: bytes | str | None = None, *, permissions: int | None = None
+        self,
+        group: str,
+        data: bytes | str | None = None,
+        *,
+        permissions: int | None = None,
+        timeout: float | None = None,
     ) -> AsyncGroup:
         """As ``Client.join``. If it is cancelled, the program leaves the group again."""
         channel, groups = self._opened()
-        if isinstance(former := groups.groups.get(group), AsyncGroup) and former.gone is not None:
-            await until(former.gone.done, None, former.gone)
+        rest, gone = countdown(timeout), groups.pending_leave(group)
+        if gone is not None and not await until(gone.done, rest(), gone):
+            raise join_timed_out(group, timeout)
         joined = groups.new_group(AsyncGroup, group)
         try:
             verb, args = groups.join(joined, data, permissions)
@@ -205,10 +230,10 @@ class AsyncClient:
             groups.forget(joined)
             raise
         try:
-            await until(reply.done, None, reply)
+            if not await until(reply.done, rest(), reply):
+                raise join_timed_out(group, timeout)
         except BaseException:
-            gone = joined.gone = Reply()
-            reply.then(lambda: _undo_join(groups, joined, reply.error, gone))
+            groups.undo_join(joined, reply)
             raise
         if reply.error is not None:
             groups.forget(joined)
@@ -244,6 +269,8 @@ class AsyncClient:
                 buffer.finish(0)
         finally:
             channel.close()
+            if self.redial is not None:
+                self.redial.close()
 
     def _opened(self) -> tuple[LoopChannel, SessionGroups]:
         if self._session is None:

@@ -12,17 +12,21 @@ import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from queue import SimpleQueue
-from typing import Any, Literal, Self
+from typing import Any, Literal, Protocol, Self, runtime_checkable
 
 from vsync.client.events import ClusterView
 from vsync.client.group import Group
 from vsync.client.list_changes import change_list
-from vsync.client.session_groups import FINISH_S, SessionGroups, explained
+from vsync.client.redial import Redial, ThreadRedial
+from vsync.client.session_groups import FINISH_S, SessionGroups, explained, join_timed_out
 from vsync.client.watch import GroupWatch
 from vsync.errors import ForkedProcess, NotConnected, RequestFailed, VsyncError
 from vsync.helpers.forked import close_in_child
+from vsync.helpers.timeouts import countdown
 from vsync.ipc.channel import Channel
+from vsync.ipc.reply import Reply
 from vsync.ipc.socket_channel import connect as connect_channel
+from vsync.ipc.socket_channel import url_of
 
 __all__ = ["Client", "connect"]
 
@@ -31,12 +35,22 @@ _CALL_S = 30.0  # only a stopped daemon takes this long
 _Nodes = Iterable[str | int]
 
 
-def connect(url: str | os.PathLike[str] | None = None, name: str | None = None) -> Client:
+@runtime_checkable
+class _Embedded(Protocol):
+    def channel(self, name: str = ...) -> Channel: ...
+
+
+def connect(url: str | os.PathLike[str] | _Embedded | None = None, name: str | None = None) -> Client:
     """Open a session with the daemon at ``url`` (default: $VSYNC_URL, else unix:///run/vsync/vsyncd.sock).
 
     ``name`` is what operators see of this program. Raises ``NotConnected``, which names the URL and the remedy.
+    An embedded ``Node`` can stand in place of the URL.
     """
-    return Client(connect_channel(url, name))
+    if isinstance(url, _Embedded):
+        return Client(url.channel(name or "embedded"))
+    client = Client(connect_channel(url, name))
+    client.redial = ThreadRedial(url_of(url), name, client.channel)
+    return client
 
 
 def _view_args(nodes: _Nodes, off: _Nodes, after: int | None, timeout: float) -> dict[str, Any]:
@@ -53,6 +67,8 @@ class Client:
     def __init__(self, channel: Channel, *, owned: bool = False) -> None:
         """``owned``: the session belongs to the one group that is joined or watched with it, and ends with it."""
         self.channel = channel
+        self.redial: Redial | None = None  # for replicas, which outlive the session
+        self._owned = owned
         self._lock = threading.RLock()  # a signal handler may close the session
         self._watching = False
         self._last_view: ClusterView | None = None
@@ -239,7 +255,14 @@ class Client:
             self.channel.call("node", "watch", {}, _CALL_S)
         return self._iterate(queue)
 
-    def join(self, group: str, data: bytes | str | None = None, *, permissions: int | None = None) -> Group:
+    def join(
+        self,
+        group: str,
+        data: bytes | str | None = None,
+        *,
+        permissions: int | None = None,
+        timeout: float | None = None,
+    ) -> Group:
         """Join a named group (1..128 bytes). The first event of its stream is the view that contains this program.
 
         All members and watchers see ``data``, up to 1024 bytes, as ``Process.data``. Text becomes UTF-8.
@@ -249,12 +272,27 @@ class Client:
 
         Raises ``NotConnected``, and ``RequestFailed`` with code ``exists`` if this session is a member already:
         open another session for a second membership. Other codes are ``denied`` and ``too_many``.
+        Raises ``TimeoutError`` after ``timeout`` seconds. A join that times out or is interrupted is undone.
         """
-        joined = self._groups.new_group(Group, group)
+        groups, channel = self._groups, self.channel
+        joined, reply = groups.new_group(Group, group), Reply()
+        request, is_sent = None, False
         try:
-            self._call_group(*self._groups.join(joined, data, permissions))
+            rest, gone = countdown(timeout), groups.pending_leave(group)
+            if gone is not None and not self._forked and not channel.wait_for(gone, rest()):
+                raise join_timed_out(group, timeout)
+            request = groups.join(joined, data, permissions)
+            channel.request("group", *request, reply.settle)
+            is_sent = True
+            if not channel.wait_for(reply, rest()):
+                raise join_timed_out(group, timeout)
+            if reply.error is not None:
+                raise explained(reply.error, request[0])
         except BaseException:
-            self._groups.forget(joined)
+            if request is None or reply.error is not None or self._owned:
+                groups.forget(joined)
+            else:
+                groups.undo_join(joined, reply, None if is_sent else request)
             raise
         return joined
 
@@ -272,7 +310,7 @@ class Client:
         return watch
 
     def close(self) -> None:
-        """End the session: groups are left, iterators raise ``NotConnected``. Idempotent.
+        """End the session: groups are left, replicas end, iterators raise ``NotConnected``. Idempotent.
 
         Messages that were sent go to the node first. If that fails, and no call has raised it yet, the session ends
         and this one raises ``NotConnected``.
@@ -281,6 +319,8 @@ class Client:
             self.finish_sending()
         finally:
             self.channel.close()
+            if self.redial is not None:
+                self.redial.close()
 
     def finish_sending(self) -> bool:
         """Wait until the node has what was sent, and raise as ``close``. Return whether anything was sent."""

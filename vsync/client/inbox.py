@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from queue import Empty, SimpleQueue
 from typing import Any
 
@@ -13,7 +13,9 @@ from vsync.errors import NotConnected, NotMember, RequestFailed, VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.reply import Signal
 
-__all__ = ["Ended", "Inbox"]
+__all__ = ["Ended", "Inbox", "Queued"]
+
+Queued = ViewChange | Message | Claim | Iterator[Message] | VsyncError | None
 
 
 class Ended(NotMember):
@@ -27,9 +29,9 @@ class Inbox:
         self.name = name
         self.view: View | None = None  #: the last one that was read
         self.arrived = Signal()
-        self._events: SimpleQueue[ViewChange | Message | Claim | Iterator[Message] | VsyncError | None] = (
-            SimpleQueue()
-        )
+        #: For replicas: replaces each event before it is queued, or drops it by returning ``None``.
+        self.admit: Callable[[Queued], Queued] | None = None
+        self._events: SimpleQueue[Queued] = SimpleQueue()
         self._batch: Iterator[Message] = iter(())  #: messages that came together and have not been read yet
         self._last: ViewChange | None = None
         self._over: VsyncError | None = None
@@ -60,8 +62,7 @@ class Inbox:
             self._put(None)
 
     def take(self, timeout: float | None) -> View | Message | Claim | None:
-        """Return the next event; ``None`` after ``timeout`` seconds or ``wake``. Raises what has ended the stream.
-        """
+        """Return the next event; ``None`` after ``timeout`` seconds or ``wake``. Raises the stream's end."""
         for message in self._batch:
             return message
         if self._over is not None:
@@ -96,7 +97,9 @@ class Inbox:
     def _timed_out(self, timeout: float | None) -> TimeoutError:
         return TimeoutError(f"no event has come in the group {self.name!r} within {timeout} s")
 
-    def _put(self, event: ViewChange | Message | Claim | Iterator[Message] | VsyncError | None) -> None:
+    def _put(self, event: Queued) -> None:
+        if event is not None and self.admit is not None and (event := self.admit(event)) is None:
+            return
         self._events.put(event)
         if self.arrived.listeners:
             self.arrived.notify()

@@ -10,6 +10,7 @@ from vsync.client.inbox import Ended, Inbox
 from vsync.client.send_buffer import KINDS, SendBuffer, Way
 from vsync.errors import NotConnected, NotMember, RequestFailed, VsyncError
 from vsync.ipc.channel import Channel, OnReply
+from vsync.ipc.reply import Reply
 
 __all__ = ["Membership", "Order", "checked_message", "translated"]
 
@@ -19,6 +20,7 @@ Order = Literal["agreed", "safe"]
 class Membership(Inbox):
     """What has come in a group, and what is on its way there."""
 
+    gone: Reply | None = None  #: if its join was interrupted: comes when it has left again
     me: Process  #: this member, as it stands in ``View.members`` and ``Message.sender``
     confirms = False  #: a replica tells of each write itself, so the end of the session need not
     reconnects = False  #: a replica that outlives its daemon, and joins again with the copy that it has
@@ -31,6 +33,14 @@ class Membership(Inbox):
         self._left = left
         self._is_left = False  #: the session may have joined the same name again
         self._data: dict[tuple[int, int], bytes] = {}  #: of the members by node and session; only views bring it
+
+    def has_lost_session(self) -> bool:
+        """For replicas: true once the session has ended, even if events are still unread."""
+        return self._channel.end_reason is not None
+
+    def members_with_data(self) -> int:
+        """For replicas: count the members that have joined with data, as of the last view that has arrived."""
+        return len(self._data)
 
     def on_push(self, kind: str, data: Mapping[str, Any]) -> None:
         """For the session: an event of this group."""

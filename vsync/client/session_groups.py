@@ -12,11 +12,13 @@ from vsync.client.inbox import Inbox
 from vsync.client.membership import Membership
 from vsync.client.send_buffer import SendBuffer
 from vsync.client.watch import Watching
-from vsync.errors import ForkedProcess, NotConnected, RequestFailed
+from vsync.errors import ForkedProcess, NotConnected, RequestFailed, VsyncError
 from vsync.helpers.forked import close_in_child
+from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.channel import Channel
+from vsync.ipc.reply import Reply
 
-__all__ = ["FINISH_S", "Request", "SessionGroups", "explained"]
+__all__ = ["FINISH_S", "Request", "SessionGroups", "explained", "join_timed_out"]
 
 FINISH_S = 10.0  #: how long the end of a session waits for the node to take what was sent
 
@@ -31,7 +33,7 @@ class SessionGroups:
     def __init__(self, channel: Channel, ended: Callable[[], None] = lambda: None) -> None:
         self.groups: dict[str, Membership] = {}
         self._watches: dict[int, Watching] = {}
-        self._channel = channel
+        self.channel = channel
         self._ended = ended
         self._over: str | None = None  #: why the session has ended
         self._numbers = itertools.count(1)
@@ -45,7 +47,7 @@ class SessionGroups:
 
     def new_group(self, kind: type[M], name: str) -> M:
         """Return a group that is not joined yet."""
-        return kind(self._channel, name, self.forget)
+        return kind(self.channel, name, self.forget)
 
     def join(self, group: Membership, data: bytes | str | None, permissions: int | None) -> Request:
         """Expect the events of a group, and return the request that joins it. ``forget`` it if anything fails."""
@@ -57,6 +59,39 @@ class SessionGroups:
         if permissions is not None:  # verbs of their own, as an older daemon would pass over the argument
             return "join_owned", {**args, "permissions": permissions}
         return "join" if data is None else "join_with", args
+
+    def undo_join(self, group: Membership, reply: Reply, unsure: Request | None = None) -> None:
+        """Leave a group as soon as the ``reply`` to its join has come, because nobody waits for it any more.
+
+        ``unsure`` is that request if it may not have been sent. It is repeated, so that one reply is sure to come.
+        """
+        gone = group.gone = Reply()
+        turns = itertools.count()  # ``then`` may call twice
+
+        def left(*_: object) -> None:
+            self.forget(group)
+            gone.settle(None, None)
+
+        def leave() -> None:
+            if next(turns) == 0:
+                self.channel.request("group", "leave", {"group": group.name}, left)
+
+        def repeated(result: object, error: Exception | None) -> None:
+            if getattr(error, "code", "") != "exists":
+                reply.settle(result, error)
+
+        try:
+            if unsure is not None:
+                self.channel.request("group", *unsure, repeated)
+        except (VsyncError, TypeError, ValueError, OverflowError):  # the first attempt has failed in the same way
+            left()
+        else:
+            reply.then(leave)
+
+    def pending_leave(self, name: str) -> Reply | None:
+        """Return what a join of this group must wait for, because an earlier one is being undone."""
+        former = self.groups.get(name)
+        return former.gone if former is not None else None
 
     def forget(self, group: Membership) -> None:
         """A group was left, or could not be joined."""
@@ -73,7 +108,7 @@ class SessionGroups:
     def _unwatch(self, name: str, number: int) -> None:
         if self._watches.pop(number, None):
             with contextlib.suppress(NotConnected):
-                self._channel.post("group", "unwatch", {"group": name, "watch": number})
+                self.channel.post("group", "unwatch", {"group": name, "watch": number})
         self._ended()
 
     def _on_push(self, kind: str, data: Mapping[str, Any]) -> None:
@@ -101,6 +136,12 @@ def explained(error: Exception, verb: str) -> Exception:
         what = "no permissions of groups" if verb == "join_owned" else "neither watchers nor data"
         return RequestFailed(error.code, f"this vsyncd knows {what}: upgrade it")
     return error
+
+
+def join_timed_out(group: str, timeout: float | None) -> TimeoutError:
+    """Return the error of a join that has had no answer in time."""
+    seconds = seconds_to_wait(timeout)
+    return TimeoutError(f"could not join {group!r} within {seconds:g} s: the node is stopped, busy or has no view")
 
 
 def _bytes(data: bytes | str) -> bytes:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import threading
+import time
+from collections.abc import Callable
 from datetime import timedelta
 from typing import SupportsFloat
 
-__all__ = ["MAX_SECONDS", "seconds_to_wait"]
+__all__ = ["MAX_SECONDS", "countdown", "seconds_to_wait"]
 
 MAX_SECONDS = int(threading.TIMEOUT_MAX)  #: 292 years; Python cannot wait for a longer time
 
@@ -26,3 +28,9 @@ def seconds_to_wait(timeout: SupportsFloat | timedelta | None) -> float | None:
     if seconds != seconds:
         raise ValueError("timeout is None, 0 or a number of seconds, not nan")
     return None if seconds > MAX_SECONDS else max(seconds, 0)
+
+
+def countdown(timeout: SupportsFloat | timedelta | None) -> Callable[[], float | None]:
+    """Return a function that tells how much of a time-out is left, for a call that waits several times."""
+    seconds, began = seconds_to_wait(timeout), time.monotonic()
+    return lambda: None if seconds is None else max(began + seconds - time.monotonic(), 0)

@@ -28,8 +28,9 @@ from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.reply import Reply, wait_until
 from vsync.service import SharedMemory
 
-__all__ = ["Channel", "OnReply", "ThreadChannel", "report"]
+__all__ = ["CLOSED_BY_PROGRAM", "Channel", "OnReply", "ThreadChannel", "report"]
 
+CLOSED_BY_PROGRAM = "the session was closed by this program"  #: the reason for the end after ``close``
 OnReply = Callable[[Any, Exception | None], None]  #: with the result, or with the error
 
 
@@ -60,6 +61,11 @@ class Channel(ABC):
         self._forked = False
         close_in_child(self._drop_in_child)
 
+    @property
+    def end_reason(self) -> str | None:
+        """Why the session has ended; ``None`` while it lasts."""
+        return self._closed
+
     def call(self, service: str, verb: str, args: Mapping[str, Any], timeout: float | None = None) -> Any:
         """Send a request and wait for the reply.
 
@@ -67,6 +73,10 @@ class Channel(ABC):
         after ``timeout`` seconds. The request then goes on, and its reply is dropped.
         """
         raise RuntimeError("an event loop must not wait; use start()")
+
+    def wait_for(self, reply: Reply, timeout: float | None) -> bool:
+        """Wait for a reply as ``call`` does. Return ``False`` after ``timeout`` seconds."""
+        return wait_until(reply.done, timeout, reply)
 
     def start(self, service: str, verb: str, args: Mapping[str, Any]) -> Future[Any]:
         """Send a request without waiting. The future raises what ``call`` would."""
@@ -139,7 +149,7 @@ class Channel(ABC):
     def close(self) -> None:
         """End the session. Idempotent; close handlers run first, then pending calls fail."""
         if not self._forked:
-            self._end("the session was closed by this program")
+            self._end(CLOSED_BY_PROGRAM)
 
     @abstractmethod
     def _transmit(self, rid: int, service: str, verb: str, args: Mapping[str, Any]) -> None:
@@ -210,15 +220,18 @@ class ThreadChannel(Channel):
             timeout = seconds_to_wait(timeout)
         reply = Reply()
         self.request(service, verb, args, reply.settle)
-        if threading.get_ident() == self._reader.ident:
-            self._read_until(reply.done, timeout)
-        else:
-            wait_until(reply.done, timeout, reply)
-        if not reply.settled:
+        if not self.wait_for(reply, timeout):
             raise TimeoutError(f"the node has not answered within {timeout:g} s")
         if reply.error is not None:
             raise reply.error
         return reply.result
+
+    def wait_for(self, reply: Reply, timeout: float | None) -> bool:
+        if threading.get_ident() == self._reader.ident:
+            self._read_until(reply.done, timeout)
+        else:
+            wait_until(reply.done, timeout, reply)
+        return reply.settled
 
     @abstractmethod
     def _read(self, timeout: float | None) -> None:

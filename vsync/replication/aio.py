@@ -4,53 +4,87 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from collections.abc import Callable, Iterable
-from functools import partial
 from typing import Any, Self
 
-from vsync.client.aio import AsyncClient, AsyncGroup, until
-from vsync.client.inbox import Ended
+from vsync.client.aio import AsyncClient, AsyncGroup, Embedded, until
 from vsync.client.session_groups import FINISH_S
-from vsync.errors import NotMember, VsyncError
+from vsync.errors import Diverged, NotMember, VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
-from vsync.replication.calls import Calls, plain
+from vsync.replication.calls import Calls, check_version, plain
 from vsync.replication.copy import Machine
+from vsync.replication.outbox import Call
 from vsync.types import REPLICA_DATA
 
 __all__ = ["AsyncReplica"]
 
-EVENTS_AT_ONCE = 64  #: then other tasks have their turn
+TURN_S = 0.005  #: after handling events for so long, the replica lets other tasks run
+
+
+class _Answer(asyncio.Future[Any]):
+    """The result of a call."""
+
+    call: Call
+
+    def cancel(self, msg: Any = None) -> bool:
+        """Withdraw the call now. The replica's task could send it before a callback of this future runs."""
+        self.call.given_up = True
+        return super().cancel(msg)
+
+    def settle(self, result: Any, error: Exception | None) -> None:
+        if isinstance(error, StopIteration):  # a future cannot carry it
+            cause, error = error, RuntimeError("apply raised StopIteration")
+            error.__cause__ = cause
+        if not self.done():
+            self.set_result(result) if error is None else self.set_exception(error)
 
 
 class AsyncReplica:
     """As ``Replica``, in ``async with``. A task calls the three functions, which are no coroutines.
 
-    A write that is cancelled may still be done, once.
+    ``client`` is an ``AsyncClient`` or an embedded ``Node``. A cancelled write is withdrawn; if it has left this
+    program already, it may still be done, once. ``StopIteration`` in ``apply`` becomes ``RuntimeError``.
     """
 
     def __init__(
         self,
-        client: AsyncClient,
+        client: AsyncClient | Embedded,
         name: str,
         *,
         apply: Callable[[bytes], Any],
         save: Callable[[], bytes | Iterable[bytes]],
         load: Callable[[bytes], object],
         permissions: int | None = None,
+        reconnect: bool = True,
+        version: int = 0,
     ) -> None:
         plain(apply=apply, save=save, load=load)
+        check_version(version)
         self.name = name
-        self._join = partial(client.join, name, REPLICA_DATA, permissions=permissions)
+        self._client = client
+        self._permissions, self._reconnect, self._version = permissions, reconnect, version
         self._machine = Machine(apply, save, load)
-        self._running: tuple[Calls, asyncio.Task[None]] | None = None
+        self._running: tuple[Calls[AsyncGroup], asyncio.Task[None]] | None = None
 
     async def open(self) -> Self:
         """Join the group, as ``async with`` does. Raises as ``AsyncClient.join``."""
         if self._running is not None:
             raise VsyncError("a replica can be opened once; make another one")
-        group = await self._join()
-        calls = Calls(group, self._machine)
-        self._running = calls, asyncio.create_task(_run(calls, group), name="vsync-replica")
+        async with contextlib.AsyncExitStack() as owned:
+            client, permissions = self._client, self._permissions
+            if isinstance(client, Embedded):
+                client = await owned.enter_async_context(AsyncClient(client))
+            group = await client.join(self.name, REPLICA_DATA, permissions=permissions)
+            calls = Calls(
+                group,
+                self._machine,
+                client.redial,
+                permissions=permissions,
+                reconnect=self._reconnect,
+                version=self._version,
+            )
+            self._running = calls, asyncio.create_task(_run(calls, owned.pop_all()), name="vsync-replica")
         return self
 
     @property
@@ -58,15 +92,28 @@ class AsyncReplica:
         """As ``Replica.generation``."""
         return self._running[0].member.copy.generation if self._running else ""
 
-    async def write(self, data: bytes, timeout: float | None = None) -> Any:
-        """As ``Replica.write``."""
-        return await self._call(Calls.checked(data), timeout)
+    @property
+    def current(self) -> bool:
+        """As ``Replica.current``."""
+        return self._running is not None and self._calls.current
 
-    def submit(self, data: bytes) -> asyncio.Future[Any]:
-        """As ``Replica.submit``."""
-        future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        self._calls.start(Calls.checked(data), partial(_settle, future))
-        return future
+    @property
+    def common_version(self) -> int:
+        """As ``Replica.common_version``."""
+        return self._calls.member.common_version if self._running else 0
+
+    def check(self) -> None:
+        """As ``Replica.check``."""
+        if self._running is not None and self._calls.diverged:
+            raise Diverged(self._calls.diverged)
+
+    async def write(self, data: bytes, timeout: float | None = None, *, version: int = 0) -> Any:
+        """As ``Replica.write``."""
+        return await self._call(Calls.checked(data), timeout, version)
+
+    def submit(self, data: bytes, *, version: int = 0) -> asyncio.Future[Any]:
+        """As ``Replica.submit``. Cancelling the future withdraws the write."""
+        return self._start(Calls.checked(data), version, has_timeout=False)
 
     async def sync(self, timeout: float | None = None) -> None:
         """As ``Replica.sync``."""
@@ -81,42 +128,48 @@ class AsyncReplica:
         finally:
             member.resuming = False
 
-    async def close(self) -> None:
+    async def close(self) -> bool:
         """As ``Replica.close``."""
         if self._running is None:
-            return
+            return True
         calls, task = self._running
         try:
             if calls.error is None and calls.member.outbox.has_writes():
                 await self.sync(FINISH_S)
-            done, answers = calls.handed_over(), -1
-            while answers != (answers := calls.member.answers) and not await until(done, FINISH_S, calls.stepped):
-                pass
+            calls.begin_hand_over()
+            answers = -1
+            while not calls.may_leave() and answers != calls.member.answers:
+                answers = calls.member.answers
+                await until(calls.may_leave, FINISH_S, calls.stepped)
         finally:
-            assert isinstance(calls.group, AsyncGroup)
+            calls.begin_leaving()
             calls.group.start_leaving()
             await asyncio.wait([task], timeout=FINISH_S)
+        return bool(calls.member.handed_over)
 
     @property
-    def _calls(self) -> Calls:
+    def _calls(self) -> Calls[AsyncGroup]:
         if self._running is None:
             raise NotMember(
                 f"the replica of {self.name!r} is not open: use it in `async with`, or await its open()"
             )
         return self._running[0]
 
-    async def _call(self, data: bytes | None, timeout: float | None) -> Any:
-        seconds, future = seconds_to_wait(timeout), asyncio.get_running_loop().create_future()
-        call, limit = self._calls.start(data, partial(_settle, future)), asyncio.timeout(seconds)
+    def _start(self, data: bytes | None, version: int, has_timeout: bool) -> _Answer:
+        future = _Answer(loop=asyncio.get_running_loop())
+        future.call = self._calls.start(data, future.settle, version, has_timeout)
+        return future
+
+    async def _call(self, data: bytes | None, timeout: float | None, version: int = 0) -> Any:
+        seconds, busy = seconds_to_wait(timeout), self._calls.busy_s()
+        future, limit = self._start(data, version, seconds is not None), asyncio.timeout(seconds)
         try:
             async with limit:
                 return await future
         except TimeoutError:
             if limit.expired():
-                raise self._calls.timed_out(seconds) from None
+                raise self._calls.timed_out(seconds or 0, busy) from None
             raise
-        finally:
-            call.given_up = True
 
     async def __aenter__(self) -> Self:
         return await self.open()
@@ -126,21 +179,21 @@ class AsyncReplica:
             await self.close()
 
 
-async def _run(calls: Calls, group: AsyncGroup) -> None:
+async def _run(calls: Calls[AsyncGroup], owned: contextlib.AsyncExitStack) -> None:
+    """Drive the member. ``owned`` closes the session that was opened for this replica, if any."""
     try:
         while True:
-            if all(calls.step(wait=False) for _ in range(EVENTS_AT_ONCE)):
+            turn_ends = time.monotonic() + TURN_S
+            while (had_event := calls.step(wait=False)) and time.monotonic() < turn_ends:
+                pass
+            if had_event:
                 await asyncio.sleep(0)
             else:
-                await until(group.has_events, calls.patience(), group.arrived)
+                await until(calls.inbox.has_events, calls.patience(), calls.inbox.arrived)
     except BaseException as cause:
         calls.end(cause)
-        if not isinstance(cause, Ended):
-            group.start_leaving()
+        calls.group.start_leaving()
         if not isinstance(cause, Exception):
             raise
-
-
-def _settle(future: asyncio.Future[Any], result: Any, error: Exception | None) -> None:
-    if not future.done():
-        future.set_result(result) if error is None else future.set_exception(error)
+    finally:
+        await owned.aclose()

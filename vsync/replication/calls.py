@@ -3,89 +3,108 @@
 from __future__ import annotations
 
 import inspect
+import logging
 import os
 import time
 from collections.abc import Callable
-from typing import Any
+from functools import partial
+from typing import Any, Generic, TypeVar, cast
 
-from vsync.client.inbox import Ended
+from vsync.client.events import Claim, Message, View
+from vsync.client.inbox import Ended, Inbox
 from vsync.client.membership import Membership, checked_message
-from vsync.errors import MessageTooLarge, NotConnected, NotMember, VsyncError
+from vsync.client.redial import Redial
+from vsync.errors import Diverged, ForkedProcess, MessageTooLarge, NotConnected, NotMember, VsyncError
+from vsync.helpers.forked import close_in_child
+from vsync.ipc.channel import CLOSED_BY_PROGRAM
 from vsync.ipc.reply import Signal
+from vsync.replication.backlog import GAP, Backlog
 from vsync.replication.copy import Machine
+from vsync.replication.log import ReplicaLog
 from vsync.replication.member import Member
-from vsync.replication.outbox import MAX_WRITE, Call
+from vsync.replication.outbox import Call
+from vsync.replication.rejoin import POLL_S, Rejoin
+from vsync.types import MAX_MESSAGE
 
-__all__ = ["Calls", "plain"]
+__all__ = ["MAX_WRITE", "Calls", "check_version", "plain"]
+
+MAX_WRITE = MAX_MESSAGE - 128  #: bytes; with the head of its batch it fits into a message
+MAX_VERSION = 2**31 - 1
+SLOW_S = 0.05  #: less time in the program's functions is never named as the cause of a timeout
+
+G = TypeVar("G", bound=Membership)
 
 
-class Calls:
-    """One thread or task calls ``step``. ``start`` is for any thread, and for signal handlers."""
+class Calls(Generic[G]):
+    """One thread or task calls ``step`` and ``end``. The rest is for any thread, and for signal handlers.
 
-    def __init__(self, group: Membership, machine: Machine) -> None:
-        self.group, group.confirms = group, True
-        self.member = Member(group, machine, os.urandom(16))
+    ``redial`` is that of the program's client. An embedded node has none, because it never comes back.
+    """
+
+    def __init__(
+        self,
+        group: G,
+        machine: Machine,
+        redial: Redial | None,
+        *,
+        permissions: int | None,
+        reconnect: bool,
+        version: int,
+    ) -> None:
+        self._redial, self._permissions = redial, permissions
+        self._reconnects = reconnect and redial is not None
+        self._use(group)
+        self.member = Member(group, machine, os.urandom(16), version)
         self.error: Callable[[], Exception] | None = None  #: of all calls, when it has ended
+        self.diverged = ""  #: the message of ``Diverged``, if that has ended it
         self.stepped = Signal()
-        group.send_buffer.changed.listeners.add(lambda: group.wake() if group.send_buffer.failure else None)
+        self._log = ReplicaLog(group.name, self.member)
+        self._rejoin: Rejoin | None = None
+        self._overdue = False  #: the log has said that the daemon stays away
+        self._leaving = self._was_last = False
+        self._busy: tuple[float, float | None] = (0.0, None)  #: seconds of finished steps; start of the current one
+        close_in_child(self._on_fork)
 
-    def start(self, data: bytes | None, done: Callable[[Any, Exception | None], None]) -> Call:
-        """Begin a write, or without ``data`` a look at the state. Raises ``TypeError``, ``MessageTooLarge``."""
-        call = Call(data, done)
+    @property
+    def current(self) -> bool:
+        """As ``Replica.current``. It notices a lost connection and dropped writes even while ``apply`` blocks."""
+        is_cut_off = self.error or self.group.send_buffer.failure or self.backlog.overflowed
+        return self.member.current and not is_cut_off
+
+    # -- calls
+
+    def start(
+        self,
+        data: bytes | None,
+        done: Callable[[Any, Exception | None], None],
+        version: int = 0,
+        has_timeout: bool = False,
+    ) -> Call:
+        """Begin a write, or without ``data`` a look at the state."""
+        if version != 0:
+            check_version(version, self.member.version)
+        call = Call(data, done, version, has_timeout)
         self.member.outbox.waiting.append(call)
         if self.error is not None:
             self.member.outbox.fail_waiting(self.error)
-        self.group.wake()
+        self.inbox.wake()
         return call
 
-    def step(self, wait: bool) -> bool:
-        """Take an event, and let the member act. Return whether an event has come. Raises what ends the member."""
-        member = self.member
-        event = self.group.take(self.patience() if wait else 0)
-        now = time.monotonic()
-        if event is not None:
-            member.handle(event, now)
-        member.act(now)
-        failure = self.group.send_buffer.failure
-        if failure and not isinstance(failure, NotMember) and not self.group.has_events():
-            raise failure
-        if self.stepped.listeners:
-            self.stepped.notify()
-        return event is not None
+    def busy_s(self) -> float:
+        """Return the seconds that the member has worked so far, which includes the program's functions."""
+        finished, since = self._busy
+        return finished if since is None else finished + time.monotonic() - since
 
-    def handed_over(self) -> Callable[[], bool]:
-        """Begin to close. Return what is true when the member may leave."""
-        self.member.closing = True
-        self.group.wake()
-        return lambda: bool(self.error) or self.member.handed_over is not None
-
-    def patience(self) -> float | None:
-        """Return the seconds until ``step`` is due without an event."""
-        return None if self.member.due is None else max(self.member.due - time.monotonic(), 0)
-
-    def end(self, cause: BaseException) -> None:
-        """No call can succeed any more."""
-        name = self.group.name
-
-        def error() -> Exception:
-            if isinstance(cause, Ended):
-                return NotMember(f"the replica of {name!r} is closed")
-            if isinstance(cause, NotConnected):
-                return type(cause)(str(cause))
-            failure = VsyncError(f"the replica of {name!r} has ended: {type(cause).__name__}: {cause}")
-            failure.__cause__ = cause
-            return failure
-
-        self.error = self.error or error
-        self.member.active = False
-        self.member.sending.clear()
-        self.member.outbox.fail(self.error)
-        self.stepped.notify()
-
-    def timed_out(self, seconds: float | None) -> TimeoutError:
-        """Return the error of a call that has had no answer in time."""
-        why = self.member.waits_for()
-        return TimeoutError(
+    def timed_out(self, seconds: float, busy_before: float) -> Exception:
+        """Return the error of a call that has had no answer in time. ``busy_before``: ``busy_s`` at its start."""
+        if (rejoin := self._rejoin) is not None:
+            return rejoin.error()
+        if self.busy_s() - busy_before > max(seconds / 2, SLOW_S):
+            waiting = f", and {size:,} bytes of writes wait for it" if (size := self.backlog.size) else ""
+            why = f"this program's apply, on_change, save or load is slow{waiting}"
+        else:
+            why = self.member.waits_for()
+        return self.member.timed_out(
             f"{self.group.name!r} has not answered within {seconds:g} s: {why}. A write may still be done"
         )
 
@@ -96,6 +115,148 @@ class Calls:
         if len(data) > MAX_WRITE:
             raise MessageTooLarge(f"write of {len(data)} bytes; the limit is {MAX_WRITE}")
         return data
+
+    # -- driving the member
+
+    def step(self, wait: bool) -> bool:
+        """Take an event, and let the member act. Return whether an event has come. Raises what ends the member."""
+        event = self._take(self.patience() if wait else 0)
+        now, finished = time.monotonic(), self._busy[0]
+        self._busy = finished, now
+        if event is GAP:
+            self._log.not_current("this program applies writes too slowly, so it skips them and fetches the state")
+            self.member.skip()
+        elif event is not None:
+            self.member.handle(event, now)
+        if self._rejoin is not None:
+            self._try_to_rejoin(self._rejoin, now)
+        try:
+            self.member.act(now)
+        except NotConnected:
+            if not self.group.has_lost_session():  # otherwise the stream raises it, after its remaining events
+                raise
+        self._busy = finished + time.monotonic() - now, None
+        self._log.update(now)
+        if self.stepped.listeners:
+            self.stepped.notify()
+        return event is not None
+
+    def patience(self) -> float | None:
+        """Return the seconds until ``step`` is due without an event."""
+        if self._rejoin is not None:
+            return POLL_S
+        due, log_due = self.member.due, self._log.due
+        if log_due is not None:
+            due = log_due if due is None else min(due, log_due)
+        return None if due is None else max(due - time.monotonic(), 0)
+
+    def _take(self, timeout: float | None) -> View | Message | Claim | None:
+        failure = self.group.send_buffer.failure
+        if failure and not isinstance(failure, NotMember) and not self.group.has_lost_session():
+            if (event := self.inbox.take(0)) is None:  # the node has refused a message
+                raise failure
+            return event
+        try:
+            return self.inbox.take(timeout)
+        except NotConnected as error:
+            is_final = isinstance(error, ForkedProcess) or str(error) == CLOSED_BY_PROGRAM or self._leaving
+            if is_final or not self._reconnects:
+                raise
+            self._detach(error)
+            return None
+
+    def _detach(self, cause: NotConnected) -> None:
+        assert self._redial is not None
+        self.member.detach()
+        self._rejoin, self._overdue = Rejoin(self._redial, self.group, self._permissions, time.monotonic()), False
+        self.inbox = self._rejoin.inbox
+        self._log.not_current(f"{cause}; reconnecting")
+
+    def _try_to_rejoin(self, rejoin: Rejoin, now: float) -> None:
+        if (group := rejoin.poll()) is not None:
+            self._use(cast(G, group))
+            self.member.attach(group)
+            self._rejoin = None
+            rejoin.close()
+        elif rejoin.is_overdue(now):
+            if not self._overdue:
+                self._overdue = True
+                self._log.still_disconnected(rejoin.cause())
+            self.member.outbox.fail_without_timeout(rejoin.error)
+        if self._leaving:  # read last: the program may have left the former membership just now
+            raise Ended
+
+    def _use(self, group: G) -> None:
+        self.backlog = Backlog(group.members_with_data)
+        group.confirms, group.reconnects, group.admit = True, self._reconnects, self.backlog.admit
+        group.send_buffer.changed.listeners.add(lambda: group.wake() if group.send_buffer.failure else None)
+        self.group = group
+        self.inbox: Inbox = group  #: where ``step`` waits
+
+    # -- ending
+
+    def begin_hand_over(self) -> None:
+        """Ask the other members to confirm that they have the state."""
+        self.member.closing = True
+        self.inbox.wake()
+
+    def may_leave(self) -> bool:
+        """True when the hand-over has ended, with or without success."""
+        return self.error is not None or self.member.handed_over is not None
+
+    def begin_leaving(self) -> None:
+        """Stop reconnecting. The caller then leaves ``group``."""
+        self._was_last = self.member.handed_over is False and self.member.current
+        self._leaving = True
+        self.inbox.wake()
+
+    def end(self, cause: BaseException) -> None:
+        """No call can succeed any more. The caller then leaves ``group``."""
+        name = self.group.name
+        is_closed = self._leaving and isinstance(cause, Ended | NotConnected)
+
+        def error() -> Exception:
+            if is_closed:
+                return NotMember(f"the replica of {name!r} is closed")
+            if isinstance(cause, NotConnected | Diverged):
+                return type(cause)(str(cause))
+            failure = VsyncError(f"the replica of {name!r} has ended: {type(cause).__name__}: {cause}")
+            failure.__cause__ = cause
+            return failure
+
+        if isinstance(cause, Diverged):
+            self.diverged = str(cause)
+        if is_closed:
+            self._log.closed(self._was_last)
+        else:
+            self._log.ended(logging.INFO if self._is_intended(cause) else logging.ERROR, cause)
+        self.error = self.error or error
+        self.member.active = False
+        self.member.sending.clear()
+        self.member.outbox.fail(self.error)
+        self.stepped.notify()
+        if self._rejoin is not None:
+            self._rejoin.close()
+
+    def _is_intended(self, cause: BaseException) -> bool:
+        """True if the program has ended its client, its embedded node or its event loop, or has forked."""
+        if isinstance(cause, NotConnected):
+            return self._redial is None or str(cause) == CLOSED_BY_PROGRAM or isinstance(cause, ForkedProcess)
+        return not isinstance(cause, Exception | SystemExit)
+
+    def _on_fork(self) -> None:
+        self.member.outbox.waiting.clear()
+        self.error = partial(
+            ForkedProcess, f"the replica of {self.group.name!r} belongs to the parent; make another"
+        )
+
+
+def check_version(version: int, highest: int = MAX_VERSION) -> None:
+    """Raise ``TypeError`` or ``ValueError`` for what cannot be the version of a program or of a write."""
+    if not isinstance(version, int) or isinstance(version, bool):
+        raise TypeError(f"version is an integer, not {version!r}")
+    if not 0 <= version <= highest:
+        raise ValueError(f"version must be from 0 to {highest} for this replica, not {version}")
 
 
 def plain(**functions: object) -> None:

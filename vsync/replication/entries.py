@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Iterator
+import hashlib
+from collections.abc import Callable, Iterator, KeysView
 from io import BytesIO
 from typing import Any
 
@@ -11,7 +12,7 @@ import msgpack
 
 from vsync.ipc.channel import report
 
-__all__ = ["MISSING", "Entries", "Key", "OnChange", "change", "change_if"]
+__all__ = ["DIGEST_VERSION", "MISSING", "Entries", "Key", "OnChange", "change", "change_if"]
 
 
 class _Missing(enum.Enum):
@@ -26,6 +27,8 @@ class _Missing(enum.Enum):
 
 
 MISSING = _Missing.MISSING  #: in place of a value: the key is absent
+
+DIGEST_VERSION = 1  #: the version of a dictionary's replica that knows ``Entries.change_if_unchanged``
 
 Key = str | bytes | int
 _KEYS = (str, bytes, int)
@@ -53,13 +56,35 @@ class Entries:
         """Return all keys and values."""
         return {key: _unpack(packed) for key, packed in self._packed.copy().items()}
 
-    def apply(self, write: bytes) -> bool:
-        """Do a ``change`` or a ``change_if``. Return whether the key was there, or whether its value was expected.
+    def keys(self) -> KeysView[Key]:
+        """Return all keys."""
+        return self._packed.copy().keys()
+
+    def __contains__(self, key: Key) -> bool:
+        return _checked(key) in self._packed
+
+    def __len__(self) -> int:
+        return len(self._packed)
+
+    def change_if_unchanged(self, key: Key, expected: Any, value: Any) -> bytes | None:
+        """As ``change_if``, for two values that do not fit into one write: it has a digest of this copy's value.
+
+        Return ``None`` if that value is not the expected one. The write is a list of one item, so a member without
+        ``DIGEST_VERSION`` cannot mistake it for another kind.
         """
-        key, new, *expected = msgpack.unpackb(write)
+        old = self._packed.get(_checked(key))
+        return _pack_plain([(key, _pack(value), _digest(old))]) if _equal(old, _pack(expected)) else None
+
+    def apply(self, write: bytes) -> bool:
+        """Do a write. Return whether the key was there, or for a conditional one whether its value was expected."""
+        row = msgpack.unpackb(write)
+        has_digest = len(row) == 1
+        key, new, *expected = row[0] if has_digest else row
         old = self._packed.get(key)
-        if expected and old != expected[0] and _unpack(old) != _unpack(expected[0]):
-            return False
+        if expected:
+            is_expected = _digest(old) == expected[0] if has_digest else _equal(old, expected[0])
+            if not is_expected:
+                return False
         if new is None:
             self._packed.pop(key, None)
         else:
@@ -94,6 +119,14 @@ def change(key: Key, value: Any) -> bytes:
 def change_if(key: Key, expected: Any, value: Any) -> bytes:
     """As ``change``, if the key has a value that equals ``expected``."""
     return _pack_plain((_checked(key), _pack(value), _pack(expected)))
+
+
+def _equal(one: bytes | None, other: bytes | None) -> bool:
+    return bool(one == other or _unpack(one) == _unpack(other))
+
+
+def _digest(packed: bytes | None) -> bytes:
+    return hashlib.sha256(packed or b"").digest()
 
 
 def _checked(key: Key) -> Key:

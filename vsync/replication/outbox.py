@@ -16,9 +16,8 @@ from vsync.replication.messages import BYTES_UNDER_WAY, NO_EPOCH, WRITES, Epoch,
 from vsync.replication.versions import Versions
 from vsync.replication.writers import Failed, lost_result
 
-__all__ = ["MAX_WRITE", "Call", "Outbox"]
+__all__ = ["Call", "Outbox"]
 
-MAX_WRITE = 1_000_000  #: bytes; with the head of its batch it fits into a message
 BATCH_BYTES = 32_000
 BATCH_CALLS = 1000
 UNDER_WAY = 4  #: batches

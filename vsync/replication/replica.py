@@ -6,17 +6,15 @@ import contextlib
 import threading
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
-from functools import partial
 from typing import Any, Protocol, Self
 
 from vsync.client.group import Group
-from vsync.client.inbox import Ended
 from vsync.client.session_groups import FINISH_S
-from vsync.errors import ForkedProcess, VsyncError
+from vsync.errors import Diverged, VsyncError
 from vsync.helpers.forked import close_in_child
 from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.reply import Reply, wait_until
-from vsync.replication.calls import Calls, plain
+from vsync.replication.calls import Calls, check_version, plain
 from vsync.replication.copy import Machine
 from vsync.types import REPLICA_DATA
 
@@ -50,7 +48,16 @@ class Replica:
 
     One thread of the replica calls all three. Its methods are for any other thread. Calls wait while this member
     has no state or its node no quorum. They raise ``TimeoutError`` after ``timeout`` seconds, ``StateLost``,
-    ``NotConnected``, and ``NotMember`` after ``close``. A write that raises one of these may still be done, once.
+    ``NotConnected``, and ``NotMember`` after ``close``. A write that raises one of these may still be done, once,
+    if it has left this program; it is never sent afterwards. ``TransferFailed`` means that no member can save the
+    state. ``Diverged`` ends the replica.
+
+    When its daemon goes away, the replica connects again and rejoins with its copy, unless ``reconnect=False``.
+    Meanwhile a call raises ``NotConnected`` after its ``timeout``. Without one it does so when the daemon has been
+    away for 10 seconds, or for the keep time in a planned restart of a local daemon. The replica keeps trying
+    until it or its client is closed.
+
+    ``version`` is the highest version of writes that ``apply`` knows.
     """
 
     def __init__(
@@ -62,12 +69,16 @@ class Replica:
         save: Callable[[], bytes | Iterable[bytes]],
         load: Callable[[bytes], object],
         permissions: int | None = None,
+        reconnect: bool = True,
+        version: int = 0,
     ) -> None:
         """Join the group; raises as ``Client.join``. The state comes later: ``sync`` waits for it."""
         plain(apply=apply, save=save, load=load)
+        check_version(version)
         self.name = name
-        self._group = node.join(name, REPLICA_DATA, permissions=permissions)
-        self._calls = Calls(self._group, Machine(apply, save, load))
+        group = node.join(name, REPLICA_DATA, permissions=permissions)
+        machine, redial = Machine(apply, save, load), getattr(node, "redial", None)
+        self._calls = Calls(group, machine, redial, permissions=permissions, reconnect=reconnect, version=version)
         self._ended = Reply()
         self._thread = threading.Thread(target=self._run, name="vsync-replica", daemon=True)
         self._thread.start()
@@ -80,14 +91,32 @@ class Replica:
         """
         return self._calls.member.copy.generation
 
-    def write(self, data: bytes, timeout: float | None = None) -> Any:
-        """Have ``data`` applied at all members. Return the result of ``apply`` when the write is confirmed."""
-        return self._call(Calls.checked(data), timeout)
+    @property
+    def current(self) -> bool:
+        """True while this copy has the state and follows the writes, as far as it knows. Only ``sync`` is sure."""
+        return self._calls.current
 
-    def submit(self, data: bytes) -> Future[Any]:
+    @property
+    def common_version(self) -> int:
+        """The lowest ``version`` among the members that are present."""
+        return self._calls.member.common_version
+
+    def check(self) -> None:
+        """Raise ``Diverged`` if this copy is known to differ from the others. For reads that do not ``sync``."""
+        if self._calls.diverged:
+            raise Diverged(self._calls.diverged)
+
+    def write(self, data: bytes, timeout: float | None = None, *, version: int = 0) -> Any:
+        """Have ``data`` applied at all members. Return the result of ``apply`` when the write is confirmed.
+
+        Raises ``OutdatedMember``, and writes nothing, while a member with a lower ``version`` is present.
+        """
+        return self._call(Calls.checked(data), timeout, version)
+
+    def submit(self, data: bytes, *, version: int = 0) -> Future[Any]:
         """As ``write``, without waiting. The writes of one thread are applied in their order."""
         future = _Write()
-        self._calls.start(Calls.checked(data), future.settle)
+        self._calls.start(Calls.checked(data), future.settle, version)
         return future
 
     def sync(self, timeout: float | None = None) -> None:
@@ -103,10 +132,12 @@ class Replica:
         finally:
             member.resuming = False
 
-    def close(self) -> None:
+    def close(self) -> bool:
         """Leave the group, after the submitted writes. If these fail, it raises their error then. Idempotent.
 
-        The last member with the state first gives it to one that has joined, unless that one stands still.
+        It first waits until a member that stays has the state, unless that makes no progress for 10 seconds.
+        Return whether the state was handed over: ``False`` if this was the last member, could reach no other, or
+        had ended before. In a callback it cannot wait, and returns ``False``.
         """
         own_thread = threading.get_ident() == self._thread.ident
         try:
@@ -115,24 +146,27 @@ class Replica:
             if not own_thread:
                 self._hand_over()
         finally:
+            self._calls.begin_leaving()
             self._leave()
             if not own_thread:
                 wait_until(self._ended.done, FINISH_S, self._ended)
+        return bool(self._calls.member.handed_over)
 
     def _hand_over(self) -> None:
         calls, answers = self._calls, -1
-        done = calls.handed_over()
-        while answers != (answers := calls.member.answers) and not wait_until(done, FINISH_S, calls.stepped):
-            pass
+        calls.begin_hand_over()
+        while not calls.may_leave() and answers != calls.member.answers:
+            answers = calls.member.answers
+            wait_until(calls.may_leave, FINISH_S, calls.stepped)
 
-    def _call(self, data: bytes | None, timeout: float | None) -> Any:
+    def _call(self, data: bytes | None, timeout: float | None, version: int = 0) -> Any:
         if threading.get_ident() == self._thread.ident:
             raise RuntimeError("the replica's own thread would wait for itself: use submit() in a callback")
-        seconds, reply = seconds_to_wait(timeout), Reply()
-        call = self._calls.start(data, reply.settle)
+        seconds, reply, busy = seconds_to_wait(timeout), Reply(), self._calls.busy_s()
+        call = self._calls.start(data, reply.settle, version, seconds is not None)
         try:
             if not wait_until(reply.done, seconds, reply):
-                raise self._calls.timed_out(seconds)
+                raise self._calls.timed_out(seconds or 0, busy)
         finally:
             call.given_up = True
         if reply.error is not None:
@@ -145,20 +179,15 @@ class Replica:
                 self._calls.step(wait=True)
         except BaseException as cause:  # noqa: BLE001 - the program's functions may raise anything; calls get it
             self._calls.end(cause)
-            if not isinstance(cause, Ended):
-                self._leave()
+            self._leave()
         finally:
             self._ended.settle(None, None)
 
     def _leave(self) -> None:
         with contextlib.suppress(VsyncError):  # each write has an answer of its own
-            self._group.leave()
+            self._calls.group.leave()
 
     def _on_fork(self) -> None:
-        self._calls.member.outbox.waiting.clear()
-        self._calls.error = partial(
-            ForkedProcess, f"the replica of {self.name!r} belongs to the parent; make another"
-        )
         self._ended.settle(None, None)
 
     def __enter__(self) -> Self:

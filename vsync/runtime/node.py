@@ -185,12 +185,19 @@ class Node:
         """
         return self._own_client().views()
 
-    def join(self, group: str, data: bytes | str | None = None, *, permissions: int | None = None) -> Group:
+    def join(
+        self,
+        group: str,
+        data: bytes | str | None = None,
+        *,
+        permissions: int | None = None,
+        timeout: float | None = None,
+    ) -> Group:
         """Join a named group as ``Client.join`` does, in a session of its own. Raises ``NotConnected``."""
         client = Client(self.channel(), owned=True)
         self._joined[client] = None
         client.channel.on_close(lambda _: self._forget(client))
-        return client.join(group, data, permissions=permissions)
+        return client.join(group, data, permissions=permissions, timeout=timeout)
 
     def watch(self, group: str) -> GroupWatch:
         """Watch a named group as ``Client.watch`` does, in a session of its own. Raises ``NotConnected``."""

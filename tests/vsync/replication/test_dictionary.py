@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import threading
 
@@ -96,7 +97,7 @@ def test_submitted_writes_keep_their_order_and_are_done_before_the_end(nodes, na
     ("key", "value", "error"),
     [
         (1.5, 1, TypeError), ("k", object(), TypeError), ("k", 1 << 70, TypeError), ("k", {(1, 2): 3}, TypeError),
-        ("k", bytes(1_000_001), vsync.MessageTooLarge),
+        ("k", bytes(1 << 20), vsync.MessageTooLarge),
     ],
     ids=["key", "object", "integer", "tuple as a key", "large"],
 )  # fmt: skip
@@ -138,7 +139,7 @@ def test_the_last_member_with_the_state_hands_it_to_its_successor(nodes, name, s
 def test_a_replica_whose_messages_are_refused_ends(nodes, name):
     with ReplicatedDict(nodes[1], name) as shared:
         shared.set("k", 1)
-        shared._replica._group.send_buffer.end(vsync.Backpressure("refused"))
+        shared._replica._calls.group.send_buffer.end(vsync.Backpressure("refused"))
         with pytest.raises(vsync.VsyncError, match="has ended: Backpressure"):
             until(lambda: shared.get("k") is None)  # the replica's thread has to notice it
 
@@ -189,13 +190,14 @@ def test_a_replica_gives_its_writer_the_result_or_the_error(nodes, name):
 
 
 @pytest.mark.parametrize("broken", [{"save": lambda: "text"}, {"save": lambda: 1 / 0}])
-def test_a_replica_whose_function_fails_ends_and_says_why(nodes, name, broken):
+def test_a_save_that_fails_costs_no_copy_and_the_joiner_is_told(nodes, name, broken):
     with vsync.Replica(nodes[1], name, **Log().functions | broken) as one:
-        one.sync()
-        with vsync.Replica(nodes[2], name, **Log().functions) as two, pytest.raises(vsync.StateLost):
-            two.sync()
-        with pytest.raises(vsync.VsyncError, match=r"has ended: (TypeError: save must|ZeroDivision)"):
-            one.sync()
+        one.write(b"a")
+        with vsync.Replica(nodes[2], name, **Log().functions) as two:
+            with pytest.raises(vsync.TransferFailed, match=r"TypeError|ZeroDivision"):
+                two.sync(WAIT)
+            assert (one.current, two.current) == (True, False)
+        assert one.write(b"b") == [2]
 
 
 def test_tasks_and_threads_share_a_dictionary(nodes, name):
@@ -222,6 +224,11 @@ def test_tasks_and_threads_share_a_dictionary(nodes, name):
         assert threads.copy() == {"a": 1, "last": True}
 
 
+def answer_or_none(shared):
+    with contextlib.suppress(TimeoutError):
+        return shared.get("k", timeout=0.1)
+
+
 def test_calls_in_a_minority_time_out_and_a_lost_state_needs_resume(tmp_path):
     with Nodes(tmp_path) as nodes, ReplicatedDict(nodes[3], "d") as three:
         one = ReplicatedDict(nodes[1], "d")
@@ -237,7 +244,7 @@ def test_calls_in_a_minority_time_out_and_a_lost_state_needs_resume(tmp_path):
             one.get("k")
         nodes.hub.heal()
         with pytest.raises(vsync.StateLost):
-            three.get("k")
+            until(lambda: answer_or_none(three), seconds=WAIT)
         three.resume()
         assert three.get("k") == 1
         assert three.generation != before

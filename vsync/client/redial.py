@@ -1,0 +1,109 @@
+"""The session in which a client's replicas continue after the client's own one has ended.
+
+All replicas of the client share it. It is opened when the first one asks, and closed when the last one has left.
+"""
+
+from __future__ import annotations
+
+import random
+import threading
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Iterator
+
+from vsync.client.session_groups import SessionGroups
+from vsync.errors import VsyncError
+from vsync.helpers.url import parse
+from vsync.ipc import restart_note
+from vsync.ipc.channel import Channel
+from vsync.ipc.reply import Signal
+from vsync.ipc.socket_channel import connect
+
+__all__ = ["Redial", "ThreadRedial"]
+
+RETRY_S = 0.1  #: the longest pause between attempts to reach a local daemon
+LONGEST_RETRY_S = 1.0  #: it grows to this for remote nodes, whose many clients all try together
+
+
+class Redial(ABC):
+    """Connects to ``url`` again. Subclasses make the attempts in a thread or a task."""
+
+    def __init__(self, url: str, name: str | None, first: Channel) -> None:
+        self.changed = Signal()  #: attempts continue while it has listeners
+        self.closed = False  #: the program has closed the client
+        self.failure = ""  #: why the last attempt has failed
+        self._url, self._name = url, name
+        self._cluster, self._remote = first.welcome["cluster"], first.remote
+        self._session: SessionGroups | None = None
+
+    def session(self) -> SessionGroups | None:
+        """Return the open session, or begin to open one. Listen to ``changed`` first."""
+        session = self._open_session()
+        if session is None:
+            self._start()
+        return session
+
+    def expects_daemon(self) -> bool:
+        """True if a local daemon has stopped for a restart less than its keep time ago."""
+        return not self._remote and restart_note.is_expected(parse(self._url).path)
+
+    def close(self) -> None:
+        """End the session and the attempts. A signal handler may call it."""
+        self.closed = True
+        self.close_if_unused()
+        self.changed.notify()
+
+    def close_if_unused(self) -> None:
+        """End the session unless a replica uses it or is about to."""
+        if (session := self._open_session()) is not None:
+            is_used = self.changed.listeners or session.groups
+            if self.closed or not is_used:
+                session.channel.close()
+
+    @abstractmethod
+    def _start(self) -> None:
+        """Begin the attempts, unless they are under way."""
+
+    def _open_session(self) -> SessionGroups | None:
+        session = self._session
+        return session if session is not None and session.channel.end_reason is None else None
+
+    def _pauses(self) -> Iterator[float]:
+        """Return the pause before each attempt, for as long as a session is needed."""
+        pause = RETRY_S
+        while self.changed.listeners and not self.closed and self._open_session() is None:
+            yield random.SystemRandom().uniform(pause / 2, pause)
+            if self._remote:
+                pause = min(2 * pause, LONGEST_RETRY_S)
+
+    def _connected(self, channel: Channel) -> None:
+        if (cluster := channel.welcome["cluster"]) != self._cluster:
+            self.failure = f"the daemon now belongs to the cluster {cluster!r}, not to {self._cluster!r}"
+            channel.close()
+            return
+        self._session, self.failure = SessionGroups(channel, self.close_if_unused), ""
+        self.close_if_unused()
+        self.changed.notify()
+
+
+class ThreadRedial(Redial):
+    """For a ``Client``."""
+
+    def __init__(self, url: str, name: str | None, first: Channel) -> None:
+        super().__init__(url, name, first)
+        self._dialing = threading.Lock()
+
+    def _start(self) -> None:
+        if self._dialing.acquire(blocking=False):
+            threading.Thread(target=self._dial, name="vsync-redial", daemon=True).start()
+
+    def _dial(self) -> None:
+        try:
+            for pause in self._pauses():
+                time.sleep(pause)
+                try:
+                    self._connected(connect(self._url, self._name))
+                except (VsyncError, OSError) as error:
+                    self.failure = str(error)
+        finally:
+            self._dialing.release()

@@ -1,0 +1,68 @@
+"""What a replica tells the logger ``vsync``: when its copy is not current, and when it ends."""
+
+from __future__ import annotations
+
+import logging
+
+from vsync.replication.member import Member
+
+__all__ = ["ReplicaLog"]
+
+QUIET_S = 2.0  #: a copy that is current again within this time, as after a view change, is not worth a line
+
+_log = logging.getLogger("vsync")
+
+
+class ReplicaLog:
+    """Logs each interruption once."""
+
+    def __init__(self, name: str, member: Member) -> None:
+        self.due: float | None = None  #: when an interruption that still lasts is logged
+        self._name, self._member = name, member
+        self._was_current = self._warned = False
+
+    def update(self, now: float) -> None:
+        """Log what has changed at the member."""
+        member = self._member
+        if member.notices:
+            self._log_notices()
+        if member.current:
+            if self._warned:
+                self._write(logging.INFO, "is current again")
+            self._was_current, self._warned, self.due = True, False, None
+        elif self._was_current and not self._warned:
+            self.due = self.due or now + QUIET_S
+            if now >= self.due:
+                self.not_current(member.waits_for())
+
+    def not_current(self, why: str) -> None:
+        """Log an interruption without delay."""
+        if not self._warned:
+            self._warned, self.due = True, None
+            self._write(logging.WARNING, f"is not current: {why}")
+
+    def still_disconnected(self, why: str) -> None:
+        """Log that the daemon stays away."""
+        self._write(logging.WARNING, f"is still trying to reconnect: {why}")
+
+    def closed(self, was_last: bool) -> None:
+        """Log that the program has closed the replica."""
+        if self._member.handed_over:
+            self._write(logging.INFO, "is closed")
+        elif was_last:
+            self._write(logging.INFO, "is closed; it was the last member present, so nobody has taken the state")
+        else:
+            self._write(logging.WARNING, "is closed, but no other member has confirmed that it has the state")
+
+    def ended(self, level: int, cause: BaseException) -> None:
+        """Log any other end."""
+        self._log_notices()
+        self._write(level, f"has ended: {type(cause).__name__}: {cause}")
+
+    def _log_notices(self) -> None:
+        while self._member.notices:
+            level, text = self._member.notices.popleft()
+            _log.log(level, "%s", text)
+
+    def _write(self, level: int, text: str) -> None:
+        _log.log(level, "the replica of %r %s", self._name, text)
