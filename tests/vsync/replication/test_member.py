@@ -1,0 +1,309 @@
+"""Exact interleavings of the protocol between members. The test orders their messages, and plays the nodes."""
+
+import itertools
+import logging
+from collections import deque
+
+import pytest
+
+from vsync import Diverged, NotConnected, OutdatedMember, StateLost, TransferFailed
+from vsync.client.events import Claim, Message, Process, View
+from vsync.ipc.reply import Reply
+from vsync.replication import applier, messages, recovery, writers
+from vsync.replication.copy import Machine
+from vsync.replication.member import Member
+from vsync.replication.outbox import Call
+from vsync.types import REPLICA_DATA
+
+
+class Session:
+    """What a member needs of its ``Membership``."""
+
+    name = "log"
+
+    def __init__(self, group, program, number):
+        self.me = Process(1, number, program, number, data=REPLICA_DATA)
+        self.send_buffer, self._group = self, group
+
+    def put(self, data, _service):
+        self._group.unordered.append((self.me, data))
+
+    def claim(self, _ring, *claim):
+        self._group.unordered.append((self.me, claim))
+
+
+class Program:
+    """Its state is the concatenation of all writes."""
+
+    def __init__(self, session, rejects=(), version=0):
+        self.session, self.rejects, self.events = session, rejects, deque()
+        self.state, self.loads, self.stopped, self.can_save, self.error = b"", 0, False, True, None
+        self.member = Member(session, Machine(self.apply, self.save, self.load), session.me.name.encode(), version)
+
+    def apply(self, write):
+        if write in self.rejects:
+            raise ValueError(write)
+        self.state += write
+        return self.state
+
+    def save(self):
+        yield self.state if self.can_save else None
+
+    def load(self, state):
+        self.state, self.loads = state, self.loads + 1
+
+    def call(self, write=None, **options):
+        reply = Reply()
+        self.member.outbox.waiting.append(Call(write, reply.settle, **options))
+        return reply
+
+
+class Group:
+    """One ring. The nodes never forget the state, and add ``record`` to each answer."""
+
+    def __init__(self):
+        self.programs, self.unordered, self.record = [], deque(), {}
+        self.now, self.epoch, self.counter = 0.0, messages.NO_EPOCH, itertools.count(1)
+
+    def join(self, name, run=True, **options):
+        program = Program(Session(self, name, next(self.counter)), **options)
+        self._enter(program)
+        if run:
+            self.run()
+        return program
+
+    def disconnect(self, program):
+        program.events.clear()
+        program.member.detach()
+        self.programs.remove(program)
+        self._view(left=program)
+
+    def reconnect(self, program):
+        program.session, program.stopped = Session(self, program.session.me.name, next(self.counter)), False
+        program.member.attach(program.session)
+        self._enter(program)
+        self.run()
+
+    def send_and_stop(self, program, write=None):
+        reply = program.call(write)
+        program.member.act(self.now)
+        program.stopped = True
+        return reply
+
+    def run(self, after=0.0):
+        self.now += after
+        for _ in range(1000):
+            for program in [each for each in self.programs if not each.stopped]:
+                self._step(program)
+            if self.unordered:
+                self._order(*self.unordered.popleft())
+            elif not any(each.events and not each.stopped for each in self.programs):
+                return
+        raise AssertionError("the members never stop sending")
+
+    def _step(self, program):
+        try:
+            while program.events:
+                program.member.handle(program.events.popleft(), self.now)
+                program.member.act(self.now)
+            program.member.act(self.now)
+        except Diverged as error:
+            program.error = error
+            self.disconnect(program)
+
+    def _order(self, sender, content):
+        position = next(self.counter)
+        if isinstance(content, bytes):
+            self._deliver(Message("log", sender, f"1.4:{position}", content))
+            return
+        held, force, data = content
+        accepted = held == self.epoch if force else self.epoch == messages.NO_EPOCH
+        self.epoch = (4, 1, position) if accepted else self.epoch
+        self._deliver(Claim(sender, accepted, self.epoch, data, **{"last_write": (5, 0, 0), **self.record}))
+
+    def _enter(self, program):
+        self.programs.append(program)
+        self._view(joined=program)
+
+    def _view(self, joined=None, left=None):
+        changes = [
+            (Process(1, each.session.me.session, "", reason=reason),) if each else ()
+            for each, reason in ((joined, "join"), (left, "procdown"))
+        ]
+        members = tuple(each.session.me for each in self.programs)
+        self._deliver(View("log", members, *changes, True, "1.4", f"1.4:{next(self.counter)}"))
+
+    def _deliver(self, event):
+        for program in self.programs:
+            program.events.append(event)
+
+
+@pytest.fixture
+def group():
+    return Group()
+
+
+# -- reconnecting
+
+
+def test_an_equal_copy_rejoins_without_loading_the_state(group):
+    a, b = group.join("a"), group.join("b")
+    group.disconnect(a)
+    group.reconnect(a)
+    assert (a.member.current, a.loads, b.loads) == (True, 0, 1)
+
+
+@pytest.mark.parametrize("arrived", [True, False])
+def test_a_write_in_flight_at_a_disconnection_is_applied_once(group, arrived):
+    a, b = group.join("a"), group.join("b")
+    reply = group.send_and_stop(a, b"x")
+    group.run() if arrived else group.unordered.clear()
+    group.disconnect(a)
+    group.reconnect(a)
+    assert reply.result == a.state == b.state == b"x"
+
+
+def test_a_write_whose_writer_was_forgotten_is_not_sent_again(group, monkeypatch):
+    monkeypatch.setattr(writers, "DEPARTED_KEPT", 0)
+    a, b = group.join("a"), group.join("b")
+    reply = group.send_and_stop(a, b"x")
+    group.run()
+    group.disconnect(a)
+    group.reconnect(a)
+    assert isinstance(reply.error, NotConnected)
+    assert a.state == b.state == b"x"
+
+
+def test_a_copy_that_missed_a_write_of_its_own_epoch_waits_for_the_one_that_has_it(group):
+    a, b = group.join("a"), group.join("b")
+    generation, a.stopped, group.record = a.member.copy.generation, True, {"returning": ("n1",)}
+    b.call(b"x")
+    group.run()
+    group.disconnect(a)
+    group.disconnect(b)
+    read = a.call()
+    group.reconnect(a)
+    assert not read.settled
+    assert type(a.member.timed_out("")) is TimeoutError
+    group.reconnect(b)
+    assert (read.settled, read.error, a.state, a.member.copy.generation) == (True, None, b"x", generation)
+
+
+def test_a_call_without_a_timeout_does_not_wait_indefinitely_for_a_node(group):
+    group.record = {"returning": ("n1",)}
+    group.disconnect(group.join("a"))
+    b = group.join("b")
+    patient, limited = b.call(), b.call(has_timeout=True)
+    group.run(recovery.RETURNING_S - 1)
+    assert not patient.settled
+    group.run(1)
+    assert isinstance(patient.error, StateLost)
+    assert "n1" in str(patient.error)
+    assert not limited.settled
+
+
+def test_a_member_that_dropped_its_backlog_gets_the_state_and_its_answers(group):
+    a, b = group.join("a"), group.join("b")
+    write, read = group.send_and_stop(b, b"x"), group.send_and_stop(b)
+    a.call(b"y")
+    group.run()
+    assert [messages.is_batch(event.data) for event in b.events] == [True] * 3
+    b.events.clear()
+    b.member.skip()
+    b.stopped = False
+    group.run()
+    assert (write.result, read.settled, a.state, b.state) == (b"x", True, b"xy", b"xy")
+
+
+# -- closing and transfers
+
+
+def test_members_that_close_together_wait_for_the_joiner(group):
+    old, joiner = [group.join("a"), group.join("b")], group.join("c", run=False)
+    joiner.stopped = old[0].member.closing = old[1].member.closing = True
+    group.run()
+    assert [each.member.handed_over for each in old] == [None, None]
+    joiner.stopped = False
+    group.run()
+    assert [each.member.handed_over for each in old] == [True, True]
+
+
+def test_members_that_close_together_without_a_successor_report_it(group):
+    a, b = group.join("a"), group.join("b")
+    a.member.closing = b.member.closing = True
+    group.run()
+    assert (a.member.handed_over, b.member.handed_over) == (False, False)
+
+
+def test_a_joiner_tries_every_member_before_it_reports_a_failed_transfer(group):
+    a, b = group.join("a"), group.join("b")
+    a.can_save = False
+    c = group.join("c", run=False)
+    first = c.call()
+    group.run()
+    assert (first.settled, first.error) == (True, None)
+    b.can_save = c.can_save = False
+    second = group.join("d").call()
+    group.run()
+    assert isinstance(second.error, TransferFailed)
+    assert all(each.member.current for each in (a, b, c))
+
+
+# -- divergence
+
+
+def test_a_write_that_raises_everywhere_is_the_writers_error(group):
+    a, b = (group.join(name, rejects=[b"x"]) for name in "ab")
+    failed, later = a.call(b"x"), b.call(b"y")
+    group.run()
+    assert isinstance(failed.error, ValueError)
+    assert later.result == a.state == b"y"
+    assert not a.member.notices
+
+
+@pytest.mark.parametrize("writer", [0, 1])
+def test_success_wins_whichever_member_wrote(group, writer):
+    programs = new, old = group.join("new"), group.join("old", rejects=[b"x"])
+    programs[writer].call(b"x")
+    read = old.call()
+    group.run()
+    assert "raised ValueError at old" in str(old.error)
+    assert "succeeded at new" in str(old.error)
+    assert (read.settled, new.error, new.state) == (False, None, b"x")
+    assert [level for level, text in new.member.notices if "at old" in text] == [logging.ERROR]
+
+
+def test_a_stopped_member_delays_only_the_first_write_that_raises(group):
+    a, stopped = group.join("a", rejects=[b"x"]), group.join("b")
+    stopped.stopped, first = True, a.call(b"x")
+    group.run()
+    assert not first.settled
+    second = a.call(b"x")
+    group.run(applier.SILENT_S)
+    assert (type(first.error), type(second.error)) == (ValueError, ValueError)
+    stopped.stopped = False
+    group.run()
+    assert (a.error, type(stopped.error)) == (None, Diverged)
+
+
+def test_a_member_that_may_have_confirmed_the_write_is_never_overruled(group):
+    old, new = group.join("old", rejects=[b"x"]), group.join("new")
+    reply = group.send_and_stop(new, b"x")
+    group.run()
+    group.run(10 * applier.SILENT_S)
+    assert "new" in old.member.waits_for()
+    new.stopped = False
+    group.run()
+    assert (reply.result, new.error, type(old.error)) == (b"x", None, Diverged)
+
+
+def test_a_new_kind_of_write_is_refused_until_the_deploy_is_complete(group):
+    old, new = group.join("old", version=1), group.join("new", version=2)
+    early = new.call(b"x", version=2)
+    group.run()
+    assert isinstance(early.error, OutdatedMember)
+    group.disconnect(old)
+    group.join("newer", run=False, version=3)
+    late = new.call(b"y", version=2)
+    group.run()
+    assert (late.result, new.member.common_version) == (b"y", 2)
