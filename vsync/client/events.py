@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Self
 
 import msgpack
@@ -30,8 +30,8 @@ class ClusterView:
     """One view of the cluster, in the same order at every member.
 
     ``id`` is the ring id (``representative.sequence``). A *transitional* view names the members that come from the
-    same old ring; the regular one with the same ``id`` follows it. ``primary``: its members may act for the
-    cluster.
+    same old ring; the regular one with the same ``id`` follows it. ``primary``: its members have the quorum.
+    That may be outdated when it is read, so use a lock if only one program may act.
     """
 
     id: str
@@ -65,14 +65,15 @@ class Process:
     """A member of a group: one session with one node.
 
     ``reason`` says why it stands in ``joined`` (join, nodeup) or ``left`` (leave, procdown, nodedown); it is empty
-    elsewhere. ``pid`` is 0 if the node does not report it. ``data`` is what it has given to ``join``.
+    elsewhere. Comparisons ignore it, so a process in ``left`` equals the former member. ``pid`` is 0 if the node
+    does not report it. ``data`` is what it has given to ``join``.
     """
 
     node: int
     session: int
     name: str
     pid: int = 0
-    reason: str = ""
+    reason: str = field(default="", compare=False)
     data: bytes | None = None
 
     @classmethod
@@ -100,10 +101,11 @@ class View:
 
     ``joined`` and ``left`` are the difference to the view before it in this stream. All else is equal at all who
     get a view with this ``id``. ``ring`` is the id of the cluster's view. ``primary``: this part of the cluster has
-    the quorum.
+    the quorum. That may be outdated when it is read, so use a lock if only one program may act.
 
     Each change of the cluster gives two views. The ``transitional`` one has the members that stay together; last
     messages of the others may follow it. The next regular one names the ``parts`` that its members come from.
+    If a member's first view is transitional, its ``left`` names the processes whose last messages may follow.
     A daemon that runs the first build of 0.2.0 gives no ``id``, no transitional view and no ``parts``.
     """
 

@@ -191,6 +191,8 @@ class Table:
             if isinstance(receiver, Watch):
                 self._host.push(receiver.session, "group", "watched", {**view, "watch": receiver.number})
             else:
+                if group.lost and receiver.session in whole:  # a new member may still get their messages
+                    view = {**view, "left": _rows(sorted(group.lost.values()), "nodedown")}
                 self._host.push(receiver.session, "group", "view", view)
             units += _units(view, group)
             if units >= STEP:

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any
 
@@ -87,7 +87,7 @@ class GroupRules:
         first, known = self._views.setdefault(view.id, (reader, facts))
         if known != facts:
             self._fail("CPG-G1", reader, f"view {view.id} is {facts}, but for {first} it was {known}")
-        joined, left = _plain(view.joined), _plain(view.left)
+        joined, left = set(view.joined), set(view.left)
         if before is None and reader.me not in joined & set(view.members):
             self._fail("CPG-G1", reader, f"its first view {view.id} is not that of its joining")
         if before is not None:
@@ -129,10 +129,9 @@ class GroupRules:
 
     def _check_reasons(self, reader: Reader, view: View) -> None:
         for process in view.left:
-            member = replace(process, reason="")
             right = {
-                "leave": member in self.leaving,
-                "procdown": member in self.ended,
+                "leave": process in self.leaving,
+                "procdown": process in self.ended,
                 "nodedown": view.transitional,
             }
             if not right.get(process.reason):
@@ -148,8 +147,7 @@ class GroupRules:
         if view is None or reader.me not in view.members:
             self._fail("CPG-G2", reader, f"it gets {data!r} and is no member")
         assert view is not None
-        joined_late = view.transitional and reader.views[0].transitional and reader.views[0].ring == view.ring
-        if message.sender not in view.members and message.sender not in reader.lost and not joined_late:
+        if message.sender not in view.members and message.sender not in reader.lost:
             self._fail("CPG-G4", reader, f"{data!r} comes from {_who(message.sender)}, who is not in {view.id}")
         self._check_order(reader, message)
         longest = self._in_view.setdefault(view.id, [])
@@ -218,10 +216,6 @@ class GroupRules:
 def _ring(text: str) -> _Ring:
     rep, _, seq = text.partition(".")
     return int(seq, 16), int(rep)
-
-
-def _plain(processes: Iterable[Process]) -> set[Process]:
-    return {replace(process, reason="") for process in processes}
 
 
 def _order(process: Process) -> tuple[int, int]:
