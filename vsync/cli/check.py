@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 import sys
 import textwrap
+import time
 from collections.abc import Sequence
 
 import click
@@ -12,17 +14,20 @@ import click
 from vsync.cli.options import daemon_options, print_json
 from vsync.client.probe import probe
 from vsync.errors import VsyncError
-from vsync.health import Finding, Level, findings, level, longest_wait, unreachable
-from vsync.health.finding import Diagnosis
+from vsync.health import Finding, Level, findings, level, longest_wait, replicas, unreachable
+from vsync.health.finding import Diagnosis, is_primary
 from vsync.health.remedies import with_remedy
 from vsync.health.steps import Site, Step, alternatives
 from vsync.helpers.option_types import time_type
 from vsync.helpers.text import one_line
+from vsync.ipc.socket_channel import connect
+from vsync.replication.report import survey
 from vsync.status.node import Status
 
 __all__ = ["check"]
 
 WIDTH = 80
+CATCH_UP_S = 1.0  #: a replica lags if it needs longer to catch up
 OLD = "this daemon is too old to report paths, pauses, disks, descriptors, clocks, missing agents and long waits"
 #: These stay in one line: a command, so that it can be pasted, and a number with its unit.
 _UNBROKEN = re.compile(r"(?<=: )(?:dlm|vsync|kill) .*|\((?:dlm|vsync|journalctl) .*?\)|\d (?:s|min|h|d)\b")
@@ -81,11 +86,23 @@ def _examine(
         return "the daemon gives no status", [finding or unreachable(answer.trouble, host.site(Site()))]
     site = host.site(Site.of(status))
     found = findings(status, site, host.beside_daemon(status, timeout))
+    if is_primary(status):
+        found += [with_remedy(each, site) for each in _examine_replicas(host.url, status, timeout)]
     if wait := longest_wait(status, max_wait and max_wait * 1_000_000, site):
         found.append(wait)
     if "facts" not in status:
         found.append(with_remedy(Diagnosis(Level.OK, "versions", "daemon_too_old", OLD), site))
     return _summary(status, found), found
+
+
+def _examine_replicas(url: str | None, status: Status, timeout: float) -> list[Diagnosis]:
+    """A failure here must not hide the findings about the cluster."""
+    with contextlib.suppress(VsyncError, TimeoutError), contextlib.closing(connect(url, "vsync")) as channel:
+        before = survey(channel, timeout) or []
+        if any(map(replicas.is_suspect, before)):
+            time.sleep(CATCH_UP_S)
+            return list(replicas.check(status, before, survey(channel, timeout) or []))
+    return []
 
 
 def _summary(status: Status, found: Sequence[Finding]) -> str:

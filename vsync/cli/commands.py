@@ -36,6 +36,7 @@ from vsync.errors import VsyncError
 from vsync.helpers.json_output import json_text
 from vsync.helpers.option_types import MAX_COUNT
 from vsync.helpers.text_table import say
+from vsync.replication.report import survey
 
 __all__ = ["cli"]
 
@@ -82,14 +83,17 @@ def members(url: str | None, as_json: bool) -> int:
 @cli.command()
 @daemon_options
 def groups(url: str | None, as_json: bool) -> int:
-    """List the named groups and their processes."""
+    """List the named groups and their processes, and which replicas have the state or lag."""
     with connect(url, "vsync") as client:
         answer, cluster = client.groups(), client.cluster
         names = {row["id"]: row["name"] for row in client.members()}
+        replicas = survey(client.channel, timeout=10)
     if as_json:
-        print_json({"cluster": cluster, "groups": answer})
+        print_json({"cluster": cluster, "groups": answer, "replicas": replicas})
     else:
         render.groups(answer, names)
+        if answer:
+            render.replicas(replicas, names)
     return 0
 
 

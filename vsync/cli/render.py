@@ -10,8 +10,9 @@ from vsync.cli.render_facts import matrix
 from vsync.client.events import ClusterView
 from vsync.helpers.text import as_word, duration, setting
 from vsync.helpers.text_table import say, show
+from vsync.status.replicas import ReplicaRow
 
-__all__ = ["groups", "links", "matrix", "members", "status", "view_line", "when_votes_come"]
+__all__ = ["groups", "links", "matrix", "members", "replicas", "status", "view_line", "when_votes_come"]
 
 VIEWS = 5  #: past ones that are shown without --verbose
 
@@ -191,6 +192,22 @@ def groups(answer: Mapping[str, Sequence[Mapping[str, Any]]], names: Mapping[int
         show(("GROUP", "NODE", "SESSION", "PID", "PROGRAM"), rows)
     else:
         say("No groups")
+
+
+def replicas(found: Sequence[ReplicaRow] | None, names: Mapping[int, str]) -> None:
+    """The second table of ``vsync groups``."""
+    if found is None:
+        say("The state of replicas is unknown: this daemon is too old or too busy to ask them")
+    if not found:
+        return
+    rows = []
+    for row in found:
+        is_bound = row["state"] == "no answer" and row["behind"]
+        behind = f"0..{row['behind']}" if is_bound else row["behind"]
+        who = row["group"], names.get(row["node"], row["node"]), row["session"]
+        rows.append((*who, row["state"], row["version"], behind, ",".join(row["awaited"]) or None))
+    say("")
+    show(("REPLICA OF", "NODE", "SESSION", "STATE", "VERSION", "BEHIND", "WAITS FOR"), rows)
 
 
 def view_line(view: ClusterView) -> str:

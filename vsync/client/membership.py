@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Mapping
 from typing import Any, Literal
 
@@ -31,6 +32,7 @@ class Membership(Inbox):
         self.send_buffer = SendBuffer(self._transmit)
         self._channel = channel
         self._left = left
+        self.reporter: Callable[[], bytes] | None = None  #: describes a replica for ``vsync groups``
         self._is_left = False  #: the session may have joined the same name again
         self._data: dict[tuple[int, int], bytes] = {}  #: of the members by node and session; only views bring it
 
@@ -52,6 +54,8 @@ class Membership(Inbox):
             self._put(Message.from_dict(data))
         elif kind == "claim":
             self._put(Claim.from_dict(data))
+        elif kind == "survey":
+            self.report()
         else:
             if kind == "view":
                 self._note_members(data)
@@ -74,6 +78,12 @@ class Membership(Inbox):
         """For replicas: claim to go on. If the node has room for it, the result comes as an event."""
         args = {"group": self.name, "ring": ring, "epoch": list(epoch), "force": bool(force), "data": data}
         self._channel.post("group", "claim", args)
+
+    def report(self) -> None:
+        """For replicas: tell the node what ``reporter`` returns. An older daemon ignores it."""
+        if self.reporter is not None:
+            with contextlib.suppress(NotConnected):
+                self._channel.post("group", "report", {"group": self.name, "data": self.reporter()})
 
     def _note_members(self, view: Mapping[str, Any]) -> None:
         if self._last is None and view["joined"]:

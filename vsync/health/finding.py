@@ -69,7 +69,7 @@ class Diagnosis:
     """What a check has found, without a remedy yet."""
 
     level: Level
-    check: str  #: one of ``CHECKS``
+    check: str  #: one of ``CHECKS``, or "replicas", which no status shows
     code: str
     cause: str
     nodes: tuple[str, ...] = ()  #: the names of those that the remedy is about
@@ -91,7 +91,7 @@ class Finding:
     """One thing that is wrong. The texts may contain users' names, and are not escaped."""
 
     level: Level
-    check: str  #: one of ``CHECKS``
+    check: str  #: one of ``CHECKS``, or "replicas", which no status shows
     cause: str
     remedy: str  #: the steps in one line
     code: str = ""  #: stays the same when the texts change

@@ -25,7 +25,10 @@ from vsync.ipc.lease_page import LeasePageError, LeasePageReader
 from vsync.ipc.shared_memory import POSSIBLE, MappedMemory
 from vsync.ipc.socket_writer import SocketWriter, hang_up
 
-__all__ = ["CONNECT_S", "DEFAULT_URL", "RECEIVE", "SocketBase", "SocketChannel", "connect", "hello", "url_of"]
+__all__ = [
+    "CONNECT_S", "DEFAULT_URL", "RECEIVE", "SocketBase", "SocketChannel", "connect", "hello", "program_name",
+    "url_of",
+]  # fmt: skip
 
 DEFAULT_URL = "unix:///run/vsync/vsyncd.sock"
 CONNECT_S = 5.0
@@ -37,6 +40,11 @@ _WELCOME = {
     "session": COUNT, "node": {"id": range(1 << 32), "name": str}, "cluster": str, "lease_us": COUNT,
     "page": either(str, None),
 }  # fmt: skip
+
+
+def program_name() -> str:
+    """Return the default name of this program's sessions."""
+    return os.path.basename(sys.argv[0]) or "python"
 
 
 def connect(url: str | os.PathLike[str] | None = None, name: str | None = None) -> SocketChannel:
@@ -229,7 +237,7 @@ class SocketChannel(SocketBase, ThreadChannel):
 
 def hello(name: str | None) -> bytes:
     """Return the first frame of a client called ``name``, by default after the program."""
-    name = name or os.path.basename(sys.argv[0]) or "python"
+    name = name or program_name()
     name = name.encode(errors="backslashreplace").decode()  # the name of a file need not be UTF-8
     options = {"name": name, "pid": os.getpid(), "shared": POSSIBLE, "strict": True}
     return encode(["vsync", PROTOCOL_VERSION, options])

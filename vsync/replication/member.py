@@ -82,6 +82,11 @@ class Member:
         return self._recovery.lost
 
     @property
+    def awaited_nodes(self) -> tuple[str, ...]:
+        """The names of the nodes from which a lost state may return."""
+        return self._recovery.awaited_nodes() if self.lost else ()
+
+    @property
     def due(self) -> float | None:
         """When ``act`` must be called, even without an event."""
         return self._link.due

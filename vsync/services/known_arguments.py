@@ -34,7 +34,8 @@ NODES = {
 GROUP = {
     **dict.fromkeys(("join", "join_with", "join_owned"), Arguments("group data permissions", "changes")),
     **dict.fromkeys(("leave", "accepted"), Arguments("group")),
-    "ls": Arguments("after"),
+    **dict.fromkeys(("ls", "replicas"), Arguments("after")),
+    "report": Arguments("group data"),
     "flush": Arguments(),
     "watch": Arguments("group watch", "changes"),
     "unwatch": Arguments("group watch"),

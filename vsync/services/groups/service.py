@@ -29,6 +29,7 @@ from vsync.services.groups.messages import (
     is_batch,
 )
 from vsync.services.groups.stream import Stream
+from vsync.services.groups.survey import MAX_REPLICAS, Surveys, replicas_of
 from vsync.services.groups.table import Table
 from vsync.services.known_arguments import GROUP
 from vsync.types import MAX_MESSAGE, Member, View
@@ -70,7 +71,7 @@ class GroupService(Service):
             "join": self._request_join, "join_with": self._request_join, "join_owned": self._request_join,
             "leave": self._request_leave, "send": self._request_send, "sends": self._request_sends,
             "accepted": self._request_accepted, "watch": self._request_watch, "unwatch": self._request_unwatch,
-            "claim": self._request_claim,
+            "claim": self._request_claim, "report": self._request_report,
         }  # fmt: skip
 
     def attach(self, host: Host, now: int) -> None:
@@ -78,6 +79,7 @@ class GroupService(Service):
         self.host = host
         self.clients = Clients(host, self._owner)
         self.table = Table(host, self.clients, self._rules)
+        self._surveys = Surveys(host, self.table)
         self.stream = Stream(host, self.clients, self.table, self.backlog)
 
     # ------------------------------------------------------------ the ordered stream
@@ -87,6 +89,8 @@ class GroupService(Service):
         message = decode(payload)
         if message is None:  # it makes no sense at any member, and all skip it
             self.host.event("group.garbage", origin=origin.node)
+        elif not message[1] and message[0] == SEND and message[3][1]:  # data without a group
+            self._surveys.deliver(origin, message[3][1], now)
         else:
             self.stream.deliver(origin, position, message, now)
 
@@ -117,16 +121,17 @@ class GroupService(Service):
         client = self.clients.by_session[session]
         for group in client.memberships if self._parked else ():
             self._parked.pop((session, group), None)
+        self._surveys.forget(session)
         watches = client.watches
         self.clients.close(client)
         if watches:
             self.backlog.sweep(watches, partial(self.table.unwatch, session, watches, 0), now)
 
     def request(self, session: int, rid: int, verb: str, args: Args, now: int) -> None:
-        """Carry out ``ls``, ``flush`` or one of ``_verbs``."""
+        """Carry out ``ls``, ``replicas``, ``flush`` or one of ``_verbs``."""
         self._now = now
-        if verb == "ls":
-            self._request_ls(session, rid, args)
+        if verb in ("ls", "replicas"):
+            self._request_ls(session, rid, args, replicas=verb == "replicas")
             return
         if verb == "flush":
             self._request_flush(session, rid)
@@ -136,7 +141,9 @@ class GroupService(Service):
             raise RequestFailed("invalid", f"a group name is 1..{NAME_LIMIT} bytes of text")
         handler = self._verbs.get(verb)
         if handler is None:
-            raise RequestFailed("unknown_verb", f"groups know ls, flush, {', '.join(self._verbs)}, not {verb!r}")
+            raise RequestFailed(
+                "unknown_verb", f"groups know ls, replicas, flush, {', '.join(self._verbs)}, not {verb!r}"
+            )
         if client := self.clients.by_session.get(session):
             handler(client, rid, group, args)
 
@@ -195,6 +202,12 @@ class GroupService(Service):
             raise RequestFailed("not_member", f"this session is leaving {group!r} already")
         self.host.submit(encode(LEAVE, group, client.session, None))
         membership.leave = rid
+        self._surveys.forget(client.session, group)
+
+    def _request_report(self, client: Client, rid: int, group: str, args: Args) -> None:
+        if _admitted(client, group).leave is None:
+            self._surveys.report(client.session, group, args.get("data"), self._now)
+        self.host.reply(client.session, rid, {})
 
     def _request_send(self, client: Client, rid: int, group: str, args: Args) -> None:
         session, data = client.session, args.get("data")
@@ -261,20 +274,34 @@ class GroupService(Service):
 
     # ------------------------------------------------------------ listings
 
-    def _request_ls(self, session: int, rid: int, args: Args) -> None:
+    def _request_ls(self, session: int, rid: int, args: Args, replicas: bool) -> None:
         def done(groups: dict[str, Any], more: bool) -> None:
             self.host.reply(session, rid, {"groups": groups, "more": more})
 
         if not isinstance(after := args.get("after", ""), str):
             raise RequestFailed("invalid", "after must be the name of a group")
-        self.list_for(session, done, self._now, after)
+        if replicas:
+            begin = partial(self._surveys.begin, self.clients.by_session[session], rid, self._now)
+            self.list_for(session, begin, self._now, after, MAX_REPLICAS, replicated=True)
+        else:
+            self.list_for(session, done, self._now, after)
 
-    def list_for(self, session: int, done: OnListed, now: int, after: str = "", most: int | None = None) -> None:
+    def list_for(
+        self,
+        session: int,
+        done: OnListed,
+        now: int,
+        after: str = "",
+        most: int | None = None,
+        replicated: bool = False,
+    ) -> None:
         """Call ``done`` with the groups that this session may see, now or later. Raises ``Backpressure``."""
         client = self.clients.by_session[session]
         who = client.who
 
         def visible(group: Group) -> bool:
+            if replicated and not replicas_of(group):
+                return False
             return not (
                 self._rules.refusal(who, READ, group.name, group.carried) or self._hidden(client, group.name)
             )
@@ -298,11 +325,14 @@ class GroupService(Service):
     # ------------------------------------------------------------ what was deferred
 
     def next_deadline(self) -> int | None:
-        """Return when the next portion is due."""
-        return self.backlog.due
+        """Return when the next portion or the end of a survey is due."""
+        portion, survey = self.backlog.due, self._surveys.due
+        return portion if survey is None else survey if portion is None else min(portion, survey)
 
     def fire(self, now: int) -> None:
-        """Do the next portion."""
+        """Do what is due."""
+        if self._surveys.due is not None:
+            self._surveys.fire(now)
         if self.backlog.due is not None and self.backlog.due <= now:
             self.backlog.fire(now)
             self._send_parked()

@@ -1,0 +1,50 @@
+"""Replicas that lag, and lost states. A busy replica is always a little behind, so it takes two surveys."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from operator import itemgetter
+
+from vsync.health.finding import Diagnosis, names, warning
+from vsync.status.node import Status
+from vsync.status.replicas import ReplicaRow
+
+__all__ = ["check", "is_suspect"]
+
+_KEY = itemgetter("group", "node", "session")
+
+
+def is_suspect(row: ReplicaRow) -> bool:
+    """True if a second survey may lead to a finding about this replica."""
+    return bool(row["behind"] or row["awaited"]) or row["state"] in ("no answer", "lost")
+
+
+def check(status: Status, before: Sequence[ReplicaRow], after: Sequence[ReplicaRow]) -> Iterator[Diagnosis]:
+    """Yield what has lasted from one survey to the next."""
+    suspects = {_KEY(row): row for row in before if is_suspect(row)}
+    without_state: dict[str, ReplicaRow] = {}
+    for row in after:
+        if (earlier := suspects.get(_KEY(row))) is None:
+            continue
+        node = names(status, [row["node"]])
+        who = f"the replica of {row['group']!r} in {row['name']} (pid {row['pid']}) on {node}"
+        if row["state"] == "lost" or row["awaited"]:
+            without_state.setdefault(row["group"], row)
+        elif row["state"] == earlier["state"] == "no answer":
+            yield warning("replicas", "replica_silent", f"{who} does not answer", node)
+        elif _still_lags(earlier, row):
+            batches = "1 batch" if row["behind"] == 1 else f"{row['behind']} batches"
+            yield warning("replicas", "replica_lags", f"{who} is {batches} of writes behind", node)
+    for group, row in without_state.items():
+        cause, awaited = f"no replica with the newest state of {group!r} is present", row["awaited"]
+        if awaited:
+            yield warning("replicas", "replica_awaited", f"{cause}; one may be on {', '.join(awaited)}", *awaited)
+        else:
+            yield warning("replicas", "replicas_lost", cause)
+
+
+def _still_lags(earlier: ReplicaRow, row: ReplicaRow) -> bool:
+    """True if it lacks writes that it lacked in the first survey. A newcomer that is loading does not count."""
+    if earlier["applied"] is None or row["applied"] is None or not row["generation"] or not row["behind"]:
+        return False
+    return row["applied"] < earlier["applied"] + (earlier["behind"] or 0)
