@@ -87,6 +87,15 @@ def test_a_blocked_callback_and_a_stopped_process_show_on_another_node(cluster, 
     assert "the replica of" not in command("check")
 
 
+def test_a_replica_still_reports_after_a_restart_of_its_daemon(cluster, stack, command):
+    for name in "ab":
+        replica(stack, cluster[name]).write(b"write", 60)
+    cluster.leave("a")
+    cluster.restart("a")
+    cluster.wait_view("abc")
+    until(lambda: shown(command, "applied") == [("current", 2)] * 2)
+
+
 def test_a_lost_state_names_the_node_that_may_have_it(cluster, stack, command):
     member_process(stack, cluster["a"])
     cluster.kill("a")
@@ -100,7 +109,7 @@ def test_with_a_paused_daemon_two_views_are_primary_but_only_one_lock_is_valid(c
     groups = [stack.enter_context(vsync.connect(cluster[name].url)).join("g") for name in "ab"]
     first, second = (stack.enter_context(dlm.Client(cluster[name].url)) for name in "ab")
     groups[0].receive(60)
-    former = first.lock("leader", timeout=60)
+    former = first.acquire("leader", timeout=60)
     cluster.stop("a")
     stack.callback(cluster.kill, "a")
     with second.lock("leader", timeout=60) as held:

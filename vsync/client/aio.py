@@ -23,7 +23,7 @@ from vsync.helpers.timeouts import countdown, seconds_to_wait
 from vsync.ipc.aio import LoopChannel, connect
 from vsync.ipc.channel import Channel
 from vsync.ipc.reply import Reply, Signal
-from vsync.ipc.socket_channel import url_of
+from vsync.ipc.socket_channel import program_name, url_of
 
 __all__ = ["AsyncClient", "AsyncGroup", "AsyncGroupWatch", "Embedded", "until"]
 
@@ -205,7 +205,7 @@ class AsyncClient:
             channel: LoopChannel = await connect(self._node, self._name)
             self.redial = _LoopRedial(url_of(self._node), self._name, channel)
         else:
-            channel = await self._node.async_channel(self._name or "embedded")
+            channel = await self._node.async_channel(self._name or program_name())
         self._session = channel, SessionGroups(channel)
         return self
 

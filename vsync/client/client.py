@@ -26,7 +26,7 @@ from vsync.helpers.timeouts import countdown
 from vsync.ipc.channel import Channel
 from vsync.ipc.reply import Reply
 from vsync.ipc.socket_channel import connect as connect_channel
-from vsync.ipc.socket_channel import url_of
+from vsync.ipc.socket_channel import program_name, url_of
 
 __all__ = ["Client", "connect"]
 
@@ -47,7 +47,7 @@ def connect(url: str | os.PathLike[str] | _Embedded | None = None, name: str | N
     An embedded ``Node`` can stand in place of the URL.
     """
     if isinstance(url, _Embedded):
-        return Client(url.channel(name or "embedded"))
+        return Client(url.channel(name or program_name()))
     client = Client(connect_channel(url, name))
     client.redial = ThreadRedial(url_of(url), name, client.channel)
     return client

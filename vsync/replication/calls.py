@@ -24,6 +24,7 @@ from vsync.replication.log import ReplicaLog
 from vsync.replication.member import Member
 from vsync.replication.outbox import Call
 from vsync.replication.rejoin import POLL_S, Rejoin
+from vsync.replication.report import answer_surveys
 from vsync.types import MAX_MESSAGE
 
 __all__ = ["MAX_WRITE", "Calls", "check_version", "plain"]
@@ -64,6 +65,7 @@ class Calls(Generic[G]):
         self._leaving = self._was_last = False
         self._busy: tuple[float, float | None] = (0.0, None)  #: seconds of finished steps; start of the current one
         close_in_child(self._on_fork)
+        answer_surveys(group, self.member)
 
     @property
     def current(self) -> bool:
@@ -176,6 +178,7 @@ class Calls(Generic[G]):
         if (group := rejoin.poll()) is not None:
             self._use(cast(G, group))
             self.member.attach(group)
+            answer_surveys(group, self.member)
             self._rejoin = None
             rejoin.close()
         elif rejoin.is_overdue(now):

@@ -18,6 +18,7 @@ from vsync.config.file import load
 from vsync.errors import ConfigError, ForkedProcess, NotConnected, RequestFailed, VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.channel import Channel
+from vsync.ipc.socket_channel import program_name
 from vsync.runtime.process import NodeProcess
 from vsync.runtime.thread import LaunchSettings, NodeThread
 from vsync.service import Service
@@ -194,7 +195,7 @@ class Node:
         timeout: float | None = None,
     ) -> Group:
         """Join a named group as ``Client.join`` does, in a session of its own. Raises ``NotConnected``."""
-        client = Client(self.channel(), owned=True)
+        client = Client(self.channel(program_name()), owned=True)
         self._joined[client] = None
         client.channel.on_close(lambda _: self._forget(client))
         return client.join(group, data, permissions=permissions, timeout=timeout)
