@@ -62,7 +62,7 @@ def test_every_verb_is_declared_and_checked():
     cores = scene()
     assert {name: service.verb_arguments for name, service in cores[1].by_name.items()} == TABLES
     assert (set(NODE), set(NODES), set(DLM)) == (set(status.VERBS), set(nodes.VERBS), set(verbs.VERBS))
-    assert set(GROUP) == {"ls", "flush", *cores[1].groups._verbs}
+    assert set(GROUP) == {"ls", "replicas", "flush", *cores[1].groups._verbs}
     for service, table in TABLES.items():
         for verb in table:
             reply = cores.call(1, service, verb, STRICT, slip=1)
