@@ -167,7 +167,11 @@ class Message(NamedTuple):
 
 
 class Claim(NamedTuple):
-    """For replicas: a member has claimed to go on with its copy. ``epoch`` is the newest one after that."""
+    """For replicas: a member has claimed to go on with its copy. ``epoch`` is the newest one after that.
+
+    ``last_write`` is an upper bound for the place of the last write, if the nodes know one. ``returning`` names the
+    nodes whose replicas are expected back after a restart, and ``absent`` the others that may have the state.
+    """
 
     sender: Process
     accepted: bool
@@ -181,7 +185,9 @@ class Claim(NamedTuple):
     def from_dict(cls, data: Mapping[str, Any]) -> Claim:
         """Read what a daemon sends."""
         seq, rep, position = data["epoch"]
-        return cls(Process.from_dict(data["sender"]), data["accepted"], (seq, rep, position), data["data"])
+        verdict = Process.from_dict(data["sender"]), data["accepted"], (seq, rep, position), data["data"]
+        last_write = tuple(data["last_write"]) if data.get("last_write") else None
+        return cls(*verdict, last_write, tuple(data.get("returning", ())), tuple(data.get("absent", ())))
 
 
 def messages_of(data: Mapping[str, Any]) -> Iterator[Message]:

@@ -24,7 +24,7 @@ class Membership(Inbox):
     gone: Reply | None = None  #: if its join was interrupted: comes when it has left again
     me: Process  #: this member, as it stands in ``View.members`` and ``Message.sender``
     confirms = False  #: a replica tells of each write itself, so the end of the session need not
-    reconnects = False  #: a replica that outlives its daemon, and joins again with the copy that it has
+    _reconnects = False
 
     def __init__(self, channel: Channel, name: str, left: Callable[[Membership], None]) -> None:
         """For the session, which joins it and is told when it was ``left``."""
@@ -43,6 +43,18 @@ class Membership(Inbox):
     def members_with_data(self) -> int:
         """For replicas: count the members that have joined with data, as of the last view that has arrived."""
         return len(self._data)
+
+    @property
+    def reconnects(self) -> bool:
+        """True for a replica that outlives its daemon. Setting it, once after the join, tells the daemon."""
+        return self._reconnects
+
+    @reconnects.setter
+    def reconnects(self, reconnects: bool) -> None:
+        self._reconnects = reconnects
+        if reconnects:
+            with contextlib.suppress(NotConnected):  # the refusal of an older daemon is ignored, too
+                self._channel.request("group", "reconnects", {"group": self.name}, lambda result, error: None)
 
     def on_push(self, kind: str, data: Mapping[str, Any]) -> None:
         """For the session: an event of this group."""

@@ -25,11 +25,13 @@ from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import node_list_of
 from vsync.quorum.policy import MemberFlags, cluster_id_of, voter_set_of
 from vsync.ring import Configuration, Deliver, Engine, Install, LogEvent, Persist, Send, Stopped
+from vsync.ring.ordering.delivery import undelivered
 from vsync.ring.outputs import Outdated, Received, SendOnce, StoreKeep, StoreLease, UpdatePeers
 from vsync.ring.state_record import PendingView
 from vsync.ring.states import OPERATIONAL, STOPPED
 from vsync.service import Credentials, Kill, Service, Spawn, complete, overriding
 from vsync.services.groups import GroupService
+from vsync.services.groups.stored import Stored, StoreReplicas
 from vsync.services.nodes import NodesService
 from vsync.services.status import StatusService
 from vsync.types import INDEX_BITS, ClusterConfig, Member, View
@@ -77,7 +79,7 @@ class StoreIncarnation:
 
 CoreOutput = (
     Send | SendOnce | UpdatePeers | Persist | StoreLease | StoreKeep | StoreIncarnation | LogEvent | Stopped
-    | Reply | Push | Spawn | Kill | WriteRecording
+    | Reply | Push | Spawn | Kill | WriteRecording | StoreReplicas
 )  # fmt: skip
 
 
@@ -125,6 +127,7 @@ class Core:
             config, incarnation, self._commit_entry, decode_payload, stored, start_seq, rules
         )
         self._out: list[CoreOutput] = []
+        self.groups.store = lambda output: self._out.append(output)
         self.sessions: dict[int, Credentials] = {}
         self._strict: set[int] = set()  # sessions
         self.under_way = UnderWay()
@@ -153,6 +156,11 @@ class Core:
         self.now = 0
 
     # ------------------------------------------------------------ inputs
+
+    def restore_replicas(self, stored: Stored) -> None:
+        """Before ``start``: take the last ``StoreReplicas``. Its records count unless a ring has followed."""
+        is_current = stored.ring_seq == self.engine.record.ring_seq
+        self.groups.stored = stored if is_current else Stored(stored.expected)
 
     def start(self, now: int) -> None:
         """Begin."""
@@ -463,15 +471,24 @@ class Core:
                 elif isinstance(output, Outdated):
                     self._outdated = output
                 else:
+                    if type(output) is Stopped and self.groups.is_leaving:
+                        self.groups.stopped(undelivered(engine.ring), engine.record.ring_seq, now)
                     self._out.append(output)
             if visited:
                 for service in self._on_token:
                     service.token(now)
         if self.under_way.postponed and not any(service.postponed_inputs for service in self.services):
             self.under_way.caught_up()
-        if self._leave_by is not None and (now >= self._leave_by or self._may_leave()):
+        if self._leave_by is not None:
+            self._continue_leave(now >= self._leave_by, now)
+
+    def _continue_leave(self, is_overdue: bool, now: int) -> None:
+        """Replicas are the last to be cut off, because programs may write while the other services wait."""
+        if all(service.may_leave() for service in self.services) and self.groups.restarts.part():
+            self._drain(now)
+        elif is_overdue or self._may_leave():
             self._leave_by = None
-            engine.leave(now)
+            self.engine.leave(now)
             self._drain(now)
 
     def _may_leave(self) -> bool:

@@ -43,6 +43,7 @@ from vsync.runtime.state_directory import Storage
 from vsync.runtime.subprocesses import Subprocesses
 from vsync.runtime.vitals import Vitals
 from vsync.service import Credentials, Kill, Spawn
+from vsync.services.groups.stored import StoreReplicas
 from vsync.transport import Hosted, Transport
 from vsync.transport.facts import LEFT
 from vsync.transport.link_monitor import NEVER
@@ -345,7 +346,7 @@ class Loop:
                 self._transport.send(to, frame)
 
     def _carry_out_rare(self, output: CoreOutput) -> None:
-        if isinstance(output, Persist | StoreLease | StoreKeep | StoreIncarnation):
+        if isinstance(output, Persist | StoreLease | StoreKeep | StoreIncarnation | StoreReplicas):
             with self._vitals.disk.writing() if self._vitals else contextlib.nullcontext():
                 self._store(output)
         elif isinstance(output, LogEvent):
@@ -370,7 +371,7 @@ class Loop:
             assert isinstance(output, Stopped), output
             self.stopped = output.reason
 
-    def _store(self, output: Persist | StoreLease | StoreKeep | StoreIncarnation) -> None:
+    def _store(self, output: Persist | StoreLease | StoreKeep | StoreIncarnation | StoreReplicas) -> None:
         if isinstance(output, Persist):
             self.counters["persists"] += 1
             self._storage.write(output.record)
@@ -378,6 +379,8 @@ class Loop:
             self._storage.former_lease(output.lease)
         elif isinstance(output, StoreKeep):
             self._storage.store_keep(output.keep)
+        elif isinstance(output, StoreReplicas):
+            self._storage.store_replicas(output.content)
         else:
             self._storage.store_incarnation(output.incarnation)
 

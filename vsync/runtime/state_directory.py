@@ -7,6 +7,7 @@
     <state_dir>/record        what the ring asked to persist: ring id, pending views, last primary view
     <state_dir>/key_store/    the keys of a managed node (``vsync.keystore.folder``)
     <state_dir>/leases        the lease of this incarnation, and longer ones of former ones while they matter
+    <state_dir>/replicas      who has the newest copies of replicated states; optional, and not synced
     <state_dir>/running       empty; it shows the next start that this one has crashed (``vsync.runtime.vitals``)
     <state_dir>/written       how many records were written at least: it shows that a record is old or was wiped
 
@@ -38,6 +39,7 @@ from vsync.helpers.shapes import unpacked
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.record_file import Damaged, RecordFile, blank
 from vsync.runtime.ring_note import RingNote
+from vsync.services.groups.stored import Stored
 
 __all__ = ["SLOW_US", "MemoryStorage", "StateDirectory", "StateReader", "Storage", "remembered_leases"]
 
@@ -47,6 +49,7 @@ _REMEDY = "make it writable or set another state_dir"
 _START_ANEW = "remove the whole directory: the node then starts as one whose disk was replaced"
 _HEAD = struct.Struct(">8sII")  # magic, length of the body, CRC-32 of the body
 _LONGEST = 1 << 16  # bytes that are read of a file
+_LONGEST_REPLICAS = 1 << 26
 _LEASES = [(range(1, 1 << 60), range(1 << 62))]
 _log = get_logger("vsync.node")
 
@@ -77,6 +80,13 @@ class MemoryStorage:
         return 0
 
     def store_keep(self, keep: int) -> None:
+        """Nothing is kept for the next start."""
+
+    def former_replicas(self) -> Stored:
+        """Nothing is known of former incarnations."""
+        return Stored()
+
+    def store_replicas(self, content: bytes) -> None:
         """Nothing is kept for the next start."""
 
     def store_incarnation(self, number: int) -> None:
@@ -150,6 +160,23 @@ class StateDirectory:
     def store_keep(self, keep: int) -> None:
         """Store the longest keep time that a lock may have, in µs. Raises ``StateDirectoryError``."""
         self._store("keep", keep.to_bytes(8, "big"))
+
+    def former_replicas(self) -> Stored:
+        """Return what ``store_replicas`` has stored, without the replicas whose processes have ended."""
+        try:
+            content = None if self.record is None else self._load("replicas", _LONGEST_REPLICAS)
+            stored = Stored() if content is None else Stored.decode(content)
+        except (StateDirectoryError, ValueError):
+            self._repaired("replicas", "the node knows of replicated states only what other nodes tell it")
+            return Stored()
+        return stored._replace(expected=[each for each in stored.expected if not _has_ended(each.pid)])
+
+    def store_replicas(self, content: bytes) -> None:
+        """Store it if possible. Without it the next start is like one after a crash, so it is not synced."""
+        try:
+            self._replace("replicas", self._sealed(content), sync=False)
+        except StateDirectoryError as e:
+            _log.warning("replicas_not_stored", error=str(e))
 
     def store_incarnation(self, number: int) -> None:
         """Have the next start take a higher incarnation than this. Raises ``StateDirectoryError``."""
@@ -252,10 +279,10 @@ class StateDirectory:
         self.store_incarnation(number)
         return number
 
-    def _load(self, name: str) -> bytes | None:
+    def _load(self, name: str, longest: int = _LONGEST) -> bytes | None:
         try:
             with open(self.path / name, "rb") as file:
-                data = file.read(_LONGEST)
+                data = file.read(longest)
         except FileNotFoundError:
             return None
         except OSError as e:
@@ -288,7 +315,7 @@ class StateDirectory:
         body: bytes = msgpack.packb([*self._owner, content])
         return _HEAD.pack(_MAGIC, len(body), zlib.crc32(body)) + body
 
-    def _replace(self, name: str, data: bytes) -> None:
+    def _replace(self, name: str, data: bytes, sync: bool = True) -> None:
         """Write a file beside the old one and rename it, so that there is never half of it."""
         temporary = f"{name}.new"
         try:
@@ -296,9 +323,11 @@ class StateDirectory:
             with open(fd, "wb") as file:
                 file.write(data)
                 file.flush()
-                os.fsync(fd)
+                if sync:
+                    os.fsync(fd)
             os.rename(temporary, name, src_dir_fd=self._dir_fd, dst_dir_fd=self._dir_fd)
-            os.fsync(self._dir_fd)
+            if sync:
+                os.fsync(self._dir_fd)
         except OSError as e:
             raise self._error(f"{name} cannot be written: {e.strerror or e}") from e
 
@@ -345,6 +374,15 @@ class StateReader(StateDirectory):
 
 
 Storage = StateDirectory | MemoryStorage  #: used by one thread
+
+
+def _has_ended(pid: int) -> bool:
+    """True if this process certainly runs no longer. 0 stands for an unknown one."""
+    try:
+        os.getpgid(pid)
+    except OSError as e:
+        return isinstance(e, ProcessLookupError)
+    return False
 
 
 def remembered_leases(known: list[list[int]], lease: int, now: int) -> list[list[int]]:

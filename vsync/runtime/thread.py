@@ -104,6 +104,7 @@ class NodeThread:
                 raise StateDirectoryError(
                     f"state directory {settings.state_dir}: the record cannot be used: {e}"
                 ) from e
+            core.restore_replicas(storage.former_replicas())
             core.ring_clock = first_ring_seq
             core.reload_keys = partial(_reload_keys, settings.transport, transport)
             self._core = core

@@ -33,7 +33,7 @@ NODES = {
 
 GROUP = {
     **dict.fromkeys(("join", "join_with", "join_owned"), Arguments("group data permissions", "changes")),
-    **dict.fromkeys(("leave", "accepted"), Arguments("group")),
+    **dict.fromkeys(("leave", "accepted", "reconnects"), Arguments("group")),
     **dict.fromkeys(("ls", "replicas"), Arguments("after")),
     "report": Arguments("group data"),
     "flush": Arguments(),

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from vsync.errors import FrameError
 from vsync.ring.engine_state import EngineState
 from vsync.ring.ordering.window import RingWindow
 from vsync.ring.outputs import Deliver
 from vsync.ring.states import Timer
+from vsync.types import INDEX_BITS, Member
 from vsync.wire.frames import SAFE, Packet, PacketFlag, decode_messages
 
-__all__ = ["deliver", "deliver_packet"]
+__all__ = ["deliver", "deliver_packet", "undelivered"]
 
 
 def deliver(e: EngineState, ring: RingWindow, installing: bool) -> None:
@@ -43,6 +46,21 @@ def deliver_packet(e: EngineState, ring: RingWindow, packet: Packet, installing:
     e.budget -= count
     e.counters["delivered"] += count
     e.outputs.append(Deliver(ring.by_node[packet.origin], ring.id, packet.seq, messages, installing))
+
+
+def undelivered(ring: RingWindow) -> Iterator[tuple[Member, int, bytes]]:
+    """For a node that has left: yield origin, position and content of the messages that it has only received."""
+    for seq in range(ring.delivered + 1, ring.aru + 1):
+        packet = ring.packets[seq]
+        try:
+            messages = [] if packet.flags & PacketFlag.ENCAPSULATED else decode_messages(packet.body)
+        except FrameError:
+            continue
+        if packet.flags & (PacketFlag.MORE | PacketFlag.LAST):
+            messages = _assemble(ring, packet, messages)
+        for position, message in enumerate(messages, seq << INDEX_BITS):
+            if message:
+                yield ring.by_node[packet.origin], position, message
 
 
 def _assemble(ring: RingWindow, packet: Packet, messages: list[bytes]) -> list[bytes]:

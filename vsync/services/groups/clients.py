@@ -17,6 +17,7 @@ from vsync.services.groups.access import Access
 from vsync.services.groups.messages import (
     ACCESS,
     DATA,
+    DETAILS,
     DOWN,
     HEAD,
     JOIN,
@@ -28,7 +29,7 @@ from vsync.services.groups.messages import (
     encode_rows,
     pack,
 )
-from vsync.types import MAX_MESSAGE
+from vsync.types import MAX_MESSAGE, REPLICA_DATA
 
 __all__ = ["Client", "Clients", "Membership", "WaitingSend", "Watch"]
 
@@ -57,6 +58,8 @@ class Membership:
     rows: dict[int, bytes] = field(default_factory=dict)  #: by kind of message
     size: int = 0  #: of the longest row
     data_size: int = 0
+    is_replica: bool = False
+    has_claimed: bool = False
     listed: bool = False  #: its JOIN has been delivered
     admitted: bool = False  #: it has been given its first view, and not its last
     refusal: str = ""  #: the reply to ``join``, when the others know that it is no member
@@ -81,6 +84,8 @@ class Client:
     open: bool = True
     memberships: dict[str, Membership] = field(default_factory=dict)
     watches: dict[str, set[int]] = field(default_factory=dict)
+    returns_to: list[str] = field(default_factory=list)  #: groups in which its place is held after its end
+    leaves_with_node: bool = False  #: the node is stopping, and does not announce the end of this session
 
 
 class Clients:
@@ -115,6 +120,7 @@ class Clients:
             new.rows[DATA], new.data_size = pack(session, group, data), len(data)
         if access is not None:
             new.rows[ACCESS] = pack(session, group, *access)
+        new.is_replica = data == REPLICA_DATA
         new.size = max(map(len, new.rows.values()))
         self._bytes.check(who.account(self._owner), new.size)
         if self._size + new.size > MAX_MESSAGE:  # all of them must fit into one message when rings merge
@@ -149,10 +155,10 @@ class Clients:
         """A session has ended."""
         self._watches.add(client.who.account(self._owner), -sum(map(len, client.watches.values())))
         client.open, client.watches = False, {}
-        if client.memberships:
-            self.send_soon(encode(DOWN, "", client.session, None))
-        else:
+        if not client.memberships:
             del self.by_session[client.session]
+        elif not client.leaves_with_node:
+            self.send_soon(encode(DOWN, "", client.session, client.returns_to or None))
 
     def down(self, session: int) -> None:
         """The DOWN of a local session has been delivered."""
@@ -186,7 +192,7 @@ class Clients:
         self.sends[self._last_send] = send
         self.send_soon(encode(SEND, "", send.session, (self._last_send, b"")), safe=True)
 
-    def send_list(self, ring: str, heading: str, records: Sequence[Any]) -> None:
+    def send_list(self, ring: str, heading: str, records: Sequence[Any], details: Sequence[Any]) -> None:
         """Tell the nodes of a merge of the local processes and the ``records`` of ``Epochs``, before all else."""
         for beginning in self._urgent:  # or they would pile up in a node whose rings break before it can send
             self._host.withdraw(beginning)
@@ -195,8 +201,9 @@ class Clients:
         self.send_first(encode_rows(LIST, [each.rows[LIST] for each in every if each.listed], heading), safe=True)
         for message in self._announcements(every, ring):  # each goes ahead of the ones before it
             self.send_first(message)
-        for first in range(0, len(records), RECORDS_AT_ONCE):
-            self.send_first(encode(RECORDS, ring, 0, records[first : first + RECORDS_AT_ONCE]))
+        for kind, rows in ((RECORDS, records), (DETAILS, details)):
+            for first in range(0, len(rows), RECORDS_AT_ONCE):
+                self.send_first(encode(kind, ring, 0, rows[first : first + RECORDS_AT_ONCE]))
 
     def send_first(self, message: bytes, safe: bool = False) -> None:
         """Submit a message of a merge ahead of all that waits. It names its ring in its first bytes."""

@@ -8,10 +8,10 @@ newest copy. But successive primary views share a node. So the nodes keep a *rec
 * Its *keepers*: the replicas that have had a copy, or have been in the group with one. A record ends with its last
   keeper, and the next claim begins an empty state. A keeper at an absent node has not ended.
 
-All nodes of a ring have equal records. At a merge those count that come from the newest primary ring. Records are
-in memory only. If all nodes that knew the last primary ring have restarted, any epoch may have begun there.
+All nodes of a ring have equal records. At a merge those count that come from the newest primary ring. They outlast
+a graceful stop. If all nodes that knew the last primary ring have crashed, any epoch may have begun there.
 
-``docs/design/replication.md`` has the reasons.
+``docs/design/replica-records.md`` has the reasons.
 """
 
 from __future__ import annotations
@@ -20,13 +20,18 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from vsync.quorum.policy import newest_primary
+from vsync.helpers.shapes import COUNT, PAIR
+from vsync.quorum.policy import PolicyFlags, eligible, newest_primary
 from vsync.services.groups.group import Key
+from vsync.services.groups.writes import continues_generation, has_write
 from vsync.types import NO_RING, RingId, View
 
-__all__ = ["NO_EPOCH", "Epoch", "Epochs", "Knowledge"]
+__all__ = ["KNOWLEDGE", "NO_EPOCH", "PLACEHOLDER", "Epoch", "Epochs", "Knowledge"]
 
 VOIDS = 16  #: void rings that are remembered; a forgotten one looks like a ring in which anything may have happened
+PLACEHOLDER = 1 << 48  #: from this session number on, a keeper only holds the place of a replica that reconnects
+END_OF_RING = 1 << 62  #: a position behind all messages
+KNOWLEDGE = (PAIR, PAIR, [COUNT], [(PAIR, PAIR)])  #: the shape of ``Knowledge``
 
 
 class Epoch(NamedTuple):
@@ -53,12 +58,40 @@ class Knowledge(NamedTuple):
     #: Primary rings that ended before their merge did, so that no claim came: each with the primary ring before it.
     voids: tuple[tuple[RingId, RingId], ...] = ()
 
+    @classmethod
+    def from_row(cls, row: Sequence[Any]) -> Knowledge:
+        """Read a value that has the shape ``KNOWLEDGE``."""
+        as_of, unknown, unheard, voids = row
+        pairs = tuple((RingId(*void), RingId(*before)) for void, before in voids)
+        return cls(RingId(*as_of), RingId(*unknown), frozenset(unheard), pairs)
+
+    def skip_voids(self, ring: RingId) -> RingId:
+        """Return the last primary ring up to this one that is not void."""
+        for void, before in reversed(self.voids):
+            ring = before if ring == void else ring
+        return ring
+
+    def has_witnessed(self, ring: RingId) -> bool:
+        """True if these records tell how this primary ring ended."""
+        return self.unknown < ring and self.skip_voids(ring) <= self.as_of <= ring
+
+
+Said = Mapping[int, tuple[Knowledge, Sequence[Any]]]  #: by node: its knowledge and its rows
+
 
 @dataclass(slots=True)
 class _Record:
     epoch: Epoch
     keepers: set[Key] = field(default_factory=set)  #: at the nodes of this ring
     absent: set[int] = field(default_factory=set)  #: other nodes that may have some
+    # No verdict depends on the following.
+    written: Epoch = NO_EPOCH  #: the place of the last write in the rings that are known
+    stopped: set[int] = field(default_factory=set)  #: nodes that are absent because of a graceful stop
+
+    @property
+    def last_write(self) -> Epoch:
+        """An upper bound for the place of the last write."""
+        return self.written if self.epoch.position else max(self.written, _end_of(self.epoch))
 
 
 class Epochs:
@@ -68,17 +101,26 @@ class Epochs:
         self.knowledge = Knowledge()
         self.records: dict[str, _Record] = {}
         self._waiting: dict[str, set[Key]] = {}  #: by group: replicas that have met no keeper yet
+        self._farewells: dict[int, set[tuple[str, int]]] = {}  #: by stopping node: the keepers that outlive it
+        self.knows_restarts = False  #: all nodes of this ring have ``RESTARTS_ASIDE``
 
     # -- within a ring
 
-    def joined(self, group: str, who: Key) -> None:
+    def joined(self, group: str, who: Key, has_copy: bool = False) -> None:
         """A replica has joined, or has made a claim."""
-        if (record := self.records.get(group)) and record.keepers:
+        if (record := self.records.get(group)) and self._makes_keeper(record, has_copy):
             record.keepers.add(who)
         else:
             self._waiting.setdefault(group, set()).add(who)
 
-    def claim(self, group: str, who: Key, held: Epoch, force: bool, place: Epoch) -> tuple[bool, Epoch]:
+    def _makes_keeper(self, record: _Record, has_copy: bool) -> bool:
+        if not self.knows_restarts:
+            return bool(record.keepers)
+        return has_copy or any(session < PLACEHOLDER for _, session in record.keepers)
+
+    def claim(
+        self, group: str, who: Key, held: Epoch, force: bool, place: Epoch, data: bytes
+    ) -> tuple[bool, Epoch]:
         """Judge a claim in a primary ring. Return whether it is accepted, and the newest epoch after it.
 
         ``held``: the epoch of the member's copy. With ``force`` it is the newest one, which the member gives up.
@@ -89,13 +131,37 @@ class Epochs:
             record.epoch = record.epoch if record.absent else NO_EPOCH
         newest = record.epoch
         accepted = held == newest if force else newest.ring <= held.ring and newest.ring < place.ring
-        self.joined(group, who)
+        self.joined(group, who, has_copy=held != NO_EPOCH)
         if accepted:
+            counts_as_write = force or newest == NO_EPOCH or group not in self.records
+            record.written = place if counts_as_write else record.last_write
             self.records[group], record.epoch = record, place
             record.keepers |= self._waiting.pop(group, set())
-            if force:
+            gives_up_others = force and not (self.knows_restarts and continues_generation(data))
+            if gives_up_others:
                 record.absent.clear()
         return accepted, record.epoch
+
+    def sent(self, group: str, batch: bytes, ring: RingId, position: int) -> None:
+        """A batch of messages has been delivered in a group that has a record."""
+        record = self.records[group]
+        if record.epoch[:2] == ring and has_write(batch, record.epoch):
+            record.written = Epoch(*ring, position)
+
+    def outlook(self, group: str) -> tuple[Epoch | None, set[int], set[int]]:
+        """Return the last write, the nodes whose replicas are expected back, and the other absent nodes."""
+        record = self.records.get(group)
+        if record is None:
+            return None, set(), set(self.knowledge.unheard)
+        holding = {node for node, session in record.keepers if session >= PLACEHOLDER}
+        last_write = None if record.epoch == NO_EPOCH else record.last_write
+        return last_write, holding | (record.absent & record.stopped), record.absent - record.stopped
+
+    def hold_places(self, who: Key, groups: Iterable[str]) -> None:
+        """A session is about to end, but its replicas in these groups will reconnect."""
+        for group in groups if self.knows_restarts and 0 <= who[1] < PLACEHOLDER else ():
+            if (record := self.records.get(group)) and who in record.keepers:
+                record.keepers.add((who[0], PLACEHOLDER + who[1]))
 
     def ended(self, who: Key, groups: Iterable[str]) -> None:
         """A process has left these groups."""
@@ -113,6 +179,11 @@ class Epochs:
             record.keepers = {key for key in record.keepers if key[0] != node}
         self._tidy()
 
+    def farewell(self, node: int, staying: Iterable[tuple[str, int]]) -> None:
+        """A node stops gracefully. When it has left, its keepers end, except for these and the placeholders."""
+        if self.knows_restarts:
+            self._farewells[node] = set(staying)
+
     def has_keepers(self, node: int) -> bool:
         """True if a process of this node is a keeper of any group."""
         return any(key[0] == node for record in self.records.values() for key in record.keepers)
@@ -122,13 +193,20 @@ class Epochs:
     def keep_only(self, nodes: Container[int]) -> None:
         """The other nodes are out of sight. Those who wait make a claim in the next ring."""
         self._waiting.clear()
-        for record in self.records.values():
-            record.absent |= {node for node, _ in record.keepers if node not in nodes}
+        for group, record in self.records.items():
+            gone = {key[0] for key in record.keepers if key[0] not in nodes and self._outlives_node(group, key)}
+            record.absent |= gone
+            record.stopped |= gone.intersection(self._farewells)
             record.keepers = {key for key in record.keepers if key[0] in nodes}
+        self._farewells.clear()
+        self._tidy()
+
+    def _outlives_node(self, group: str, keeper: Key) -> bool:
+        node, session = keeper
+        return node not in self._farewells or session >= PLACEHOLDER or (group, session) in self._farewells[node]
 
     def rows(self, me: int) -> list[tuple[Any, ...]]:
-        """Return the records for a merge: group, epoch, the nodes that may have keepers, and this node's keepers.
-        """
+        """Return the records for a merge: group, epoch, nodes that may have keepers, and this node's keepers."""
         return [
             (
                 group, record.epoch, sorted(record.absent.union(node for node, _ in record.keepers)),
@@ -137,7 +215,12 @@ class Epochs:
             for group, record in sorted(self.records.items())
         ]  # fmt: skip
 
-    def merge(self, said: Mapping[int, tuple[Knowledge, Sequence[Any]]], nodes: Iterable[int]) -> None:
+    def details(self) -> list[tuple[Any, ...]]:
+        """Return what ``rows`` cannot tell older nodes: group, last write, and the nodes that have stopped."""
+        records = sorted(self.records.items()) if self.knows_restarts else ()
+        return [(group, record.written, sorted(record.stopped)) for group, record in records]
+
+    def merge(self, said: Said, details: Mapping[int, Sequence[Any]], nodes: Iterable[int]) -> None:
         """Take the records that follow from what the nodes of a ring have ``said``."""
         as_of = max((knowledge.as_of for knowledge, _ in said.values()), default=NO_RING)
         sources = [pair for pair in said.values() if pair[0].as_of == as_of]
@@ -158,19 +241,41 @@ class Epochs:
                     record.epoch = max(record.epoch, Epoch(*epoch))
                     record.absent |= set(keeping) - here
         self._tidy()
+        if self.knows_restarts:
+            self._believe_witnesses(said)
+            self._merge_details(said, details)
+        else:
+            for record in self.records.values():
+                record.written = _end_of(record.epoch)
+
+    def _believe_witnesses(self, said: Said) -> None:
+        """Replace the assumption that any epoch may have begun in the unknown ring, if a node knows that ring."""
+        unknown, witnessed = self.knowledge.unknown, dict[str, Epoch]()
+        for knowledge, rows in said.values():
+            for group, epoch, *_ in rows if knowledge.has_witnessed(unknown) else ():
+                witnessed[group] = max(witnessed.get(group, NO_EPOCH), Epoch(*epoch))
+        for group, epoch in witnessed.items():
+            if (record := self.records.get(group)) and record.epoch == Epoch(*unknown, 0):
+                record.epoch = epoch
+
+    def _merge_details(self, said: Said, details: Mapping[int, Sequence[Any]]) -> None:
+        for node, rows in details.items():
+            is_up_to_date = said[node][0].as_of == self.knowledge.as_of
+            for group, written, stopped in rows:
+                if record := self.records.get(group):
+                    record.written = max(record.written, Epoch(*written))
+                    record.stopped |= record.absent.intersection(stopped if is_up_to_date else ())
 
     def abandon(self, view: View) -> None:
         """This ring has ended before its merge did."""
         if view.primary and view.quorum.chained:
-            voids = (*self.knowledge.voids, (view.id, newest_primary(view.entries.values())))
+            voids = (*self.knowledge.voids, (view.id, self._primary_before(view)))
             self.knowledge = self.knowledge._replace(voids=voids[-VOIDS:])
 
     def enter_primary(self, view: View, configured: Iterable[int]) -> None:
         """All nodes of this primary ring have equal records: look whether a primary ring is missing in them."""
-        as_of, unknown, unheard, voids = self.knowledge
-        last, elsewhere = newest_primary(view.entries.values()), set(configured) - set(view.nodes)
-        for void, before in reversed(voids):
-            last = before if last == void else last
+        as_of, unknown, unheard, _ = self.knowledge
+        last, elsewhere = self.knowledge.skip_voids(self._primary_before(view)), set(configured) - set(view.nodes)
         if not view.quorum.chained:  # all nodes are here, or an operator says that the others are off
             last, elsewhere = view.id, set()
         if last > as_of:
@@ -182,5 +287,57 @@ class Epochs:
         self.knowledge = Knowledge(view.id, unknown, unheard & elsewhere)
         self._tidy()
 
+    def _primary_before(self, view: View) -> RingId:
+        """Return the last primary ring before this view in which a write may have been confirmed.
+
+        All members of such a ring have stored it as installed. With majorities of one node list, one of them is
+        here, so rings that the nodes here have only as pending need not count.
+        """
+        entries = eligible(view.entries.values())
+        has_one_list = len({digest for entry in entries for _, digest in entry.names}) == 1
+        by_majority = all(entry.policy in (0, PolicyFlags.WAIT_FOR_ALL) and entry.voter_sets for entry in entries)
+        if self.knows_restarts and has_one_list and by_majority:
+            return max(entry.voter_sets[-1][0] for entry in entries)
+        return newest_primary(view.entries.values())
+
+    # -- from one process to the next
+
+    def stored_rows(self, me: int) -> list[tuple[Any, ...]]:
+        """Return the records at a graceful stop: group, epoch, last write, absent nodes, and stopped ones.
+
+        The nodes of this ring count as stopped: if no node knows better at the next start, all have stopped.
+        """
+        rows = []
+        for group, record in sorted(self.records.items()):
+            others = {key[0] for key in record.keepers if self._outlives_node(group, key)} - {me}
+            rows.append((group, record.epoch, record.written, record.absent | others, record.stopped | others))
+        return rows
+
+    def restore(
+        self, knowledge: Knowledge, rows: Iterable[Any], places: Iterable[tuple[str, Key]], is_complete: bool
+    ) -> None:
+        """Begin with ``stored_rows`` and these placeholders. After a crash, only the placeholders are known."""
+        self.knowledge = knowledge
+        self.records = {
+            group: _Record(Epoch(*epoch), set(), set(absent), Epoch(*written), set(stopped))
+            for group, epoch, written, absent, stopped in rows
+        }
+        for group, placeholder in places:
+            if group in self.records or not is_complete:
+                self.records.setdefault(group, _Record(NO_EPOCH)).keepers.add(placeholder)
+        self._tidy()
+
+    def is_blank(self) -> bool:
+        """True if it knows no more than a new node."""
+        return not self.records and self.knowledge == Knowledge()
+
+    def forget(self) -> None:
+        """Drop what was restored."""
+        self.knowledge, self.records = Knowledge(), {}
+
     def _tidy(self) -> None:
         self.records = {group: record for group, record in self.records.items() if record.keepers or record.absent}
+
+
+def _end_of(epoch: Epoch) -> Epoch:
+    return epoch._replace(position=END_OF_RING)

@@ -11,14 +11,14 @@ import json
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from vsync.helpers.shapes import COUNT, PAIR, fits
-from vsync.services.groups.epochs import Knowledge
+from vsync.helpers.shapes import COUNT, fits
+from vsync.services.groups.epochs import KNOWLEDGE, Knowledge
 from vsync.services.groups.roster import Listed
-from vsync.types import RingId, View
+from vsync.types import View
 
 __all__ = ["Heading", "Merge", "Part"]
 
-_HEADING = (str, (str, bool, [COUNT]), (PAIR, PAIR, [COUNT], [(PAIR, PAIR)]), ...)
+_HEADING = (str, (str, bool, [COUNT]), KNOWLEDGE, ...)
 
 
 class Part(NamedTuple):
@@ -49,10 +49,8 @@ class Heading(NamedTuple):
             return None
         if not fits(row, _HEADING):
             return None
-        ring, (last, primary, nodes), (as_of, unknown, unheard, voids), *_ = row
-        pairs = tuple((RingId(*void), RingId(*before)) for void, before in voids)
-        knowledge = Knowledge(RingId(*as_of), RingId(*unknown), frozenset(unheard), pairs)
-        return cls(ring, Part(last, primary, tuple(nodes)), knowledge)
+        ring, (last, primary, nodes), knowledge, *_ = row
+        return cls(ring, Part(last, primary, tuple(nodes)), Knowledge.from_row(knowledge))
 
 
 class Merge:
@@ -65,6 +63,7 @@ class Merge:
         self.listed: dict[int, dict[str, list[Listed]]] = {}  #: by node and group
         self.headings: dict[int, Heading] = {}
         self.records: dict[int, list[Any]] = {}  #: by node: the rows of its ``Epochs``
+        self.details: dict[int, list[Any]] = {}  #: by node: the details of these rows
         self.held: list[tuple[int, Callable[[int], None]]] = []  #: the node of each message, and what it does
 
     def parts(self) -> list[Part]:

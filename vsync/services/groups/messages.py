@@ -2,6 +2,7 @@
 
 The data and the permissions of members travel in DATA and ACCESS messages just before the JOIN or LIST that they
 belong to. RECORDS, CLAIM, GOODBYE and DIRECT are sent only if a group replicates a state (``epochs``).
+A DOWN may list the groups to which the replicas of its session will return.
 
 A SEND without a group is for no process: its node wants to know when it is delivered.
 """
@@ -19,6 +20,8 @@ from vsync.helpers.shapes import COUNT, fits
 TAG = 2
 ASIDE = 0x100 | TAG  #: in the commit token, for members of release 0.2.0: this one sends a LIST at every merge
 JOIN, LEAVE, SEND, DOWN, LIST, BATCH, DATA, ACCESS, RECORDS, CLAIM, GOODBYE, DIRECT = range(12)
+RESTARTS_ASIDE = 0x200 | TAG  #: it knows the rules for restarts. The value is not empty if it has restored records
+DETAILS, FAREWELL = 12, 13  #: sent only if all members have that key
 HEAD = 16  #: the most bytes of a message besides its rows
 
 _TAG = bytes((TAG,))
@@ -31,6 +34,8 @@ _ROWS = {
 EPOCH = (COUNT, COUNT, COUNT)
 _SHAPES = {
     RECORDS: [(str, EPOCH, [COUNT], [COUNT])],  # group, epoch, nodes that may have keepers, own keepers
+    DETAILS: [(str, EPOCH, [COUNT])],  # group, last write, absent nodes that have stopped gracefully
+    FAREWELL: [(str, COUNT)],  # group and session of the keepers that outlive the sender
     DIRECT: (COUNT, COUNT, bytes),  # node and session of the one receiver, batch
     CLAIM: (str, EPOCH, bool, bytes),  # ring, epoch, force, data
 }

@@ -20,14 +20,16 @@ from vsync.services.groups.messages import (
     CLAIM,
     DIRECT,
     EPOCH,
-    GOODBYE,
     LEAVE,
+    RESTARTS_ASIDE,
     SEND,
     TAG,
     decode,
     encode,
     is_batch,
 )
+from vsync.services.groups.restarts import Restarts
+from vsync.services.groups.stored import Stored, StoreReplicas
 from vsync.services.groups.stream import Stream
 from vsync.services.groups.survey import MAX_REPLICAS, Surveys, replicas_of
 from vsync.services.groups.table import Table
@@ -60,18 +62,20 @@ class GroupService(Service):
 
     def __init__(self, configured: Args | None = None, owner: int = 0, services: Iterable[Service] = ()) -> None:
         self.backlog = Backlog()
+        self.stored = Stored()  #: by the last process; set before ``attach``
+        self.store: Callable[[StoreReplicas], None] = lambda output: None
+        self.is_leaving = False
         self._owner = owner
         self._rules = Rules(configured or {}, owner)
         self._services = {f"{service.name}:": service for service in services}
         self._now = 0  #: of the request that is being handled
-        self._leaving = False
         self._submitted = 0  #: messages and batches of local members
         self._parked: dict[tuple[int, str], tuple[int, bytes, bool]] = {}  #: batches that wait for room: rid, safe
         self._verbs: dict[str, Callable[[Client, int, str, Args], None]] = {
             "join": self._request_join, "join_with": self._request_join, "join_owned": self._request_join,
             "leave": self._request_leave, "send": self._request_send, "sends": self._request_sends,
             "accepted": self._request_accepted, "watch": self._request_watch, "unwatch": self._request_unwatch,
-            "claim": self._request_claim, "report": self._request_report,
+            "claim": self._request_claim, "reconnects": self._request_reconnects, "report": self._request_report,
         }  # fmt: skip
 
     def attach(self, host: Host, now: int) -> None:
@@ -81,6 +85,9 @@ class GroupService(Service):
         self.table = Table(host, self.clients, self._rules)
         self._surveys = Surveys(host, self.table)
         self.stream = Stream(host, self.clients, self.table, self.backlog)
+        self.restarts = Restarts(host, self.clients, self.stream.epochs, self.store)
+        self.restarts.restore(self.stored)
+        self.stream.on_return = self.restarts.returned
 
     # ------------------------------------------------------------ the ordered stream
 
@@ -97,18 +104,24 @@ class GroupService(Service):
     def view(self, view: View, now: int) -> None:
         """Give the groups a view."""
         self.stream.view(view, now)
+        self.restarts.view(view, now)
 
     def asides(self, attempts: Sequence[View] = ()) -> Mapping[int, bytes]:
-        """Say that the others may wait for this node's list."""
-        return {ASIDE: b""}
+        """Say that the others may wait for this node's list, and whether it starts with records."""
+        has_restored = not self.stream.ring and not self.stream.epochs.is_blank()
+        return {ASIDE: b"", RESTARTS_ASIDE: b"\1" if has_restored else b""}
 
     def leaving(self, now: int) -> None:
-        """The others are to get what was sent here, and to know that this node's copies of states end."""
-        self._leaving = True
-        if keepers := self.stream.epochs.has_keepers(self.host.me.node):
-            self.clients.send_soon(encode(GOODBYE, "", 0, None))
-        if keepers or not self.stream.all_have(self._submitted):
+        """The others are to get what was sent here. Replicas are served until ``Restarts.part``."""
+        self.is_leaving = True
+        if not self.stream.all_have(self._submitted):
             self.clients.flush(WaitingSend(0, 0))
+
+    def stopped(self, undelivered: Iterable[tuple[Member, int, bytes]], ring_seq: int, now: int) -> None:
+        """The node has left its ring, of which it has not delivered these messages. Store the records."""
+        ours = ((origin, at, decode(payload)) for origin, at, payload in undelivered if payload[0] == TAG)
+        self.stream.stop(((origin, at, message) for origin, at, message in ours if message is not None), now)
+        self.restarts.stopped(ring_seq)
 
     # ------------------------------------------------------------ local sessions
 
@@ -116,10 +129,15 @@ class GroupService(Service):
         """A client connected."""
         self.clients.by_session[session] = Client(session, who)
 
+    def interrupted(self, session: int, code: str, now: int) -> None:
+        """The replicas of this session that reconnect keep their places."""
+        self.restarts.interrupted(self.clients.by_session[session], code, now)
+
     def close(self, session: int, now: int) -> None:
         """A client has gone: its processes leave once, in order."""
         client = self.clients.by_session[session]
-        for group in client.memberships if self._parked else ():
+        for group in client.memberships:
+            self.restarts.left(session, group, now)
             self._parked.pop((session, group), None)
         self._surveys.forget(session)
         watches = client.watches
@@ -202,6 +220,7 @@ class GroupService(Service):
             raise RequestFailed("not_member", f"this session is leaving {group!r} already")
         self.host.submit(encode(LEAVE, group, client.session, None))
         membership.leave = rid
+        self.restarts.left(client.session, group, self._now)
         self._surveys.forget(client.session, group)
 
     def _request_report(self, client: Client, rid: int, group: str, args: Args) -> None:
@@ -243,7 +262,7 @@ class GroupService(Service):
         payload = (
             encode(BATCH, group, session, batch) if to is None else encode(DIRECT, group, session, (*to, batch))
         )
-        if self._behind(group) or not self._submit(session, rid, payload, safe):
+        if self._must_wait(session, group) or not self._submit(session, rid, payload, safe):
             self._parked[session, group] = rid, payload, safe
 
     def _request_accepted(self, client: Client, rid: int, group: str, args: Args) -> None:
@@ -260,13 +279,18 @@ class GroupService(Service):
             raise Backpressure("earlier messages wait for the ring's token")
         self.clients.flush(WaitingSend(session, rid, True, self.stream.ring.get("primary", False)))
 
+    def _request_reconnects(self, client: Client, rid: int, group: str, args: Args) -> None:
+        if _admitted(client, group).leave is None:
+            self.restarts.reconnects(client, group, self._now)
+        self.host.reply(client.session, rid, {})
+
     def _request_claim(self, client: Client, rid: int, group: str, args: Args) -> None:
         """For a member that replicates a state. The result comes as a push, in the stream of the group."""
         _admitted(client, group)
         ring, epoch, data = args.get("ring"), args.get("epoch"), args.get("data")
         if not fits((ring, epoch, data), (str, EPOCH, bytes)) or len(args["ring"]) + len(args["data"]) > DATA_LIMIT:
             raise RequestFailed("invalid", f"a claim has a ring, an epoch of three numbers and {DATA_LIMIT} bytes")
-        if not self._leaving:  # else the others take its copy for ended
+        if not self.restarts.parting:
             self.host.submit(
                 encode(CLAIM, group, client.session, (ring, epoch, bool(args.get("force")), data)), safe=True
             )
@@ -325,14 +349,18 @@ class GroupService(Service):
     # ------------------------------------------------------------ what was deferred
 
     def next_deadline(self) -> int | None:
-        """Return when the next portion or the end of a survey is due."""
-        portion, survey = self.backlog.due, self._surveys.due
-        return portion if survey is None else survey if portion is None else min(portion, survey)
+        """Return when the next portion, the end of a survey or a step of ``Restarts`` is due."""
+        first = self.backlog.due
+        for due in self._surveys.due, self.restarts.due:
+            if due is not None and (first is None or due < first):
+                first = due
+        return first
 
     def fire(self, now: int) -> None:
         """Do what is due."""
         if self._surveys.due is not None:
             self._surveys.fire(now)
+        self.restarts.fire(now)
         if self.backlog.due is not None and self.backlog.due <= now:
             self.backlog.fire(now)
             self._send_parked()
@@ -348,12 +376,14 @@ class GroupService(Service):
         if self._parked:
             self._send_parked()
 
-    def _behind(self, group: str) -> bool:
+    def _must_wait(self, session: int, group: str) -> bool:
+        if self.restarts.parting and (member := self.clients.membership(session, group)) and member.is_replica:
+            return True
         return len(self.backlog.queues.get(group, ())) >= BEHIND
 
     def _send_parked(self) -> None:
         for (session, group), batch in list(self._parked.items()):
-            if not self._behind(group):
+            if not self._must_wait(session, group):
                 if not self._submit(session, *batch):
                     return
                 del self._parked[session, group]

@@ -19,29 +19,33 @@ from functools import partial
 from itertools import chain
 from typing import Any
 
+from vsync.helpers.shapes import fits
 from vsync.quorum.counted_node_list import node_list_of
 from vsync.quorum.policy import evaluate
 from vsync.service import Host
 from vsync.services.groups.backlog import Backlog
 from vsync.services.groups.clients import Clients, Membership, WaitingSend
-from vsync.services.groups.epochs import Epoch, Epochs
+from vsync.services.groups.epochs import NO_EPOCH, Epoch, Epochs
 from vsync.services.groups.group import Key, Ring
 from vsync.services.groups.merge import Heading, Merge, Part
 from vsync.services.groups.messages import (
     BATCH,
     CLAIM,
+    DETAILS,
     DIRECT,
     DOWN,
+    FAREWELL,
     GOODBYE,
     JOIN,
     LEAVE,
     LIST,
     RECORDS,
+    RESTARTS_ASIDE,
     SEND,
 )
 from vsync.services.groups.roster import Listed, Roster
 from vsync.services.groups.table import Table
-from vsync.types import REPLICA_DATA, Member, View
+from vsync.types import NO_RING, REPLICA_DATA, Member, View
 
 __all__ = ["Stream"]
 
@@ -56,6 +60,8 @@ class Stream:
     def __init__(self, host: Host, clients: Clients, table: Table, backlog: Backlog) -> None:
         self.ring: Ring = {}  #: of the last view that the groups were given
         self.epochs = Epochs()
+        #: Is told group, session and time at the first claim of a local member, if that one has brought a copy.
+        self.on_return: Callable[[str, int, int], None] = lambda group, session, now: None
         self.merge: Merge | None = None
         self._host, self._clients, self._table, self._backlog = host, clients, table, backlog
         self._view: View | None = None  #: the regular view in which messages are ordered
@@ -80,6 +86,8 @@ class Stream:
         if kind == BATCH:
             push, number, body["batch"] = "messages", 0, more
             size = len(more)
+            if self.merge is None and self._view is not None and group in self.epochs.records:
+                self.epochs.sent(group, more, self._view.id, position)  # no epoch begins during a merge
         else:
             push, (number, body["data"]) = "message", more
             size = len(more[1])
@@ -120,21 +128,31 @@ class Stream:
         elif kind == DOWN:
             if own:
                 self._clients.down(session)
+            if fits(more, [str]):
+                self._do(origin, lambda _: self.epochs.hold_places(key, more), now)
             self._do(origin, partial(self._down, position, key, roster.down(session)), now)
         elif kind == DIRECT:
             if more[0] == self._host.me.node:
                 body = {"group": group, "seq": f"{self._ordered_in}:{position}", "batch": more[2]}
                 self._do(origin, partial(self._direct, key, more[1], body), now)
-        elif kind == CLAIM:
-            self._do(origin, partial(self._claim, position, key, group, more), now)
-        elif kind == GOODBYE:
-            self._do(origin, lambda _: self.epochs.node_ends(origin.node), now)
         elif kind == LIST:
             self._list(origin.node, Heading.decode(group), more, now)
-        elif kind != RECORDS:
+        elif kind in (CLAIM, GOODBYE, FAREWELL, RECORDS, DETAILS):
+            self._change_records(origin, position, message, now)
+        else:
             roster.announce(kind, more)
+
+    def _change_records(self, origin: Member, position: int, message: tuple[int, str, int, Any], now: int) -> None:
+        kind, group, session, more = message
+        if kind == CLAIM:
+            self._do(origin, partial(self._claim, position, (origin.node, session), group, more), now)
+        elif kind == GOODBYE:
+            self._do(origin, lambda _: self.epochs.node_ends(origin.node), now)
+        elif kind == FAREWELL:
+            self._do(origin, lambda _: self.epochs.farewell(origin.node, more), now)
         elif self.merge is not None and group == self._ordered_in and origin.node in self.merge.missing:
-            self.merge.records.setdefault(origin.node, []).extend(more)
+            rows = self.merge.records if kind == RECORDS else self.merge.details
+            rows.setdefault(origin.node, []).extend(more)
 
     def _do(self, origin: Member, act: Callable[[int], None], now: int) -> None:
         if self.merge is None:
@@ -172,9 +190,30 @@ class Stream:
         """A claim counts only in the primary ring that it was made for."""
         ring, held, force, data = claim
         if self._view is not None and self._view.primary and ring == self._ordered_in == self.ring["id"]:
-            accepted, epoch = self.epochs.claim(group, key, Epoch(*held), force, Epoch(*self._view.id, position))
+            place = Epoch(*self._view.id, position)
+            accepted, epoch = self.epochs.claim(group, key, Epoch(*held), force, place, data)
             body = {"group": group, "accepted": accepted, "epoch": list(epoch), "data": data}
-            self._hand_out(key, "claim", body, len(data), None, now)
+            self._hand_out(key, "claim", body | self._outlook(group), len(data), None, now)
+            local = self._clients.membership(key[1], group) if key[0] == self._host.me.node else None
+            if local is not None and not local.has_claimed:
+                local.has_claimed = True
+                if held != NO_EPOCH and not self._backlog.closed:
+                    self.on_return(group, key[1], now)
+
+    def _outlook(self, group: str) -> dict[str, Any]:
+        last_write, returning, absent = self.epochs.outlook(group)
+        return {
+            "last_write": last_write and list(last_write),
+            "returning": [self._host.config.name(node) for node in sorted(returning)],
+            "absent": [self._host.config.name(node) for node in sorted(absent)],
+        }
+
+    def stop(self, undelivered: Iterable[tuple[Member, int, tuple[int, str, int, Any]]], now: int) -> None:
+        """The node has left. Others may deliver what it has received, so the records must include that."""
+        self._backlog.closed = True
+        for origin, position, message in undelivered:
+            self.deliver(origin, position, message, now)
+        self._abandon_merge(now)
 
     # ------------------------------------------------------------ views
 
@@ -188,16 +227,21 @@ class Stream:
                 self._transitional(view, now)
             return
         unfinished = self.merge
-        if unfinished is not None:
-            self.epochs.abandon(unfinished.view)
-            self._release(unfinished, now)
+        self._abandon_merge(now)
         self._view, self._ordered_in, self._last_own = view, str(view.id), -1
         self._rosters = {node: roster for node, roster in self._rosters.items() if node in self._came_along}
         self.epochs.keep_only(self._together)
         part = Part(self.ring.get("id", ""), self.ring.get("primary", False), tuple(sorted(self._together)))
-        if unfinished is not None or len({entry.old_ring for entry in view.entries.values()}) > 1:
+        asides = [entry.announcements.get(RESTARTS_ASIDE) for entry in view.entries.values()]
+        self.epochs.knows_restarts = None not in asides
+        old_rings = {entry.old_ring for entry in view.entries.values()}
+        start_together = old_rings == {NO_RING} and len(view.members) > 1
+        restored_records_meet = start_together and self.epochs.knows_restarts and any(asides)
+        if unfinished is not None or len(old_rings) > 1 or restored_records_meet:
             self._begin_merge(view, part)
         else:
+            if start_together:  # older nodes expect no merge, and all must have equal records
+                self.epochs.forget()
             self._regular(view, [part], (), {}, now)
 
     def _transitional(self, view: View, now: int) -> None:
@@ -243,7 +287,14 @@ class Stream:
     def _begin_merge(self, view: View, part: Part) -> None:
         self.merge = Merge(view)
         heading = Heading(self._ordered_in, part, self.epochs.knowledge)
-        self._clients.send_list(heading.ring, heading.encode(), self.epochs.rows(self._host.me.node))
+        self._clients.send_list(
+            heading.ring, heading.encode(), self.epochs.rows(self._host.me.node), self.epochs.details()
+        )
+
+    def _abandon_merge(self, now: int) -> None:
+        if self.merge is not None:
+            self.epochs.abandon(self.merge.view)
+            self._release(self.merge, now)
 
     def _list(self, node: int, heading: Heading | None, rows: Iterable[Any], now: int) -> None:
         merge, roster = self.merge, self._rosters[node]
@@ -260,7 +311,7 @@ class Stream:
     def _end_merge(self, merge: Merge, now: int) -> None:
         said = {node: (heading.knowledge, merge.records.get(node, ())) for node, heading in merge.headings.items()}
         self._clients.merged()
-        self.epochs.merge(said, merge.view.nodes)
+        self.epochs.merge(said, merge.details, merge.view.nodes)
         self._regular(merge.view, merge.parts(), merge.view.nodes, merge.listed, now)
         self._release(merge, now)
 

@@ -16,6 +16,7 @@ from vsync.ring.outputs import LogEvent, Persist, Send, SendOnce, Stopped, Store
 from vsync.ring.state_record import StateRecord, stored_lease
 from vsync.runtime.state_directory import remembered_leases
 from vsync.service import Credentials, Kill, Service, SharedMemory, Spawn
+from vsync.services.groups.stored import Stored, StoreReplicas
 from vsync.testing.bounds import check_buffers
 from vsync.testing.frame_faults import STATES, check_sent
 from vsync.testing.simulator.confirmations import check_confirmed
@@ -52,6 +53,7 @@ class SimNode:
         self.id = config.node
         self.disk: bytes | None = None  #: the record that it keeps, until a test wipes it
         self.leases: list[list[int]] = []  #: what else is on the disk
+        self.replicas: bytes | None = None  #: the file of that name in a state directory
         self.incarnation = 0
         self.me = Member(self.id, 0)  #: the present (or last) process as a member
         self.former = False  #: the next process is of a former release
@@ -149,6 +151,8 @@ class SimNode:
         self.core = factory(config, self.incarnation, services, record, start_seq)
         if record is not None and hasattr(self.core, "engine"):
             self.cluster.checkers.quorum.found_on_disk(self.core.engine.record)
+            if self.replicas is not None and not self.former:
+                self.core.restore_replicas(Stored.decode(self.replicas))
         self.core.ring_clock = self._clock_for_a_leap
         self.phase = self.state  # from here on the notes among the outputs say where the engine is
         self._do(self.core.start)
@@ -198,7 +202,7 @@ class SimNode:
         others = [host._longest_stored() for host in self.cluster.nodes.values() if host is not self]
         if self._longest_stored() <= max(others, default=0):
             self.leases = []
-        self.disk = None
+        self.disk = self.replicas = None
         node_list, hosts = self.cluster.checkers.quorum.node_list, self.cluster.nodes
         remembered = any(hosts[peer.node].may_be_primary for peer in self.config.peers if peer.node in hosts)
         if node_list is not None and node_list.peer(self.id) is not None and not remembered:
@@ -460,6 +464,8 @@ class SimNode:
             self._former_lease(output.lease)
         elif kind is StoreKeep:
             self.keep = output.keep
+        elif kind is StoreReplicas:
+            self.replicas = output.content
         elif kind in (UpdatePeers, WriteRecording):
             pass  # here every node can reach every other; and a failure is run again from its seed
         elif kind is Spawn:

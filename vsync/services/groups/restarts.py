@@ -1,0 +1,152 @@
+"""Holds the places of this node's replicas while they reconnect, and says goodbye for those that do not.
+
+``docs/design/replica-records.md`` explains the rules.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from vsync.service import Host
+from vsync.services.groups.clients import Client, Clients, WaitingSend
+from vsync.services.groups.epochs import PLACEHOLDER, Epochs
+from vsync.services.groups.messages import FAREWELL, GOODBYE, LEAVE, encode
+from vsync.services.groups.stored import Expected, Stored, StoreReplicas
+from vsync.types import View
+
+__all__ = ["HOLD_US", "Restarts"]
+
+HOLD_US = 10_000_000  #: how long a place is held within one primary view
+STORE_EVERY_US = 1_000_000  #: the list of reconnecting replicas is written at most this often
+
+Seat = tuple[str, int]  #: a group, and the number of a session or placeholder
+
+
+class Restarts:
+    """Decides only what this node says. All nodes apply that to their ``Epochs`` in the agreed order."""
+
+    def __init__(
+        self, host: Host, clients: Clients, epochs: Epochs, store: Callable[[StoreReplicas], None]
+    ) -> None:
+        self.due: int | None = None
+        self.parting = False  #: the stop is in its last step, so replicas can no longer write or claim
+        self._host, self._clients, self._epochs, self._store = host, clients, epochs, store
+        self._reconnecting: dict[Seat, Expected] = {}
+        self._held: dict[Seat, Expected] = {}
+        self._expiry: dict[Seat, int] = {}  #: of held places, the earliest first; empty without a quorum
+        self._is_primary = False
+        self._store_at: int | None = None
+        self._next_store = 0
+        self._said_goodbye: tuple[object, list[Seat]] | None = None  #: in which view, and who was to stay
+
+    def restore(self, stored: Stored) -> None:
+        """Begin with what the last process has stored."""
+        is_complete = stored.ring_seq is not None
+        for number, replica in enumerate(stored.expected, 2 * PLACEHOLDER):
+            self._held[replica.group, number] = replica
+        places = [(group, (self._host.me.node, number)) for group, number in self._held]
+        self._epochs.restore(stored.knowledge, stored.records, places, is_complete)
+
+    # -- sessions
+
+    def reconnects(self, client: Client, group: str, now: int) -> None:
+        """A member says that it outlives this node."""
+        is_local = client.who.last_heard is None
+        self._reconnecting[group, client.session] = Expected(group, client.who.pid if is_local else 0)
+        self._changed(now)
+
+    def left(self, session: int, group: str, now: int) -> None:
+        """A member has ended."""
+        if self._reconnecting.pop((group, session), None):
+            self._changed(now)
+
+    def interrupted(self, client: Client, code: str, now: int) -> None:
+        """A session ends although its client has not closed it."""
+        groups = [group for group in client.memberships if (group, client.session) in self._reconnecting]
+        for group in groups:
+            seat = group, PLACEHOLDER + client.session
+            self._held[seat] = self._reconnecting.pop((group, client.session))
+            if self._is_primary:
+                self._expiry[seat] = now + HOLD_US
+        client.returns_to += groups
+        # Older nodes would take a DOWN for the end of the copy.
+        client.leaves_with_node = bool(groups) and code == "stopped" and not self._epochs.knows_restarts
+        self._plan()
+
+    def returned(self, group: str, session: int, now: int) -> None:
+        """A local member has brought a copy and is a keeper now, so its placeholder can end."""
+        replica = self._reconnecting.get((group, session))
+        if replica is not None and replica.pid:
+            seat = next((seat for seat, held in self._held.items() if held == replica), None)
+            if seat is not None:
+                self._release(seat, now)
+
+    # -- time
+
+    def view(self, view: View, now: int) -> None:
+        """A replica can only claim its place in a primary view, so the time begins again with each one."""
+        self._is_primary = view.primary
+        self._expiry = dict.fromkeys(self._held if view.primary else (), now + HOLD_US)
+        self._plan()
+
+    def fire(self, now: int) -> None:
+        """Give up the places whose time is over, and store who is expected after a crash."""
+        if self.due is None or now < self.due:
+            return
+        for seat in [seat for seat, expiry in self._expiry.items() if expiry <= now]:
+            self._release(seat, now)
+        if self._store_at is not None and self._store_at <= now:
+            self._store_at, self._next_store = None, now + STORE_EVERY_US
+            self._store(StoreReplicas(Stored(self._expected()).encode()))
+        self._plan()
+
+    def _release(self, seat: Seat, now: int) -> None:
+        del self._held[seat]
+        self._expiry.pop(seat, None)
+        self._clients.send_soon(encode(LEAVE, *seat, None))
+        self._changed(now)
+
+    def _changed(self, now: int) -> None:
+        self._store_at = max(now, self._next_store)
+        self._plan()
+
+    def _plan(self) -> None:
+        times = self._store_at, next(iter(self._expiry.values()), None)
+        self.due = None if self.parting else min((time for time in times if time is not None), default=None)
+
+    def _expected(self) -> list[Expected]:
+        return [*self._held.values(), *self._reconnecting.values()]
+
+    # -- the graceful stop
+
+    def part(self) -> bool:
+        """Say goodbye for the replicas, once in each view. Return whether there is a new message to wait for."""
+        self.parting, self.due = True, None
+        view, staying = self._host.view, sorted(self._reconnecting)
+        goodbye = view and view.id, staying
+        if goodbye == self._said_goodbye or not self._has_replicas():
+            return False
+        self._said_goodbye = goodbye
+        if self._epochs.knows_restarts:
+            unannounced = [(group, number - PLACEHOLDER) for group, number in self._held]
+            self._clients.send_soon(encode(FAREWELL, "", 0, staying + unannounced))
+        elif not self._expected():
+            self._clients.send_soon(encode(GOODBYE, "", 0, None))
+        self._clients.flush(WaitingSend(0, 0))
+        return True
+
+    def _has_replicas(self) -> bool:
+        memberships = (each for client in self._clients.by_session.values() for each in client.memberships.values())
+        return self._epochs.has_keepers(self._host.me.node) or any(each.is_replica for each in memberships)
+
+    def stopped(self, ring_seq: int) -> None:
+        """The node has left, and its records are final: store them."""
+        self.parting, self.due = True, None
+        rows = self._epochs.stored_rows(self._host.me.node)
+        keepers = [each for seat, each in self._reconnecting.items() if self._is_keeper(*seat)]
+        expected = [*self._held.values(), *keepers]
+        self._store(StoreReplicas(Stored(expected, ring_seq, self._epochs.knowledge, rows).encode()))
+
+    def _is_keeper(self, group: str, session: int) -> bool:
+        record = self._epochs.records.get(group)
+        return record is not None and (self._host.me.node, session) in record.keepers

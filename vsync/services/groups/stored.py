@@ -1,0 +1,51 @@
+"""What a node stores about replicated states for its next start. The states themselves are not in it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+import msgpack
+
+from vsync.helpers.shapes import COUNT, either, unpacked
+from vsync.services.groups.epochs import KNOWLEDGE, Knowledge
+from vsync.services.groups.messages import EPOCH
+
+__all__ = ["Expected", "StoreReplicas", "Stored"]
+
+_SHAPE = ([(str, range(1 << 31))], either(None, COUNT), KNOWLEDGE, [(str, EPOCH, EPOCH, [COUNT], [COUNT])])
+
+
+@dataclass(slots=True)
+class StoreReplicas:
+    """An output of the core: store this for the next start. The node continues if that fails."""
+
+    content: bytes
+
+
+class Expected(NamedTuple):
+    """A replica that will reconnect."""
+
+    group: str
+    pid: int  #: 0 if the process is remote or unknown
+
+
+class Stored(NamedTuple):
+    """A running node stores only ``expected``. A graceful stop adds the rest."""
+
+    expected: Sequence[Expected] = ()
+    ring_seq: int | None = None  #: of the node's state record; a later ring makes the rest invalid
+    knowledge: Knowledge = Knowledge()
+    records: Sequence[Any] = ()  #: see ``Epochs.stored_rows``
+
+    def encode(self) -> bytes:
+        """Return the bytes to store."""
+        packed: bytes = msgpack.packb(self, default=sorted)
+        return packed
+
+    @classmethod
+    def decode(cls, content: bytes) -> Stored:
+        """Reverse ``encode``. Raises ``ValueError``."""
+        expected, ring_seq, knowledge, records = unpacked(content, _SHAPE)
+        return cls([Expected(*row) for row in expected], ring_seq, Knowledge.from_row(knowledge), records)

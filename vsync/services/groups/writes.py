@@ -1,0 +1,45 @@
+"""Recognizes the messages of ``vsync.replication.messages`` that may change a replicated state."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+
+import msgpack
+
+from vsync.helpers.shapes import unpacked
+
+__all__ = ["continues_generation", "has_write"]
+
+_WRITES, _OUTCOME = b"\x96\x00", b"\x96\x0a"  #: how these messages begin; their epoch follows
+_LONGEST_READ = 100  #: bytes
+_LONGEST_EXAMINED = 4096  #: bytes of a batch; a longer one counts as a write, which saves unpacking it
+
+
+def has_write(batch: bytes, epoch: tuple[int, int, int]) -> bool:
+    """True if a batch of messages may have a write of this epoch, or a verdict on one."""
+    if len(batch) > _LONGEST_EXAMINED:
+        return True
+    beginnings = _beginnings(epoch)
+    try:
+        return any(message.startswith(beginnings) and not _is_read(message) for message in msgpack.unpackb(batch))
+    except (ValueError, TypeError, AttributeError):
+        return True
+
+
+def continues_generation(claim_data: bytes) -> bool:
+    """True if a claim names the generation of its copy. ``resume()`` names none."""
+    try:
+        return bool(unpacked(claim_data, (str, ...))[0])
+    except (ValueError, TypeError):
+        return False
+
+
+@lru_cache(maxsize=256)
+def _beginnings(epoch: tuple[int, int, int]) -> tuple[bytes, bytes]:
+    packed = msgpack.packb(epoch)
+    return _WRITES + packed, _OUTCOME + packed
+
+
+def _is_read(message: bytes) -> bool:
+    """A read ends with an empty list of writes. The data of a write may end with the same byte."""
+    return len(message) <= _LONGEST_READ and message.endswith(b"\x90") and msgpack.unpackb(message)[-1] == []
