@@ -78,6 +78,8 @@ MUTANTS = (
     Mutant("a returning copy counts for nothing", "DICT-PLANNED",
         (Recovery.claim, "or not self._copy.generation", "or not self._copy.generation or self._copy.interrupted"),
         seed=2),
+    Mutant("the copies of a node count as ended when it begins to stop", "DICT-PLANNED",
+        (Epochs.farewell, "self._farewells[node] = set(staying)", "self.node_ends(node)"), seed=2),
 )  # fmt: skip
 
 

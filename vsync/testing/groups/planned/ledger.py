@@ -1,7 +1,7 @@
 """The rules for replicas of a ``Log``. Each copy shows its history, so no search for an order is needed.
 
 DICT-ORDER      The copies of a generation are prefixes of one history, and each call has its place in it.
-DICT-ONCE       No write is applied twice. One that was given up is not sent again, and a refused one is not applied.
+DICT-ONCE       No write is applied twice. One that was given up is not sent again, and a refused one never counts.
 DICT-DIVERGED   Confirmed calls agree on which writes have raised. ``Diverged`` needs a write with two outcomes.
 DICT-KEPT       A program whose copy loses writes gets ``StateLost`` before its next answer.
 DICT-PLANNED    Without faults there is no ``StateLost`` and no new generation while an open replica has all writes.

@@ -197,10 +197,7 @@ class Operations(Plugin):
         self._world.burst()
         yield self._moment()
         for program in self._one_program():
-            if program.session is not None:
-                program.node.interrupted(program.session.number, "disconnected")
-            if program.session is not None:  # unless the node has crashed in that
-                self._world.disconnect(program.session)
+            self._world.interrupt(program, "disconnected")
 
     def _kill_a_program(self) -> Steps:
         self._world.burst()

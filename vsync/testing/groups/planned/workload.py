@@ -95,12 +95,22 @@ class PlannedPlugin(SessionsPlugin):
     def lets_leave(self, node: SimNode) -> bool:
         self.note(node, "begins to stop")
         self._stopping.add(node)
+        for program in self._programs:
+            if program.habits.moves and program.node is node:  # a daemon ends its remote sessions first
+                self.interrupt(program, "stopped")
         return True
 
     def stopped(self, node: SimNode) -> None:
         self.note(node, "stops" if node in self._stopping else "crashes")
         super().stopped(node)
         self._stopping.discard(node)
+
+    def interrupt(self, program: Program, code: str) -> None:
+        """End the connection of a program that has not asked for it."""
+        if program.session is not None:
+            program.node.interrupted(program.session.number, code)
+        if program.session is not None:  # unless the node has crashed in that
+            self.disconnect(program.session)
 
     def disconnect(self, session: SimSession) -> None:
         program = next(program for program in self._programs if program.session is session)
