@@ -1,0 +1,58 @@
+"""Replicated state while the programs' library or the daemons are upgraded from the last release."""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.live.replica_fleet import SHARED, Fleet
+from tests.released.cluster import NAMES, last_release
+
+pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
+
+KINDS = {"a": "threads", "b": "asyncio", "c": "threads"}
+
+
+def test_old_and_new_libraries_share_states_through_a_deploy_and_a_rollback(mixed, old, today):
+    where = [sys.executable, "-P", "-c", "import vsync; print(vsync.__file__)"]
+    assert subprocess.check_output(where, env=old.env, text=True).startswith(str(old.modules))
+    with Fleet() as fleet:
+        running = {name: fleet.start(KINDS[name], mixed.url(name), env=old.env) for name in NAMES}
+        fleet.fill()
+        for library in (today, old):
+            for name in NAMES:
+                fleet.stop(running[name])
+                running[name] = fleet.start(KINDS[name], mixed.url(name), env=library.env)
+                fleet.fill()
+        fleet.verify()
+
+
+def test_a_sole_member_hands_over_to_the_other_library(mixed, old, today):
+    states = ("busy-sole-tally", "idle-sole")
+    with Fleet() as fleet:
+        running = fleet.start("threads", mixed.url("a"), states, old.env)
+        fleet.fill()
+        for name, library in (("b", today), ("c", old)):
+            previous, running = running, fleet.start(KINDS[name], mixed.url(name), states, library.env)
+            fleet.stop(previous)
+            fleet.fill()
+        fleet.verify()
+
+
+def test_new_libraries_keep_their_states_through_a_rolling_upgrade_of_the_daemons(fresh, old, today):
+    for name in NAMES:
+        fresh.start(name, old)
+    fresh.together()
+    sole = {name: f"idle-{name}" for name in NAMES}
+    with Fleet() as fleet:
+        for name in NAMES:
+            fleet.start(KINDS[name], fresh.url(name), (*SHARED, sole[name]), today.env)
+        fleet.fill()
+        for name in NAMES:
+            fresh.leave(name)
+            fresh.start(name, today)
+            fresh.together()
+        fleet.wait_for_progress()
+        fleet.wait_until_current()
+        # An old daemon that stops makes the nodes forget a state that has no member elsewhere.
+        fleet.verify(may_change_generation=sole.values())
