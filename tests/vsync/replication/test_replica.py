@@ -1,0 +1,235 @@
+"""What a program sees of deploys, slow callbacks and calls that it gives up, on embedded nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import msgpack
+import pytest
+
+import vsync
+from tests.vsync.memory_nodes import WAIT, Nodes
+from tests.waiting import until
+from vsync import ReplicatedDict
+from vsync.replication import backlog, entries, log
+from vsync.replication.calls import MAX_WRITE
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory):
+    with Nodes(tmp_path_factory.mktemp("nodes")) as running:
+        yield running
+
+
+@pytest.fixture
+def name(request):
+    return request.node.name
+
+
+def stateless(node, name, kind=vsync.Replica, apply=len, **options):
+    return kind(node, name, apply=apply, save=bytes, load=len, **options)
+
+
+def test_a_copy_at_which_alone_a_write_raises_ends_and_refuses_peek(nodes, name, monkeypatch, caplog):
+    with ReplicatedDict(nodes[1], name) as new:
+        new.copy()
+        monkeypatch.setattr(entries.Entries, "apply", lambda *_: 1 / 0)
+        with ReplicatedDict(nodes[2], name) as old:
+            old.copy()
+            new.set("k", 1)
+            for read in (old.get, old.peek):
+                with pytest.raises(vsync.Diverged, match="node 1"):
+                    read("k")
+            assert not old.current
+        assert new["k"] == 1
+    assert new.peek("k") == 1
+    assert "has ended: Diverged" in caplog.text
+
+
+def test_a_new_kind_of_write_is_refused_until_the_deploy_is_finished(nodes, name):
+    applied = []
+    with stateless(nodes[1], name, apply=applied.append, version=2) as new:
+        with stateless(nodes[2], name, version=1) as old:
+            old.sync()
+            new.sync()
+            with pytest.raises(vsync.OutdatedMember):
+                new.write(b"early", version=2)
+            with pytest.raises(ValueError, match="from 0 to 1"):
+                old.submit(b"unknown", version=2)
+        until(lambda: new.common_version == 2)
+        new.submit(b"late", version=2).result(WAIT)
+    assert applied == [b"late"]
+
+
+def test_two_members_that_close_together_hand_the_state_to_a_joiner(nodes, name, caplog):
+    caplog.set_level(logging.INFO, "vsync")
+    old = [ReplicatedDict(nodes[number], name) for number in (1, 2)]
+    for key, member in enumerate(old):
+        member[key] = bytes(900_000)
+    with ReplicatedDict(nodes[3], name) as new, ThreadPoolExecutor(2) as pool:
+        assert list(pool.map(ReplicatedDict.close, old)) == [True, True]
+        assert list(new) == [0, 1]
+        assert (new.close(), old[0].close()) == (False, True)
+    assert "it was the last member" in caplog.text
+
+
+@pytest.mark.long
+def test_a_joiner_that_comes_by_a_merge_gets_the_hand_over(tmp_path):
+    with Nodes(tmp_path) as nodes, ReplicatedDict(nodes[1], "d") as old:
+        old["k"] = bytes(900_000)
+        nodes.cut(3)
+        nodes.together(3)
+        nodes.together(1, 2)
+        old.copy()
+        with ReplicatedDict(nodes[3], "d") as new, nodes[1].watch("d") as watch:
+            nodes.hub.heal()
+            until(lambda: len(watch.receive(WAIT).members) == 2)
+            assert old.close()
+            assert new.get("k", timeout=WAIT) == bytes(900_000)
+
+
+@pytest.mark.long
+def test_a_write_that_timed_out_is_not_sent_again_after_the_merge(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(log, "QUIET_S", 0.1)
+    with Nodes(tmp_path) as nodes, ReplicatedDict(nodes[1], "d") as one, ReplicatedDict(nodes[3], "d") as three:
+        assert one.copy() == three.copy()
+        nodes.cut(3)
+        with pytest.raises(TimeoutError):
+            three.set("owner", "former", timeout=0.1)
+        one["owner"] = "next"
+        until(lambda: not three.current and "is not current: its node has no quorum" in caplog.text)
+        nodes.hub.heal()
+        assert three["owner"] == one["owner"] == "next"
+
+
+def test_cancelled_writes_are_withdrawn(nodes, name):
+    async def main():
+        async with vsync.AsyncReplicatedDict(nodes[1], name) as shared:
+            await shared.copy()
+            shared.submit("submitted", 1).cancel()
+            task = asyncio.create_task(shared.set("awaited", 1))
+            await asyncio.sleep(0)
+            task.cancel()
+            return await shared.copy()
+
+    assert asyncio.run(main()) == {}
+
+
+@pytest.mark.parametrize("size", [1, 5000])
+def test_a_blocked_member_keeps_a_bounded_backlog_and_names_the_cause(nodes, name, size, monkeypatch, caplog):
+    monkeypatch.setattr(backlog, "backlog_limit", lambda members: 10_000)
+    changes, go_on = [], threading.Event()
+
+    def block(*change):
+        changes.append(change)
+        go_on.wait(WAIT)
+
+    with ReplicatedDict(nodes[1], name) as fast, ReplicatedDict(nodes[1], name, on_change=block) as slow:
+        slow.copy()
+        for number in range(40):
+            fast["k"] = bytes([number]) * size
+            until(lambda: changes)
+        assert 10_000 < slow._replica._calls.backlog.size < 17_000
+        assert not slow.current
+        with pytest.raises(TimeoutError, match=r"on_change.* is slow, and [\d,]+ bytes"):
+            slow.get("k", timeout=0.1)
+        go_on.set()
+        assert slow["k"] == fast["k"]
+    assert len(changes) == 2
+    assert "too slowly" in caplog.text
+
+
+def test_a_save_that_returns_the_live_bytearray_gives_the_joiner_each_write_once(nodes, name):
+    first, second = bytearray(3_000_000), bytearray()
+
+    def save():
+        one.submit(b"during the transfer")
+        return first
+
+    def load(state):
+        second[:] = state
+
+    with vsync.Replica(nodes[1], name, apply=first.extend, save=save, load=len) as one:
+        one.sync()
+        with vsync.Replica(nodes[2], name, apply=second.extend, save=bytes, load=load) as two:
+            for replica in (two, one, two):
+                replica.sync(WAIT)
+    assert first[3_000_000:] == second[3_000_000:] != b""
+
+
+def test_stop_iteration_in_apply_does_not_end_an_async_replica(nodes, name):
+    async def main():
+        async with stateless(nodes[1], name, vsync.AsyncReplica, lambda data: next(iter(data))) as replica:
+            with pytest.raises(RuntimeError, match="StopIteration"):
+                await replica.write(b"")
+            return await replica.write(b"\x07")
+
+    assert asyncio.run(main()) == 7
+
+
+def test_the_largest_write_fits_into_a_message(nodes, name):
+    with stateless(nodes[1], name) as replica:
+        assert replica.write(bytes(MAX_WRITE), WAIT) == MAX_WRITE
+        with pytest.raises(vsync.MessageTooLarge):
+            replica.write(bytes(MAX_WRITE + 1))
+
+
+def test_every_call_takes_a_value_of_a_million_bytes(nodes, name):
+    first, second = bytes(1_000_000), b"2" * 1_000_000
+
+    async def race():
+        async with vsync.AsyncReplicatedDict(nodes[2], name) as tasks:
+            return await asyncio.gather(*(tasks.compare_and_set("k", second, first) for _ in range(2)))
+
+    with ReplicatedDict(nodes[1], name) as shared:
+        shared["k"] = {"a": first, "b": 1}
+        assert not shared.compare_and_set("k", first, second)
+        assert shared.compare_and_set("k", {"b": 1, "a": first}, second)
+        assert sorted(asyncio.run(race())) == [False, True]
+        assert shared["k"] == first
+
+
+def test_a_large_compare_and_set_is_kept_from_a_member_that_does_not_know_it(nodes, name):
+    with ReplicatedDict(nodes[1], name) as shared:
+        shared["k"] = bytes(600_000)
+        with stateless(nodes[1], name), pytest.raises(vsync.OutdatedMember):
+            shared.compare_and_set("k", bytes(600_000), b"2" * 600_000)
+    with pytest.raises(ValueError, match="not enough values"):  # as that member reads a write
+        _key, _new, *_ = msgpack.unpackb(entries.Entries().change_if_unchanged("k", vsync.MISSING, 1))
+
+
+def test_a_dictionary_has_the_operators_of_a_dict_and_keeps_its_identity(nodes, name):
+    with (
+        vsync.connect(nodes[1]) as client,
+        ReplicatedDict(client, name) as one,
+        ReplicatedDict(nodes[2], name) as two,
+    ):
+        assert (len(one), bool(one), one == two, len({one, two})) == (0, True, False, 2)
+        one["a"], one[0] = None, 2
+        assert (two["a"], "a" in two, "b" in two, len(two)) == (None, True, False, 2)
+        assert dict(two) == dict(two.items()) == {"a": None, 0: 2}
+        assert (list(reversed(two)), list(two.values())) == ([0, "a"], [None, 2])
+        for key in two:
+            del one[key]
+        for operator in (two.__getitem__, two.__delitem__):
+            with pytest.raises(KeyError):
+                operator("a")
+
+
+def test_an_async_dictionary_takes_a_node_and_has_the_equivalent_calls(nodes, name):
+    async def main():
+        async with vsync.AsyncReplicatedDict(nodes[1], name) as shared:
+            await shared.set("a", 7)
+            assert (await shared["a"], await shared.contains("a"), await shared.size()) == (7, True, 1)
+            assert [key async for key in shared] == ["a"]
+            assert (dict(await shared.items()), list(await shared.values())) == ({"a": 7}, [7])
+            with pytest.raises(KeyError):
+                await shared["b"]
+            with pytest.raises(TypeError, match="contains"):
+                _ = "a" in shared
+        assert shared._replica._calls.group.has_lost_session()
+
+    asyncio.run(main())
