@@ -192,7 +192,7 @@ class Clients:
         self.sends[self._last_send] = send
         self.send_soon(encode(SEND, "", send.session, (self._last_send, b"")), safe=True)
 
-    def send_list(self, ring: str, heading: str, records: Sequence[Any], details: Sequence[Any]) -> None:
+    def send_list(self, ring: str, heading: str, records: Sequence[Any], details: Sequence[Any] = ()) -> None:
         """Tell the nodes of a merge of the local processes and the ``records`` of ``Epochs``, before all else."""
         for beginning in self._urgent:  # or they would pile up in a node whose rings break before it can send
             self._host.withdraw(beginning)

@@ -1,0 +1,259 @@
+"""The nodes' records across stops, crashes and reconnects. Bare members make claims at simulated nodes."""
+
+from __future__ import annotations
+
+import msgpack
+import pytest
+
+from tests.mutation import fails_with, reverted
+from vsync.core.core import Core
+from vsync.replication import messages
+from vsync.ring.state_record import StateRecord
+from vsync.service import Credentials
+from vsync.services.groups.epochs import END_OF_RING, Epochs
+from vsync.services.groups.restarts import HOLD_US
+from vsync.services.groups.stream import Stream
+from vsync.services.groups.writes import has_write
+from vsync.testing import SimCluster, quiet
+from vsync.testing.simulator.plugin import Plugin
+from vsync.types import REPLICA_DATA
+
+EMPTY, PROBE = (0, 0, 0), (0, 0, 1)
+HOLD_S = HOLD_US / 1e6
+
+
+def writes(epoch, *data):
+    return messages.encode(messages.WRITES, epoch, bytes(16), 1, 0, data)
+
+
+class World(Plugin):
+    def __init__(self, nodes=3):
+        self.members = {}
+        self.cluster = SimCluster(options=quiet(1, nodes), plugins=[self]).__enter__()
+        self.wait_for_ring(*self.cluster.nodes)
+
+    def push(self, node, session, service, kind, data):
+        self.members[session].pushes.append((kind, data))
+
+    def wait_for_ring(self, *numbers):
+        nodes = [self.cluster[number] for number in numbers]
+        self.cluster.run_until(lambda: all(node.view and node.view.nodes == numbers for node in nodes), 30)
+        self.cluster.advance(0.1)
+
+    def stop(self, *numbers):
+        for number in numbers:
+            self.cluster[number].leave()
+        self.cluster.run_until(lambda: not any(self.cluster[number].up for number in numbers), 30)
+        self.cluster.advance(0.5)
+
+    def start(self, *numbers):
+        for number in numbers:
+            self.cluster[number].start()
+        self.wait_for_ring(*(node.id for node in self.cluster.nodes.values() if node.up and not node.paused))
+
+    def name(self, number):
+        return self.cluster[number].config.name(number)
+
+
+class Member:
+    def __init__(self, world, node, pid=7, reconnects=True):
+        self.cluster, self.node, self.session = world.cluster, world.cluster[node], 100 + len(world.members)
+        self.pushes = []
+        world.members[self.session] = self
+        self.node.admit(self.session, Credentials(pid, 0, 0, "replica"))
+        self.ask("view", "join", data=REPLICA_DATA)
+        if reconnects:
+            self.post("reconnects")
+
+    def post(self, verb, **args):
+        self.node.request(self.session, 0, "group", verb, {"group": "g", **args})
+
+    def ask(self, kind, verb, **args):
+        self.pushes.clear()
+        self.post(verb, **args)
+        self.cluster.run_until(lambda: kind in dict(self.pushes), 5)
+        return dict(self.pushes)[kind]
+
+    def claim(self, epoch=EMPTY, force=False):
+        answer = self.ask("claim", "claim", ring=str(self.node.view.id), epoch=epoch, force=force, data=b"")
+        self.cluster.advance(0.05)
+        return answer
+
+    def write(self, epoch, *data):
+        push = self.ask("messages", "sends", batch=msgpack.packb([writes(epoch, *data)]), order="safe")
+        return list(messages.place_of(push["seq"])[:3])
+
+    def end(self, code=""):
+        if code:
+            self.node.interrupted(self.session, code)
+        self.node.close_session(self.session)
+        self.cluster.advance(0.1)
+
+
+@fails_with(reverted(Core.restore_replicas, "if is_current", "if False"))
+def test_after_a_graceful_stop_of_all_a_majority_knows_that_no_state_lives():
+    world = World()
+    Member(world, 3, reconnects=False).claim()
+    world.stop(3)
+    world.stop(1, 2)
+    world.start(1, 2)
+    assert Member(world, 1).claim()["accepted"]
+
+
+@pytest.mark.parametrize("nodes", [(1,), (1, 2, 3)])
+def test_a_restart_of_all_nodes_keeps_the_place_and_the_last_write(nodes):
+    world = World(len(nodes))
+    member = Member(world, 1)
+    epoch = member.claim()["epoch"]
+    place = member.write(epoch, b"w")
+    member.write(epoch)  # a read
+    world.stop(*nodes)
+    world.start(*nodes)
+    answer = Member(world, nodes[-1], pid=8).claim()
+    assert (answer["accepted"], answer["last_write"], answer["returning"]) == (False, place, [world.name(1)])
+    back = Member(world, 1)
+    assert back.claim(PROBE, force=True)["epoch"] == epoch
+    answer = back.claim(epoch)
+    assert (answer["accepted"], answer["returning"]) == (True, [])
+
+
+@pytest.mark.parametrize(("end", "field"), [("leave", "returning"), ("crash", "absent")])
+def test_a_joiner_begins_empty_only_when_the_held_place_has_expired(end, field):
+    world = World()
+    Member(world, 1).claim()
+    getattr(world.cluster[1], end)()
+    world.wait_for_ring(2, 3)
+    joiner = Member(world, 2)
+    assert joiner.claim()[field] == [world.name(1)]
+    world.start(1)
+    assert not joiner.claim()["accepted"]
+    world.cluster.advance(HOLD_S)
+    assert joiner.claim()["accepted"]
+
+
+def test_a_held_place_does_not_expire_without_a_quorum():
+    world = World()
+    Member(world, 1).claim()
+    world.stop(1, 2, 3)
+    world.start(1)
+    world.cluster.advance(2 * HOLD_S)
+    world.start(2)
+    assert not Member(world, 2).claim()["accepted"]
+
+
+@pytest.mark.parametrize("with_older_node", [False, True])
+def test_a_session_that_the_stop_closes_keeps_its_place(with_older_node):
+    world = World()
+    world.stop(3)
+    world.cluster[3].former = with_older_node
+    world.start(3)
+    member = Member(world, 1)
+    epoch = member.claim()["epoch"]
+    member.end("stopped")
+    world.stop(1)
+    assert not Member(world, 2).claim()["accepted"]
+    assert Member(world, 3).claim(epoch)["accepted"]
+
+
+@pytest.mark.parametrize(("code", "begins_empty"), [("", True), ("disconnected", False)])
+def test_a_place_is_held_after_a_broken_connection_but_not_after_a_close(code, begins_empty):
+    world = World()
+    member = Member(world, 1)
+    member.claim()
+    member.end(code)
+    assert Member(world, 2).claim()["accepted"] == begins_empty
+
+
+@fails_with(reverted(Epochs.farewell, "self._farewells[node] = set(staying)", "self.node_ends(node)"))
+def test_a_joiner_does_not_begin_empty_beside_a_member_whose_node_is_stopping():
+    world = World()
+    member = Member(world, 1, reconnects=False)
+    epoch = member.claim()["epoch"]
+    member.node.recorder.may_leave = lambda: False
+    member.node.leave()
+    member.write(epoch, b"while another service waits")
+    member.node.core.groups.restarts.part()
+    world.cluster.advance(0.5)
+    assert member.node.up
+    assert not Member(world, 2).claim()["accepted"]
+
+
+@fails_with(reverted(Stream.stop, "in undelivered:", "in ():"))
+def test_a_stopping_node_stores_a_write_that_it_has_received_but_not_delivered():
+    world = World()
+    world.stop(3)
+    member = Member(world, 2)
+    place = member.write(member.claim()["epoch"], b"w")
+    world.cluster[2].crash()
+    world.stop(1)
+    world.start(1, 3)
+    assert Member(world, 3).claim()["last_write"] == place
+
+
+@fails_with(reverted(Core.restore_replicas, "if is_current", "if True"))
+def test_stored_records_do_not_count_after_a_later_ring():
+    world = World(1)
+    Member(world, 1).claim()
+    world.stop(1)
+    node = world.cluster[1]
+    outdated = node.replicas
+    world.start(1)
+    ring = node.view.id
+    node.crash()
+    node.replicas = outdated
+    node.start()
+    assert not node.core.groups.stored.records
+    world.wait_for_ring(1)
+    assert Member(world, 1).claim()["last_write"] == [*ring, END_OF_RING]
+
+
+def survivor_is_believed(second_crash_is_due):
+    """Nodes 1 and 2 crash in turn, and meet each other before they meet node 3."""
+    world = World()
+    cluster, survivor = world.cluster, Member(world, 3)
+    epoch = survivor.claim()["epoch"]
+    cluster[1].crash()
+    cluster.run_until(lambda: second_crash_is_due(cluster[2]), 30)
+    cluster[2].crash()
+    world.wait_for_ring(3)
+    cluster[3].pause()
+    world.start(1, 2)
+    cluster[3].resume()
+    world.wait_for_ring(1, 2, 3)
+    return survivor.claim(epoch)["accepted"]
+
+
+@fails_with(reverted(Epochs.merge, "self._believe_witnesses(said)", "pass"))
+def test_a_survivor_is_believed_about_a_ring_in_which_it_took_part():
+    assert survivor_is_believed(lambda node: node.view.nodes == (2, 3))
+
+
+@fails_with(reverted(Epochs._primary_before, "if self.knows_restarts", "if False"))
+def test_a_survivor_is_believed_after_a_ring_that_was_never_installed():
+    assert survivor_is_believed(lambda node: StateRecord.decode(node.disk).pending_views)
+
+
+def test_a_survivor_is_not_believed_about_a_ring_that_it_has_missed():
+    world = World()
+    cluster, survivor = world.cluster, Member(world, 3)
+    epoch = survivor.claim()["epoch"]
+    cluster[3].pause()
+    world.wait_for_ring(1, 2)
+    missed = cluster[1].view.id
+    cluster[1].crash()
+    cluster[2].crash()
+    world.start(1, 2)
+    cluster[3].resume()
+    world.wait_for_ring(1, 2, 3)
+    answer = survivor.claim(epoch)
+    assert (answer["accepted"], answer["last_write"]) == (False, [*missed, END_OF_RING])
+
+
+def test_the_nodes_recognize_the_writes_of_the_library():
+    epoch = (1 << 40, 2, 3 << 16)
+    verdict = messages.encode(messages.OUTCOME, epoch, 1, [], True, "")
+    others = [writes(epoch), writes((1, 2, 3), b"w"), messages.encode(messages.RESUME, "round")]
+    assert not has_write(msgpack.packb(others), epoch)
+    for write in (writes(epoch, b""), writes(epoch, b"\x90"), writes(epoch, bytes(9000)), verdict):
+        assert has_write(msgpack.packb([*others, write]), epoch)
+    assert has_write(b"\xc1", epoch)
