@@ -42,6 +42,10 @@ class Calls(Generic[G]):
     ``redial`` is that of the program's client. An embedded node has none, because it never comes back.
     """
 
+    group: G
+    backlog: Backlog
+    inbox: Inbox  #: where ``step`` waits: the group, except while it reconnects
+
     def __init__(
         self,
         group: G,
@@ -126,7 +130,7 @@ class Calls(Generic[G]):
         now, finished = time.monotonic(), self._busy[0]
         self._busy = finished, now
         if event is GAP:
-            self._log.not_current("this program applies writes too slowly, so it skips them and fetches the state")
+            self._log.too_slow(now)
             self.member.skip()
         elif event is not None:
             self.member.handle(event, now)
@@ -194,7 +198,7 @@ class Calls(Generic[G]):
         group.confirms, group.reconnects, group.admit = True, self._reconnects, self.backlog.admit
         group.send_buffer.changed.listeners.add(lambda: group.wake() if group.send_buffer.failure else None)
         self.group = group
-        self.inbox: Inbox = group  #: where ``step`` waits
+        self.inbox = group
 
     # -- ending
 

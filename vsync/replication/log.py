@@ -9,6 +9,7 @@ from vsync.replication.member import Member
 __all__ = ["ReplicaLog"]
 
 QUIET_S = 2.0  #: a copy that is current again within this time, as after a view change, is not worth a line
+REPEAT_S = 60.0  #: between warnings of a member that keeps falling behind
 
 _log = logging.getLogger("vsync")
 
@@ -20,6 +21,7 @@ class ReplicaLog:
         self.due: float | None = None  #: when an interruption that still lasts is logged
         self._name, self._member = name, member
         self._was_current = self._warned = False
+        self._next_too_slow = 0.0
 
     def update(self, now: float) -> None:
         """Log what has changed at the member."""
@@ -40,6 +42,12 @@ class ReplicaLog:
         if not self._warned:
             self._warned, self.due = True, None
             self._write(logging.WARNING, f"is not current: {why}")
+
+    def too_slow(self, now: float) -> None:
+        """Log that writes were dropped."""
+        if now >= self._next_too_slow:
+            self._next_too_slow = now + REPEAT_S
+            self.not_current("this program applies writes too slowly, so it skips them and fetches the state")
 
     def still_disconnected(self, why: str) -> None:
         """Log that the daemon stays away."""
