@@ -29,7 +29,7 @@ USER = "vsync"  #: of the service
 _SYSTEM_STATE = Path("/var/lib/vsync")
 _SECRET_BYTES = 16
 _SECRET_FILE = "host.secret"
-_STATE_FILES = ("incarnation", "leases", "keep", "running", "written", "record", "lock")
+_STATE_FILES = ("incarnation", "leases", "keep", "replicas", "running", "written", "record", "lock")
 _HEAD = "# The cluster manages its nodes, keys and timers: see vsync nodes, keys, clients and config.\n"
 
 
