@@ -26,6 +26,7 @@ __all__ = ["KINDS", "Outcome", "kind_of", "main", "options", "run_seed"]
 
 PROG = "python -m vsync.testing.groups"
 KINDS = ("planned", "faults", "planned", "mixed")  #: the seeds take turns
+NEVER = 10**18  #: µs between faults; even without any weights the simulator would disturb links
 ACTIONS = 200  #: of each of the two workloads in one run; a quarter of them beside bursts
 
 
@@ -53,7 +54,8 @@ def options(seed: int) -> Options:
     rng, timing = Random(f"groups/options/{seed}"), Timing()
     hop, chaos = timing.token // rng.choice((100, 200)), 8 * timing.token
     nodes = rng.choice((2, 3, 3, 3, 3, 3, 4, 5))
-    return Options(seed, nodes, chaos, timing, links=LinkOptions(hop // 4, hop), send_interval=chaos)
+    links = LinkOptions(hop // 4, hop)
+    return Options(seed, nodes, chaos, timing, links=links, fault_interval=NEVER, send_interval=chaos)
 
 
 def _with_faults(seed: int) -> Options:
