@@ -238,6 +238,7 @@ class AsyncClient:
         if reply.error is not None:
             groups.forget(joined)
             raise explained(reply.error, verb)
+        joined.permissions = reply.result.get("permissions")
         return joined
 
     async def watch(self, group: str) -> AsyncGroupWatch:

@@ -294,6 +294,7 @@ class Client:
             else:
                 groups.undo_join(joined, reply, None if is_sent else request)
             raise
+        joined.permissions = reply.result.get("permissions")
         return joined
 
     def watch(self, group: str) -> GroupWatch:

@@ -24,6 +24,8 @@ class Rejoin:
     def __init__(self, redial: Redial, former: Membership, permissions: int | None, now: float) -> None:
         self.inbox = Inbox(former.name)  #: has no events, but is woken when ``poll`` has something to do
         self._redial, self._former, self._permissions = redial, former, permissions
+        #: Taken over from other members. Without them, the first member to return would open the group to all.
+        self._inherited = former.permissions if permissions is None else None
         self._began = now
         self._refusal = ""
         self._attempt: tuple[SessionGroups, Membership, str, Reply] | None = None
@@ -41,9 +43,13 @@ class Rejoin:
             return None
         self._attempt = None
         if reply.error is None:
+            group.permissions = reply.result.get("permissions")
             return group
         session.forget(group)
-        if isinstance(reply.error, RequestFailed) and reply.error.code in _LASTING_REFUSALS:
+        code = reply.error.code if isinstance(reply.error, RequestFailed) else ""
+        if code == "denied" and self._inherited:  # the group exists, so it can inherit from its members again
+            self._inherited = None
+        elif code in _LASTING_REFUSALS:
             raise explained(reply.error, verb)
         self._refusal = str(reply.error)
         return None
@@ -75,7 +81,7 @@ class Rejoin:
             return
         group, reply = session.new_group(type(self._former), self._former.name), Reply()
         try:
-            verb, args = session.join(group, REPLICA_DATA, self._permissions)
+            verb, args = session.join(group, REPLICA_DATA, self._permissions or self._inherited)
         except NotConnected:
             return
         self._attempt = session, group, verb, reply

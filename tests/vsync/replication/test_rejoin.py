@@ -159,3 +159,15 @@ def test_calls_fail_while_the_daemon_stays_away_and_work_when_it_is_back(cluster
         for shared, error in ((once, vsync.NotConnected), (orphan, vsync.NotConnected), (closed, vsync.NotMember)):
             with pytest.raises(error):
                 shared.get("k")
+
+
+def test_a_member_that_has_inherited_permissions_does_not_open_the_group_by_rejoining(cluster):
+    node = cluster.nodes[0]
+    with vsync.connect(node.url) as owner, vsync.connect(node.url) as client:
+        with owner.join("private", permissions=0o600):
+            heir = ReplicatedDict(client, "private")
+        heir["k"] = 1
+        restart(cluster, node.name)
+        assert heir.get("k", timeout=WAIT) == 1
+        with vsync.connect(node.url) as other, pytest.raises(vsync.RequestFailed, match="permissions 0600"):
+            other.join("private", permissions=0o666)

@@ -77,7 +77,8 @@ class Table:
             yield from self._enforce(ring, group)
         yield from self._push_view(ring, group, "join", [process], (), whole=[local.session] if local else ())
         if local and not local.refusal:
-            self._host.reply(local.session, local.join, {})
+            carried = {"permissions": process.access.permissions} if process.access else {}
+            self._host.reply(local.session, local.join, carried)
 
     def leave(self, ring: Ring, key: Key, reason: str, local: Membership | None, name: str) -> Iterator[int]:
         """Remove one member."""
