@@ -61,7 +61,7 @@ class Fleet:
         return program
 
     def stop(self, program):
-        """Stop a program gracefully, and return what each ``close`` has returned."""
+        """Stop a program gracefully, and return whether each state was handed over."""
         self._pause(program)
         handed_over = program.ask("close")
         self.programs.remove(program)

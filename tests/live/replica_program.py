@@ -125,7 +125,9 @@ class Program:
         return {name: [state.read(), state.replica.generation] for name, state in self.states.items()}
 
     def close(self):
-        return {name: state.replica.close() for name, state in self.states.items()}
+        for state in self.states.values():
+            state.replica.close()
+        return {name: getattr(state.replica, "handed_over", None) for name, state in self.states.items()}
 
 
 if __name__ == "__main__":

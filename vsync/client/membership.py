@@ -21,7 +21,7 @@ Order = Literal["agreed", "safe"]
 class Membership(Inbox):
     """What has come in a group, and what is on its way there."""
 
-    permissions: int | None = None  #: that it carries for the group, as the reply to its join has named them
+    permissions: int | None = None  #: that a replica carries, as the reply to its join has named them
     gone: Reply | None = None  #: if its join was interrupted: comes when it has left again
     me: Process  #: this member, as it stands in ``View.members`` and ``Message.sender``
     confirms = False  #: a replica tells of each write itself, so the end of the session need not

@@ -93,6 +93,11 @@ class AsyncReplica:
         return self._running[0].member.copy.generation if self._running else ""
 
     @property
+    def handed_over(self) -> bool | None:
+        """As ``Replica.handed_over``."""
+        return self._calls.handed_over if self._running else None
+
+    @property
     def current(self) -> bool:
         """As ``Replica.current``."""
         return self._running is not None and self._calls.current
@@ -128,10 +133,10 @@ class AsyncReplica:
         finally:
             member.resuming = False
 
-    async def close(self) -> bool:
+    async def close(self) -> None:
         """As ``Replica.close``."""
         if self._running is None:
-            return True
+            return
         calls, task = self._running
         try:
             if calls.error is None and calls.member.outbox.has_writes():
@@ -145,7 +150,6 @@ class AsyncReplica:
             calls.begin_leaving()
             calls.group.start_leaving()
             await asyncio.wait([task], timeout=FINISH_S)
-        return bool(calls.member.handed_over)
 
     @property
     def _calls(self) -> Calls[AsyncGroup]:

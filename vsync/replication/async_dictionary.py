@@ -54,6 +54,11 @@ class AsyncReplicatedDict:
         return self._replica.generation
 
     @property
+    def handed_over(self) -> bool | None:
+        """As ``Replica.handed_over``."""
+        return self._replica.handed_over
+
+    @property
     def current(self) -> bool:
         """As ``Replica.current``."""
         return self._replica.current
@@ -132,9 +137,9 @@ class AsyncReplicatedDict:
         """After ``StateLost``: go on from the best copy that is present, in a new generation."""
         await self._replica.resume(timeout)
 
-    async def close(self) -> bool:
-        """Leave the group as ``Replica.close`` does. Return whether the state was handed over."""
-        return await self._replica.close()
+    async def close(self) -> None:
+        """Leave the group as ``Replica.close`` does."""
+        await self._replica.close()
 
     async def __getitem__(self, key: Key) -> Any:
         if (value := await self.get(key, MISSING)) is MISSING:

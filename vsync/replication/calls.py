@@ -72,6 +72,11 @@ class Calls(Generic[G]):
         answer_surveys(group, self.member)
 
     @property
+    def handed_over(self) -> bool | None:
+        """As ``Replica.handed_over``."""
+        return bool(self.member.handed_over) if self._leaving or self.error else None
+
+    @property
     def current(self) -> bool:
         """As ``Replica.current``. It notices a lost connection and dropped writes even while ``apply`` blocks."""
         is_cut_off = self.error or self.group.send_buffer.failure or self.backlog.overflowed

@@ -54,6 +54,11 @@ class ReplicatedDict:
         return self._replica.generation
 
     @property
+    def handed_over(self) -> bool | None:
+        """As ``Replica.handed_over``."""
+        return self._replica.handed_over
+
+    @property
     def current(self) -> bool:
         """As ``Replica.current``."""
         return self._replica.current
@@ -122,9 +127,9 @@ class ReplicatedDict:
         """After ``StateLost``: go on from the best copy that is present, in a new generation."""
         self._replica.resume(timeout)
 
-    def close(self) -> bool:
-        """Leave the group as ``Replica.close`` does. Return whether the state was handed over."""
-        return self._replica.close()
+    def close(self) -> None:
+        """Leave the group as ``Replica.close`` does."""
+        self._replica.close()
 
     def __getitem__(self, key: Key) -> Any:
         if (value := self.get(key, MISSING)) is MISSING:

@@ -92,6 +92,14 @@ class Replica:
         return self._calls.member.copy.generation
 
     @property
+    def handed_over(self) -> bool | None:
+        """After ``close``: whether a member that stays has the state, or this one never had it. ``None`` before.
+
+        It is ``False`` if this was the last member, could reach no other, or has ended with an error.
+        """
+        return self._calls.handed_over
+
+    @property
     def current(self) -> bool:
         """True while this copy has the state and follows the writes, as far as it knows. Only ``sync`` is sure."""
         return self._calls.current
@@ -132,12 +140,11 @@ class Replica:
         finally:
             member.resuming = False
 
-    def close(self) -> bool:
+    def close(self) -> None:
         """Leave the group, after the submitted writes. If these fail, it raises their error then. Idempotent.
 
         It first waits until a member that stays has the state, unless that makes no progress for 10 seconds.
-        Return whether the state was handed over: ``False`` if this was the last member, could reach no other, or
-        had ended before. In a callback it cannot wait, and returns ``False``.
+        In a callback it cannot wait. ``handed_over`` tells the result.
         """
         own_thread = threading.get_ident() == self._thread.ident
         try:
@@ -150,7 +157,6 @@ class Replica:
             self._leave()
             if not own_thread:
                 wait_until(self._ended.done, FINISH_S, self._ended)
-        return bool(self._calls.member.handed_over)
 
     def _hand_over(self) -> None:
         calls, answers = self._calls, -1

@@ -54,7 +54,7 @@ def test_a_join_that_times_out_is_undone(node):
 
 def test_a_join_at_an_embedded_node_times_out_and_closes_its_session(node, monkeypatch):
     channel = node.channel()
-    monkeypatch.setattr(node, "channel", lambda: channel)
+    monkeypatch.setattr(node, "channel", lambda name: channel)
     with paused(node), pytest.raises(TimeoutError):
         node.join("embedded", timeout=0.01)
     assert channel.end_reason

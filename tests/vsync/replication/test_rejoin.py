@@ -65,7 +65,9 @@ def test_idle_dictionaries_keep_their_state_through_a_rolling_restart(cluster, c
     assert members[2].compare_and_set("limit", 10, 20, timeout=WAIT)
     until(lambda: all(member.current and member.peek("limit") == 20 for member in members))
     assert {member.generation for member in members} == {generation}
-    assert [member.close() for member in members] == [True, True, False]
+    for member in members:
+        member.close()
+    assert [member.handed_over for member in members] == [True, True, False]
     assert caplog.text.count("; reconnecting") >= 3
     assert caplog.text.count("is current again") >= 3
 
@@ -138,7 +140,8 @@ def test_calls_fail_while_the_daemon_stays_away_and_work_when_it_is_back(cluster
             cluster.kill(node.name)
             with pytest.raises(vsync.NotConnected, match="still trying"):
                 await tasks.copy()
-            assert not await tasks.close()
+            await tasks.close()
+            assert tasks.handed_over is False
             assert len(asyncio.all_tasks()) == 1
 
     with vsync.connect(node.url) as client, vsync.connect(node.url) as other:
@@ -151,7 +154,8 @@ def test_calls_fail_while_the_daemon_stays_away_and_work_when_it_is_back(cluster
             for timeout in (None, 0.01):
                 with pytest.raises(vsync.NotConnected, match="still trying"):
                     stays.set("k", "given up", timeout=timeout)
-            assert (stays.current, stays.peek("k"), closed.close()) == (False, 1, False)
+            closed.close()
+            assert (stays.current, stays.peek("k"), closed.handed_over) == (False, 1, False)
             assert "'closed' is closed, but no other member has confirmed" in caplog.text
             other.close()
             cluster.restart(node.name)

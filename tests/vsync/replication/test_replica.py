@@ -70,9 +70,10 @@ def test_two_members_that_close_together_hand_the_state_to_a_joiner(nodes, name,
     for key, member in enumerate(old):
         member[key] = bytes(900_000)
     with ReplicatedDict(nodes[3], name) as new, ThreadPoolExecutor(2) as pool:
-        assert list(pool.map(ReplicatedDict.close, old)) == [True, True]
+        assert list(pool.map(ReplicatedDict.close, old)) == [None, None]
         assert list(new) == [0, 1]
-        assert (new.close(), old[0].close()) == (False, True)
+        assert new.handed_over is None
+    assert [member.handed_over for member in (*old, new)] == [True, True, False]
     assert "it was the last member" in caplog.text
 
 
@@ -87,7 +88,8 @@ def test_a_joiner_that_comes_by_a_merge_gets_the_hand_over(tmp_path):
         with ReplicatedDict(nodes[3], "d") as new, nodes[1].watch("d") as watch:
             nodes.hub.heal()
             until(lambda: len(watch.receive(WAIT).members) == 2)
-            assert old.close()
+            old.close()
+            assert old.handed_over
             assert new.get("k", timeout=WAIT) == bytes(900_000)
 
 

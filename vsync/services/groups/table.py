@@ -13,6 +13,7 @@ from vsync.service import Host
 from vsync.services.groups.access import READ, USE, Rules
 from vsync.services.groups.clients import Clients, Membership, Watch
 from vsync.services.groups.group import Group, Key, Process, Ring
+from vsync.types import REPLICA_DATA
 
 __all__ = ["ROWS_PER_UNIT", "Table"]
 
@@ -77,8 +78,8 @@ class Table:
             yield from self._enforce(ring, group)
         yield from self._push_view(ring, group, "join", [process], (), whole=[local.session] if local else ())
         if local and not local.refusal:
-            carried = {"permissions": process.access.permissions} if process.access else {}
-            self._host.reply(local.session, local.join, carried)
+            access = process.access if process.data == REPLICA_DATA else None  # a replica needs it to rejoin
+            self._host.reply(local.session, local.join, {"permissions": access.permissions} if access else {})
 
     def leave(self, ring: Ring, key: Key, reason: str, local: Membership | None, name: str) -> Iterator[int]:
         """Remove one member."""
