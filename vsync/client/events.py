@@ -171,6 +171,7 @@ class Claim(NamedTuple):
 
     ``last_write`` is an upper bound for the place of the last write, if the nodes know one. ``returning`` names the
     nodes whose replicas are expected back after a restart, and ``absent`` the others that may have the state.
+    ``began_with`` is the data of the claim that began the newest epoch, if nothing has been written since.
     """
 
     sender: Process
@@ -180,6 +181,7 @@ class Claim(NamedTuple):
     last_write: tuple[int, int, int] | None = None
     returning: tuple[str, ...] = ()
     absent: tuple[str, ...] = ()
+    began_with: bytes = b""
 
     @classmethod
     def from_dict(cls, data: Mapping[str, Any]) -> Claim:
@@ -187,7 +189,8 @@ class Claim(NamedTuple):
         seq, rep, position = data["epoch"]
         verdict = Process.from_dict(data["sender"]), data["accepted"], (seq, rep, position), data["data"]
         last_write = tuple(data["last_write"]) if data.get("last_write") else None
-        return cls(*verdict, last_write, tuple(data.get("returning", ())), tuple(data.get("absent", ())))
+        nodes = tuple(data.get("returning", ())), tuple(data.get("absent", ()))
+        return cls(*verdict, last_write, *nodes, data.get("began_with", b""))
 
 
 def messages_of(data: Mapping[str, Any]) -> Iterator[Message]:

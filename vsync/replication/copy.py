@@ -75,6 +75,14 @@ class Copy:
         packed: bytes = msgpack.packb(("" if new_generation else self.generation, mark))
         return packed
 
+    def repeat_claim(self, epoch: Epoch, data: bytes) -> bytes:
+        """Return claim data for the state with which that epoch began. It is empty if this copy is another one."""
+        try:
+            generation, mark = unpacked(data, (str, bytes))
+        except ValueError:
+            return b""
+        return msgpack.packb((generation or _seq_of(epoch), mark)) if mark in self._marks() else b""
+
     def fingerprint(self) -> bytes:
         """Return what is equal for copies with equal states. It is empty during a dispute."""
         return b"" if self.applier.disputes else self._marks()[0]
@@ -113,7 +121,7 @@ class Copy:
             self.ring = ""
             return
         self._enter(claim.epoch)
-        place = f"{self.ring}:{claim.epoch[2]}"
+        place = _seq_of(claim.epoch)
         self.generation = generation or place
         self._tail = self._tail[:shared]
         self.applier.on_epoch()
@@ -194,6 +202,10 @@ class Copy:
     def own_results(self) -> list[tuple[int, list[Any]]]:
         """Return this member's batches that the copy has: number and results."""
         return self.writers.results_of(self._name)
+
+
+def _seq_of(epoch: Epoch) -> str:
+    return f"{RingId(*epoch[:2])}:{epoch[2]}"
 
 
 def _next_mark(mark: bytes, batch: Batch) -> bytes:

@@ -99,14 +99,20 @@ class Recovery:
             return True
         begun_in_this_ring = str(RingId(*answer.epoch[:2])) == view.ring
         others_may_write = begun_in_this_ring and not self._answer_is_final
-        if others_may_write or answer.epoch == NO_EPOCH or not self._copy.generation:
+        if others_may_write or answer.epoch == NO_EPOCH or not (data := self._proven_claim(answer)):
             return False
-        with_tail = self._has_whole_epoch(answer.epoch)
-        if not with_tail and not self._has_last_write(answer):
-            return False
-        self._send(answer.epoch, begun_in_this_ring, self._copy.claim_data(with_tail=with_tail), now)
+        self._send(answer.epoch, begun_in_this_ring, data, now)
         self.gave_up = self.lost = False
         return True
+
+    def _proven_claim(self, answer: Claim) -> bytes:
+        """Return the data for a claim if this copy provably lacks nothing."""
+        copy = self._copy
+        if copy.generation and self._has_whole_epoch(answer.epoch):
+            return copy.claim_data()
+        if copy.generation and self._has_last_write(answer):
+            return copy.claim_data(with_tail=False)
+        return copy.repeat_claim(answer.epoch, answer.began_with)
 
     def _has_last_write(self, answer: Claim) -> bool:
         """The nodes know of no write after the last place that this copy has seen."""

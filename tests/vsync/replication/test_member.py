@@ -189,6 +189,17 @@ def test_a_copy_that_missed_a_write_of_its_own_epoch_waits_for_the_one_that_has_
     assert (read.settled, read.error, a.state, a.member.copy.generation) == (True, None, b"x", generation)
 
 
+def test_a_member_that_missed_its_own_accepted_claim_continues(group):
+    a = group.join("a")
+    a.call(b"x")
+    group.run()
+    generation = a.member.copy.generation
+    group.disconnect(a)
+    group.epoch, group.record = (4, 1, next(group.counter)), {"began_with": a.member.copy.claim_data()}
+    group.reconnect(a)
+    assert (a.member.current, a.state, a.member.copy.generation) == (True, b"x", generation)
+
+
 def test_a_call_without_a_timeout_does_not_wait_indefinitely_for_a_node(group):
     group.record = {"returning": ("n1",)}
     group.disconnect(group.join("a"))

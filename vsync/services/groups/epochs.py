@@ -30,6 +30,7 @@ __all__ = ["KNOWLEDGE", "NO_EPOCH", "PLACEHOLDER", "Epoch", "Epochs", "Knowledge
 
 VOIDS = 16  #: void rings that are remembered; a forgotten one looks like a ring in which anything may have happened
 PLACEHOLDER = 1 << 48  #: from this session number on, a keeper only holds the place of a replica that reconnects
+CLAIM_BYTES_KEPT = 128  #: the library's claims are shorter
 END_OF_RING = 1 << 62  #: a position behind all messages
 KNOWLEDGE = (PAIR, PAIR, [COUNT], [(PAIR, PAIR)])  #: the shape of ``Knowledge``
 
@@ -87,6 +88,7 @@ class _Record:
     # No verdict depends on the following.
     written: Epoch = NO_EPOCH  #: the place of the last write in the rings that are known
     stopped: set[int] = field(default_factory=set)  #: nodes that are absent because of a graceful stop
+    accepted: tuple[Epoch, bytes] = (NO_EPOCH, b"")  #: place and data of the last accepted claim that is known
 
     @property
     def last_write(self) -> Epoch:
@@ -136,6 +138,7 @@ class Epochs:
             counts_as_write = force or newest == NO_EPOCH or group not in self.records
             record.written = place if counts_as_write else record.last_write
             self.records[group], record.epoch = record, place
+            record.accepted = place, data[:CLAIM_BYTES_KEPT]
             record.keepers |= self._waiting.pop(group, set())
             gives_up_others = force and not (self.knows_restarts and continues_generation(data))
             if gives_up_others:
@@ -156,6 +159,14 @@ class Epochs:
         holding = {node for node, session in record.keepers if session >= PLACEHOLDER}
         last_write = None if record.epoch == NO_EPOCH else record.last_write
         return last_write, holding | (record.absent & record.stopped), record.absent - record.stopped
+
+    def began_with(self, group: str) -> bytes:
+        """Return the data of the claim that began the newest epoch, if nothing has been written since."""
+        record = self.records.get(group)
+        if record is None or record.last_write > record.epoch:
+            return b""
+        place, data = record.accepted
+        return data if place == record.epoch else b""
 
     def hold_places(self, who: Key, groups: Iterable[str]) -> None:
         """A session is about to end, but its replicas in these groups will reconnect."""
@@ -216,9 +227,9 @@ class Epochs:
         ]  # fmt: skip
 
     def details(self) -> list[tuple[Any, ...]]:
-        """Return what ``rows`` cannot tell older nodes: group, last write, and the nodes that have stopped."""
+        """Return what ``rows`` cannot tell older nodes: group, last write, stopped nodes, and accepted claim."""
         records = sorted(self.records.items()) if self.knows_restarts else ()
-        return [(group, record.written, sorted(record.stopped)) for group, record in records]
+        return [(group, record.written, sorted(record.stopped), record.accepted) for group, record in records]
 
     def merge(self, said: Said, details: Mapping[int, Sequence[Any]], nodes: Iterable[int]) -> None:
         """Take the records that follow from what the nodes of a ring have ``said``."""
@@ -261,9 +272,10 @@ class Epochs:
     def _merge_details(self, said: Said, details: Mapping[int, Sequence[Any]]) -> None:
         for node, rows in details.items():
             is_up_to_date = said[node][0].as_of == self.knowledge.as_of
-            for group, written, stopped in rows:
+            for group, written, stopped, (place, data) in rows:
                 if record := self.records.get(group):
                     record.written = max(record.written, Epoch(*written))
+                    record.accepted = max(record.accepted, (Epoch(*place), data))
                     record.stopped |= record.absent.intersection(stopped if is_up_to_date else ())
 
     def abandon(self, view: View) -> None:
@@ -303,14 +315,15 @@ class Epochs:
     # -- from one process to the next
 
     def stored_rows(self, me: int) -> list[tuple[Any, ...]]:
-        """Return the records at a graceful stop: group, epoch, last write, absent nodes, and stopped ones.
+        """Return the records at a graceful stop: group, epoch, last write, absent and stopped nodes, and claim.
 
         The nodes of this ring count as stopped: if no node knows better at the next start, all have stopped.
         """
         rows = []
         for group, record in sorted(self.records.items()):
             others = {key[0] for key in record.keepers if self._outlives_node(group, key)} - {me}
-            rows.append((group, record.epoch, record.written, record.absent | others, record.stopped | others))
+            nodes = record.absent | others, record.stopped | others
+            rows.append((group, record.epoch, record.written, *nodes, record.accepted))
         return rows
 
     def restore(
@@ -319,8 +332,8 @@ class Epochs:
         """Begin with ``stored_rows`` and these placeholders. After a crash, only the placeholders are known."""
         self.knowledge = knowledge
         self.records = {
-            group: _Record(Epoch(*epoch), set(), set(absent), Epoch(*written), set(stopped))
-            for group, epoch, written, absent, stopped in rows
+            group: _Record(Epoch(*epoch), set(), set(absent), Epoch(*written), set(stopped), (Epoch(*place), data))
+            for group, epoch, written, absent, stopped, (place, data) in rows
         }
         for group, placeholder in places:
             if group in self.records or not is_complete:

@@ -34,7 +34,7 @@ _ROWS = {
 EPOCH = (COUNT, COUNT, COUNT)
 _SHAPES = {
     RECORDS: [(str, EPOCH, [COUNT], [COUNT])],  # group, epoch, nodes that may have keepers, own keepers
-    DETAILS: [(str, EPOCH, [COUNT])],  # group, last write, absent nodes that have stopped gracefully
+    DETAILS: [(str, EPOCH, [COUNT], (EPOCH, bytes))],  # group, last write, stopped nodes, last accepted claim
     FAREWELL: [(str, COUNT)],  # group and session of the keepers that outlive the sender
     DIRECT: (COUNT, COUNT, bytes),  # node and session of the one receiver, batch
     CLAIM: (str, EPOCH, bool, bytes),  # ring, epoch, force, data

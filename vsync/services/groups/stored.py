@@ -14,7 +14,8 @@ from vsync.services.groups.messages import EPOCH
 
 __all__ = ["Expected", "StoreReplicas", "Stored"]
 
-_SHAPE = ([(str, range(1 << 31))], either(None, COUNT), KNOWLEDGE, [(str, EPOCH, EPOCH, [COUNT], [COUNT])])
+_RECORD = (str, EPOCH, EPOCH, [COUNT], [COUNT], (EPOCH, bytes))
+_SHAPE = ([(str, range(1 << 31))], either(None, COUNT), KNOWLEDGE, [_RECORD])
 
 
 @dataclass(slots=True)

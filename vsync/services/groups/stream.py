@@ -204,6 +204,7 @@ class Stream:
         last_write, returning, absent = self.epochs.outlook(group)
         return {
             "last_write": last_write and list(last_write),
+            "began_with": self.epochs.began_with(group),
             "returning": [self._host.config.name(node) for node in sorted(returning)],
             "absent": [self._host.config.name(node) for node in sorted(absent)],
         }

@@ -74,8 +74,8 @@ class Member:
         self.cluster.run_until(lambda: kind in dict(self.pushes), 5)
         return dict(self.pushes)[kind]
 
-    def claim(self, epoch=EMPTY, force=False):
-        answer = self.ask("claim", "claim", ring=str(self.node.view.id), epoch=epoch, force=force, data=b"")
+    def claim(self, epoch=EMPTY, force=False, data=b""):
+        answer = self.ask("claim", "claim", ring=str(self.node.view.id), epoch=epoch, force=force, data=data)
         self.cluster.advance(0.05)
         return answer
 
@@ -257,3 +257,14 @@ def test_the_nodes_recognize_the_writes_of_the_library():
     for write in (writes(epoch, b""), writes(epoch, b"\x90"), writes(epoch, bytes(9000)), verdict):
         assert has_write(msgpack.packb([*others, write]), epoch)
     assert has_write(b"\xc1", epoch)
+
+
+def test_the_claim_that_began_an_epoch_is_reported_until_the_first_write():
+    world = World()
+    epoch = Member(world, 1).claim(data=b"first")["epoch"]
+    world.stop(1, 2, 3)
+    world.start(1, 2, 3)
+    back = Member(world, 1)
+    assert back.claim(PROBE, force=True)["began_with"] == b"first"
+    back.write(back.claim(epoch, data=b"second")["epoch"], b"w")
+    assert back.claim(PROBE, force=True)["began_with"] == b""
