@@ -7,7 +7,7 @@ import pytest
 import vsync
 from tests.released.cluster import LIMIT_S, NAMES, last_release
 from tests.waiting import until
-from vsync.replication.report import survey
+from vsync.replication.driver.report import survey
 
 pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
 

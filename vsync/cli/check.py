@@ -21,7 +21,7 @@ from vsync.health.steps import Site, Step, alternatives
 from vsync.helpers.option_types import time_type
 from vsync.helpers.text import one_line
 from vsync.ipc.socket_channel import connect
-from vsync.replication.report import survey
+from vsync.replication.driver.report import survey
 from vsync.status.node import Status
 
 __all__ = ["check"]

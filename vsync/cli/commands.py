@@ -36,7 +36,7 @@ from vsync.errors import VsyncError
 from vsync.helpers.json_output import json_text
 from vsync.helpers.option_types import MAX_COUNT
 from vsync.helpers.text_table import say
-from vsync.replication.report import survey
+from vsync.replication.driver.report import survey
 
 __all__ = ["cli"]
 

@@ -12,8 +12,8 @@ from vsync.client.aio import AsyncClient, AsyncGroup, Embedded, until
 from vsync.client.session_groups import FINISH_S
 from vsync.errors import Diverged, NotMember, VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
-from vsync.replication.calls import Calls, check_version, plain
 from vsync.replication.copy import Machine
+from vsync.replication.driver.calls import Calls, check_version, plain
 from vsync.replication.outbox import Call
 from vsync.types import REPLICA_DATA
 

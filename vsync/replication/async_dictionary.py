@@ -9,7 +9,7 @@ from typing import Any, NoReturn, Self
 from vsync.client.aio import AsyncClient, Embedded
 from vsync.helpers.timeouts import countdown
 from vsync.replication.aio import AsyncReplica
-from vsync.replication.calls import MAX_WRITE, Calls, plain
+from vsync.replication.driver.calls import MAX_WRITE, Calls, plain
 from vsync.replication.entries import DIGEST_VERSION, MISSING, Entries, Key, OnChange, change, change_if
 
 __all__ = ["AsyncReplicatedDict"]

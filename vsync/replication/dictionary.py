@@ -7,7 +7,7 @@ from concurrent.futures import Future
 from typing import Any, Self
 
 from vsync.helpers.timeouts import countdown
-from vsync.replication.calls import MAX_WRITE, Calls, plain
+from vsync.replication.driver.calls import MAX_WRITE, Calls, plain
 from vsync.replication.entries import DIGEST_VERSION, MISSING, Entries, Key, OnChange, change, change_if
 from vsync.replication.replica import Joins, Replica
 

@@ -14,8 +14,8 @@ from vsync.errors import Diverged, VsyncError
 from vsync.helpers.forked import close_in_child
 from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.reply import Reply, wait_until
-from vsync.replication.calls import Calls, check_version, plain
 from vsync.replication.copy import Machine
+from vsync.replication.driver.calls import Calls, check_version, plain
 from vsync.types import REPLICA_DATA
 
 __all__ = ["Joins", "Replica"]

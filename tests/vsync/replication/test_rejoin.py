@@ -14,7 +14,7 @@ import vsync
 from tests.vsync.memory_nodes import WAIT
 from tests.waiting import until
 from vsync import ReplicatedDict
-from vsync.replication import rejoin
+from vsync.replication.driver import rejoin
 from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.remote_access import RemoteAccess
 

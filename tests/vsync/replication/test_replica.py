@@ -14,8 +14,9 @@ import vsync
 from tests.vsync.memory_nodes import WAIT, Nodes
 from tests.waiting import until
 from vsync import ReplicatedDict
-from vsync.replication import backlog, entries, log
-from vsync.replication.calls import MAX_WRITE
+from vsync.replication import entries
+from vsync.replication.driver import backlog, log
+from vsync.replication.driver.calls import MAX_WRITE
 
 
 @pytest.fixture(scope="module")

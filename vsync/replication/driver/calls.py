@@ -18,13 +18,13 @@ from vsync.errors import Diverged, ForkedProcess, MessageTooLarge, NotConnected,
 from vsync.helpers.forked import close_in_child
 from vsync.ipc.channel import CLOSED_BY_PROGRAM
 from vsync.ipc.reply import Signal
-from vsync.replication.backlog import GAP, Backlog
 from vsync.replication.copy import Machine
-from vsync.replication.log import ReplicaLog
+from vsync.replication.driver.backlog import GAP, Backlog
+from vsync.replication.driver.log import ReplicaLog
+from vsync.replication.driver.rejoin import POLL_S, Rejoin
+from vsync.replication.driver.report import answer_surveys
 from vsync.replication.member import Member
 from vsync.replication.outbox import Call
-from vsync.replication.rejoin import POLL_S, Rejoin
-from vsync.replication.report import answer_surveys
 from vsync.types import MAX_MESSAGE
 
 __all__ = ["MAX_WRITE", "Calls", "check_version", "plain"]
