@@ -130,6 +130,9 @@ class EngineState:
         self.waits_since = 0  #: for the token of a working ring; 0: this member does not need it now
         self.late_since = 0  #: when it began to search for that token; 0: it does not
         self.usual_wait = 0  #: µs of such waits, smoothed
+        self.series_length = 0  #: SAFE messages in a row that were promptly followed by another message
+        self.series_until = 0  #: time until which the next message extends the series; 0: none is expected
+        self.detects_series = True  #: False only in the replay of older recordings
         self.repeated_at = 0  #: when the token was last sent again for a member that waits
         self.pieces: deque[tuple[bytes, int]] = deque()  #: the rest of a large message that is being sent
         self.whole: tuple[int, bytes] = (0, b"")  #: that message, until its last piece has a sequence number

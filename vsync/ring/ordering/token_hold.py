@@ -6,6 +6,10 @@ member that was the only sender for some visits holds the token, for ``Timing.li
 messages as they come. It sends no more packets than at any other visit. To the other members this is one visit that
 takes longer.
 
+A SAFE message needs a rotation, so the token always leaves with it. Its sender may hold the token when it returns,
+but the other members cannot deliver the message meanwhile. So it does that only in a *series*, in which each
+message has promptly followed the delivery of the previous one, and only for a part of ``Timing.linger``.
+
 All members see whose packets arrive, so they know which one may be holding the token. A member that has something
 to send asks for the token with a HOLD_CANCEL frame; if none comes, it asks through a third member. The token is
 also passed on at once when a service waits for it to go round.
@@ -23,11 +27,13 @@ from vsync.ring.states import (
     HOLD_TIMER,
     OPERATIONAL,
 )
-from vsync.wire.frames import FrameType, Token, encode_hold_cancel
+from vsync.wire.frames import SAFE, FrameType, Token, encode_hold_cancel
 
-__all__ = ["ask", "ask_through_another", "keep_token", "release", "sole_sender"]
+__all__ = ["ask", "ask_through_another", "count_series", "in_series", "keep_token", "release", "sole_sender"]
 
 STREAK = 2  #: visits with packets of one member only before it holds the token
+SERIES = 8  #: prompt messages in a row before the token is held on its return from a SAFE one
+PROMPT = 4  #: a message is prompt within this part of ``Timing.linger``
 ASK_AGAIN = 16  #: a member that has asked for the token waits for this part of ``Timing.hold``
 
 
@@ -36,15 +42,34 @@ def sole_sender(ring: RingWindow) -> bool:
     return ring.sole_sender_visits >= STREAK
 
 
+def in_series(e: EngineState) -> bool:
+    """True if the delivery of this member's SAFE message will probably be followed by its next message."""
+    return e.series_length >= SERIES
+
+
+def count_series(e: EngineState, now: int) -> None:
+    """Extend or end the series, for the first message after the delivery of a SAFE one."""
+    e.series_length = e.series_length + 1 if now < e.series_until else 0
+    if e.ring.held_until == e.series_until:  # whatever follows a SAFE packet needs a rotation to be confirmed
+        e.ring.held_until = now
+    e.series_until = 0
+
+
 def keep_token(e: EngineState, ring: RingWindow, token: Token, new: int, now: int) -> bool:
     """Let the last sender hold the token if that is likely to pay. ``new`` packets were just made."""
     if new:
         ring.last_sent_at = now
     until = ring.held_until or ring.last_sent_at + e.timing.linger
+    deliverable = ring.delivered
+    if not new and e.detects_series and _confirms_safe_packet(ring):
+        e.series_until = now + e.timing.linger // PROMPT
+        if in_series(e):
+            until, deliverable = e.series_until, ring.stable
     if now >= until or ring.sent >= PACKETS_PER_VISIT or e.queue or e.pieces:
         return False
     if not ring.held_until:
-        if not _pays(e, ring, token, new):
+        safe_packet_waits = deliverable != ring.aru - new
+        if safe_packet_waits or not _pays(e, ring, token):
             return False
         ring.held_until = until
         e.counters["token_linger"] += 1
@@ -53,7 +78,13 @@ def keep_token(e: EngineState, ring: RingWindow, token: Token, new: int, now: in
     return True
 
 
-def _pays(e: EngineState, ring: RingWindow, token: Token, new: int) -> bool:
+def _confirms_safe_packet(ring: RingWindow) -> bool:
+    """True if the token has just arrived, and lets this member deliver the newest packet, which is SAFE."""
+    has_become_stable = not ring.held_until and ring.delivered < ring.stable == ring.aru
+    return has_become_stable and bool(ring.packets[ring.aru].flags & SAFE)
+
+
+def _pays(e: EngineState, ring: RingWindow, token: Token) -> bool:
     return (
         e.state is OPERATIONAL
         and not ring.alone
@@ -61,7 +92,6 @@ def _pays(e: EngineState, ring: RingWindow, token: Token, new: int) -> bool:
         and token.backlog == ring.own_backlog  # no other member has messages to send
         and not token.requests
         and ring.aru == token.seq
-        and ring.delivered == ring.aru - new  # no SAFE packet waits for the token
     )
 
 

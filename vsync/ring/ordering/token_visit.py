@@ -133,11 +133,14 @@ def wake(e: EngineState, now: int) -> None:
     ring = e.ring
     if e.state is not OPERATIONAL:
         return
+    if e.series_until:
+        token_hold.count_series(e, now)
     if ring.held_until or (ring.held is not None and ring.alone):
         e.timers[HOLD_TIMER] = now  # not at once: more may be submitted now, and each delivery may bring more
     elif ring.held is not None:
         ring.quiet_visits = 0
-        if now - ring.last_sent_at >= e.timing.linger:  # lingering would not have caught this message
+        too_late_for_lingering = now - ring.last_sent_at >= e.timing.linger
+        if too_late_for_lingering and not token_hold.in_series(e):
             ring.sole_sender_visits = 0
         pass_held_token(e, now)
     else:
