@@ -26,7 +26,7 @@ __all__ = ["KINDS", "Outcome", "kind_of", "main", "options", "run_seed"]
 
 PROG = "python -m vsync.testing.groups"
 KINDS = ("planned", "faults", "planned", "mixed")  #: the seeds take turns
-NEVER = 10**18  #: µs between faults; even without any weights the simulator would disturb links
+NEVER = 10**18  #: µs between faults; even without any weights the simulator would cut links
 ACTIONS = 200  #: of each of the two workloads in one run; a quarter of them beside bursts
 
 
@@ -50,7 +50,8 @@ def options(seed: int) -> Options:
     if kind_of(seed) == "faults":
         return _with_faults(seed // len(KINDS) + 1)
     if kind_of(seed) == "mixed":  # the operator restarts nodes, so nothing else may replace or reconfigure them
-        return replace(_with_faults(seed), upgrade=0, nodes_interval=0, settings_interval=0, sick_interval=0)
+        drawn = replace(_with_faults(seed), upgrade=0, nodes_interval=0, settings_interval=0, sick_interval=0)
+        return replace(drawn, fault_interval=NEVER) if seed % 3 else drawn
     rng, timing = Random(f"groups/options/{seed}"), Timing()
     hop, chaos = timing.token // rng.choice((100, 200)), 8 * timing.token
     nodes = rng.choice((2, 3, 3, 3, 3, 3, 4, 5))
@@ -59,7 +60,7 @@ def options(seed: int) -> Options:
 
 
 def _with_faults(seed: int) -> Options:
-    """Every third seed has the faults of the simulator. The others have none beside ``Divisions``."""
+    """Every third seed has the faults of the simulator. The others have only partitions and ``Divisions``."""
     rng = Random(f"groups/options/{seed}")
     drawn = draw(seed, rng.choice((3, 3, 3, 4, 5)))
     if seed % 3:

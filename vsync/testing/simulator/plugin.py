@@ -21,6 +21,8 @@ class Plugin:
     Work on a core is done from an event of its own: ``cluster.scheduler.after(delay, f)``.
     """
 
+    falls_silent = True  #: once it has settled, it sends nothing more, so the delays of an idle ring apply
+
     def begin(self, cluster: SimCluster) -> None:
         """Before any node starts: keep ``cluster``, schedule the workload."""
 

@@ -167,7 +167,8 @@ def _calm(cluster: SimCluster, nemesis: Nemesis, traffic: Traffic, measured: Mea
     _converge(cluster, measured)
     check_installed(cluster.checkers.views)
     _say_last(cluster, measured)
-    _say_into_silence(cluster, measured)
+    if all(plugin.falls_silent for plugin in cluster.plugins):
+        _say_into_silence(cluster, measured)
     for plugin in cluster.plugins:
         plugin.finish(cluster)
     if not cluster.checkers.quorum.chain:  # reading it checks the last views

@@ -131,7 +131,7 @@ class Operations(Plugin):
         for node in self._shuffled_nodes():
             yield from self._stop([node])
             yield from self._start([node])
-            yield self._pause()
+            yield self._rng.choice((0, self._pause()))
 
     def _restart_several(self) -> Steps:
         nodes = self._shuffled_nodes()[: self._rng.choice((2, None))]

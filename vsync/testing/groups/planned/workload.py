@@ -27,6 +27,8 @@ CALM_S = 60  #: for stalls, closes, and transfers that are tried again
 class PlannedPlugin(SessionsPlugin):
     """The seed draws the habits of the programs. ``planned``: there are no faults. ``trace`` gets each step."""
 
+    falls_silent = False  # members that wait repeat their claims, and nodes give up the places that they hold
+
     def __init__(self, seed: int, planned: bool, trace: Callable[[str], None] | None = None) -> None:
         super().__init__(FIRST_SESSION)
         self.met = Counter[str]()  #: how often each situation has come
@@ -39,7 +41,7 @@ class PlannedPlugin(SessionsPlugin):
         rng = self._rng = Random(f"planned/workload/{seed}")
         self._is_busy = rng.random() < 0.6
         self._reconnecting = rng.choice((1, 1, 1, 0.6, 0))  # this and the following are shares
-        self._moving = rng.choice((0, 0, 0.5))
+        self._moving = rng.choice((0, 0, 0.5, 1))
         self._failing_saves = rng.choice((0, 0, 0, 0.4))
         self._impatient = rng.choice((0, 0.3))
         self._kinds = ["plain"] * 8 + rng.choice(([], [], [], ["invalid"], ["invalid", "risky"]))
@@ -91,6 +93,7 @@ class PlannedPlugin(SessionsPlugin):
 
     def started(self, node: SimNode) -> None:
         self.note(node, "starts")
+        self.burst()  # these writes may end up behind a transitional view
 
     def lets_leave(self, node: SimNode) -> bool:
         self.note(node, "begins to stop")
