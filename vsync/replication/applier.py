@@ -126,6 +126,8 @@ class Applier:
                 batches = (*self._queue, self._unconfirmed and self._unconfirmed.batch)
                 dispute.witnesses = {batch.writer for batch in batches if isinstance(batch, Batch)}
             dispute.reports.setdefault(key_of(outcome.sender), outcome)
+            if peer := self._link.peers.get(key_of(outcome.sender)):
+                peer.silent = False
             if outcome.final and dispute.verdict is None:
                 dispute.verdict = outcome
 
@@ -148,8 +150,11 @@ class Applier:
         return self._unheard(disputes[min(disputes)]) if disputes else []
 
     def _unheard(self, dispute: _Dispute) -> list[Peer]:
-        able = [peer for peer in self._link.peers.others() if not peer.legacy and not peer.lacks_state]
-        return [peer for peer in able if key_of(peer.process) not in dispute.reports]
+        link = self._link
+        unheard = [peer for peer in link.peers.others() if key_of(peer.process) not in dispute.reports]
+        return [
+            peer for peer in unheard if not (peer.legacy or peer.lacks_state or peer.is_catching_up(link.round))
+        ]
 
     def _may_decide(self, dispute: _Dispute, raised: Raised, now: float) -> bool:
         """True if nobody is left to wait for. A member at which fewer writes raised decides first."""

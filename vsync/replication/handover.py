@@ -2,17 +2,20 @@
 
 It announces in its STATUS that it is closing. Every current member that is not closing itself answers with KEEP
 when it has applied all earlier writes. A joiner does so after its transfer, which the closing member still serves.
-Members that close together therefore never rely on each other.
+Members that close together therefore never rely on each other. The last one also waits for a member that the
+nodes expect back from a restart.
 """
 
 from __future__ import annotations
 
 from functools import partial
 
+from vsync.client.events import Claim
+from vsync.replication import recovery
 from vsync.replication.copy import Copy
 from vsync.replication.link import Link
 from vsync.replication.messages import KEEP, Status
-from vsync.replication.peers import Peer
+from vsync.replication.peers import Peer, key_of
 
 __all__ = ["Handover"]
 
@@ -21,9 +24,20 @@ class Handover:
     """Both sides of the protocol."""
 
     def __init__(self, link: Link, copy: Copy) -> None:
-        self.unanswered: list[bytes] = []  #: names of members that have announced their close in this round
         self._link, self._copy = link, copy
         self._confirmed = False
+        self.begin_round()
+
+    def begin_round(self) -> None:
+        """Forget what members and nodes have said."""
+        self.unanswered: list[bytes] = []  #: names of members that have announced their close
+        self._probe_at: float | None = None
+        self._nobody_returns = False
+
+    def on_claim(self, claim: Claim) -> None:
+        """Take the answer to a probe."""
+        if self._probe_at is not None and key_of(claim.sender) == self._link.peers.me:
+            self._nobody_returns = not claim.returning
 
     def on_status(self, status: Status) -> None:
         """Note a member that is closing."""
@@ -41,7 +55,7 @@ class Handover:
         """Take a confirmation."""
         self._confirmed |= name == self._link.name and not sender.closing
 
-    def result(self, lost: bool) -> bool | None:
+    def result(self, lost: bool, now: float) -> bool | None:
         """Return whether this closing member has handed the state over, or ``None`` while it must stay."""
         link, view = self._link, self._link.view
         if self._confirmed or not self._copy.generation:
@@ -54,6 +68,15 @@ class Handover:
             return None
         staying = [peer for peer in link.peers.others() if not peer.closing]
         if not staying:
-            return False
+            return None if self._expects_return(now) else False
         # A legacy member sends no KEEP, and may be closing unannounced. Trust it only if all have the state.
         return all(peer.legacy and peer.has_state for peer in staying) or None
+
+    def _expects_return(self, now: float) -> bool:
+        link = self._link
+        if link.view is None or not link.peers.missing or self._nobody_returns:
+            return False
+        if self._probe_at is None or now >= self._probe_at:
+            self._probe_at = now + recovery.CLAIM_AGAIN_S
+            link.group.claim(link.view.ring, recovery.PROBE, True, b"")
+        return not link.reached(self._probe_at, now)

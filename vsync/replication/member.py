@@ -122,6 +122,10 @@ class Member:
             return "lost"
         return "waiting" if self.lost or self.copy.generation else "joining"
 
+    def may_skip(self) -> bool:
+        """False beside a legacy member, which would leave without waiting until this one has fetched the state."""
+        return not any(peer.legacy for peer in self._link.peers)
+
     def waits_for(self) -> str:
         """Return why calls are not answered, for people."""
         link, view = self._link, self._link.view
@@ -197,7 +201,6 @@ class Member:
             if kind == messages.OUTCOME:
                 self._follow(Outcome(event.sender, event.seq, *fields))
             if (peer := self._link.peers.get(key_of(event.sender))) is not None:
-                peer.silent = False
                 self._on_control(peer, event.seq, kind, fields, now)
 
     def _follow(self, event: Event) -> None:
@@ -226,6 +229,7 @@ class Member:
     def _on_claim(self, claim: Claim) -> None:
         self._follow(claim)
         self._recovery.on_claim(claim)
+        self._handover.on_claim(claim)
         if claim.accepted:
             self._link.peers.on_epoch(key_of(claim.sender))
             self._begin_round(str(claim.epoch))
@@ -234,7 +238,7 @@ class Member:
         self._link.round, self._announced = name, None
         self._recovery.begin_round()
         self._receiver.begin_round()
-        self._handover.unanswered.clear()
+        self._handover.begin_round()
         self._update()
 
     def _update(self) -> None:
@@ -246,9 +250,10 @@ class Member:
 
     def _on_control(self, peer: Peer, seq: str, kind: int, fields: tuple[Any, ...], now: float) -> None:
         if kind == messages.STATUS:
-            peer.status = Status(*fields)
+            status = Status(*fields)
+            self._link.peers.on_status(peer, status)
             self._versions.update()
-            self._handover.on_status(peer.status)
+            self._handover.on_status(status)
         elif kind == messages.KEEP:
             self._handover.on_keep(peer, *fields)
         elif kind == messages.FAILED:
@@ -270,9 +275,12 @@ class Member:
         peer.has_state, peer.lacks_state = False, True
         self._recovery.on_need(sender, epoch, length)
         self.sending.pop(sender, None)
+        self._offer(sender)
+
+    def _offer(self, receiver: Key) -> None:
         if self.active:
             self._announce()
-            self._link.send(messages.OFFER, self._link.round, sender)
+            self._link.send(messages.OFFER, self._link.round, receiver)
 
     def _on_offer(self, peer: Peer, seq: str, now: float, receiver: Key) -> None:
         peer.has_state = True
@@ -299,8 +307,7 @@ class Member:
         if copy.load(receiving.name, head, state):
             for number, results in copy.own_results():
                 self.outbox.applied(number, results)
-            may_be_forgotten = not copy.writers.results_of(self._link.name) and had < copy.writers.complete_after
-            if self._reconnected and may_be_forgotten:
+            if self._reconnected and had < copy.writers.complete_after:
                 self.outbox.fail_sent_writes(partial(NotConnected, _UNKNOWN_FATE.format(name)))
         else:
             self.notices.append((logging.ERROR, _REPLACED.format(name)))
@@ -310,6 +317,8 @@ class Member:
             copy.follow(event)
         self._update()
         self._receiver.stop()
+        for receiver in self._recovery.needs:
+            self._offer(receiver)
 
     # -- what it does by itself
 
@@ -328,7 +337,7 @@ class Member:
         if self.sending:
             self._sender.act()
         if closing and self.handed_over is None:
-            self.handed_over = self._handover.result(self.lost and not self._recovery.has_no_record)
+            self.handed_over = self._handover.result(self.lost and not self._recovery.has_no_record, now)
 
     def _announce(self) -> None:
         link, last, closing = self._link, self._announced, self.closing

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
@@ -10,6 +11,8 @@ from vsync.replication.messages import Key, Status
 from vsync.types import REPLICA_DATA
 
 __all__ = ["Peer", "Peers", "describe", "key_of"]
+
+MISSING_KEPT = 100
 
 
 @dataclass(slots=True, eq=False)
@@ -21,7 +24,7 @@ class Peer:
     legacy: bool = False
     has_state: bool = False  #: it has shown that it has the state; all that a legacy member ever confirms
     lacks_state: bool = False  #: it certainly applies no writes now
-    silent: bool = False  #: it did not answer a question in time, and has not been heard since
+    silent: bool = False  #: it has not reported in time in the last dispute
 
     @property
     def version(self) -> int:
@@ -33,12 +36,17 @@ class Peer:
         """True if it has announced that it will leave."""
         return self.status is not None and self.status.closing
 
+    def is_catching_up(self, round_name: str) -> bool:
+        """True if it has said in this round that it is not current. It says otherwise before it sends a batch."""
+        return self.status is not None and self.status.round == round_name and self.status.seen is not None
+
 
 class Peers:
     """Only the member changes it. Other threads may iterate over it."""
 
     def __init__(self) -> None:
         self.me: Key = (0, 0)
+        self.missing: deque[bytes] = deque(maxlen=MISSING_KEPT)  #: names of those that went without closing
         self._peers: dict[Key, Peer] = {}
 
     def __iter__(self) -> Iterator[Peer]:
@@ -57,6 +65,7 @@ class Peers:
 
     def reset(self, me: Key) -> None:
         """Forget all, because this member has a new session."""
+        self._note_missing(self.others())
         self.me, self._peers = me, {}
 
     def on_view(self, view: View) -> None:
@@ -68,7 +77,17 @@ class Peers:
                 key = key_of(process)
                 known = None if key in joined else self._peers.get(key)
                 peers[key] = known or Peer(process, lacks_state=joined.get(key) == "join")
+        self._note_missing(peer for key, peer in self._peers.items() if key not in peers)
         self._peers = peers
+
+    def on_status(self, peer: Peer, status: Status) -> None:
+        """A member has said how it is."""
+        peer.status, peer.silent = status, False
+        while status.name in self.missing:
+            self.missing.remove(status.name)
+
+    def _note_missing(self, gone: Iterable[Peer]) -> None:
+        self.missing.extend(peer.status.name for peer in gone if peer.status and not peer.closing)
 
     def on_epoch(self, claimant: Key) -> None:
         """A claim was accepted. Every copy that equals the claimant's continues without a word."""

@@ -16,7 +16,7 @@ from vsync.replication.messages import NO_EPOCH, RESUME, Epoch, Key
 from vsync.replication.peers import key_of
 from vsync.types import RingId
 
-__all__ = ["Recovery"]
+__all__ = ["CLAIM_AGAIN_S", "PROBE", "Recovery"]
 
 YIELD_S = 0.5  #: a smaller part lets the largest one claim first, so that fewer members may need a transfer
 CLAIM_AGAIN_S = 1.0  #: a node without room drops a claim
@@ -24,7 +24,7 @@ GATHER_S = 5.0  #: for other copies to reconnect, if the nodes have no record of
 ABSENT_S = 30.0  #: calls without a timeout wait so long for a node that may have the state
 RETURNING_S = 300.0  #: all calls wait so long for the members at a node that was stopped gracefully
 
-_PROBE: Epoch = (0, 0, 1)  #: no record has this epoch, so a forced claim with it is always refused
+PROBE: Epoch = (0, 0, 1)  #: no record has this epoch, so a forced claim with it is always refused
 
 
 class Recovery:
@@ -135,7 +135,7 @@ class Recovery:
 
     def _ask(self, now: float) -> None:
         if self._copy.interrupted:
-            self._send(_PROBE, True, b"", now)
+            self._send(PROBE, True, b"", now)
         else:
             self._send(self._copy.epoch, False, self._copy.claim_data(), now)
 
@@ -162,7 +162,8 @@ class Recovery:
         if self.lost:
             self.lost_at = now if self.lost_at is None else self.lost_at
             self.expects_return = bool(answer.returning) and not link.reached(self.lost_at + RETURNING_S, now)
-            if not self._sent_resume and (resuming or self._resumes_by_itself(self.lost_at, now)):
+            may_resume = not self._sent_resume and not self.expects_return
+            if may_resume and (resuming or self._resumes_by_itself(self.lost_at, now)):
                 self._sent_resume = True
                 link.send(RESUME, link.round)
         has_best_copy = max(self.needs, key=lambda key: (self.needs[key], key)) == link.peers.me

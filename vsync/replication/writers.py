@@ -102,10 +102,12 @@ def lost_result() -> Failed:
 
 
 def _read(rows: Iterable[Any], length: int) -> dict[bytes, _Writer]:
-    return {
-        name: _Writer(key, length, {number: list(map(_unpacked, row)) for number, row in results})
-        for key, name, _, results in rows
-    }
+    """A legacy member has a row for each session of a writer."""
+    writers: dict[bytes, _Writer] = {}
+    for key, name, _, results in rows:
+        writer = writers.setdefault(name, _Writer(key, length))
+        writer.results |= {number: list(map(_unpacked, row)) for number, row in results}
+    return writers
 
 
 def _packed(result: Any) -> bytes:

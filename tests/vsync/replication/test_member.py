@@ -90,11 +90,13 @@ class Group:
         program.stopped = True
         return reply
 
-    def run(self, after=0.0):
+    def run(self, after=0.0, until=lambda: False):
         self.now += after
         for _ in range(1000):
             for program in [each for each in self.programs if not each.stopped]:
                 self._step(program)
+            if until():
+                return
             if self.unordered:
                 self._order(*self.unordered.popleft())
             elif not any(each.events and not each.stopped for each in self.programs):
@@ -226,7 +228,58 @@ def test_a_member_that_dropped_its_backlog_gets_the_state_and_its_answers(group)
     assert (write.result, read.settled, a.state, b.state) == (b"x", True, b"xy", b"xy")
 
 
+def test_resume_waits_for_a_member_whose_daemon_restarts(group):
+    a, group.record = group.join("a"), {"returning": ("n1",)}
+    a.call(b"x")
+    group.run()
+    group.disconnect(a)
+    b = group.join("b")
+    b.member.resuming = True
+    group.run()
+    group.reconnect(a)
+    assert a.state == b.state == b"x"
+
+
+def test_results_from_an_earlier_session_do_not_prove_that_a_write_was_not_applied(group):
+    """A legacy sender keeps results by session, and may have forgotten only those of the last one."""
+    a, b = group.join("a"), group.join("b")
+    a.call(b"x")
+    group.run()
+    rows = b.member.copy.writers.rows(departed=False)
+    group.disconnect(a)
+    group.reconnect(a)
+    reply = group.send_and_stop(a, b"y")
+    group.run()
+    group.disconnect(a)
+    b.member.copy.writers.load(rows, (), length=2, complete_after=2)
+    group.reconnect(a)
+    assert isinstance(reply.error, NotConnected)
+    assert a.state == b.state == b"xy"
+
+
 # -- closing and transfers
+
+
+def test_a_closing_member_waits_for_one_whose_daemon_restarts(group):
+    a, b, group.record = group.join("a"), group.join("b"), {"returning": ("n1",)}
+    group.disconnect(a)
+    b.call(b"x")
+    group.run()
+    b.member.closing = True
+    group.run()
+    assert b.member.handed_over is None
+    group.reconnect(a)
+    assert (b.member.handed_over, a.state) == (True, b"x")
+
+
+def test_a_member_that_has_just_loaded_the_state_offers_it(group):
+    a, joiner = group.join("a"), group.join("b", run=False)
+    group.run(until=lambda: a.member.sending)
+    group.unordered.appendleft((a.session.me, messages.encode(messages.NEED, a.member._link.round, group.epoch, 0)))
+    a.member.skip()
+    a.member._receiver._sent_need = True  # its NEED is ordered before the last piece
+    group.run()
+    assert (a.member.current, joiner.member.current) == (True, True)
 
 
 def test_members_that_close_together_wait_for_the_joiner(group):
@@ -306,6 +359,14 @@ def test_a_member_that_may_have_confirmed_the_write_is_never_overruled(group):
     new.stopped = False
     group.run()
     assert (reply.result, new.error, type(old.error)) == (b"x", None, Diverged)
+
+
+def test_a_write_that_raises_does_not_wait_for_a_member_that_is_loading(group):
+    a, joiner = group.join("a", rejects=[b"x"]), group.join("b", run=False)
+    group.run(until=lambda: a.member.sending)
+    joiner.stopped, reply = True, a.call(b"x")
+    group.run()
+    assert isinstance(reply.error, ValueError)
 
 
 def test_a_new_kind_of_write_is_refused_until_the_deploy_is_complete(group):
