@@ -26,11 +26,14 @@ class Application:
         self.log = directory / "log"
         self.processes = {}
 
+    def launch(self, names, program):
+        for name in names:
+            self.processes[name] = start_child([sys.executable, program, name], self.log)
+
     def start(self, names, program):
         """Start programs, wait until they are ready, and return the generations that they report."""
         before = len(self.found("ready"))
-        for name in names:
-            self.processes[name] = start_child([sys.executable, program, name], self.log)
+        self.launch(names, program)
         until(lambda: len(self.found("ready")) == before + len(names), f"the start of {names}")
         return {generation for _, generation in self.found("ready")[before:]}
 
@@ -110,12 +113,17 @@ def test_a_crash_a_rolling_deploy_and_a_full_restart(application):
 
     expected = set(range(1, max(application.jobs("added")) + 1)) - maybe_unlogged
     until(lambda: expected <= set(application.jobs("finished")), "all jobs")
-    application.stop(NAMES)
+    application.stop("ab")
+    application.stop("c")
     for jobs in (application.jobs("added"), application.jobs("finished")):
         assert len(jobs) == len(set(jobs))
 
     application.log.write_text("")
-    (next_generation,) = application.start(NAMES, "scheduler_v2.py")
+    application.launch("ab", "scheduler_v2.py")
+    until(lambda: "at node c" in application.log.read_text(), "the wait for the program that stopped last")
+    application.launch("c", "scheduler_v2.py")
+    until(lambda: len(application.found("ready")) == len(NAMES), "the full restart")
+    (next_generation,) = {each for _, each in application.found("ready")}
     assert next_generation != generation
     application.wait_for_progress()
     assert min(application.jobs("added")) == 1

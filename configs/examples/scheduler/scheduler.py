@@ -93,12 +93,20 @@ class Scheduler:
     def run(self) -> None:
         """Work until the program is told to stop. Closing the replica hands the board over."""
         with self.replica, ThreadPoolExecutor() as threads:
-            while not self.stopping.is_set() and not self.replica.current:
-                time.sleep(INTERVAL_S)
-            if self.replica.current:
-                log.info("ready in generation %s", self.replica.generation)
+            self.wait_for_board()
             for thread in [threads.submit(self.repeat, step) for step in (self.lead, self.work)]:
                 thread.result()
+
+    def wait_for_board(self) -> None:
+        while not self.stopping.is_set():
+            try:
+                self.replica.sync(TIMEOUT_S)
+            except (TimeoutError, vsync.StateLost) as error:
+                log.warning("waiting for the board: %s", error)
+                time.sleep(INTERVAL_S)
+            else:
+                log.info("ready in generation %s", self.replica.generation)
+                return
 
     def repeat(self, step: Callable[[], None]) -> None:
         """Retry a step after failures of the cluster. Any other error stops the program."""
