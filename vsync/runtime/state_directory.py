@@ -34,6 +34,7 @@ import msgpack
 from vsync.errors import StateDirectoryError
 from vsync.helpers.clock import boot_us, wall_us
 from vsync.helpers.forked import close_in_child
+from vsync.helpers.latest_writer import LatestWriter
 from vsync.helpers.logs import get_logger
 from vsync.helpers.shapes import unpacked
 from vsync.ring.state_record import StateRecord
@@ -110,6 +111,7 @@ class StateDirectory:
         self._owner = [cluster, node]
         self._lock_fd = self._dir_fd = self._written_fd = -1
         self._record_file: RecordFile | None = None
+        self._replicas = LatestWriter(self._write_replicas, "vsync-store")
         try:
             self._lock()
             self._record_file = self._open_record()
@@ -172,7 +174,10 @@ class StateDirectory:
         return stored._replace(expected=[each for each in stored.expected if not _has_ended(each.pid)])
 
     def store_replicas(self, content: bytes) -> None:
-        """Store it if possible. Without it the next start is like one after a crash, so it is not synced."""
+        """Store it in the background, if possible. Without it the next start is like one after a crash."""
+        self._replicas.put(content)
+
+    def _write_replicas(self, content: bytes) -> None:
         try:
             self._replace("replicas", self._sealed(content), sync=False)
         except StateDirectoryError as e:
@@ -183,7 +188,8 @@ class StateDirectory:
         self._store("incarnation", number.to_bytes(8, "big"))
 
     def close(self) -> None:
-        """Release the lock. Idempotent."""
+        """Finish writing, and release the lock. Idempotent."""
+        self._replicas.finish()
         if self._record_file is not None:
             self._record_file.close()
         for fd in (self._lock_fd, self._dir_fd, self._written_fd):

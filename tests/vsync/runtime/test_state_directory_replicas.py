@@ -3,14 +3,22 @@
 from __future__ import annotations
 
 import os
+import threading
 from contextlib import closing
 
 import pytest
 
+from tests.vsync.memory_nodes import WAIT
 from vsync.runtime.state_directory import StateDirectory
+from vsync.services.groups.epochs import Knowledge
 from vsync.services.groups.stored import Expected, Stored
 
 NO_PROCESS = (1 << 22) + 1  # above the limit of Linux
+#: A whole file, as a graceful stop writes it. Users have such files, so never change this one.
+VERSION_1 = bytes.fromhex(
+    "7673796e632d310a0000003ce80792b193a16301c43695019192a167000c94920c019204029103919292080192040291"
+    "96a167930c0105930c0109920203910292930c0105c405636c61696d"
+)
 
 
 @pytest.fixture
@@ -24,11 +32,13 @@ def directory(tmp_path):
 def test_a_replica_whose_process_has_ended_is_not_expected(directory):
     living = [Expected("local", os.getpid()), Expected("remote", 0)]
     directory.store_replicas(Stored([*living, Expected("ended", NO_PROCESS)]).encode())
+    directory.close()
     assert directory.former_replicas().expected == living
 
 
 def test_a_damaged_file_is_ignored(directory, caplog):
     directory.store_replicas(b"\x93\1\2\3")
+    directory.close()
     assert directory.former_replicas() == Stored()
     (directory.path / "replicas").write_bytes(b"")
     assert directory.former_replicas() == Stored()
@@ -38,4 +48,41 @@ def test_a_damaged_file_is_ignored(directory, caplog):
 def test_a_failed_write_is_only_logged(directory, caplog):
     (directory.path / "replicas.new").mkdir()
     directory.store_replicas(Stored().encode())
+    directory.close()
     assert "replicas_not_stored" in caplog.text
+
+
+def test_a_file_of_version_1_is_read(directory):
+    (directory.path / "replicas").write_bytes(VERSION_1)
+    expected = Stored(
+        [Expected("g", 0)],
+        12,
+        Knowledge.from_row([(12, 1), (4, 2), [3], [((8, 1), (4, 2))]]),
+        [("g", (12, 1, 5), (12, 1, 9), {2, 3}, {2}, ((12, 1, 5), b"claim"))],
+    )
+    assert directory.former_replicas().encode() == expected.encode()
+
+
+def test_a_file_of_a_later_version_is_ignored(directory, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("vsync.services.groups.stored.VERSION", 2)
+        directory.store_replicas(Stored(ring_seq=12).encode())
+    directory.close()
+    assert directory.former_replicas() == Stored()
+
+
+def test_a_slow_disk_delays_only_the_close_and_gets_the_latest_content(directory, monkeypatch):
+    replace, entered, released, writes = directory._replace, threading.Event(), threading.Event(), []
+
+    def slowly(*args, **options):
+        entered.set()
+        writes.append(released.wait(WAIT))
+        replace(*args, **options)
+
+    monkeypatch.setattr(directory, "_replace", slowly)
+    for number in range(5):
+        directory.store_replicas(Stored(ring_seq=number).encode())
+        assert entered.wait(WAIT)
+    released.set()
+    directory.close()
+    assert (writes, directory.former_replicas().ring_seq) == ([True, True], 4)

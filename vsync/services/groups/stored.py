@@ -14,8 +14,10 @@ from vsync.services.groups.messages import EPOCH
 
 __all__ = ["Expected", "StoreReplicas", "Stored"]
 
+VERSION = 1  #: of the stored format. A node ignores a file of a version that it does not know
+
 _RECORD = (str, EPOCH, EPOCH, [COUNT], [COUNT], (EPOCH, bytes))
-_SHAPE = ([(str, range(1 << 31))], either(None, COUNT), KNOWLEDGE, [_RECORD])
+_SHAPE = (range(1, VERSION + 1), [(str, range(1 << 31))], either(None, COUNT), KNOWLEDGE, [_RECORD])
 
 
 @dataclass(slots=True)
@@ -42,11 +44,11 @@ class Stored(NamedTuple):
 
     def encode(self) -> bytes:
         """Return the bytes to store."""
-        packed: bytes = msgpack.packb(self, default=sorted)
+        packed: bytes = msgpack.packb((VERSION, *self), default=sorted)
         return packed
 
     @classmethod
     def decode(cls, content: bytes) -> Stored:
         """Reverse ``encode``. Raises ``ValueError``."""
-        expected, ring_seq, knowledge, records = unpacked(content, _SHAPE)
+        _, expected, ring_seq, knowledge, records = unpacked(content, _SHAPE)
         return cls([Expected(*row) for row in expected], ring_seq, Knowledge.from_row(knowledge), records)
