@@ -181,7 +181,7 @@ class _LoopRedial(Redial):
         for pause in self._pauses():
             await asyncio.sleep(pause)
             try:
-                self._connected(await connect(self._url, self._name))
+                self._connected(await connect(self.url, self._name))
             except (VsyncError, OSError) as error:
                 self.failure = str(error)
 

@@ -32,7 +32,7 @@ class Redial(ABC):
         self.changed = Signal()  #: attempts continue while it has listeners
         self.closed = False  #: the program has closed the client
         self.failure = ""  #: why the last attempt has failed
-        self._url, self._name = url, name
+        self.url, self._name = url, name
         self._cluster, self._remote = first.welcome["cluster"], first.remote
         self._session: SessionGroups | None = None
 
@@ -45,7 +45,7 @@ class Redial(ABC):
 
     def expects_daemon(self) -> bool:
         """True if a local daemon has stopped for a restart less than its keep time ago."""
-        return not self._remote and restart_note.is_expected(parse(self._url).path)
+        return not self._remote and restart_note.is_expected(parse(self.url).path)
 
     def close(self) -> None:
         """End the session and the attempts. A signal handler may call it."""
@@ -102,7 +102,7 @@ class ThreadRedial(Redial):
             for pause in self._pauses():
                 time.sleep(pause)
                 try:
-                    self._connected(connect(self._url, self._name))
+                    self._connected(connect(self.url, self._name))
                 except (VsyncError, OSError) as error:
                     self.failure = str(error)
         finally:

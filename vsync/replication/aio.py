@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any, Self
 
 from vsync.client.aio import AsyncClient, AsyncGroup, Embedded, until
@@ -14,6 +15,7 @@ from vsync.errors import Diverged, NotMember, VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
 from vsync.replication.copy import Machine
 from vsync.replication.driver.calls import Calls, check_version, plain
+from vsync.replication.driver.succession import WAIT_S
 from vsync.replication.outbox import Call
 from vsync.types import REPLICA_DATA
 
@@ -83,6 +85,7 @@ class AsyncReplica:
                 permissions=permissions,
                 reconnect=self._reconnect,
                 version=self._version,
+                post=partial(_post, asyncio.get_running_loop()),
             )
             self._running = calls, asyncio.create_task(_run(calls, owned.pop_all()), name="vsync-replica")
         return self
@@ -133,8 +136,9 @@ class AsyncReplica:
         finally:
             member.resuming = False
 
-    async def close(self) -> None:
+    async def close(self, *, timeout: float | None = FINISH_S) -> None:
         """As ``Replica.close``."""
+        seconds = seconds_to_wait(timeout)
         if self._running is None:
             return
         calls, task = self._running
@@ -145,7 +149,7 @@ class AsyncReplica:
             answers = -1
             while not calls.may_leave() and answers != calls.member.answers:
                 answers = calls.member.answers
-                await until(calls.may_leave, FINISH_S, calls.stepped)
+                await until(calls.may_leave, seconds, calls.stepped)
         finally:
             calls.begin_leaving()
             calls.group.start_leaving()
@@ -183,9 +187,16 @@ class AsyncReplica:
             await self.close()
 
 
+def _post(loop: asyncio.AbstractEventLoop, function: Callable[[], None]) -> None:
+    with contextlib.suppress(RuntimeError):  # the loop is closed
+        loop.call_soon_threadsafe(function)
+
+
 async def _run(calls: Calls[AsyncGroup], owned: contextlib.AsyncExitStack) -> None:
     """Drive the member. ``owned`` closes the session that was opened for this replica, if any."""
     try:
+        while not calls.succession.may_step():
+            await asyncio.sleep(WAIT_S)
         while True:
             turn_ends = time.monotonic() + TURN_S
             while (had_event := calls.step(wait=False)) and time.monotonic() < turn_ends:

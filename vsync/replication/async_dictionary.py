@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, ItemsView, KeysView, ValuesView
 from typing import Any, NoReturn, Self
 
 from vsync.client.aio import AsyncClient, Embedded
+from vsync.client.session_groups import FINISH_S
 from vsync.helpers.timeouts import countdown
 from vsync.replication.aio import AsyncReplica
 from vsync.replication.driver.calls import MAX_WRITE, Calls, plain
@@ -137,9 +138,9 @@ class AsyncReplicatedDict:
         """After ``StateLost``: go on from the best copy that is present, in a new generation."""
         await self._replica.resume(timeout)
 
-    async def close(self) -> None:
+    async def close(self, *, timeout: float | None = FINISH_S) -> None:
         """Leave the group as ``Replica.close`` does."""
-        await self._replica.close()
+        await self._replica.close(timeout=timeout)
 
     async def __getitem__(self, key: Key) -> Any:
         if (value := await self.get(key, MISSING)) is MISSING:

@@ -6,6 +6,7 @@ from collections.abc import ItemsView, Iterator, KeysView, ValuesView
 from concurrent.futures import Future
 from typing import Any, Self
 
+from vsync.client.session_groups import FINISH_S
 from vsync.helpers.timeouts import countdown
 from vsync.replication.driver.calls import MAX_WRITE, Calls, plain
 from vsync.replication.entries import DIGEST_VERSION, MISSING, Entries, Key, OnChange, change, change_if
@@ -127,9 +128,9 @@ class ReplicatedDict:
         """After ``StateLost``: go on from the best copy that is present, in a new generation."""
         self._replica.resume(timeout)
 
-    def close(self) -> None:
+    def close(self, *, timeout: float | None = FINISH_S) -> None:
         """Leave the group as ``Replica.close`` does."""
-        self._replica.close()
+        self._replica.close(timeout=timeout)
 
     def __getitem__(self, key: Key) -> Any:
         if (value := self.get(key, MISSING)) is MISSING:

@@ -45,7 +45,7 @@ class Entries:
 
     def __init__(self, on_change: OnChange | None = None) -> None:
         self._packed: dict[Key, bytes] = {}
-        self._on_change = on_change
+        self.on_change = on_change
 
     def get(self, key: Key, default: Any = None) -> Any:
         """Return a value."""
@@ -89,7 +89,7 @@ class Entries:
             self._packed.pop(key, None)
         else:
             self._packed[key] = new
-        if self._on_change is not None:
+        if self.on_change is not None:
             self._tell(key, old, new)
         return bool(expected) or old is not None
 
@@ -100,13 +100,13 @@ class Entries:
     def load(self, state: bytes) -> None:
         """Replace the state, and tell of each difference."""
         old, self._packed = self._packed, {row[0]: row[1] for row in msgpack.Unpacker(BytesIO(state))}
-        for key in old | self._packed if self._on_change is not None else ():
+        for key in old | self._packed if self.on_change is not None else ():
             self._tell(key, old.get(key), self._packed.get(key))
 
     def _tell(self, key: Key, old: bytes | None, new: bytes | None) -> None:
         try:
-            if old != new and self._on_change is not None:
-                self._on_change(key, _unpack(old), _unpack(new))
+            if old != new and (on_change := self.on_change) is not None:  # another thread may remove it
+                on_change(key, _unpack(old), _unpack(new))
         except Exception as error:  # noqa: BLE001 - it is not the writer's error, and must not make this copy differ
             report(error)
 

@@ -57,6 +57,7 @@ class Member:
         self.notices, self.sending = link.notices, self._sender.sending
         self.active = False
         self.resuming = False  #: the program wants to go on if the state is lost; set by any thread
+        self.supersedes = False  #: its program has abandoned an earlier member, which may have been the last one
         self.closing = False  #: the program wants to leave; set by any thread
         self.handed_over: bool | None = None  #: when it may leave: whether a member that stays has the state
         self._replaced = False  #: the next call is to be told
@@ -150,8 +151,14 @@ class Member:
 
     def _is_reported_lost(self) -> bool:
         recovery = self._recovery
-        will_go_on = self.resuming or recovery.asked_to_resume or recovery.has_no_record or recovery.expects_return
+        will_go_on = (
+            self._resumes() or recovery.asked_to_resume or recovery.has_no_record or recovery.expects_return
+        )
         return recovery.lost and not will_go_on
+
+    def _resumes(self) -> bool:
+        """A successor begins a new state if its predecessor was the last member, as after a ``close``."""
+        return self.resuming or (self.supersedes and self._recovery.no_copy_is_left())
 
     def _lost_error(self) -> StateLost:
         nodes = ", ".join(self._recovery.awaited_nodes())
@@ -373,7 +380,7 @@ class Member:
         if self._receiver.is_under_way(now) or not link.in_primary or recovery.claim(now):
             return
         self._receiver.ask(now)
-        recovery.act(self.resuming, now)
+        recovery.act(self._resumes(), now)
         self._announce()
         if failure := self._receiver.failure():
             self.outbox.fail_waiting(partial(TransferFailed, _NOT_SENT.format(link.group.name, failure)))

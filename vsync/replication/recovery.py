@@ -195,6 +195,10 @@ class Recovery:
         answer = self.answer
         return (*answer.returning, *answer.absent) if answer else ()
 
+    def no_copy_is_left(self) -> bool:
+        """True if no member has a copy of any age, and no node can bring one."""
+        return not self.awaited_nodes() and all(epoch == NO_EPOCH for epoch, _ in self.needs.copy().values())
+
     def may_still_be_found(self) -> bool:
         """True if waiting can help. Old daemons do not say so, but other members may be reconnecting."""
         old_daemon = self.answer is not None and self.answer.last_write is None

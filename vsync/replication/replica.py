@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
+import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from typing import Any, Protocol, Self
@@ -16,6 +17,7 @@ from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.reply import Reply, wait_until
 from vsync.replication.copy import Machine
 from vsync.replication.driver.calls import Calls, check_version, plain
+from vsync.replication.driver.succession import WAIT_S
 from vsync.types import REPLICA_DATA
 
 __all__ = ["Joins", "Replica"]
@@ -55,7 +57,7 @@ class Replica:
     When its daemon goes away, the replica connects again and rejoins with its copy, unless ``reconnect=False``.
     Meanwhile a call raises ``NotConnected`` after its ``timeout``. Without one it does so when the daemon has been
     away for 10 seconds, or for the keep time in a planned restart of a local daemon. The replica keeps trying
-    until it or its client is closed.
+    until it or its client is closed, or until the program opens another one in its place.
 
     ``version`` is the highest version of writes that ``apply`` knows.
     """
@@ -140,30 +142,31 @@ class Replica:
         finally:
             member.resuming = False
 
-    def close(self) -> None:
+    def close(self, *, timeout: float | None = FINISH_S) -> None:
         """Leave the group, after the submitted writes. If these fail, it raises their error then. Idempotent.
 
-        It first waits until a member that stays has the state, unless that makes no progress for 10 seconds.
-        In a callback it cannot wait. ``handed_over`` tells the result.
+        It first waits until a member that stays has the state, unless that makes no progress for ``timeout``
+        seconds (``None``: no limit). In a callback it cannot wait. ``handed_over`` tells the result.
         """
+        seconds = seconds_to_wait(timeout)
         own_thread = threading.get_ident() == self._thread.ident
         try:
             if not own_thread and self._calls.error is None and self._calls.member.outbox.has_writes():
                 self.sync(FINISH_S)
             if not own_thread:
-                self._hand_over()
+                self._hand_over(seconds)
         finally:
             self._calls.begin_leaving()
             self._leave()
             if not own_thread:
                 wait_until(self._ended.done, FINISH_S, self._ended)
 
-    def _hand_over(self) -> None:
+    def _hand_over(self, seconds: float | None) -> None:
         calls, answers = self._calls, -1
         calls.begin_hand_over()
         while not calls.may_leave() and answers != calls.member.answers:
             answers = calls.member.answers
-            wait_until(calls.may_leave, FINISH_S, calls.stepped)
+            wait_until(calls.may_leave, seconds, calls.stepped)
 
     def _call(self, data: bytes | None, timeout: float | None, version: int = 0) -> Any:
         if threading.get_ident() == self._thread.ident:
@@ -181,6 +184,8 @@ class Replica:
 
     def _run(self) -> None:
         try:
+            while not self._calls.succession.may_step():
+                time.sleep(WAIT_S)
             while True:
                 self._calls.step(wait=True)
         except BaseException as cause:  # noqa: BLE001 - the program's functions may raise anything; calls get it

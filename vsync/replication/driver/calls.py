@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import logging
+import operator
 import os
 import time
 from collections.abc import Callable
@@ -23,6 +24,7 @@ from vsync.replication.driver.backlog import GAP, Backlog
 from vsync.replication.driver.log import ReplicaLog
 from vsync.replication.driver.rejoin import POLL_S, Rejoin
 from vsync.replication.driver.report import answer_surveys
+from vsync.replication.driver.succession import Succession
 from vsync.replication.member import Member
 from vsync.replication.outbox import Call
 from vsync.types import MAX_MESSAGE
@@ -40,6 +42,8 @@ class Calls(Generic[G]):
     """One thread or task calls ``step`` and ``end``. The rest is for any thread, and for signal handlers.
 
     ``redial`` is that of the program's client. An embedded node has none, because it never comes back.
+    ``post`` lets any thread run a function where ``inbox`` may be woken. The first ``step`` must wait for
+    ``succession.may_step``.
     """
 
     group: G
@@ -55,11 +59,12 @@ class Calls(Generic[G]):
         permissions: int | None,
         reconnect: bool,
         version: int,
+        post: Callable[[Callable[[], None]], None] = operator.call,
     ) -> None:
         self._redial, self._permissions = redial, permissions
         self._reconnects = reconnect and redial is not None
-        self._use(group)
         self.member = Member(group, machine, os.urandom(16), version)
+        self._use(group)
         self.error: Callable[[], Exception] | None = None  #: of all calls, when it has ended
         self.diverged = ""  #: the message of ``Diverged``, if that has ended it
         self.stepped = Signal()
@@ -68,8 +73,15 @@ class Calls(Generic[G]):
         self._overdue = False  #: the log has said that the daemon stays away
         self._leaving = self._was_last = False
         self._busy: tuple[float, float | None] = (0.0, None)  #: seconds of finished steps; start of the current one
+        self._has_detached = False
+        url, wake = None if redial is None else redial.url, partial(post, self._wake)
+        self.succession = Succession(group.name, url, machine.apply, self._was_disconnected, wake)
         close_in_child(self._on_fork)
         answer_surveys(group, self.member)
+        self.succession.begin()
+        if self.succession.predecessors:
+            self.member.supersedes = True
+            self._log.supersedes()
 
     @property
     def handed_over(self) -> bool | None:
@@ -80,7 +92,7 @@ class Calls(Generic[G]):
     def current(self) -> bool:
         """As ``Replica.current``. It notices a lost connection and dropped writes even while ``apply`` blocks."""
         is_cut_off = self.error or self.group.send_buffer.failure or self.backlog.overflowed
-        return self.member.current and not is_cut_off
+        return self.member.current and not is_cut_off and not self.succession.superseded
 
     # -- calls
 
@@ -94,7 +106,11 @@ class Calls(Generic[G]):
         """Begin a write, or without ``data`` a look at the state."""
         if version != 0:
             check_version(version, self.member.version)
-        call = Call(data, done, version, has_timeout)
+        succession = self.succession
+        call = Call(data, partial(succession.answer, done, succession.raised_not_connected), version, has_timeout)
+        if succession.superseded and self.error is None:
+            done(None, self._superseded_error())
+            return call
         self.member.outbox.waiting.append(call)
         if self.error is not None:
             self.member.outbox.fail_waiting(self.error)
@@ -109,6 +125,7 @@ class Calls(Generic[G]):
     def timed_out(self, seconds: float, busy_before: float) -> Exception:
         """Return the error of a call that has had no answer in time. ``busy_before``: ``busy_s`` at its start."""
         if (rejoin := self._rejoin) is not None:
+            self.succession.raised_not_connected = True
             return rejoin.error()
         if self.busy_s() - busy_before > max(seconds / 2, SLOW_S):
             waiting = f", and {size:,} bytes of writes wait for it" if (size := self.backlog.size) else ""
@@ -132,6 +149,10 @@ class Calls(Generic[G]):
     def step(self, wait: bool) -> bool:
         """Take an event, and let the member act. Return whether an event has come. Raises what ends the member."""
         event = self._take(self.patience() if wait else 0)
+        succession = self.succession
+        succession.in_step = True
+        if succession.must_end:
+            raise self._superseded_error()
         now, finished = time.monotonic(), self._busy[0]
         self._busy = finished, now
         if event is GAP:
@@ -147,6 +168,9 @@ class Calls(Generic[G]):
             if not self.group.has_lost_session():  # otherwise the stream raises it, after its remaining events
                 raise
         self._busy = finished + time.monotonic() - now, None
+        succession.in_step = False
+        if succession.predecessors and self.member.current:
+            succession.end_predecessors()
         self._log.update(now)
         if self.stepped.listeners:
             self.stepped.notify()
@@ -178,6 +202,7 @@ class Calls(Generic[G]):
 
     def _detach(self, cause: NotConnected) -> None:
         assert self._redial is not None
+        self._has_detached = True
         self.member.detach()
         self._rejoin, self._overdue = Rejoin(self._redial, self.group, self._permissions, time.monotonic()), False
         self.inbox = self._rejoin.inbox
@@ -199,11 +224,20 @@ class Calls(Generic[G]):
             raise Ended
 
     def _use(self, group: G) -> None:
-        self.backlog = Backlog(group.members_with_data)
+        self.backlog = Backlog(group.members_with_data, self.member.may_skip)
         group.confirms, group.reconnects, group.admit = True, self._reconnects, self.backlog.admit
         group.send_buffer.changed.listeners.add(lambda: group.wake() if group.send_buffer.failure else None)
         self.group = group
         self.inbox = group
+
+    def _wake(self) -> None:
+        self.inbox.wake()
+
+    def _was_disconnected(self) -> bool:
+        return self._reconnects and (self.group.has_lost_session() or self._has_detached)
+
+    def _superseded_error(self) -> NotConnected:
+        return NotConnected(f"this program has opened another replica of {self.group.name!r} in place of this one")
 
     # -- ending
 
@@ -245,18 +279,22 @@ class Calls(Generic[G]):
         self.error = self.error or error
         self.member.active = False
         self.member.sending.clear()
+        self.succession.end()
         self.member.outbox.fail(self.error)
         self.stepped.notify()
         if self._rejoin is not None:
             self._rejoin.close()
 
     def _is_intended(self, cause: BaseException) -> bool:
-        """True if the program has ended its client, its embedded node or its event loop, or has forked."""
+        """True if the program has replaced it, has ended its client, node or event loop, or has forked."""
+        if self.succession.must_end:
+            return True
         if isinstance(cause, NotConnected):
             return self._redial is None or str(cause) == CLOSED_BY_PROGRAM or isinstance(cause, ForkedProcess)
         return not isinstance(cause, Exception | SystemExit)
 
     def _on_fork(self) -> None:
+        self.succession.forget()
         self.member.outbox.waiting.clear()
         self.error = partial(
             ForkedProcess, f"the replica of {self.group.name!r} belongs to the parent; make another"

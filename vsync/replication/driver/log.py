@@ -62,6 +62,10 @@ class ReplicaLog:
         else:
             self._write(logging.WARNING, "is closed, but no other member has confirmed that it has the state")
 
+    def supersedes(self) -> None:
+        """Log that it takes the place of an earlier replica."""
+        self._write(logging.WARNING, "supersedes an earlier one that had lost its connection and was not closed")
+
     def ended(self, level: int, cause: BaseException) -> None:
         """Log any other end."""
         self._log_notices()

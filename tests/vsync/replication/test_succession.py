@@ -1,0 +1,154 @@
+"""Programs that open another replica after a lost connection, and do not close the former one."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+
+import pytest
+
+import vsync
+from tests.vsync.memory_nodes import WAIT
+from tests.waiting import until
+from vsync import Replica, ReplicatedDict
+from vsync.testing.local_cluster import LocalCluster
+
+pytestmark = pytest.mark.long
+
+
+class Counter:
+    total = 0
+
+    def apply(self, data):
+        self.total += 1
+        return self.total
+
+    def load(self, data):
+        self.total = int(data)
+
+    def functions(self, equal=True):
+        apply = self.apply if equal else lambda data: self.apply(data + b"")
+        return {"apply": apply, "save": lambda: b"%d" % self.total, "load": self.load}
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with LocalCluster(3) as daemons:
+        daemons.wait_view(daemons.names)
+        yield daemons
+
+
+@pytest.fixture
+def connect(cluster):
+    with contextlib.ExitStack() as clients:
+        yield lambda index=0: clients.enter_context(vsync.connect(cluster.nodes[index].url))
+
+
+@contextlib.contextmanager
+def stopped(cluster):
+    cluster.leave(cluster.names[0])
+    try:
+        yield
+    finally:
+        cluster.restart(cluster.names[0])
+        cluster.wait_view(cluster.names)
+
+
+def is_disconnected(call):
+    with pytest.raises((vsync.NotConnected, TimeoutError)) as raised:
+        call(timeout=0.01)
+    return raised.type is not TimeoutError
+
+
+def test_an_abandoned_replica_does_not_apply_writes_a_second_time(cluster, connect, caplog):
+    states = {name: Counter() for name in ("raised", "equal", "moved", "sole")}
+    former = {name: Replica(connect(), name, **state.functions()) for name, state in states.items()}
+    for name, replica in former.items():
+        replica.write(b"", WAIT)
+        if name != "sole":
+            Replica(connect(1), name, **Counter().functions()).sync(WAIT)
+    with stopped(cluster):
+        until(lambda: is_disconnected(former["raised"].sync))
+    until(lambda: former["sole"].current)
+    for name, state in states.items():
+        new = Replica(connect(2 if name == "moved" else 0), name, **state.functions(equal=name != "raised"))
+        assert [new.write(b"", WAIT) for _ in range(3)] == [2, 3, 4]
+        with pytest.raises(vsync.NotConnected, match="in place of this one"):
+            former[name].sync(WAIT)
+    assert caplog.text.count("supersedes an earlier one") == len(states)
+
+
+def test_an_abandoned_async_replica_does_not_apply_writes_a_second_time(cluster, connect):
+    state, url = Counter(), cluster.nodes[0].url
+    Replica(connect(1), "tasks", **Counter().functions()).write(b"", WAIT)
+
+    async def main():
+        async with vsync.AsyncClient(url) as first:
+            former = await vsync.AsyncReplica(first, "tasks", **state.functions()).open()
+            await former.sync(WAIT)
+            with stopped(cluster):
+                pass
+            await former.sync(WAIT)
+            async with (
+                vsync.AsyncClient(url) as second,
+                vsync.AsyncReplica(second, "tasks", **state.functions()) as new,
+            ):
+                assert [await new.write(b"", WAIT) for _ in range(3)] == [2, 3, 4]
+                with pytest.raises(vsync.NotConnected, match="in place of this one"):
+                    await former.sync(WAIT)
+
+    asyncio.run(main())
+
+
+def test_a_successor_waits_for_a_running_apply_of_its_predecessor(cluster, connect):
+    entered, released = threading.Event(), threading.Event()
+
+    class Slow(Counter):
+        def apply(self, data):
+            entered.set()
+            released.wait(WAIT)
+            return super().apply(data)
+
+    state, far = Slow(), Replica(connect(1), "slow", **Counter().functions())
+    Replica(connect(), "slow", **state.functions()).sync(WAIT)
+    far.write(b"", WAIT)
+    with stopped(cluster):
+        assert entered.wait(WAIT)
+    new = Replica(connect(), "slow", **state.functions())
+    with pytest.raises(TimeoutError):
+        new.sync(0.3)
+    released.set()
+    assert new.write(b"", WAIT) == 2
+
+
+def test_an_abandoned_dictionary_passes_on_the_only_copy_even_if_it_returns_late(cluster, connect, monkeypatch):
+    changes, client = [], connect()
+
+    def on_change(key, old, new):
+        changes.append(new)
+
+    former = ReplicatedDict(client, "only", on_change=on_change)
+    former["k"] = 1
+    with monkeypatch.context() as patch:
+        patch.setattr(client.redial, "session", lambda: None)
+        with stopped(cluster):
+            changes.clear()
+        new = ReplicatedDict(connect(), "only", on_change=on_change)
+        with pytest.raises(TimeoutError):
+            new.copy(timeout=0.3)
+    assert new.compare_and_set("k", 1, 2, timeout=WAIT)
+    observer = connect()
+    until(lambda: len(observer.groups()["only"]) == 1)
+    assert (changes, new.generation, former.current) == ([1, 2], former.generation, False)
+
+
+def test_members_that_are_still_in_use_are_not_superseded(cluster, connect):
+    idle, retried = ReplicatedDict(connect(), "used"), ReplicatedDict(connect(), "used")
+    assert idle.copy() == retried.copy()
+    with stopped(cluster):
+        until(lambda: is_disconnected(retried.copy))
+        elsewhere = ReplicatedDict(connect(1), "used")
+    retried.set("k", 1, timeout=WAIT)
+    members = ReplicatedDict(connect(), "used"), idle, retried, elsewhere
+    assert [member.get("k", timeout=WAIT) for member in members] == [1] * 4
