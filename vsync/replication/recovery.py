@@ -200,9 +200,9 @@ class Recovery:
         return not self.awaited_nodes() and all(epoch == NO_EPOCH for epoch, _ in self.needs.copy().values())
 
     def may_still_be_found(self) -> bool:
-        """True if waiting can help. Old daemons do not say so, but other members may be reconnecting."""
-        old_daemon = self.answer is not None and self.answer.last_write is None
-        return bool(self.awaited_nodes()) or (old_daemon and self._copy.interrupted)
+        """True if waiting can help. Older daemons do not say that a member of theirs is reconnecting."""
+        others_may_reconnect = self._copy.interrupted and self._link.peers.missing
+        return bool(self.awaited_nodes() or others_may_reconnect)
 
     def has_waited_enough(self, now: float) -> bool:
         """True if calls without a timeout are to fail."""

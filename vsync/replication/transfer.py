@@ -85,6 +85,7 @@ class Sender:
     def __init__(self, link: Link, copy: Copy) -> None:
         self.sending: dict[Key, Sending] = {}  #: by receiver
         self.answers = 0  #: how many pieces the receivers have answered
+        self._has_failed = False  #: the last transfer has, so repeating it does not count as progress
         self._link, self._copy = link, copy
 
     def on_fetch(self, receiver: Peer, name: str) -> None:
@@ -98,12 +99,14 @@ class Sender:
                 self.sending[key_of(receiver.process)] = Sending(name, *save())
         except Exception as error:  # noqa: BLE001 - the receiver is told
             self._fail(name, error)
+        self.act()  # a generator may take its snapshot only now, and later writes may be waiting
 
     def on_ack(self, receiver: Key, name: str, wanted: bool) -> None:
         """The receiver wants another piece, or no more."""
         if (sending := self.sending.get(receiver)) is not None and sending.name == name:
-            sending.room, self.answers = sending.room + 1, self.answers + 1
+            sending.room, self.answers = sending.room + 1, self.answers + (not self._has_failed)
             if not wanted:
+                self._has_failed &= not sending.done
                 del self.sending[receiver]
 
     def act(self) -> None:
@@ -119,6 +122,7 @@ class Sender:
                 self._link.group.send_buffer.put(message, receiver)
 
     def _fail(self, name: str, error: Exception) -> None:
+        self._has_failed = True
         reason = f"{type(error).__name__}: {error}"[:500].encode(errors="replace").decode()
         text = f"the state of {self._link.group.name!r} cannot be sent to another member: save raised {reason}"
         self._link.notices.append((logging.ERROR, text))

@@ -9,7 +9,7 @@ import pytest
 from vsync import Diverged, NotConnected, OutdatedMember, StateLost, TransferFailed
 from vsync.client.events import Claim, Message, Process, View
 from vsync.ipc.reply import Reply
-from vsync.replication import applier, messages, recovery, writers
+from vsync.replication import applier, messages, recovery, transfer, writers
 from vsync.replication.copy import Machine
 from vsync.replication.member import Member
 from vsync.replication.outbox import Call
@@ -228,6 +228,17 @@ def test_a_member_that_dropped_its_backlog_gets_the_state_and_its_answers(group)
     assert (write.result, read.settled, a.state, b.state) == (b"x", True, b"xy", b"xy")
 
 
+def test_calls_wait_for_a_member_whose_older_daemon_did_not_hold_its_place(group):
+    a, b = group.join("a"), group.join("b")
+    group.disconnect(a)
+    group.run()
+    group.disconnect(b)
+    read = a.call(has_timeout=True)
+    group.reconnect(a)
+    group.reconnect(b)
+    assert (read.settled, read.error) == (True, None)
+
+
 def test_resume_waits_for_a_member_whose_daemon_restarts(group):
     a, group.record = group.join("a"), {"returning": ("n1",)}
     a.call(b"x")
@@ -313,6 +324,16 @@ def test_a_joiner_tries_every_member_before_it_reports_a_failed_transfer(group):
     assert all(each.member.current for each in (a, b, c))
 
 
+def test_repeating_a_transfer_that_fails_is_no_progress_for_close(group, monkeypatch):
+    monkeypatch.setattr(transfer, "PIECE_BYTES", 10)
+    a = group.join("a")
+    a.can_save = False
+    group.join("b")
+    first = a.member.answers
+    group.run(transfer.RETRY_S)
+    assert (a.member.answers, len(a.member.notices)) == (first, 2)
+
+
 # -- divergence
 
 
@@ -367,6 +388,19 @@ def test_a_write_that_raises_does_not_wait_for_a_member_that_is_loading(group):
     joiner.stopped, reply = True, a.call(b"x")
     group.run()
     assert isinstance(reply.error, ValueError)
+
+
+def test_a_generator_saves_the_state_before_the_writes_that_waited_behind_a_dispute(group):
+    a, b = (group.join(name, rejects=[b"x"]) for name in "ab")
+    b.stopped = True
+    a.call(b"x")
+    group.run()
+    joiner = group.join("c")
+    a.call(b"y")
+    group.run()
+    b.stopped = False
+    group.run()
+    assert a.state == joiner.state == b"y"
 
 
 def test_a_new_kind_of_write_is_refused_until_the_deploy_is_complete(group):
