@@ -73,6 +73,8 @@ class Ledger:
         if not _extend(history, numbers):
             raise Violation("DICT-ORDER", f"{program} has {numbers} in {name}, and another copy had {history}")
         if numbers[: len(former)] != list(map(abs, former)):
+            if name == former_name:
+                raise Violation("DICT-ORDER", f"{program} goes back from {former} to {entries} within {name}")
             self._owed_an_error.add(program)
 
     def _begin_generation(self, program: Program) -> None:

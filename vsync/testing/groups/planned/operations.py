@@ -63,6 +63,7 @@ class Operations(Plugin):
         self._kinds = rng.sample(planned, rng.randint(1, 4))
         if not world.planned:
             self._kinds += rng.sample([self._crash_nodes, self._break_a_connection, self._kill_a_program], 2)
+            self._kinds += [self._isolate_the_first_to_apply] * rng.choice((0, 4))
 
     def begin(self, cluster: SimCluster) -> None:
         self.cluster = cluster
@@ -192,6 +193,22 @@ class Operations(Plugin):
             yield self._moment()
             node.crash()
         yield from self._start(nodes)
+
+    def _isolate_the_first_to_apply(self) -> Steps:
+        """The other nodes may not know yet that the write is stable, so they get it behind a transitional view."""
+        world, cluster = self._world, self.cluster
+        lengths = {program: len(program.log.entries) for program in world.living()}
+        for program in lengths:
+            world.call(program)
+        for _ in range(200):
+            yield world.hop // 8
+            if first := next((each for each in lengths if len(each.log.entries) > lengths[each]), None):
+                cluster.partition([first.node.id], set(cluster.nodes) - {first.node.id})
+                for program in lengths:
+                    world.call(program)
+                yield 2 * world.token
+                cluster.heal()
+                return
 
     def _break_a_connection(self) -> Steps:
         self._world.burst()
