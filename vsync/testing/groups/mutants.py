@@ -54,7 +54,7 @@ MUTANTS = (
         (Copy.follow, "if self._transitional", "if False"), seed=1),
     Mutant("writes behind a transitional view are dropped", "DICT-ORDER",
         (Copy._begin, "self._tail = self._tail[:shared]", "self._tail = []"),
-        (Copy.claim_data, "self._marks()[-1]", "self._marks()[0]"), seed=143),
+        (Copy.claim_data, "self._marks()[-1]", "self._marks()[0]"), seed=83),
     Mutant("a write counts in any ring", "DICT-ORDER",
         (Copy.follow, ' and event.seq.partition(":")[0] == self.ring', ""), seed=1),
     Mutant("writes that came with a transfer are sent again", "DICT-ORDER",

@@ -48,6 +48,7 @@ class Ledger:
         self._owed_an_error: set[Program] = set()  # their copies have lost writes
         self._witnesses: set[Program] = set()  # they have lived through a real loss, and have had no answer since
         self._beside: dict[Program, set[Program]] = {}  # for an undisturbed close: who was there when it began
+        self._interrupted: set[Program] = set()  # at any time
         self._heirs: set[Program] = set()  # they stayed at the last close, so they must get the state
 
     # -- copies
@@ -184,9 +185,11 @@ class Ledger:
         """``close`` returns; with ``None`` if its time is over."""
         beside = self._beside.pop(program, None)
         has_everything = self._has_everything(program)
-        if self._planned and beside is not None and has_everything and handed_over is None:
-            raise Violation("DICT-HANDOVER", f"the close of {program} hangs: {program.member.waits_for()}")
         stayers = {each for each in beside or () if not each.closing and not each.ended}
+        may_await_a_return = not stayers and any(each.habits.reconnects for each in self._interrupted - {program})
+        must_finish = self._planned and beside is not None and has_everything and not may_await_a_return
+        if must_finish and handed_over is None:
+            raise Violation("DICT-HANDOVER", f"the close of {program} hangs: {program.member.waits_for()}")
         if has_everything:
             self._heirs = stayers
         elif program.generation or program in self._heirs:
@@ -204,6 +207,7 @@ class Ledger:
 
     def interrupted(self, program: Program) -> None:
         """A program ends or misses events. It may be the one to which the state was handed."""
+        self._interrupted.add(program)
         self._heirs.clear()
         self._beside.pop(program, None)
         for beside in self._beside.values():
