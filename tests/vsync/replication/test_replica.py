@@ -156,7 +156,8 @@ def test_the_state_survives_a_writer_that_closes_beside_a_blocked_member(nodes, 
         writer = ReplicatedDict(nodes[1], name)
         assert writer.copy() == slow.copy()
         for peer in slow._replica._calls.member._link.peers.others():
-            peer.legacy = legacy
+            if legacy:
+                peer.legacy, peer.status = True, None
         for key in range(10):
             writer[key] = bytes(5000)
         assert slow.current is legacy
