@@ -124,8 +124,8 @@ class Member:
         return "waiting" if self.lost or self.copy.generation else "joining"
 
     def may_skip(self) -> bool:
-        """False beside a legacy member, which would leave without waiting until this one has fetched the state."""
-        return not any(peer.legacy for peer in self._link.peers)
+        """False if a legacy member may be current: it would leave before this one has fetched the state."""
+        return all(peer.status or peer.lacks_state for peer in self._link.peers.others())
 
     def waits_for(self) -> str:
         """Return why calls are not answered, for people."""

@@ -325,11 +325,12 @@ def test_a_joiner_tries_every_member_before_it_reports_a_failed_transfer(group):
 
 
 def test_repeating_a_transfer_that_fails_is_no_progress_for_close(group, monkeypatch):
-    monkeypatch.setattr(transfer, "PIECE_BYTES", 10)
+    monkeypatch.setattr(transfer, "PIECE_BYTES", 2)
     a = group.join("a")
     a.can_save = False
     group.join("b")
     first = a.member.answers
+    assert first > 0
     group.run(transfer.RETRY_S)
     assert (a.member.answers, len(a.member.notices)) == (first, 2)
 
