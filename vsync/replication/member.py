@@ -268,7 +268,7 @@ class Member:
         elif kind == messages.ACK:
             name, wanted = fields
             peer.has_state |= not wanted
-            self._sender.on_ack(key_of(peer.process), name, wanted)
+            self._sender.on_ack(peer, name, wanted)
         elif kind == messages.PIECE:
             if whole := self._receiver.on_piece(key_of(peer.process), now, *fields):
                 assert self._receiver.receiving is not None

@@ -24,6 +24,7 @@ class Peer:
     legacy: bool = False
     has_state: bool = False  #: it has shown that it has the state; all that a legacy member ever confirms
     lacks_state: bool = False  #: it certainly applies no writes now
+    transfer_failed: bool = False  #: from this member, so repeating it does not count as progress
     silent: bool = False  #: it has not reported in time in the last dispute
 
     @property

@@ -85,7 +85,6 @@ class Sender:
     def __init__(self, link: Link, copy: Copy) -> None:
         self.sending: dict[Key, Sending] = {}  #: by receiver
         self.answers = 0  #: how many pieces the receivers have answered
-        self._has_failed = False  #: the last transfer has, so repeating it does not count as progress
         self._link, self._copy = link, copy
 
     def on_fetch(self, receiver: Peer, name: str) -> None:
@@ -98,15 +97,15 @@ class Sender:
             if receiver in self._link.peers:
                 self.sending[key_of(receiver.process)] = Sending(name, *save())
         except Exception as error:  # noqa: BLE001 - the receiver is told
-            self._fail(name, error)
+            self._fail(key_of(receiver.process), name, error)
         self.act()  # a generator may take its snapshot only now, and later writes may be waiting
 
-    def on_ack(self, receiver: Key, name: str, wanted: bool) -> None:
+    def on_ack(self, peer: Peer, name: str, wanted: bool) -> None:
         """The receiver wants another piece, or no more."""
+        receiver = key_of(peer.process)
         if (sending := self.sending.get(receiver)) is not None and sending.name == name:
-            sending.room, self.answers = sending.room + 1, self.answers + (not self._has_failed)
+            sending.room, self.answers = sending.room + 1, self.answers + (not peer.transfer_failed)
             if not wanted:
-                self._has_failed &= not sending.done
                 del self.sending[receiver]
 
     def act(self) -> None:
@@ -116,13 +115,14 @@ class Sender:
                 messages = list(sending.due())
             except Exception as error:  # noqa: BLE001 - the iterable that ``save`` returned has raised
                 del self.sending[receiver]
-                self._fail(sending.name, error)
+                self._fail(receiver, sending.name, error)
                 continue
             for message in messages:
                 self._link.group.send_buffer.put(message, receiver)
 
-    def _fail(self, name: str, error: Exception) -> None:
-        self._has_failed = True
+    def _fail(self, receiver: Key, name: str, error: Exception) -> None:
+        if peer := self._link.peers.get(receiver):
+            peer.transfer_failed = True
         reason = f"{type(error).__name__}: {error}"[:500].encode(errors="replace").decode()
         text = f"the state of {self._link.group.name!r} cannot be sent to another member: save raised {reason}"
         self._link.notices.append((logging.ERROR, text))

@@ -333,6 +333,9 @@ def test_repeating_a_transfer_that_fails_is_no_progress_for_close(group, monkeyp
     assert first > 0
     group.run(transfer.RETRY_S)
     assert (a.member.answers, len(a.member.notices)) == (first, 2)
+    a.can_save = True
+    group.join("c")
+    assert a.member.answers > first
 
 
 # -- divergence

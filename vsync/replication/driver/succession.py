@@ -8,15 +8,18 @@ entries, which may be the only copy: it stops calling ``on_change``, and stays u
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
+from types import FunctionType
 from typing import Any
 
 from vsync.errors import NotConnected
 from vsync.replication.entries import Entries
 
-__all__ = ["WAIT_S", "Succession"]
+__all__ = ["WAIT_S", "Succession", "same_function"]
 
 WAIT_S = 0.01  #: between calls of ``may_step``; the predecessor may run in any thread or event loop
 
+_IMMUTABLE = (type(None), int, float, str, bytes, tuple, frozenset)
 _open: set[Succession] = set()  #: the replicas of this process. No mutex guards it, as signal handlers may use it
 
 
@@ -81,8 +84,8 @@ class Succession:
     def _replaces(self, former: Succession) -> bool:
         if former._name != self._name or not former._was_disconnected():
             return False
-        shares_state = former._apply == self._apply
-        shares_callback = self._on_change is not None and former._on_change == self._on_change
+        shares_state = same_function(former._apply, self._apply)
+        shares_callback = self._on_change is not None and same_function(former._on_change, self._on_change)
         seems_abandoned = former.raised_not_connected or former.superseded or shares_callback
         return shares_state or (seems_abandoned and former._url == self._url)
 
@@ -96,3 +99,29 @@ class Succession:
     def _request_end(self) -> None:
         self.must_end = True
         self._wake()
+
+
+def same_function(one: object, other: object) -> bool:
+    """True if two callables are equal, or were made from the same code for the same objects."""
+    if isinstance(one, partial) and isinstance(other, partial):
+        same_code = same_function(one.func, other.func)
+    elif isinstance(one, FunctionType) and isinstance(other, FunctionType):
+        same_code = one.__code__ is other.__code__ and one.__globals__ is other.__globals__
+    else:
+        return one == other
+    return same_code and _captured(one) == _captured(other)
+
+
+def _captured(function: partial[Any] | FunctionType) -> list[int]:
+    """Return the identities of the objects that a function carries with it."""
+    if isinstance(function, partial):
+        return list(map(id, (*function.args, *function.keywords.values())))
+    objects = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
+    for cell in function.__closure__ or ():
+        try:
+            value = cell.cell_contents
+        except ValueError:  # the variable has no value yet
+            value = cell
+        # Two counters that are both 0 are the same object, but not the same state.
+        objects.append(cell if isinstance(value, _IMMUTABLE) else value)
+    return list(map(id, objects))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
+from functools import partial
 
 import pytest
 
@@ -12,6 +13,7 @@ import vsync
 from tests.vsync.memory_nodes import WAIT
 from tests.waiting import until
 from vsync import Replica, ReplicatedDict
+from vsync.replication.driver.succession import same_function
 from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = pytest.mark.long
@@ -152,3 +154,14 @@ def test_members_that_are_still_in_use_are_not_superseded(cluster, connect):
     retried.set("k", 1, timeout=WAIT)
     members = ReplicatedDict(connect(), "used"), idle, retried, elsewhere
     assert [member.get("k", timeout=WAIT) for member in members] == [1] * 4
+
+
+@pytest.mark.parametrize(
+    "bind",
+    [lambda state: lambda data: state.append(data), lambda state: partial(list.append, state)],
+    ids=["closure", "partial"],
+)
+def test_a_function_that_is_made_again_for_the_same_state_is_recognized(bind):
+    state = []
+    assert same_function(bind(state), bind(state))
+    assert not same_function(bind(state), bind([]))
