@@ -214,6 +214,9 @@ class Operations(Plugin):
         self._world.burst()
         yield self._moment()
         for program in self._one_program():
+            silence = 20 * self._world.hop  # what the node sends meanwhile may never arrive
+            program.stalled_until = self.cluster.scheduler.now + silence
+            yield silence - 1
             self._world.interrupt(program, "disconnected")
 
     def _kill_a_program(self) -> Steps:
