@@ -9,8 +9,10 @@ from dataclasses import replace
 from functools import partial
 from random import Random
 from typing import NamedTuple
+from unittest.mock import patch
 
 from vsync.helpers.option_types import SEED
+from vsync.ring.ordering import token_hold
 from vsync.testing.groups.divisions import Divisions
 from vsync.testing.groups.planned.operations import Operations
 from vsync.testing.groups.planned.workload import PlannedPlugin
@@ -89,7 +91,9 @@ def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
         workloads, drivers = [world], [Operations(seed, world)]
     if has_divisions:
         drivers.append(Divisions(chosen.seed, [workload.burst for workload in workloads]))
-    result = run(chosen, (*workloads, *drivers), 1)
+    series = 0 if seed % 5 == 0 else token_hold.SERIES  # these workloads seldom reach the true threshold
+    with patch.object(token_hold, "SERIES", series):
+        result = run(chosen, (*workloads, *drivers), 1)
     found, met = result.violation, sum((workload.met for workload in workloads), Counter[str]())
     return Outcome(seed, found.rule if found else "", str(found or ""), met, result.cpu)
 
