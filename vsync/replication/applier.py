@@ -31,6 +31,7 @@ __all__ = ["VERDICTS", "Applier"]
 SILENT_S = 2.0  #: until a member that is no witness is overruled
 VERDICTS_KEPT = 256
 VERDICTS = (bytes, int, [(int, [int])])  #: the shape of ``Applier.verdicts``
+_REMEDY = "Run the same code at all members, then open a new replica"
 
 
 @dataclass(slots=True)
@@ -206,7 +207,7 @@ class Applier:
         diverged = Diverged(
             f"this copy of {link.group.name!r} has diverged: apply {_verb(error)} at "
             f"{describe([link.group.me, *same])}, but {_verb(verdict.error)} at {describe([verdict.sender])}. "
-            "Run the same code at all members, then open a new replica"
+            + _REMEDY
         )
         if raised and self._unconfirmed is not None:
             diverged.__cause__ = self._unconfirmed.results[raised[0]].error
@@ -227,10 +228,15 @@ class Applier:
         """Return the arguments of ``load`` after the length."""
         return self._digest, self._known_after, list(self._settled.items())
 
-    def agrees_with(self, settled: Iterable[tuple[int, Raised]]) -> bool:
-        """False if this copy has confirmed a batch with another outcome than these verdicts."""
-        known = range(self._known_after + 1, self.confirmed_length + 1)
-        return all(self._settled.get(length, ()) == raised for length, raised in settled if length in known)
+    def compare(self, settled: Iterable[tuple[int, Raised]]) -> None:
+        """Raise ``Diverged`` if this copy has confirmed a batch with another outcome than these verdicts."""
+        link, known = self._link, range(self._known_after + 1, self.confirmed_length + 1)
+        if any(self._settled.get(length, ()) != raised for length, raised in settled if length in known):
+            raise Diverged(
+                f"this copy of {link.group.name!r} has diverged: just before {describe([link.group.me])} was cut "
+                f"off, it applied a write that raised at {describe(peer.process for peer in link.peers.others())}. "
+                + _REMEDY
+            )
 
     def load(self, length: int, digest: bytes, known_after: int, settled: Iterable[tuple[int, Raised]]) -> None:
         """The state was replaced by that of another member."""

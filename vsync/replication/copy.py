@@ -183,9 +183,11 @@ class Copy:
         """Become the saved copy. Return whether it has all that this one has applied, as far as that is known."""
         generation, epoch, mark, length, lengths, present, *more = unpacked(head, _HEAD)
         departed, complete_after, verdicts, equal = more or ((), length, (b"", length, ()), False)
+        has_all = self._is_part_of(dict(lengths))
+        if has_all:
+            self.applier.compare(verdicts[2])
         if not equal:
             self._machine.load(state)
-        has_all = self._is_part_of(dict(lengths)) and self.applier.agrees_with(verdicts[2])
         self._enter(epoch)
         self.generation, self._mark, self.length, self._lengths = generation, mark, length, dict(lengths)
         self._seen, self._tail, self._transitional, self.own_counted = seq, [], False, 0

@@ -407,6 +407,16 @@ def test_a_generator_saves_the_state_before_the_writes_that_waited_behind_a_disp
     assert a.state == joiner.state == b"y"
 
 
+def test_a_member_that_was_overruled_while_it_was_away_has_diverged(group):
+    old, new = group.join("old", rejects=[b"x"]), group.join("new")
+    old.call(b"x")
+    group.run(until=lambda: new.state)
+    group.disconnect(new)
+    group.run()
+    group.reconnect(new)
+    assert (old.error, type(new.error)) == (None, Diverged)
+
+
 def test_a_new_kind_of_write_is_refused_until_the_deploy_is_complete(group):
     old, new = group.join("old", version=1), group.join("new", version=2)
     early = new.call(b"x", version=2)

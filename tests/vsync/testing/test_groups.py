@@ -177,3 +177,8 @@ def test_every_rule_has_a_mutant():
     rules = {rule for rule, _, _ in BAD.values()} | {"DICT-ORDER", "DICT-KEPT", "DICT-EQUAL"}
     rules |= {"DICT-ONCE", "DICT-DIVERGED", "DICT-PLANNED", "DICT-HANDOVER"}
     assert {mutant.origin for mutant in MUTANTS} == rules
+
+
+@pytest.mark.long
+def test_a_node_stops_during_its_first_merge_with_a_join_waiting():
+    assert run_seed(5625).text == ""

@@ -214,6 +214,8 @@ class Stream:
         self._backlog.closed = True
         for origin, position, message in undelivered:
             self.deliver(origin, position, message, now)
+        if self.merge is not None and not self.ring:  # the groups have had no view that these could belong to
+            self.merge.held.clear()
         self._abandon_merge(now)
 
     # ------------------------------------------------------------ views
