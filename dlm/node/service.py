@@ -431,7 +431,9 @@ class DlmService(LockNode, Service):
             return False
         if not self.replica.open or member is None:
             return True
-        return not self._goodbye_due and not len(self.replica.outbox)
+        if not len(self.replica.outbox):  # a view may have admitted this node again after its goodbye
+            self._goodbye_due = True
+        return False
 
     def _say_goodbye(self) -> None:
         if self.replica.open and self._holders_know():

@@ -2,11 +2,15 @@
 
 import pytest
 
+from dlm.node.service import DlmService
+from dlm.table.failures import Failures
 from dlm.testing.workload import LockOptions, LockPlugin
 from tests.mutation import fails_with, reverted
 from vsync.core.core import Core
+from vsync.service import Credentials
 from vsync.testing import SimCluster
 from vsync.testing.simulator.options import LinkOptions, Options
+from vsync.types import REPLICA_DATA
 
 IDLE = LockOptions(clients=0, names=1, interval=1_000_000, own=0.0, end=0.0, late=1, modes=())
 
@@ -59,3 +63,25 @@ def test_a_program_that_keeps_sending_does_not_delay_the_stop():
             cluster[3].send()
         cluster.advance(0.01)
     assert not cluster[3].up
+
+
+@fails_with(reverted(DlmService.may_leave, "self._goodbye_due = True", "return not self._goodbye_due"))
+def test_a_node_that_a_view_admits_again_during_its_stop_repeats_its_goodbye(monkeypatch):
+    failed, begin = [], Failures.begin
+
+    def note_failures(self, space, members, *more):
+        failed.extend(members)
+        return begin(self, space, members, *more)
+
+    monkeypatch.setattr(Failures, "begin", note_failures)
+    for gap in (0, 0.001, 0.003):
+        cluster, _ = started(5)
+        for node in (cluster[4], cluster[5]):  # the farewell of their replicas follows the goodbye
+            node.admit(900, Credentials(7, 0, 0, "replica"))
+            node.request(900, 0, "group", "join", {"group": "g", "data": REPLICA_DATA})
+        cluster.advance(0.1)
+        cluster[4].leave()
+        cluster.advance(gap)
+        cluster[5].leave()
+        cluster.advance(2.5)
+    assert not failed
