@@ -26,3 +26,8 @@ CASES = {
 @pytest.mark.parametrize(("before", "after", "codes"), CASES.values(), ids=CASES)
 def test_only_what_lasts_is_a_finding(before, after, codes):
     assert [each.code for each in replicas.check({"nodes": []}, [FINE | before], [FINE | after])] == codes
+
+
+def test_a_stopped_program_with_many_replicas_does_not_flood_the_output():
+    rows = [FINE | SILENT | {"group": f"d{number}"} for number in range(1000)]
+    assert len(list(replicas.check({"nodes": []}, rows, rows))) == replicas.SHOWN

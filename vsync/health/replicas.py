@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from operator import itemgetter
 
@@ -11,6 +12,7 @@ from vsync.status.replicas import ReplicaRow
 
 __all__ = ["check", "is_suspect"]
 
+SHOWN = 5  #: findings of one kind; ``vsync groups`` lists all replicas
 _KEY = itemgetter("group", "node", "session")
 
 
@@ -20,7 +22,15 @@ def is_suspect(row: ReplicaRow) -> bool:
 
 
 def check(status: Status, before: Sequence[ReplicaRow], after: Sequence[ReplicaRow]) -> Iterator[Diagnosis]:
-    """Yield what has lasted from one survey to the next."""
+    """Yield what has lasted from one survey to the next. A program with many replicas must not flood the output."""
+    counts = Counter[str]()
+    for finding in _findings(status, before, after):
+        counts[finding.code] += 1
+        if counts[finding.code] <= SHOWN:
+            yield finding
+
+
+def _findings(status: Status, before: Sequence[ReplicaRow], after: Sequence[ReplicaRow]) -> Iterator[Diagnosis]:
     suspects = {_KEY(row): row for row in before if is_suspect(row)}
     without_state: dict[str, ReplicaRow] = {}
     for row in after:
