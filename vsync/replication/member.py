@@ -172,6 +172,7 @@ class Member:
         self._interrupt()
         link.connected, link.view, link.due = False, None, None
         self._reconnected, self._receiver.receiving, self._recovery.lost_at = True, None, None
+        self._recovery.former_sessions.append(link.peers.me)
         self.sending.clear()
         self._begin_round("")
 

@@ -8,6 +8,9 @@ that it lacks nothing. ``docs/design/replication.md`` explains the proofs.
 from __future__ import annotations
 
 import logging
+from collections import deque
+
+import msgpack
 
 from vsync.client.events import Claim, Part, View
 from vsync.replication.copy import Copy
@@ -25,6 +28,8 @@ ABSENT_S = 30.0  #: calls without a timeout wait so long for a node that may hav
 RETURNING_S = 300.0  #: all calls wait so long for the members at a node that was stopped gracefully
 
 PROBE: Epoch = (0, 0, 1)  #: no record has this epoch, so a forced claim with it is always refused
+PROBE_WITHOUT_COPY: Epoch = (0, 0, 2)
+SESSIONS_NAMED = 8
 
 
 class Recovery:
@@ -37,7 +42,9 @@ class Recovery:
         self._link, self._copy = link, copy
         self._holders: set[bytes | None] = set()  #: names of those that could apply writes when this copy last did
         self._holders_as_of = NO_EPOCH, copy.seen
-        self._yield_until = self._claim_at = 0.0
+        self.former_sessions: deque[Key] = deque(maxlen=SESSIONS_NAMED)  #: the nodes may still hold their places
+        self._was_expecting = False  #: the nodes' last answer named a node whose members return
+        self._yield_until = self._claim_at = self._stay_empty_until = 0.0
         self.begin_round()
 
     def begin_round(self) -> None:
@@ -58,6 +65,8 @@ class Recovery:
         """This is the first view of a ring, or of a session."""
         leads = not view.parts or self._link.group.me in max(view.parts, key=_weight).members
         self.answer, self._yield_until = None, now if leads else now + YIELD_S
+        if self._was_expecting:  # that node may have come back without its records
+            self._stay_empty_until = now + GATHER_S
         if not view.primary:
             self.lost_at = None
 
@@ -65,6 +74,8 @@ class Recovery:
         """Take the nodes' answer to any member's claim."""
         if key_of(claim.sender) == self._link.peers.me:
             self.answer, self._answer_is_final = claim, self._all_in_need()
+            self._was_expecting = bool(claim.returning)
+            self.former_sessions.clear()
         elif claim.accepted and self.answer is not None:
             self.answer = claim
         if claim.accepted:
@@ -135,9 +146,16 @@ class Recovery:
 
     def _ask(self, now: float) -> None:
         if self._copy.interrupted:
-            self._send(PROBE, True, b"", now)
+            self._send(PROBE, True, msgpack.packb(list(self.former_sessions)), now)
+        elif not self._copy.generation and self._a_copy_may_continue(now):
+            self._send(PROBE_WITHOUT_COPY, True, b"", now)
         else:
             self._send(self._copy.epoch, False, self._copy.claim_data(), now)
+
+    def _a_copy_may_continue(self, now: float) -> bool:
+        """Then this member must not begin an empty state, even if the nodes would let it."""
+        one_is_present = any(any(peer.status.seen or ()) for peer in self._link.peers.others() if peer.status)
+        return one_is_present or now < self._stay_empty_until
 
     def _send(self, epoch: Epoch, force: bool, data: bytes, now: float) -> None:
         link = self._link
@@ -169,7 +187,7 @@ class Recovery:
         has_best_copy = max(self.needs, key=lambda key: (self.needs[key], key)) == link.peers.me
         if self.lost and self.asked_to_resume and has_best_copy:
             self._send(answer.epoch, True, self._copy.claim_data(new_generation=True), now)
-        elif answer.returning or not self._answer_is_final:
+        elif answer.returning or self.has_no_record or not self._answer_is_final:
             self._ask(now)
 
     @property
@@ -179,9 +197,10 @@ class Recovery:
 
     def _resumes_by_itself(self, lost_at: float, now: float) -> bool:
         """A copy that has returned is better than an empty state."""
-        if not self.has_no_record:
+        if not self.has_no_record or not self._copy.generation:
             return False
-        if not self._is_ahead_of_all_holders() and not self._link.reached(lost_at + GATHER_S, now):
+        patience = RETURNING_S if self._link.peers.missing else GATHER_S
+        if not self._is_ahead_of_all_holders() and not self._link.reached(lost_at + patience, now):
             return False
         text = (
             f"the nodes have no record of {self._link.group.name!r}, so it continues in a new generation, "

@@ -239,6 +239,33 @@ def test_calls_wait_for_a_member_whose_older_daemon_did_not_hold_its_place(group
     assert (read.settled, read.error) == (True, None)
 
 
+def test_without_a_record_an_older_copy_waits_for_the_member_that_it_misses(group):
+    a, b = group.join("a"), group.join("b")
+    group.disconnect(a)
+    b.call(b"x")
+    group.run()
+    group.disconnect(b)
+    group.epoch = messages.NO_EPOCH
+    group.reconnect(a)
+    group.run(2 * recovery.GATHER_S)
+    assert not a.member.current
+    group.reconnect(b)
+    assert a.state == b.state == b"x"
+
+
+def test_a_joiner_does_not_begin_empty_when_the_awaited_node_returns_without_its_records(group):
+    a, group.record = group.join("a"), {"returning": ("n1",)}
+    a.call(b"x")
+    group.run()
+    group.disconnect(a)
+    joiner = group.join("b")
+    group.disconnect(joiner)  # so that it asks again, as in a new ring
+    group.epoch, group.record = messages.NO_EPOCH, {}
+    group.reconnect(joiner)
+    group.reconnect(a)
+    assert a.state == joiner.state == b"x"
+
+
 def test_resume_waits_for_a_member_whose_daemon_restarts(group):
     a, group.record = group.join("a"), {"returning": ("n1",)}
     a.call(b"x")

@@ -23,10 +23,10 @@ from typing import Any, NamedTuple
 from vsync.helpers.shapes import COUNT, PAIR
 from vsync.quorum.policy import PolicyFlags, eligible, newest_primary
 from vsync.services.groups.group import Key
-from vsync.services.groups.writes import continues_generation, has_write
+from vsync.services.groups.writes import continues_generation, former_sessions, has_write
 from vsync.types import NO_RING, RingId, View
 
-__all__ = ["KNOWLEDGE", "NO_EPOCH", "PLACEHOLDER", "Epoch", "Epochs", "Knowledge"]
+__all__ = ["KNOWLEDGE", "NO_EPOCH", "PLACEHOLDER", "PROBE_WITHOUT_COPY", "Epoch", "Epochs", "Knowledge"]
 
 VOIDS = 16  #: void rings that are remembered; a forgotten one looks like a ring in which anything may have happened
 PLACEHOLDER = 1 << 48  #: from this session number on, a keeper only holds the place of a replica that reconnects
@@ -48,6 +48,8 @@ class Epoch(NamedTuple):
 
 
 NO_EPOCH = Epoch(0, 0, 0)
+# No record has these epochs, so a forced claim with one of them only asks for the record.
+PROBE, PROBE_WITHOUT_COPY = Epoch(0, 0, 1), Epoch(0, 0, 2)
 
 
 class Knowledge(NamedTuple):
@@ -85,6 +87,7 @@ class _Record:
     epoch: Epoch
     keepers: set[Key] = field(default_factory=set)  #: at the nodes of this ring
     absent: set[int] = field(default_factory=set)  #: other nodes that may have some
+    awaited: set[Key] = field(default_factory=set)  #: all keepers of those that have stopped gracefully, if known
     # No verdict depends on the following.
     written: Epoch = NO_EPOCH  #: the place of the last write in the rings that are known
     stopped: set[int] = field(default_factory=set)  #: nodes that are absent because of a graceful stop
@@ -94,6 +97,15 @@ class _Record:
     def last_write(self) -> Epoch:
         """An upper bound for the place of the last write."""
         return self.written if self.epoch.position else max(self.written, _end_of(self.epoch))
+
+    def end_places_of(self, sessions: Iterable[Key]) -> None:
+        """The replica of these sessions is back, perhaps at another node."""
+        for node, session in sessions:
+            placeholder = node, PLACEHOLDER + session
+            self.keepers.discard(placeholder)
+            if placeholder in self.awaited:
+                self.awaited.remove(placeholder)
+                self.absent -= {node} - {other for other, _ in self.awaited}
 
 
 class Epochs:
@@ -133,7 +145,9 @@ class Epochs:
             record.epoch = record.epoch if record.absent else NO_EPOCH
         newest = record.epoch
         accepted = held == newest if force else newest.ring <= held.ring and newest.ring < place.ring
-        self.joined(group, who, has_copy=held != NO_EPOCH)
+        self.joined(group, who, has_copy=held not in (NO_EPOCH, PROBE_WITHOUT_COPY))
+        if held == PROBE and self.knows_restarts:
+            record.end_places_of(former_sessions(data))
         if accepted:
             counts_as_write = force or newest == NO_EPOCH or group not in self.records
             record.written = place if counts_as_write else record.last_write
@@ -143,6 +157,7 @@ class Epochs:
             gives_up_others = force and not (self.knows_restarts and continues_generation(data))
             if gives_up_others:
                 record.absent.clear()
+                record.awaited.clear()
         return accepted, record.epoch
 
     def sent(self, group: str, batch: bytes, ring: RingId, position: int) -> None:
@@ -167,6 +182,11 @@ class Epochs:
             return b""
         place, data = record.accepted
         return data if place == record.epoch else b""
+
+    def only_holds(self, group: str) -> bool:
+        """True if the record will end when its placeholders do."""
+        record = self.records.get(group)
+        return record is not None and not record.absent and all(key[1] >= PLACEHOLDER for key in record.keepers)
 
     def hold_places(self, who: Key, groups: Iterable[str]) -> None:
         """A session is about to end, but its replicas in these groups will reconnect."""
@@ -205,7 +225,9 @@ class Epochs:
         """The other nodes are out of sight. Those who wait make a claim in the next ring."""
         self._waiting.clear()
         for group, record in self.records.items():
-            gone = {key[0] for key in record.keepers if key[0] not in nodes and self._outlives_node(group, key)}
+            keepers = {key for key in record.keepers if key[0] not in nodes and self._outlives_node(group, key)}
+            gone = {node for node, _ in keepers}
+            record.awaited |= {key for key in keepers if key[0] in self._farewells}
             record.absent |= gone
             record.stopped |= gone.intersection(self._farewells)
             record.keepers = {key for key in record.keepers if key[0] in nodes}
@@ -227,9 +249,12 @@ class Epochs:
         ]  # fmt: skip
 
     def details(self) -> list[tuple[Any, ...]]:
-        """Return what ``rows`` cannot tell older nodes: group, last write, stopped nodes, and accepted claim."""
+        """Return what ``rows`` cannot tell older nodes: group, last write, stopped nodes, claim, ``awaited``."""
         records = sorted(self.records.items()) if self.knows_restarts else ()
-        return [(group, record.written, sorted(record.stopped), record.accepted) for group, record in records]
+        return [
+            (group, record.written, sorted(record.stopped), record.accepted, sorted(record.awaited))
+            for group, record in records
+        ]
 
     def merge(self, said: Said, details: Mapping[int, Sequence[Any]], nodes: Iterable[int]) -> None:
         """Take the records that follow from what the nodes of a ring have ``said``."""
@@ -272,11 +297,14 @@ class Epochs:
     def _merge_details(self, said: Said, details: Mapping[int, Sequence[Any]]) -> None:
         for node, rows in details.items():
             is_up_to_date = said[node][0].as_of == self.knowledge.as_of
-            for group, written, stopped, (place, data) in rows:
+            for group, written, stopped, (place, data), awaited in rows:
                 if record := self.records.get(group):
                     record.written = max(record.written, Epoch(*written))
                     record.accepted = max(record.accepted, (Epoch(*place), data))
                     record.stopped |= record.absent.intersection(stopped if is_up_to_date else ())
+                    record.awaited |= {
+                        key for key in map(tuple, awaited) if is_up_to_date and key[0] in record.absent
+                    }
 
     def abandon(self, view: View) -> None:
         """This ring has ended before its merge did."""
@@ -296,6 +324,7 @@ class Epochs:
             record.absent &= elsewhere
             if last > as_of:
                 record.epoch, record.absent = max(record.epoch, Epoch(*last, 0)), set(elsewhere)
+                record.awaited.clear()
         self.knowledge = Knowledge(view.id, unknown, unheard & elsewhere)
         self._tidy()
 
@@ -332,7 +361,9 @@ class Epochs:
         """Begin with ``stored_rows`` and these placeholders. After a crash, only the placeholders are known."""
         self.knowledge = knowledge
         self.records = {
-            group: _Record(Epoch(*epoch), set(), set(absent), Epoch(*written), set(stopped), (Epoch(*place), data))
+            group: _Record(
+                Epoch(*epoch), set(), set(absent), set(), Epoch(*written), set(stopped), (Epoch(*place), data)
+            )
             for group, epoch, written, absent, stopped, (place, data) in rows
         }
         for group, placeholder in places:

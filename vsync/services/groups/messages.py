@@ -34,7 +34,7 @@ _ROWS = {
 EPOCH = (COUNT, COUNT, COUNT)
 _SHAPES = {
     RECORDS: [(str, EPOCH, [COUNT], [COUNT])],  # group, epoch, nodes that may have keepers, own keepers
-    DETAILS: [(str, EPOCH, [COUNT], (EPOCH, bytes))],  # group, last write, stopped nodes, last accepted claim
+    DETAILS: [(str, EPOCH, [COUNT], (EPOCH, bytes), [(COUNT, COUNT)])],  # see ``Epochs.details``
     FAREWELL: [(str, COUNT)],  # group and session of the keepers that outlive the sender
     DIRECT: (COUNT, COUNT, bytes),  # node and session of the one receiver, batch
     CLAIM: (str, EPOCH, bool, bytes),  # ring, epoch, force, data

@@ -17,6 +17,7 @@ from vsync.types import View
 __all__ = ["HOLD_US", "Restarts"]
 
 HOLD_US = 10_000_000  #: how long a place is held within one primary view
+PAUSE_US = 2_000_000  #: how long a stop waits for the last writes of remote replicas
 STORE_EVERY_US = 1_000_000  #: the list of reconnecting replicas is written at most this often
 
 Seat = tuple[str, int]  #: a group, and the number of a session or placeholder
@@ -34,6 +35,7 @@ class Restarts:
         self._reconnecting: dict[Seat, Expected] = {}
         self._held: dict[Seat, Expected] = {}
         self._expiry: dict[Seat, int] = {}  #: of held places, the earliest first; empty without a quorum
+        self._remote_flush: WaitingSend | None = None  #: once remote replicas are paused
         self._is_primary = False
         self._store_at: int | None = None
         self._next_store = 0
@@ -81,6 +83,11 @@ class Restarts:
             if seat is not None:
                 self._release(seat, now)
 
+    def takes_claim(self, session: int, group: str, is_empty: bool) -> bool:
+        """Older libraries repeat a claim only until it is answered. So theirs must wait while places are held."""
+        comes_too_early = is_empty and (group, session) not in self._reconnecting and self._epochs.only_holds(group)
+        return not (comes_too_early or self.parting or self.is_paused(session, group))
+
     # -- time
 
     def view(self, view: View, now: int) -> None:
@@ -118,6 +125,27 @@ class Restarts:
         return [*self._held.values(), *self._reconnecting.values()]
 
     # -- the graceful stop
+
+    def pause_remote(self, now: int) -> int:
+        """Take nothing more from remote replicas. Return until when the stop should wait for their writes."""
+        remote = [client for client in self._clients.by_session.values() if client.who.last_heard is not None]
+        self._remote_flush = WaitingSend(0, 0)
+        if not any(each.is_replica for client in remote for each in client.memberships.values()):
+            return 0
+        self._clients.flush(self._remote_flush)
+        return now + PAUSE_US
+
+    def remote_writes_are_delivered(self) -> bool:
+        """True if the stop need not wait for that any longer."""
+        return not any(send is self._remote_flush for send in self._clients.sends.values())
+
+    def is_paused(self, session: int, group: str) -> bool:
+        """True for a replica whose messages the stopping node no longer takes."""
+        if not self.parting and self._remote_flush is None:
+            return False
+        member = self._clients.membership(session, group)
+        is_replica = member is not None and member.is_replica
+        return is_replica and (self.parting or self._clients.by_session[session].who.last_heard is not None)
 
     def part(self) -> bool:
         """Say goodbye for the replicas, once in each view. Return whether there is a new message to wait for."""

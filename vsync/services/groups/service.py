@@ -111,6 +111,14 @@ class GroupService(Service):
         has_restored = not self.stream.ring and not self.stream.epochs.is_blank()
         return {ASIDE: b"", RESTARTS_ASIDE: b"\1" if has_restored else b""}
 
+    def prepare_to_leave(self, now: int) -> int:
+        """Remote sessions end first. Their replicas are to see all their own writes before that."""
+        return self.restarts.pause_remote(now)
+
+    def is_prepared(self) -> bool:
+        """True when those writes are delivered."""
+        return self.restarts.remote_writes_are_delivered()
+
     def leaving(self, now: int) -> None:
         """The others are to get what was sent here. Replicas are served until ``Restarts.part``."""
         self.is_leaving = True
@@ -290,7 +298,8 @@ class GroupService(Service):
         ring, epoch, data = args.get("ring"), args.get("epoch"), args.get("data")
         if not fits((ring, epoch, data), (str, EPOCH, bytes)) or len(args["ring"]) + len(args["data"]) > DATA_LIMIT:
             raise RequestFailed("invalid", f"a claim has a ring, an epoch of three numbers and {DATA_LIMIT} bytes")
-        if not self.restarts.parting:
+        is_empty = not any(args["epoch"]) and not args.get("force")
+        if self.restarts.takes_claim(client.session, group, is_empty):  # otherwise the member repeats it
             self.host.submit(
                 encode(CLAIM, group, client.session, (ring, epoch, bool(args.get("force")), data)), safe=True
             )
@@ -377,7 +386,7 @@ class GroupService(Service):
             self._send_parked()
 
     def _must_wait(self, session: int, group: str) -> bool:
-        if self.restarts.parting and (member := self.clients.membership(session, group)) and member.is_replica:
+        if self.restarts.is_paused(session, group):
             return True
         return len(self.backlog.queues.get(group, ())) >= BEHIND
 

@@ -25,7 +25,7 @@ from vsync.quorum.policy import evaluate
 from vsync.service import Host
 from vsync.services.groups.backlog import Backlog
 from vsync.services.groups.clients import Clients, Membership, WaitingSend
-from vsync.services.groups.epochs import NO_EPOCH, Epoch, Epochs
+from vsync.services.groups.epochs import NO_EPOCH, PROBE_WITHOUT_COPY, Epoch, Epochs
 from vsync.services.groups.group import Key, Ring
 from vsync.services.groups.merge import Heading, Merge, Part
 from vsync.services.groups.messages import (
@@ -197,7 +197,7 @@ class Stream:
             local = self._clients.membership(key[1], group) if key[0] == self._host.me.node else None
             if local is not None and not local.has_claimed:
                 local.has_claimed = True
-                if held != NO_EPOCH and not self._backlog.closed:
+                if held not in (NO_EPOCH, PROBE_WITHOUT_COPY) and not self._backlog.closed:
                     self.on_return(group, key[1], now)
 
     def _outlook(self, group: str) -> dict[str, Any]:

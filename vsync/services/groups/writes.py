@@ -6,9 +6,9 @@ from functools import lru_cache
 
 import msgpack
 
-from vsync.helpers.shapes import unpacked
+from vsync.helpers.shapes import PAIR, unpacked
 
-__all__ = ["continues_generation", "has_write"]
+__all__ = ["continues_generation", "former_sessions", "has_write"]
 
 _WRITES, _OUTCOME = b"\x96\x00", b"\x96\x0a"  #: how these messages begin; their epoch follows
 _LONGEST_READ = 100  #: bytes
@@ -21,7 +21,7 @@ def has_write(batch: bytes, epoch: tuple[int, int, int]) -> bool:
         return True
     beginnings = _beginnings(epoch)
     try:
-        return any(message.startswith(beginnings) and not _is_read(message) for message in msgpack.unpackb(batch))
+        return any(message.startswith(beginnings) and _changes_state(message) for message in msgpack.unpackb(batch))
     except (ValueError, TypeError, AttributeError):
         return True
 
@@ -34,10 +34,23 @@ def continues_generation(claim_data: bytes) -> bool:
         return False
 
 
+def former_sessions(probe_data: bytes) -> list[tuple[int, int]]:
+    """Return node and number of the sessions that a replica has had since it was last a keeper."""
+    try:
+        return list(unpacked(probe_data, [PAIR]))
+    except (ValueError, TypeError):
+        return []
+
+
 @lru_cache(maxsize=256)
 def _beginnings(epoch: tuple[int, int, int]) -> tuple[bytes, bytes]:
     packed = msgpack.packb(epoch)
     return _WRITES + packed, _OUTCOME + packed
+
+
+def _changes_state(message: bytes) -> bool:
+    """Of the messages about an outcome, only a verdict does."""
+    return msgpack.unpackb(message)[4] is True if message.startswith(_OUTCOME) else not _is_read(message)
 
 
 def _is_read(message: bytes) -> bool:

@@ -19,12 +19,15 @@ __all__ = ["SessionsPlugin", "SimSession"]
 class SimSession(Channel):
     """A channel without a thread. ``groups`` has what it has joined."""
 
-    def __init__(self, node: SimNode, number: int, pid: int = 0) -> None:
+    def __init__(self, node: SimNode, number: int, pid: int = 0, remote: bool = False) -> None:
         super().__init__()
         self.node = node
         self.number = number
         self.groups = SessionGroups(self)
-        node.admit(number, Credentials(pid or number, 0, 0, f"program {number}", strict=True))
+        last_heard = node.clock if remote else None
+        node.admit(
+            number, Credentials(pid or number, 0, 0, f"program {number}", strict=True, last_heard=last_heard)
+        )
 
     def take(self, frame: list[Any]) -> None:
         """The node has sent a reply or a push."""
@@ -50,10 +53,10 @@ class SessionsPlugin(Plugin):
         self.sessions: dict[int, SimSession] = {}
         self._number = first
 
-    def connect(self, node: SimNode, pid: int = 0) -> SimSession:
+    def connect(self, node: SimNode, pid: int = 0, remote: bool = False) -> SimSession:
         """Open a session. Without a ``pid`` it is that of a new process."""
         self._number += 1
-        session = self.sessions[self._number] = SimSession(node, self._number, pid)
+        session = self.sessions[self._number] = SimSession(node, self._number, pid, remote)
         return session
 
     def disconnect(self, session: SimSession) -> None:

@@ -230,7 +230,7 @@ class SimNode:
         if self.up and not self.paused:
             self.leaving = True
             self._prepared_by, stops = 0, self.stops
-            if self.core.config.timing.keep:
+            if self.core.config.timing.keep or self.core.groups.stream.epochs.records:
                 self._do(self._prepare)  # it may crash in that
             self._leave_when_let(stops)
 

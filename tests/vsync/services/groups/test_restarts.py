@@ -56,11 +56,13 @@ class World(Plugin):
 
 
 class Member:
-    def __init__(self, world, node, pid=7, reconnects=True):
+    def __init__(self, world, node, pid=7, reconnects=True, remote=False):
         self.cluster, self.node, self.session = world.cluster, world.cluster[node], 100 + len(world.members)
         self.pushes = []
         world.members[self.session] = self
-        self.node.admit(self.session, Credentials(pid, 0, 0, "replica"))
+        self.node.admit(
+            self.session, Credentials(pid, 0, 0, "replica", last_heard=self.node.clock if remote else None)
+        )
         self.ask("view", "join", data=REPLICA_DATA)
         if reconnects:
             self.post("reconnects")
@@ -253,6 +255,7 @@ def test_the_nodes_recognize_the_writes_of_the_library():
     epoch = (1 << 40, 2, 3 << 16)
     verdict = messages.encode(messages.OUTCOME, epoch, 1, [], True, "")
     others = [writes(epoch), writes((1, 2, 3), b"w"), messages.encode(messages.RESUME, "round")]
+    others.append(messages.encode(messages.OUTCOME, epoch, 1, [0], False, "a report"))
     assert not has_write(msgpack.packb(others), epoch)
     for write in (writes(epoch, b""), writes(epoch, b"\x90"), writes(epoch, bytes(9000)), verdict):
         assert has_write(msgpack.packb([*others, write]), epoch)
@@ -268,3 +271,42 @@ def test_the_claim_that_began_an_epoch_is_reported_until_the_first_write():
     assert back.claim(PROBE, force=True)["began_with"] == b"first"
     back.write(back.claim(epoch, data=b"second")["epoch"], b"w")
     assert back.claim(PROBE, force=True)["began_with"] == b""
+
+
+@pytest.mark.parametrize("others", [0, 1])
+def test_a_stopped_node_is_not_awaited_for_a_replica_that_has_moved(others):
+    world = World()
+    first = Member(world, 1, remote=True)
+    first.claim()
+    for _ in range(others):
+        Member(world, 1)
+    first.end("stopped")
+    world.stop(1)
+    moved = Member(world, 2, remote=True)
+    moved.claim(PROBE, force=True, data=msgpack.packb([(1, first.session)]))
+    moved.end()
+    assert Member(world, 3).claim()["accepted"] == (not others)
+
+
+def test_an_older_library_gets_no_answer_while_only_a_place_is_held():
+    world = World(1)
+    killed = Member(world, 1, remote=True)
+    killed.claim()
+    killed.end("disconnected")
+    older = Member(world, 1, reconnects=False)
+    older.post("claim", ring=str(older.node.view.id), epoch=EMPTY, data=b"")
+    world.cluster.advance(HOLD_S + 1)
+    assert "claim" not in dict(older.pushes)
+    assert older.claim()["accepted"]
+
+
+def test_a_remote_replica_sees_its_last_write_before_a_stop_ends_its_session():
+    world = World()
+    member, delivered = Member(world, 1, remote=True), []
+    batch = msgpack.packb([writes(member.claim()["epoch"], b"w")])
+    world.lets_leave = lambda _: delivered.extend(kind for kind, _ in member.pushes) or True
+    member.post("sends", batch=batch, order="safe")
+    member.node.leave()
+    member.post("sends", batch=batch, order="safe")
+    world.cluster.run_until(lambda: not member.node.up, 5)
+    assert delivered.count("messages") == [kind for kind, _ in member.pushes].count("messages") == 1

@@ -89,7 +89,7 @@ class Program:
         if not self.node.up:
             self._scheduler.after(self.habits.retry, self.connect)
             return
-        session = self.session = self._world.connect(self.node, pid=self.number)
+        session = self.session = self._world.connect(self.node, pid=self.number, remote=self.habits.moves)
         group = session.groups.new_group(Membership, GROUP)
         session.request("group", *session.groups.join(group, REPLICA_DATA, None), partial(self._joined, group))
 
