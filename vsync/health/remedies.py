@@ -58,7 +58,10 @@ _BY_HAND = {
     "no_quorum_here": ("wait", "see the other finding about this host"),
     "no_quorum_lossy": ("wait", _REPAIR_PATH),
     "no_view": ("wait", "wait a moment; if it lasts, read the log ({log})"),
-    "replica_awaited": ("look", "bring back {nodes}; or call resume() in a program, which may lose writes"),
+    "replica_awaited": (
+        "look",
+        "bring back {nodes}; or call resume() in a program, which may take 5 min and lose writes",
+    ),
     "replica_lags": ("look", "look for a slow or blocked callback in that program, or restart it"),
     "replica_silent": ("look", "see whether that process is stopped or its event loop is blocked"),
     "replicas_lost": ("look", "call resume() in a program to continue from the best copy, which may lose writes"),

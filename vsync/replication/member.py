@@ -142,6 +142,8 @@ class Member:
             return "its node is busy or cut off"
         if self.lost and (nodes := self._recovery.awaited_nodes()):
             return f"it waits for a member with the state to return at node {', '.join(nodes)}"
+        if self.lost and self._recovery.has_no_record:
+            return "it waits for a member that may have a newer copy to reconnect; resume() continues without it"
         silent = [peer.process for peer in link.peers.others() if key_of(peer.process) not in self._recovery.needs]
         return f"it waits for the state from {describe(silent) or 'others'}"
 

@@ -44,7 +44,7 @@ class Recovery:
         self._holders_as_of = NO_EPOCH, copy.seen
         self.former_sessions: deque[Key] = deque(maxlen=SESSIONS_NAMED)  #: the nodes may still hold their places
         self._was_expecting = False  #: the nodes' last answer named a node whose members return
-        self._yield_until = self._claim_at = self._stay_empty_until = 0.0
+        self._yield_until = self._claim_at = self._stay_empty_until = self._listen_until = 0.0
         self.begin_round()
 
     def begin_round(self) -> None:
@@ -65,6 +65,7 @@ class Recovery:
         """This is the first view of a ring, or of a session."""
         leads = not view.parts or self._link.group.me in max(view.parts, key=_weight).members
         self.answer, self._yield_until = None, now if leads else now + YIELD_S
+        self._listen_until = now + YIELD_S
         if self._was_expecting:  # that node may have come back without its records
             self._stay_empty_until = now + GATHER_S
         if not view.primary:
@@ -149,8 +150,14 @@ class Recovery:
             self._send(PROBE, True, msgpack.packb(list(self.former_sessions)), now)
         elif not self._copy.generation and self._a_copy_may_continue(now):
             self._send(PROBE_WITHOUT_COPY, True, b"", now)
-        else:
+        elif self._copy.generation or self._has_heard_the_others(now):
             self._send(self._copy.epoch, False, self._copy.claim_data(), now)
+
+    def _has_heard_the_others(self, now: float) -> bool:
+        """A joiner learns only from their statuses that one has a copy. Legacy members send none."""
+        peers = self._link.peers
+        one_is_current = any(peer.status.seen is None for peer in peers.others() if peer.status)
+        return one_is_current or peers.all_identified() or self._link.reached(self._listen_until, now)
 
     def _a_copy_may_continue(self, now: float) -> bool:
         """Then this member must not begin an empty state, even if the nodes would let it."""

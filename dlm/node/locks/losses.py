@@ -169,6 +169,8 @@ class Losses:
     def said_goodbye(self, node: int, body: Sequence[object]) -> None:
         """Note how many locks the stop of another node has cost. That node's log names them."""
         replica, count = self._replica, body[0] if body else 0
+        if node == replica.me:
+            self.in_stop = 0  # a repeated goodbye must not count them again
         if node == replica.me or type(count) is not int or not 0 < count < 1 << 32:
             return
         why = f"the daemon of {replica.host.config.name(node)} was stopped"

@@ -248,9 +248,11 @@ def test_without_a_record_an_older_copy_waits_for_the_member_that_it_misses(grou
     group.epoch = messages.NO_EPOCH
     group.reconnect(a)
     group.run(2 * recovery.GATHER_S)
+    joiner = group.join("c")
     assert not a.member.current
+    assert "resume()" in a.member.waits_for()
     group.reconnect(b)
-    assert a.state == b.state == b"x"
+    assert a.state == b.state == joiner.state == b"x"
 
 
 def test_a_joiner_does_not_begin_empty_when_the_awaited_node_returns_without_its_records(group):
