@@ -91,7 +91,9 @@ def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
         workloads, drivers = [world], [Operations(seed, world)]
     if has_divisions:
         drivers.append(Divisions(chosen.seed, [workload.burst for workload in workloads]))
-    series = 0 if seed % 5 == 0 else token_hold.SERIES  # these workloads seldom reach the true threshold
+    # These workloads seldom reach the true threshold. With 0, even a single message in an idle ring is a series.
+    lowest = 1 if kind == "faults" else 0
+    series = lowest if seed % 5 == 0 else token_hold.SERIES
     with patch.object(token_hold, "SERIES", series):
         result = run(chosen, (*workloads, *drivers), 1)
     found, met = result.violation, sum((workload.met for workload in workloads), Counter[str]())
