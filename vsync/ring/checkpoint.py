@@ -42,7 +42,10 @@ _CLASSES: dict[str, type] = {
 }
 #: By class: attributes that older recordings lack, with the values that change nothing.
 _ADDED: dict[type, dict[str, Any]] = {
-    Engine: {"roll": roll_call.RollCall(), "detects_series": False, "series_length": 0, "series_until": 0},
+    Engine: {
+        "roll": roll_call.RollCall(), "detects_series": False, "series_length": 0, "series_until": 0,
+        "series_at": 0,
+    },
     node_list.NodeList: {"word": None, "key_store": b""},
     peers.Peers: {"is_replaced": False, "is_silent": False},
     timing.Timing: {"keep": 0},

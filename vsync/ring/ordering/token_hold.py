@@ -52,7 +52,7 @@ def count_series(e: EngineState, now: int) -> None:
     e.series_length = e.series_length + 1 if now < e.series_until else 0
     if e.ring.held_until == e.series_until:  # whatever follows a SAFE packet needs a rotation to be confirmed
         e.ring.held_until = now
-    e.series_until = 0
+    e.series_until, e.series_at = 0, now
 
 
 def keep_token(e: EngineState, ring: RingWindow, token: Token, new: int, now: int) -> bool:

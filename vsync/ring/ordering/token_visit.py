@@ -135,6 +135,8 @@ def wake(e: EngineState, now: int) -> None:
         return
     if e.series_until:
         token_hold.count_series(e, now)
+    elif e.series_length and now - e.series_at >= e.timing.hold:
+        e.series_length = 0
     if ring.held_until or (ring.held is not None and ring.alone):
         e.timers[HOLD_TIMER] = now  # not at once: more may be submitted now, and each delivery may bring more
     elif ring.held is not None:

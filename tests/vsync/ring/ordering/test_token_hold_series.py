@@ -94,3 +94,11 @@ def test_the_others_deliver_the_last_message_if_the_holder_crashes():
     story.do(f"crash {WRITER}")
     story.do("run 5000")
     assert story.orders[1] == story.orders[3] == story.orders[WRITER]
+
+
+def test_a_series_does_not_outlast_a_silence():
+    story = holding()
+    send(story, WRITER, "submit")
+    story.do("run 1000")
+    write(story, 1)
+    assert wait_for_readers(story) <= 2 * HOP
