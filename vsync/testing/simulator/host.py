@@ -230,7 +230,8 @@ class SimNode:
         if self.up and not self.paused:
             self.leaving = True
             self._prepared_by, stops = 0, self.stops
-            if self.core.config.timing.keep or self.core.groups.stream.epochs.records:
+            groups = getattr(self.core, "groups", None)  # a test's own core may have none
+            if self.core.config.timing.keep or (groups and groups.stream.epochs.records):
                 self._do(self._prepare)  # it may crash in that
             self._leave_when_let(stops)
 
