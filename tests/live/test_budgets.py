@@ -45,6 +45,7 @@ def steps(act: Callable[[], object]) -> int:
         nonlocal count
         count += event in ("call", "c_call") and frame.f_code.co_filename.startswith(HOMES)
 
+    gc.collect()  # or the finalizers of other tests' objects would count
     before = sys.getprofile()
     sys.setprofile(seen)
     try:
