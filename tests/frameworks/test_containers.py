@@ -62,7 +62,8 @@ def test_one_container_is_active_across_its_end_and_a_restart(container, cluster
     until(lambda: fences(second), "the takeover")
     restart(cluster)
     until(lambda: len(fences(second)) > 1, "a new session")
-    assert lines(second.log)[1].startswith("standing by")
+    printed = [line for line in lines(second.log) if " was lost: " not in line]  # another thread logs the loss
+    assert printed[1].startswith("standing by")
     assert fences(first)[0] < fences(second)[0] < fences(second)[1]
 
     (process_one,) = Path(f"/proc/{second.pid}/task/{second.pid}/children").read_text().split()
