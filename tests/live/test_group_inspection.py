@@ -1,4 +1,4 @@
-"""What operators and programs can tell about groups when a member or a daemon stands still."""
+"""What operators and programs can tell about groups when a member or a daemon is paused."""
 
 from __future__ import annotations
 

@@ -62,7 +62,7 @@ class Redial(ABC):
 
     @abstractmethod
     def _start(self) -> None:
-        """Begin the attempts, unless they are under way."""
+        """Begin the attempts, unless they are in progress."""
 
     def _open_session(self) -> SessionGroups | None:
         session = self._session

@@ -31,6 +31,6 @@ def seconds_to_wait(timeout: SupportsFloat | timedelta | None) -> float | None:
 
 
 def countdown(timeout: SupportsFloat | timedelta | None) -> Callable[[], float | None]:
-    """Return a function that tells how much of a time-out is left, for a call that waits several times."""
+    """Return a function that tells how much of a timeout is left, for a call that waits several times."""
     seconds, began = seconds_to_wait(timeout), time.monotonic()
     return lambda: None if seconds is None else max(began + seconds - time.monotonic(), 0)
