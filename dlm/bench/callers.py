@@ -12,7 +12,7 @@ from typing import Any
 
 from dlm.bench.measuring import Daemons
 from dlm.bench.pairs import Caller, Pair, at_daemon, at_peer, keep
-from dlm.bench.peers import Server
+from dlm.bench.peers.services import Server
 from vsync.bench.report.rounds import Measure
 from vsync.bench.report.rows import Sample, sample
 from vsync.bench.worker_processes import Handler, Workers

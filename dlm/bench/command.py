@@ -22,7 +22,7 @@ from dlm.bench.locking import Locking
 from dlm.bench.matrix import matrix
 from dlm.bench.measuring import Bench
 from dlm.bench.memory import memory
-from dlm.bench.peers import ETCD, PEERS, absent_peers
+from dlm.bench.peers.services import ETCD, PEERS, absent_peers
 from dlm.bench.pingpong import pingpong
 from dlm.bench.remote import remote
 from dlm.bench.scale import recovery

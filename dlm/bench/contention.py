@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 import dlm
 from dlm.bench.measuring import Bench
-from dlm.bench.peers import ALL_PEERS, ETCD, Acquire, Server, present_peers
+from dlm.bench.peers.services import ALL_PEERS, ETCD, Acquire, Server, present_peers
 from vsync.bench.report.rows import Row, Sample, sample
 from vsync.bench.worker_processes import Handler, Workers
 

@@ -17,7 +17,7 @@ from functools import partial
 from dlm.bench.callers import MANY, Callers, at_daemons, by_time, callers_text, of_peer, share
 from dlm.bench.measuring import Bench
 from dlm.bench.pairs import MULTI, embedded
-from dlm.bench.peers import PEERS, Server, present_peers
+from dlm.bench.peers.services import PEERS, Server, present_peers
 from vsync.bench.opened import Opened
 from vsync.bench.report.rounds import Measure
 from vsync.bench.report.rows import Row

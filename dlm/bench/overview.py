@@ -19,7 +19,7 @@ from dlm.bench.callers import MANY, Callers, callers_text, of_daemons, of_peer, 
 from dlm.bench.matrix import in_cluster
 from dlm.bench.measuring import Bench
 from dlm.bench.pairs import BATCHES, ENTITY, NEW_NAME
-from dlm.bench.peers import PEERS, Server, present_peers
+from dlm.bench.peers.services import PEERS, Server, present_peers
 from vsync.bench.report.rows import Row, Sample
 
 __all__ = ["OVERVIEW", "WHATS", "WITH_PEERS", "overview"]

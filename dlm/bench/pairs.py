@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 import dlm
 from dlm import Mode
-from dlm.bench.peers import ALL_PEERS, Acquire
+from dlm.bench.peers.services import ALL_PEERS, Acquire
 from vsync.bench.ordering.embedded_ring import configs, joined
 from vsync.errors import VsyncError
 from vsync.transport.config import TransportConfig

@@ -11,7 +11,7 @@ import pytest
 from dlm.bench import growth, matrix, memory, overview
 from dlm.bench.failover import FIGURES
 from dlm.bench.faults import lossy_host, waits
-from dlm.bench.peers import ETCD, present_peers
+from dlm.bench.peers.services import ETCD, present_peers
 from dlm.cli import main as dlm_main
 from vsync.bench.ordering.bare_hop import ONE_BY_ONE
 from vsync.bench.report.rows import Row

@@ -10,8 +10,8 @@ import pytest
 
 from dlm.bench.callers import Callers
 from dlm.bench.pairs import at_peer
-from dlm.bench.peers import ALL_PEERS, Server, missing
-from dlm.bench.redlock import Redlock
+from dlm.bench.peers.redlock import Redlock
+from dlm.bench.peers.services import ALL_PEERS, Server, missing
 
 
 @pytest.mark.long
@@ -29,8 +29,8 @@ def test_its_servers_start_and_a_pair_works(peer: str) -> None:
 @pytest.mark.parametrize("peer", sorted(ALL_PEERS))
 def test_what_is_not_installed_is_named(peer: str, monkeypatch: pytest.MonkeyPatch) -> None:
     program, package, *_ = ALL_PEERS[peer]
-    monkeypatch.setattr("dlm.bench.peers.shutil.which", lambda name: None)
-    monkeypatch.setattr("dlm.bench.peers.glob.glob", lambda pattern: [])
+    monkeypatch.setattr("dlm.bench.peers.services.shutil.which", lambda name: None)
+    monkeypatch.setattr("dlm.bench.peers.services.glob.glob", lambda pattern: [])
     assert missing(peer) == f"{program} is not installed (package {package})"
 
 
@@ -46,7 +46,7 @@ def test_redlock_needs_a_majority_and_leaves_other_keys(monkeypatch: pytest.Monk
             each.set("name", "other")
         retries = []
         clock = SimpleNamespace(monotonic=time.monotonic, sleep=lambda _: retries.append(servers[1].delete("name")))
-        monkeypatch.setattr("dlm.bench.redlock.time", clock)
+        monkeypatch.setattr("dlm.bench.peers.redlock.time", clock)
         held = Redlock(server.ports, 600, 0).acquire("name")
         assert retries == [1]
         assert [each.get("name") for each in servers] == [b"other", held.value, held.value]

@@ -13,8 +13,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import NamedTuple
 
 import dlm
-from dlm.bench.etcd import Address, Etcd
-from dlm.bench.peers import Acquire
+from dlm.bench.peers.etcd import Address, Etcd
+from dlm.bench.peers.services import Acquire
 from vsync.bench.worker_processes import Handler, Workers
 
 __all__ = ["Bystander", "Seen", "Target"]

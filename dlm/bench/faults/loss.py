@@ -10,12 +10,12 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
-from dlm.bench import etcd
 from dlm.bench.faults.bystander import Bystander, Target
 from dlm.bench.faults.lossy_host import HEALTHY, LOSSY, losing
 from dlm.bench.lockers import until
 from dlm.bench.measuring import Bench
-from dlm.bench.peers import ETCD, present_peers
+from dlm.bench.peers import etcd
+from dlm.bench.peers.services import ETCD, present_peers
 from vsync.bench.report.options import Options, Tell
 from vsync.bench.report.rounds import Measure, contest
 from vsync.bench.report.rows import Row, Sample, sample

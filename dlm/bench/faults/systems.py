@@ -9,10 +9,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Protocol
 
-from dlm.bench import etcd
-from dlm.bench.etcd import Address, Etcd
 from dlm.bench.faults.bystander import Target
 from dlm.bench.lockers import until
+from dlm.bench.peers import etcd
+from dlm.bench.peers.etcd import Address, Etcd
 from vsync.bench.opened import Opened
 from vsync.testing.local_cluster import LocalCluster, free_ports, start_child
 

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from dlm.bench.faults.bystander import Bystander
 from dlm.bench.faults.systems import NODES, EtcdCluster, Ours, System
 from dlm.bench.measuring import Bench
-from dlm.bench.peers import ETCD, present_peers
+from dlm.bench.peers.services import ETCD, present_peers
 from vsync.bench.report.rows import Row, sample_ms
 
 __all__ = ["BYSTANDER", "FAULTS", "waits"]

@@ -20,8 +20,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from dlm.bench import etcd
-from dlm.bench.redlock import Redlock
+from dlm.bench.peers import etcd
+from dlm.bench.peers.redlock import Redlock
 from vsync.bench.opened import Opened
 from vsync.errors import VsyncError
 from vsync.testing.local_cluster import die_with_parent, free_ports
@@ -102,7 +102,7 @@ class Server(Opened):
         limit = time.monotonic() + START_S
         while True:
             done = subprocess.run(
-                [sys.executable, "-P", "-m", "dlm.bench.peers", self.peer, *map(str, self.ports)],
+                [sys.executable, "-P", "-m", "dlm.bench.peers.services", self.peer, *map(str, self.ports)],
                 stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, check=False, timeout=START_S,
             )  # fmt: skip
             if done.returncode == 0:

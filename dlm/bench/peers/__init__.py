@@ -1,0 +1,1 @@
+"""Other lock services that ``dlm bench --peers`` measures: their servers and their clients."""
