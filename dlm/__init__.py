@@ -36,6 +36,7 @@ from dlm.errors import (
 from dlm.libdlm.lockspace import Lockspace
 from dlm.libdlm.status import Lksb, Status
 from dlm.recipes import Barrier, Counter, Election, Leader, Passage, Permit, ReentrantLock, Semaphore, Term
+from dlm.recipes.election import TermEnd
 from dlm.session.held import Held, HeldAll, Loss
 from dlm.session.transaction import Transaction
 from dlm.types.deadlock import Waiting
@@ -47,23 +48,43 @@ from dlm.types.why import Blocker, Party, Wait, Why, Withheld
 from vsync import __version__ as __version__
 
 if TYPE_CHECKING:
-    from dlm.aio import AsyncClient, AsyncHeld, AsyncHeldAll, AsyncLock, AsyncLockAll
-    from dlm.testing.fenced_resource import FencedResource
+    from dlm.aio import (
+        AsyncBarrier,
+        AsyncClient,
+        AsyncCounter,
+        AsyncElection,
+        AsyncHeld,
+        AsyncHeldAll,
+        AsyncLock,
+        AsyncLockAll,
+        AsyncLoss,
+        AsyncPermit,
+        AsyncReentrantLock,
+        AsyncSemaphore,
+        AsyncTerm,
+        AsyncTermEnd,
+        CancelOnLost,
+    )
+    from dlm.testing.fenced_resource import Access, FencedResource
 
 __all__ = [
-    "AsyncClient", "AsyncHeld", "AsyncHeldAll", "AsyncLock", "AsyncLockAll", "Barrier", "Blocker", "Client",
-    "ConfigError", "Counter", "DLMError", "Deadlock", "Election", "FailureInfo", "FencedResource", "Flag",
-    "ForkedProcess", "Held", "HeldAll", "HeldAt", "Holder", "InvalidRequest", "Leader", "Lksb", "Lock",
-    "LockAll", "LockBusy", "LockCancelled", "LockError", "LockEvent", "LockInfo", "LockLost", "LockSuspended",
-    "LockTimeout", "Lockspace", "Loss", "Mode", "NameHistory", "NoQuorum", "NoSuchSpace", "NotConnected",
-    "NotHeld", "NotSupported", "Outcome", "Party", "Passage", "PermissionDenied", "Permit", "Recovery",
-    "ReentrantLock", "Semaphore", "SessionLost", "SpaceBusy", "SpaceExists", "SpaceInfo", "StaleFence",
-    "Status", "Term", "Transaction", "Wait", "Waiting", "Why", "Withheld", "connect",
+    "Access", "AsyncBarrier", "AsyncClient", "AsyncCounter", "AsyncElection", "AsyncHeld", "AsyncHeldAll",
+    "AsyncLock", "AsyncLockAll", "AsyncLoss", "AsyncPermit", "AsyncReentrantLock", "AsyncSemaphore", "AsyncTerm",
+    "AsyncTermEnd", "Barrier", "Blocker", "CancelOnLost", "Client", "ConfigError", "Counter", "DLMError",
+    "Deadlock", "Election", "FailureInfo", "FencedResource", "Flag", "ForkedProcess", "Held", "HeldAll", "HeldAt",
+    "Holder", "InvalidRequest", "Leader", "Lksb", "Lock", "LockAll", "LockBusy", "LockCancelled", "LockError",
+    "LockEvent", "LockInfo", "LockLost", "LockSuspended", "LockTimeout", "Lockspace", "Loss", "Mode",
+    "NameHistory", "NoQuorum", "NoSuchSpace", "NotConnected", "NotHeld", "NotSupported", "Outcome", "Party",
+    "Passage", "PermissionDenied", "Permit", "Recovery", "ReentrantLock", "Semaphore", "SessionLost", "SpaceBusy",
+    "SpaceExists", "SpaceInfo", "StaleFence", "Status", "Term", "TermEnd", "Transaction", "Wait", "Waiting",
+    "Why", "Withheld", "connect",
 ]  # fmt: skip
 
 #: Imported when it is first used. Importing asyncio takes as long as all the rest, and few programs need these.
 _LATER = {
-    **dict.fromkeys(("AsyncClient", "AsyncHeld", "AsyncHeldAll", "AsyncLock", "AsyncLockAll"), "dlm.aio"),
+    **{name: "dlm.aio" for name in __all__ if name.startswith("Async")},
+    "CancelOnLost": "dlm.aio",
+    "Access": "dlm.testing.fenced_resource",
     "FencedResource": "dlm.testing.fenced_resource",
 }
 

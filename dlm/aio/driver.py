@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any
 
-from dlm.session.flows import Flow, Owner
+from dlm.session.flows import CANCEL_SCOPE, Flow, Owner
 from dlm.session.janitor import do
 from vsync.ipc.reply import Signal
 
@@ -33,6 +33,8 @@ class LoopDriver:
         self._running: set[asyncio.Future[Any]] = set()
 
     async def wait(self, ready: Callable[[], object], timeout: float | None, *signals: Signal) -> bool:
+        if (scope := CANCEL_SCOPE.get()) is not None:
+            ready, signals = scope.extend(self.owner(), ready, signals)
         limit = None if timeout is None else self._loop.time() + timeout
         while not ready():
             if limit is not None and self._loop.time() >= limit:

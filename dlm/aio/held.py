@@ -22,7 +22,7 @@ OnBlocking = Callable[["AsyncHeld", Mode], object]  #: with the mode that anothe
 
 
 class AsyncLoss(LossBase):
-    """Is set when a lock is lost, like an ``asyncio.Event``, and has the ``reason``; see ``LossBase``."""
+    """Is set when a lock is lost, like an ``asyncio.Event``, and has the ``reason``; see ``dlm.Loss``."""
 
     wait = LossBase._wait
 

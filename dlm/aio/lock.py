@@ -104,7 +104,7 @@ class AsyncLock(NamedLock[AsyncHeld], AsyncLockObject[AsyncHeld]):
 
 
 class AsyncReentrantLock(ReentrantBase[AsyncHeld], AsyncLock):
-    """The lock that ``client.lock(name, reentrant=True)`` returns; see ``ReentrantBase``."""
+    """The lock that ``client.lock(name, reentrant=True)`` returns; see ``dlm.ReentrantLock``."""
 
     async def _exit(self, value: AsyncHeld, error: BaseException | None) -> None:
         if value._session.foreign or self._due():

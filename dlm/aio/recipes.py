@@ -16,7 +16,9 @@ from dlm.recipes.semaphore import PermitBase, SemaphoreBase
 from dlm.session.blocks import Entry
 from dlm.session.flows import Claims, Flow, async_call
 
-__all__ = ["AsyncBarrier", "AsyncCounter", "AsyncElection", "AsyncPermit", "AsyncSemaphore", "AsyncTerm"]
+__all__ = [
+    "AsyncBarrier", "AsyncCounter", "AsyncElection", "AsyncPermit", "AsyncSemaphore", "AsyncTerm", "AsyncTermEnd",
+]  # fmt: skip
 
 
 class AsyncPermit(PermitBase[AsyncHeld], AsyncHandle):
@@ -24,7 +26,7 @@ class AsyncPermit(PermitBase[AsyncHeld], AsyncHandle):
 
 
 class AsyncSemaphore(SemaphoreBase[AsyncPermit], AsyncBlock[AsyncPermit]):
-    """A semaphore for tasks; see ``SemaphoreBase``."""
+    """A semaphore for tasks; see ``dlm.Semaphore``."""
 
     permit_class = AsyncPermit
     acquire = async_call(SemaphoreBase[AsyncPermit]._acquire)
@@ -36,7 +38,7 @@ class AsyncSemaphore(SemaphoreBase[AsyncPermit], AsyncBlock[AsyncPermit]):
 
 
 class AsyncBarrier(BarrierBase, AsyncBlock[Passage]):
-    """A barrier for tasks; see ``BarrierBase``."""
+    """A barrier for tasks; see ``dlm.Barrier``."""
 
     wait = async_call(BarrierBase._wait)
 
@@ -48,7 +50,7 @@ class AsyncBarrier(BarrierBase, AsyncBlock[Passage]):
 
 
 class AsyncCounter(CounterBase, AsyncBlock["AsyncCounter"]):
-    """A counter for tasks; see ``CounterBase``. ``await counter.value`` reads it."""
+    """A counter for tasks; see ``dlm.Counter``. ``await counter.value`` reads it."""
 
     value = property(async_call(CounterBase._read))
     add = async_call(CounterBase._add)
@@ -61,7 +63,9 @@ class AsyncCounter(CounterBase, AsyncBlock["AsyncCounter"]):
 
 
 class AsyncTermEnd(TermEndBase, AsyncLoss):
-    """Is set when a term is over, like an ``asyncio.Event``, and has the ``reason``."""
+    """The event ``lost`` or ``ending`` of a term. It is like an ``asyncio.Event``, and has the ``reason``."""
+
+    wait = TermEndBase._wait
 
 
 class AsyncTerm(TermBase[AsyncHeld], AsyncHandle):
@@ -72,13 +76,18 @@ class AsyncTerm(TermBase[AsyncHeld], AsyncHandle):
         """Is set when the term is over, lost or resigned."""
         return AsyncTermEnd(self)
 
+    @property
+    def ending(self) -> AsyncTermEnd:
+        """Is set when the leader should start no more work: like ``lost``, and also after ``stop()``."""
+        return AsyncTermEnd(self, self._election._stop)
+
     def resign(self) -> Flow[None]:
         """Step down when this is *called*; the coroutine does the rest of ``Term.resign``."""
         return self.release()
 
 
 class AsyncElection(ElectionBase[AsyncTerm]):
-    """A candidate for tasks, used with ``async for``; see ``ElectionBase``."""
+    """A candidate for tasks, used with ``async for``; see ``dlm.Election``."""
 
     term_class = AsyncTerm
     campaign = async_call(ElectionBase[AsyncTerm]._campaign)

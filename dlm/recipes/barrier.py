@@ -54,13 +54,7 @@ class Passage:
 
 
 class BarrierBase:
-    """A barrier at which ``parties`` parties wait for each other. Reusable, also by several at once.
-
-    ``wait()`` returns when so many wait. ``with barrier:`` is a double barrier: all
-    enter the block together, and all who still live leave it together. If a party dies, or gives up by a time-out
-    or an exception, the others go on waiting; a ``threading.Barrier`` would break. A party that dies after the last
-    one has arrived counts as arrived.
-    """
+    """The logic that ``Barrier`` and ``AsyncBarrier`` share."""
 
     def __init__(self, client: LockClient[Any], name: str | bytes, parties: int, timeout: Timeout = None) -> None:
         """``timeout``, in seconds, is the default for all waits. Raises ``InvalidRequest``."""
@@ -225,7 +219,13 @@ class BarrierBase:
 
 
 class Barrier(BarrierBase, Block[Passage]):
-    """Lets ``parties`` parties wait for each other. For threads; see ``BarrierBase``."""
+    """A barrier at which ``parties`` parties wait for each other. Reusable, also by several at once.
+
+    ``wait()`` returns when so many wait. ``with barrier:`` is a double barrier: all
+    enter the block together, and all who still live leave it together. If a party dies, or gives up by a time-out
+    or an exception, the others go on waiting; a ``threading.Barrier`` would break. A party that dies after the last
+    one has arrived counts as arrived.
+    """
 
     wait = blocking_call(BarrierBase._wait)
 

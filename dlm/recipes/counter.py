@@ -35,12 +35,7 @@ class OutcomeUnknown(LockLost, NotConnected):
 
 
 class CounterBase:
-    """A whole number that is common to all nodes. ``with locks.counter("jobs") as counter`` opens it.
-
-    When nobody has it open any more it is forgotten, and begins at ``start`` the next time. If a process or node
-    dies during a change, the change is made completely or not at all. For numbers that must never be repeated use
-    a fencing token.
-    """
+    """The logic that ``Counter`` and ``AsyncCounter`` share."""
 
     def __init__(self, client: LockClient[Any], name: str | bytes, start: int = 0) -> None:
         self.name = name_bytes(name) and recipe_name(name)  # it may be empty
@@ -196,7 +191,12 @@ class CounterBase:
 
 
 class Counter(CounterBase, Block["Counter"]):
-    """One whole number for the cluster, opened by ``with``. For threads; see ``CounterBase``."""
+    """A whole number that is common to all nodes. ``with locks.counter("jobs") as counter`` opens it.
+
+    When nobody has it open any more it is forgotten, and begins at ``start`` the next time. If a process or node
+    dies during a change, the change is made completely or not at all. For numbers that must never be repeated use
+    a fencing token.
+    """
 
     value = property(blocking_call(CounterBase._read))
     add = blocking_call(CounterBase._add)

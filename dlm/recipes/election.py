@@ -25,7 +25,7 @@ from dlm.session import inspection
 from dlm.session.any_handle import AnyHandle, LossBase, Released, Unlock
 from dlm.session.blocks import Block
 from dlm.session.deadline import FOREVER, GRACE_S, Deadline, Timeout
-from dlm.session.flows import Claims, Flow, blocking, blocking_call, run
+from dlm.session.flows import Cancellation, Claims, Flow, blocking, blocking_call, run
 from dlm.session.handle import H, LockHandle
 from dlm.session.held import BlockingHandle, Held, Loss
 from dlm.session.keeping.kept import Keep, checked_keep
@@ -57,12 +57,25 @@ class Leader:
 
 
 class TermEndBase(LossBase):
-    """Is set when a term is over, lost or resigned."""
+    """Is set when a term is over, lost or resigned; with ``stop`` also when that is set."""
+
+    def __init__(self, term: AnyHandle, stop: Cancellation | None = None) -> None:
+        super().__init__(term)
+        self._stop = stop or Cancellation()
 
     @property
     def reason(self) -> str | None:
-        """``resigned``, or a reason as in ``LockLost.reason``; ``None`` while the term lasts."""
-        return super().reason or ("resigned" if self._held.released else None)
+        """``resigned``, ``stopped``, or a reason as in ``LockLost.reason``; ``None`` while it is not set."""
+        if lost := super().reason:
+            return lost
+        if self._held.released:
+            return "resigned"
+        return "stopped" if self._stop.is_set else None
+
+    async def _wait(self, timeout: Timeout = None) -> bool:
+        """Wait until it is set, and return ``True``. Return ``False`` after ``timeout`` seconds."""
+        term = self._held
+        return await self._stop.run(term._session.driver, lambda: term._wait_lost(timeout)) or self.is_set()
 
 
 class TermBase(AnyHandle, Generic[H]):
@@ -144,18 +157,7 @@ T = TypeVar("T", bound=TermBase[Any])
 
 
 class ElectionBase(Generic[T]):
-    """A candidate in the election ``name``. Each thread or task can have a term of its own.
-
-    ::
-
-        for term in locks.election("scheduler", identity=host):
-            while not term.lost.wait(1):
-                tick(epoch=term.fence)
-
-    The body of the loop runs only as the leader. The term ends with the body; then the candidate campaigns again,
-    behind those who wait. ``resign()``, ``break`` and an exception end the term and the candidacy. If the daemon is
-    away for longer than the client's patience, the loop raises ``NotConnected``.
-    """
+    """The logic that ``Election`` and ``AsyncElection`` share."""
 
     term_class: type[T]
 
@@ -176,6 +178,7 @@ class ElectionBase(Generic[T]):
         self._terms: set[TermBase[Any]] = set()
         self._resigned = 0  #: how often
         self._resigning = Signal()
+        self._stop = Cancellation()
 
     def _name_after_process(self) -> None:
         self.identity = f"{socket.gethostname()}/{os.getpid()}"
@@ -188,23 +191,28 @@ class ElectionBase(Generic[T]):
         The end of ``with election.campaign() as term:`` raises ``LockLost`` if the term was lost in the block. If
         the call fails the candidate leaves the queue.
 
-        Raises ``LockTimeout``, ``LockCancelled`` after ``resign()``, ``NotConnected``, ``Deadlock``, and
-        ``LockLost`` if the term was lost before the call could return.
+        Raises ``LockTimeout``, ``LockCancelled`` after ``resign()`` or ``stop()``, ``NotConnected``, ``Deadlock``,
+        and ``LockLost`` if the term was lost before the call could return.
         """
         return await self._until_won(claims, Deadline(timeout), self._resigned)
 
     async def _next_term(self, claims: Claims, resigned: int) -> T | None:
-        """Return the next term of a loop; ``None`` after ``resign()``."""
-        while resigned == self._resigned:
+        """Return the next term of a loop; ``None`` after ``resign()`` or ``stop()``."""
+        while resigned == self._resigned and not self.stopped:
             with suppress(LockCancelled, LockLost):
                 return await self._until_won(claims, FOREVER, resigned)
             claims.abandon()
         return None
 
     async def _until_won(self, claims: Claims, deadline: Deadline, resigned: int) -> T:
-        return await self._client.attempt(
-            lambda session: self._win(claims, session, deadline, resigned), claims, deadline, self.name
-        )
+        def campaign() -> Flow[T]:
+            return self._client.attempt(
+                lambda session: self._win(claims, session, deadline, resigned), claims, deadline, self.name
+            )
+
+        if (term := await self._stop.run(self._client.connection.driver(), campaign)) is None:
+            raise LockCancelled(f"election {name_text(self.name)!r}: this candidate was stopped", name=self.name)
+        return term
 
     async def _win(self, claims: Claims, session: Session, deadline: Deadline, resigned: int) -> T:
         notifier = await Notifier.open(claims, session, "election", self.name, deadline)
@@ -229,6 +237,22 @@ class ElectionBase(Generic[T]):
     def _require_candidate(self, resigned: int) -> None:
         if resigned != self._resigned:
             raise LockCancelled(f"election {name_text(self.name)!r}: resigned", name=self.name)
+
+    def stop(self) -> None:
+        """End the candidacy after the current piece of work. Any thread or signal handler may call this.
+
+        It returns immediately, and is not a coroutine. A current term stays valid, and ``term.ending`` is set. When
+        the body of the loop finishes, the term and the loop end. A waiting candidate leaves the queue, even without
+        a quorum or a daemon: its loop ends, and ``campaign`` raises ``LockCancelled``.
+
+        The effect is permanent. To campaign again, get a new candidate from ``client.election``.
+        """
+        self._stop.set()
+
+    @property
+    def stopped(self) -> bool:
+        """True after ``stop()``."""
+        return self._stop.is_set
 
     def _resign(self) -> Flow[None]:
         """End this candidate's terms and its candidacy at the call, and return when the next candidate can lead.
@@ -370,7 +394,9 @@ def _holder_of(term: int, info: LockInfo | None) -> Holder | None:
 
 
 class TermEnd(TermEndBase, Loss):
-    """Is set when a term is over, like a ``threading.Event``, and has the ``reason``."""
+    """The event ``Term.lost`` or ``Term.ending``. It is like a ``threading.Event``, and has the ``reason``."""
+
+    wait = blocking(TermEndBase._wait)
 
 
 class Term(TermBase[Held], BlockingHandle):
@@ -381,6 +407,11 @@ class Term(TermBase[Held], BlockingHandle):
         """Is set when the term is over, lost or resigned."""
         return TermEnd(self)
 
+    @property
+    def ending(self) -> TermEnd:
+        """Is set when the leader should start no more work: like ``lost``, and also after ``Election.stop()``."""
+        return TermEnd(self, self._election._stop)
+
     def resign(self) -> None:
         """Step down, and return when the next candidate can lead. Resigning twice is not an error.
 
@@ -390,7 +421,19 @@ class Term(TermBase[Held], BlockingHandle):
 
 
 class Election(ElectionBase[Term]):
-    """A candidate in the election of one leader. For threads; see ``ElectionBase``."""
+    """A candidate in a leader election. Each thread or task can have a term of its own.
+
+    ::
+
+        for term in locks.election("scheduler", identity=host):
+            while not term.ending.wait(1):
+                tick(epoch=term.fence)
+
+    The body of the loop runs only as the leader. The term ends with the body; then the candidate campaigns again,
+    behind those who wait. ``resign()``, ``break`` and an exception end the term and the candidacy. ``stop()`` lets
+    the body finish first. If the daemon is away for longer than the client's patience, the loop raises
+    ``NotConnected``.
+    """
 
     term_class = Term
     campaign = blocking_call(ElectionBase[Term]._campaign)

@@ -32,11 +32,7 @@ class _Use:
 
 
 class ReentrantBase(NamedLock[H]):
-    """Each ``acquire`` needs a ``release`` in the same thread or task, and each ``with`` must end there.
-
-    All of them return the same handle; do not release that itself. To take it once more raises ``LockLost`` if it
-    has been lost, and ``InvalidRequest`` if its mode does not include this one.
-    """
+    """The logic that ``ReentrantLock`` and ``AsyncReentrantLock`` share."""
 
     @property
     def count(self) -> int:
@@ -79,7 +75,13 @@ class ReentrantBase(NamedLock[H]):
 
 
 class ReentrantLock(ReentrantBase[Held], BlockingLock[Held]):
-    """The lock that ``client.lock(name, reentrant=True)`` returns; see ``ReentrantBase``."""
+    """The lock that ``client.lock(name, reentrant=True)`` returns.
+
+    Each ``acquire`` needs a ``release`` in the same thread or task, and each ``with`` must end there.
+
+    All of them return the same handle; do not release that itself. To take it once more raises ``LockLost`` if it
+    has been lost, and ``InvalidRequest`` if its mode does not include this one.
+    """
 
     holders = blocking(NamedLock._holders)
     contenders = blocking(NamedLock._contenders)

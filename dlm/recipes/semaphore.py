@@ -82,12 +82,7 @@ T = TypeVar("T", bound=PermitBase[Any])
 
 
 class SemaphoreBase(Generic[T]):
-    """A semaphore with ``permits`` permits. Reusable, also by several threads or tasks at once.
-
-    The block of ``with semaphore as permit:`` runs only with a permit. All programs must use the same number of
-    permits: while somebody has one, another number raises ``InvalidRequest``. A thread can have several permits.
-    Deadlock detection ignores those who wait for a permit, as any of N holders may end the wait.
-    """
+    """The logic that ``Semaphore`` and ``AsyncSemaphore`` share."""
 
     permit_class: type[T]
 
@@ -328,7 +323,12 @@ class Permit(PermitBase[Held], BlockingHandle):
 
 
 class Semaphore(SemaphoreBase[Permit], Block[Permit]):
-    """Lets up to ``permits`` holders in at once. For threads; see ``SemaphoreBase``."""
+    """A semaphore with ``permits`` permits. Reusable, also by several threads or tasks at once.
+
+    The block of ``with semaphore as permit:`` runs only with a permit. All programs must use the same number of
+    permits: while somebody has one, another number raises ``InvalidRequest``. A thread can have several permits.
+    Deadlock detection ignores those who wait for a permit, as any of N holders may end the wait.
+    """
 
     permit_class = Permit
     acquire = blocking_call(SemaphoreBase[Permit]._acquire)

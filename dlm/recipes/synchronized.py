@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import functools
 import inspect
+import logging
+import re
 import string
 from collections.abc import Callable
 from typing import Any, ParamSpec, TypeVar, cast
@@ -16,6 +18,14 @@ __all__ = ["synchronized"]
 
 P = ParamSpec("P")
 R = TypeVar("R")
+
+_ADDRESS = re.compile(r" at 0x[0-9a-fA-F]{6,}[>;,]")  #: as in ``<shop.Order object at 0x7f3a5c1d2e90>``
+_ADDRESS_WARNING = (
+    "the lock name %r contains a memory address, so calls with another copy of the object are not excluded; "
+    "in the template %r, use an attribute that identifies the object, as in {order.id}"
+)
+
+_log = logging.getLogger("dlm")
 
 
 def synchronized(
@@ -31,7 +41,8 @@ def synchronized(
 
     The fields of ``template`` are names of parameters, with attributes and items as in ``str.format``:
     ``{vol.id}``, ``{self.name}``, ``{0}``. ``mode``, ``timeout`` and ``reentrant`` are those of ``Client.lock``.
-    ``held_as`` is the name of a keyword parameter that gets the ``Held``, for its fencing token.
+    ``held_as`` is the name of a keyword parameter that gets the ``Held``, for its fencing token. If a name
+    contains the memory address of an object, a warning is logged once for the function.
 
     The decorator raises ``ConfigError`` if a field is not a parameter. It raises ``TypeError`` for generators, as
     their bodies run after the call. ``AsyncClient`` decorates coroutine functions, ``Client`` all others. A call
@@ -43,11 +54,16 @@ def synchronized(
     def decorate(function: Callable[P, R]) -> Callable[P, R]:
         signature = inspect.signature(function)
         _check(function, template, held_as, for_tasks)
+        warned = False
 
         def lock(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+            nonlocal warned
             bound = signature.bind(*args, **given(kwargs, None))
             bound.apply_defaults()
             name = template.format(*args, **bound.arguments)
+            if not warned and _ADDRESS.search(name):
+                warned = True
+                _log.warning(_ADDRESS_WARNING, name, template)
             return client.lock(name, mode=mode, timeout=timeout, reentrant=reentrant)
 
         def given(kwargs: dict[str, Any], held: object) -> dict[str, Any]:

@@ -12,11 +12,15 @@ from __future__ import annotations
 import functools
 import inspect
 from collections.abc import Callable, Coroutine
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
+from contextvars import ContextVar
+from typing import Any, Concatenate, NamedTuple, ParamSpec, Protocol, TypeVar
 
 from vsync.ipc.reply import Signal
 
-__all__ = ["Claim", "Claims", "Driver", "Flow", "Owner", "async_call", "blocking", "blocking_call", "run"]
+__all__ = [
+    "CANCEL_SCOPE", "Cancellation", "Claim", "Claims", "Driver", "Flow", "Owner", "async_call", "blocking",
+    "blocking_call", "run",
+]  # fmt: skip
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -77,8 +81,71 @@ class Driver(Protocol):
         """Call a function of the program, and ``then`` when it has returned or its coroutine has ended."""
 
 
+class _Cancelled(BaseException):
+    """Leaves a flow at the point where it waits, like the cancellation of a task."""
+
+
+class Cancellation:
+    """Interrupts the flows that run under it, wherever they wait. Once it is set, it stays set."""
+
+    def __init__(self) -> None:
+        self.is_set = False
+        self._scopes: dict[Signal, Driver] = {}
+
+    def set(self) -> None:
+        """This takes no mutex and never waits, so any thread or signal handler may call it."""
+        self.is_set = True
+        for signal, driver in self._scopes.copy().items():
+            driver.later(signal.notify)
+
+    async def run(self, driver: Driver, flow: Callable[[], Flow[R]]) -> R | None:
+        """Return the result of a flow, or ``None`` if it was cancelled. The caller then abandons its claims."""
+        signal = Signal()
+        try:
+            self._scopes[signal] = driver
+            CANCEL_SCOPE.set(_CancelScope(self, driver.owner(), signal))
+            return None if self.is_set else await flow()
+        except _Cancelled:
+            return None
+        finally:
+            self._scopes.pop(signal, None)
+            scope = CANCEL_SCOPE.get()
+            if scope is not None and scope.signal is signal:  # the garbage collector closes a flow in any context
+                CANCEL_SCOPE.set(None)
+
+
+class _CancelScope(NamedTuple):
+    """One flow that runs under a ``Cancellation``."""
+
+    cancellation: Cancellation
+    owner: Owner  #: tasks that the flow starts inherit its context, but must not be cancelled with it
+    signal: Signal
+
+    def extend(
+        self, owner: Owner, ready: Callable[[], object], signals: tuple[Signal, ...]
+    ) -> tuple[Callable[[], object], tuple[Signal, ...]]:
+        """Return the condition and the signals of a wait that the cancellation interrupts."""
+
+        def ready_unless_cancelled() -> object:
+            if self.cancellation.is_set:
+                raise _Cancelled
+            return ready()
+
+        return (ready_unless_cancelled, (*signals, self.signal)) if owner is self.owner else (ready, signals)
+
+
+#: Every ``Driver.wait`` consults it.
+CANCEL_SCOPE: ContextVar[_CancelScope | None] = ContextVar("dlm-cancel-scope", default=None)
+
+
 def run(flow: Flow[R]) -> R:
     """Drive a flow in the calling thread, and return its result."""
+    if (scope := CANCEL_SCOPE.get()) is not None:  # a signal handler's call is not part of the interrupted flow
+        try:
+            CANCEL_SCOPE.set(None)
+            return run(flow)
+        finally:
+            CANCEL_SCOPE.set(scope)
     try:
         flow.send(None)
     except StopIteration as end:

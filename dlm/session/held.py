@@ -20,7 +20,10 @@ OnBlocking = Callable[["Held", Mode], object]  #: with the mode that another cli
 
 
 class Loss(LossBase):
-    """Is set when a lock is lost, like a ``threading.Event``, and has the ``reason``. See ``LossBase``."""
+    """Is set when a lock is lost, like a ``threading.Event``, and has the ``reason``.
+
+    It is also set while the lease has expired (reason ``lease``). If the lease is renewed, the lock is valid again.
+    """
 
     wait = blocking(LossBase._wait)
 

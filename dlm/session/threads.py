@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from dlm.errors import ForkedProcess
 from dlm.session.blocks import sweep_blocks
-from dlm.session.flows import Flow, Owner, run
+from dlm.session.flows import CANCEL_SCOPE, Flow, Owner, run
 from dlm.session.janitor import janitor
 from vsync.ipc.reply import Signal, ring, wait_until
 
@@ -28,6 +28,8 @@ class ThreadDriver:
         self._thread = threading.local()
 
     async def wait(self, ready: Callable[[], object], timeout: float | None, *signals: Signal) -> bool:
+        if (scope := CANCEL_SCOPE.get()) is not None:
+            ready, signals = scope.extend(self.owner(), ready, signals)
         return wait_until(ready, timeout, *signals)
 
     def owner(self) -> Owner:

@@ -66,7 +66,8 @@ class Process:
 
     ``reason`` says why it stands in ``joined`` (join, nodeup) or ``left`` (leave, procdown, nodedown); it is empty
     elsewhere. Comparisons ignore it, so a process in ``left`` equals the former member. ``pid`` is 0 if the node
-    does not report it. ``data`` is what it has given to ``join``.
+    does not report it. ``data`` is what it has given to ``join``. The ``name`` of a remote client has the prefix
+    ``KEY@ADDRESS/``.
     """
 
     node: int

@@ -1,6 +1,7 @@
 """The random calls of one task of a program: locks of every kind, conversions, values, lockspaces, recipes.
 
 CALL  A call raises only what its documentation names.
+STOP  A campaign returns immediately after ``stop()``, whatever it waits for.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from typing import Any, TypeVar
 from dlm import errors
 from dlm.aio.client import AsyncClient
 from dlm.aio.held import AsyncHandle, AsyncHeld
-from dlm.aio.recipes import AsyncPermit, AsyncTerm
+from dlm.aio.recipes import AsyncElection, AsyncPermit, AsyncTerm
 from dlm.modes import QUECVT_FROM
 from dlm.session.cache.cache_policy import MODES as CACHED
 from dlm.session.flows import Flow
@@ -133,6 +134,28 @@ class RandomCalls:
         if self._happens(self._habits.flags):
             return await self.program.process.interrupted_after(self._moment(), call)
         return await call
+
+    async def _campaign(self, election: AsyncElection, timeout: float | None = None) -> AsyncTerm:
+        """Campaign for one term. Some candidates are interrupted, and some are stopped by a signal handler."""
+        process, self.call = self.program.process, CAMPAIGN
+        if not self._happens(self._habits.flags):
+            return await election.campaign(timeout)
+        if (moment := self._moment()) % 2:
+            return await process.interrupted_after(moment, election.campaign(timeout))
+        stopped_at: list[int] = []
+
+        def stop() -> None:
+            stopped_at.append(process.scheduler.now)
+            election.stop()
+
+        process.scheduler.after(moment, process.signal, stop)
+        try:
+            return await election.campaign(timeout)
+        finally:
+            if stopped_at and process.alive:
+                self._world.met["candidate stopped"] += 1
+                if delay := process.scheduler.now - stopped_at[0]:
+                    raise Violation("STOP", f"{self.program}: campaign() returned {delay} µs after stop()")
 
     async def _make_release(self, held: AsyncHandle, **args: bool) -> None:
         """Release a lock. The rule RETURN limits the call, unless it writes the value block of an ordinary lock."""
@@ -290,9 +313,7 @@ class RandomCalls:
                 "semaphore.acquire()", client.semaphore("s", PERMITS, keep=self._keep()).acquire(timeout)
             )
         else:
-            got = await self._make(
-                CAMPAIGN, client.election("e", str(self.program.pid), keep=self._keep()).campaign(timeout)
-            )
+            got = await self._campaign(client.election("e", str(self.program.pid), keep=self._keep()), timeout)
         self._world.met["permit" if isinstance(got, AsyncPermit) else "term"] += 1
         self.held.append(got)
         self.program.got(got.held)

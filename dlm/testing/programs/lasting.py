@@ -10,7 +10,7 @@ from dlm.aio.held import AsyncHandle, AsyncHeld
 from dlm.aio.recipes import AsyncCounter
 from dlm.recipes.counter import OutcomeUnknown
 from dlm.session.flows import Claims
-from dlm.testing.programs.calls import CAMPAIGN, RandomCalls
+from dlm.testing.programs.calls import RandomCalls
 from dlm.testing.programs.program import Program
 from dlm.types.locks import Flag, Mode
 from vsync.testing.violation import Violation
@@ -43,7 +43,7 @@ class Holding(RandomCalls):
         client, name = self.program.client, self._lock_name
         if self._leads:
             election = client.election(name, str(self.program.pid), keep=self._keep())
-            term = await self._make(CAMPAIGN, election.campaign())
+            term = await self._campaign(election)
             self.held.append(term)
             self.program.got(term.held)
         else:

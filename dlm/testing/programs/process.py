@@ -16,7 +16,7 @@ from random import Random
 from typing import Any, TypeVar
 
 from dlm.session.deadline import CLOCK
-from dlm.session.flows import Flow, Owner
+from dlm.session.flows import CANCEL_SCOPE, Flow, Owner
 from dlm.session.janitor import do
 from vsync.ipc.reply import Signal
 from vsync.testing.simulator.scheduler import Scheduler
@@ -76,6 +76,11 @@ class Process:
         self.resumed.notify()
         self._run_soon()
 
+    def signal(self, handler: Callable[[], object]) -> None:
+        """Run a signal handler as soon as the process runs."""
+        self.later(handler)
+        self._run_soon()
+
     def end(self) -> None:
         """End all tasks. The caller has cut the channel, so that their clean-up reaches nobody."""
         self.alive = False
@@ -109,6 +114,8 @@ class Process:
 
     async def wait(self, ready: Callable[[], object], timeout: float | None, *signals: Signal) -> bool:
         """Wait until ``ready()``; ``False`` after ``timeout`` virtual seconds."""
+        if (scope := CANCEL_SCOPE.get()) is not None:
+            ready, signals = scope.extend(self.owner(), ready, signals)
         limit = None if timeout is None else self.scheduler.now + math.ceil(timeout * SECOND)
         while not ready():
             if limit is not None and self.scheduler.now >= limit:
