@@ -189,6 +189,7 @@ def test_the_programs_use_every_flag_and_meet_what_is_rare() -> None:
     missing = {str(flag.name).lower() for flag in Flag if not flag & LOW_LEVEL}
     missing |= {"altmode", "valnotvalid", "together", "broken", "taken again", "space closed", "cut", "stopped"}
     missing |= {"Interrupted", "Deadlock", "LockTimeout", "PermissionDenied", "permit", "term", "advice"}
+    missing |= {"candidate stopped"}
     for seed in range(1, 101):
         missing -= set(busy(seed)[1])
         if not missing:

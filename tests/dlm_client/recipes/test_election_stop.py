@@ -73,7 +73,7 @@ def test_a_loss_also_sets_ending(cluster, kind):
     until(lambda: reasons)
     first.election.stop()
     first.thread.outcome()
-    assert reasons == ["daemon_gone"]
+    assert reasons in (["daemon_gone"], ["lease"])  # the node clears the lease before it closes the socket
 
 
 @both
