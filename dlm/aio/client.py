@@ -115,13 +115,17 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
         kind = AsyncReentrantLock if reentrant else AsyncLock
         return kind(self, name, mode, timeout, no_quorum, on_lost, xid, cache, keep)._cancelling(cancel_on_lost)
 
-    def exclusive(self, name: str | bytes, timeout: Timeout = None, *, cancel_on_lost: bool = False) -> AsyncLock:
+    def exclusive(
+        self, name: str | bytes, timeout: Timeout = None, *, cancel_on_lost: bool = False, keep: Keep = None
+    ) -> AsyncLock:
         """Return ``lock(name, Mode.EX, timeout)``: nobody else can hold the name."""
-        return self.lock(name, Mode.EX, timeout, cancel_on_lost=cancel_on_lost)
+        return self.lock(name, Mode.EX, timeout, cancel_on_lost=cancel_on_lost, keep=keep)
 
-    def shared(self, name: str | bytes, timeout: Timeout = None, *, cancel_on_lost: bool = False) -> AsyncLock:
+    def shared(
+        self, name: str | bytes, timeout: Timeout = None, *, cancel_on_lost: bool = False, keep: Keep = None
+    ) -> AsyncLock:
         """Return ``lock(name, Mode.PR, timeout)``: other readers can hold the name as well."""
-        return self.lock(name, Mode.PR, timeout, cancel_on_lost=cancel_on_lost)
+        return self.lock(name, Mode.PR, timeout, cancel_on_lost=cancel_on_lost, keep=keep)
 
     def all(
         self,
@@ -147,7 +151,12 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
     # -- recipes
 
     def semaphore(
-        self, name: str | bytes, permits: int, timeout: Timeout = None, *, cancel_on_lost: bool = False,
+        self,
+        name: str | bytes,
+        permits: int,
+        timeout: Timeout = None,
+        *,
+        cancel_on_lost: bool = False,
         keep: Keep = None,
     ) -> AsyncSemaphore:
         """Return a semaphore with ``permits`` permits in the whole cluster. Waiters are served in order."""

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Generic
 
 from dlm.client.lock import G, LockAllBase
 from dlm.recipes.lock_object import none_if_taken
-from dlm.session.callbacks import OnLost
 from dlm.session.deadline import Timeout
 from dlm.session.flows import Claims
 from dlm.session.handle import H
@@ -25,13 +25,19 @@ class ClientBase(LockClient[H], Generic[H, G]):
     _multilock: type[LockAllBase[G]]
 
     async def _try_lock(
-        self, claims: Claims, name: str | bytes, mode: Mode | str = Mode.EX, *, on_lost: OnLost | None = None
+        self,
+        claims: Claims,
+        name: str | bytes,
+        mode: Mode | str = Mode.EX,
+        *,
+        on_lost: Callable[[H, str], object] | None = None,
+        keep: Keep = None,
     ) -> H | None:
         """Acquire a lock without waiting for other holders: return its handle, or ``None`` if it is not free.
 
         Raises what ``acquire`` raises, except ``LockTimeout``.
         """
-        return await none_if_taken(self._acquire(claims, name, mode, 0, on_lost=on_lost))
+        return await none_if_taken(self._acquire(claims, name, mode, 0, on_lost=on_lost, keep=keep))
 
     async def _acquire_all(
         self,
@@ -40,7 +46,7 @@ class ClientBase(LockClient[H], Generic[H, G]):
         mode: Mode | str = Mode.EX,
         timeout: Timeout = None,
         no_quorum: WhenNoQuorum = "wait",
-        on_lost: OnLost | None = None,
+        on_lost: Callable[[G, str], object] | None = None,
         xid: int | None = None,
         keep: Keep = None,
     ) -> G:
@@ -53,7 +59,14 @@ class ClientBase(LockClient[H], Generic[H, G]):
         )
 
     async def _try_all(
-        self, claims: Claims, *names: NameAndMode, mode: Mode | str = Mode.EX, on_lost: OnLost | None = None
+        self,
+        claims: Claims,
+        *names: NameAndMode,
+        mode: Mode | str = Mode.EX,
+        on_lost: Callable[[G, str], object] | None = None,
+        keep: Keep = None,
     ) -> G | None:
         """Acquire all of these locks without waiting for other holders; return ``None`` if one is not free."""
-        return await none_if_taken(self._acquire_all(claims, *names, mode=mode, timeout=0, on_lost=on_lost))
+        return await none_if_taken(
+            self._acquire_all(claims, *names, mode=mode, timeout=0, on_lost=on_lost, keep=keep)
+        )

@@ -101,6 +101,7 @@ class Client(ClientBase[Held, HeldAll], Recipes):
         self,
         node: HasChannel | str | os.PathLike[str] | None = None,
         *,
+        url: str | os.PathLike[str] | None = None,
         space: str = "default",
         create: bool = True,
         name: str | None = None,
@@ -113,7 +114,12 @@ class Client(ClientBase[Held, HeldAll], Recipes):
 
         ``node`` is the daemon's URL; the arguments are those of ``connect``. With a ``vsync.Node`` of this process
         instead, the session is opened at once; that raises ``NotConnected`` if the node does not run.
+        ``url=`` is another way to pass the URL, as in ``connect``. Passing both raises ``TypeError``.
         """
+        if url is not None:
+            if node is not None:
+                raise TypeError("Client() got both node and url; pass only one of them")
+            node = url
 
         async def channel() -> Channel:
             if node is None or isinstance(node, str | os.PathLike):
@@ -137,10 +143,18 @@ class Client(ClientBase[Held, HeldAll], Recipes):
     # -- taking locks
 
     @overload
-    def lock(self, name: str | bytes, *args: Any, reentrant: Literal[True], **more: Any) -> ReentrantLock: ...
+    def lock(
+        self, name: str | bytes, mode: Mode | str = ..., timeout: Timeout = ..., *, no_quorum: WhenNoQuorum = ...,
+        on_lost: OnLost | None = ..., xid: int | None = ..., reentrant: Literal[True], cache: bool | None = ...,
+        keep: Keep = ...,
+    ) -> ReentrantLock: ...  # fmt: skip
 
     @overload
-    def lock(self, name: str | bytes, mode: Mode | str = ..., timeout: Timeout = ..., **more: Any) -> Lock: ...
+    def lock(
+        self, name: str | bytes, mode: Mode | str = ..., timeout: Timeout = ..., *, no_quorum: WhenNoQuorum = ...,
+        on_lost: OnLost | None = ..., xid: int | None = ..., reentrant: bool = ..., cache: bool | None = ...,
+        keep: Keep = ...,
+    ) -> Lock: ...  # fmt: skip
 
     @check_plain_number  # type: ignore[misc]
     def lock(
@@ -164,13 +178,13 @@ class Client(ClientBase[Held, HeldAll], Recipes):
             self, name, mode, timeout, no_quorum, on_lost, xid, cache, keep
         )
 
-    def exclusive(self, name: str | bytes, timeout: Timeout = None) -> Lock:
-        """Return ``lock(name, Mode.EX, timeout)``: nobody else can hold the name."""
-        return self.lock(name, Mode.EX, timeout)
+    def exclusive(self, name: str | bytes, timeout: Timeout = None, *, keep: Keep = None) -> Lock:
+        """Return ``lock(name, Mode.EX, timeout, keep=keep)``: nobody else can hold the name."""
+        return self.lock(name, Mode.EX, timeout, keep=keep)
 
-    def shared(self, name: str | bytes, timeout: Timeout = None) -> Lock:
-        """Return ``lock(name, Mode.PR, timeout)``: other readers can hold the name as well."""
-        return self.lock(name, Mode.PR, timeout)
+    def shared(self, name: str | bytes, timeout: Timeout = None, *, keep: Keep = None) -> Lock:
+        """Return ``lock(name, Mode.PR, timeout, keep=keep)``: other readers can hold the name as well."""
+        return self.lock(name, Mode.PR, timeout, keep=keep)
 
     def all(
         self,

@@ -18,7 +18,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 
 from dlm import arguments
 from dlm.client.client import Client, HasChannel
@@ -47,6 +47,20 @@ __all__ = ["Lockspace"]
 UNLOCK_FLAGS = CANCEL | VALBLK | IVVALBLK | FORCEUNLOCK
 RESNAME_MAXLEN = 64  #: bytes, as in libdlm
 SETTLE_S = 1.0  #: how long the page with the lease may lag behind a new grant
+
+
+class LockOptions(TypedDict, total=False):
+    """The keyword arguments of ``Lockspace.lock``."""
+
+    lkid: int
+    value: bytes | None
+    ast: Ast | Unchanged | None
+    bast: Bast | Unchanged | None
+    astarg: Any
+    xid: int
+    timeout: float | None
+    parent: object
+    range: object
 
 
 class Lockspace:
@@ -274,7 +288,9 @@ class Lockspace:
 
     # -- operations that wait
 
-    def lock_wait(self, mode: int, name: str | bytes = b"", flags: int = NO_FLAGS, **more: Any) -> Lksb:
+    def lock_wait(
+        self, mode: int, name: str | bytes = b"", flags: int = NO_FLAGS, **more: Unpack[LockOptions]
+    ) -> Lksb:
         """Call ``lock``, wait for the outcome and return the status block."""
         lksb = self.lock(mode, name, flags, **more)
         try:

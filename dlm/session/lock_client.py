@@ -7,7 +7,7 @@ from typing import Any, Generic, Self, TypeVar
 
 from dlm.errors import LockLost, LockTimeout, NoQuorum, NotConnected, SessionLost
 from dlm.session import replies
-from dlm.session.callbacks import HandleWatch, OnBlocking, OnLost
+from dlm.session.callbacks import HandleWatch
 from dlm.session.connection import Connection, OnState
 from dlm.session.deadline import FOREVER, GRACE_S, Deadline, Timeout
 from dlm.session.flows import Claims, Flow
@@ -244,8 +244,8 @@ class LockClient(Generic[H]):
         timeout: Timeout = None,
         *,
         no_quorum: WhenNoQuorum = "wait",
-        on_lost: OnLost | None = None,
-        on_blocking: OnBlocking | None = None,
+        on_lost: Callable[[H, str], object] | None = None,
+        on_blocking: Callable[[H, Mode], object] | None = None,
         flags: Flag = NO_FLAGS,
         xid: int | None = None,
         cache: bool | None = None,

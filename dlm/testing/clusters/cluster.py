@@ -13,9 +13,12 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self, TypedDict, TypeVar, Unpack
 
 import dlm
+from dlm.session.connection import Dropped
+from dlm.session.deadline import Timeout
+from dlm.session.keeping.kept import Keep
 from vsync.config.file import load
 from vsync.config.plugins import load_services
 from vsync.settings import INIT_SETTINGS
@@ -35,6 +38,18 @@ CONFIRM_S = 0.2  #: of real time for a holder to confirm a break; then its lease
 _LONGEST_FOLDER = 70  #: bytes; the path of a socket may have 107
 _PASSING = ("catch-up", "transfer", "lease", "horizon")  #: why grants may wait after a view change
 _T = TypeVar("_T")
+
+
+class ClientOptions(TypedDict, total=False):
+    """The keyword arguments of ``dlm.connect``."""
+
+    space: str
+    create: bool
+    name: str | None
+    patience: Timeout
+    reconnect: bool
+    dropped: Dropped
+    keep: Keep
 
 
 class Cluster(ABC):
@@ -84,13 +99,13 @@ class Cluster(ABC):
         self._check(node)
         return self._local[node].url
 
-    def connect(self, node: str = "a", **options: Any) -> dlm.Client:
+    def connect(self, node: str = "a", **options: Unpack[ClientOptions]) -> dlm.Client:
         """As ``dlm.connect``, at this node. The client is closed with the cluster."""
         client = dlm.connect(self.url(node), **options)
         self._clients.append((node, client))
         return client
 
-    def async_client(self, node: str = "a", **options: Any) -> dlm.AsyncClient:
+    def async_client(self, node: str = "a", **options: Unpack[ClientOptions]) -> dlm.AsyncClient:
         """As ``dlm.AsyncClient``, at this node. Use it with ``async with``."""
         return dlm.AsyncClient(self.url(node), **options)
 
