@@ -12,6 +12,7 @@ from typing import Any
 
 import dlm
 import vsync
+from dlm.session.connection import USUAL_PATIENCE
 from docs.tools.exceptions import is_exception
 from docs.tools.text import codes, sentence, with_fields
 
@@ -42,7 +43,9 @@ def blocks() -> Iterator[str]:
     yield "# Python API"
     yield (
         "All public names but the [exceptions](exceptions.md); `help()` tells more. Time-outs are in seconds.\n"
-        "Records of `dlm` have `to_json()`."
+        "Records of `dlm` have `to_json()`. A default of `...` means that omitting the argument has its own meaning.\n"
+        "Without `patience`, a call waits only for a [planned restart](../restarts.md#a-planned-restart) of its\n"
+        "daemon; `patience=0` turns that wait off."
     )
     for package in (dlm, vsync):
         yield f"## `{package.__name__}`"
@@ -61,6 +64,8 @@ def blocks() -> Iterator[str]:
         yield "\n".join(_record(package, name) for name in records)
         yield f"### `{package.__name__}` with asyncio"
         yield "As the classes without `Async`, but with `await`, `async with` and `async for`."
+        if package is dlm:
+            yield "`cancel_on_lost=True` [cancels the block](../asyncio.md) when its lock is lost or suspended."
         yield "\n".join(_twin(package, name) for name in twins)
 
 
@@ -148,7 +153,22 @@ def _twin(package: ModuleType, name: str) -> str:
     less = f" Has only {codes(both)} of `{name[5:]}`." if len(lacks) > len(both) else f" Lacks {codes(lacks)}."
     kind = getattr(package, name)
     more = [f"\n  - {_member(kind, key) if own[key] else f'`{key}`'}" for key in own if key not in other]
+    plain = getattr(package, name.removeprefix("Async"))
+    for key in both:
+        if added := _added_arguments(getattr(kind, key, None), getattr(plain, key, None)):
+            more.append(f"\n  - `{key}` also takes {codes(added)}.")
     return f"- **`{name}`**{f':{less}' if lacks else ''}{''.join(more)}"
+
+
+def _added_arguments(method: object, plain: object) -> list[str]:
+    """Return the optional arguments that only the asyncio version of a method has, with their defaults."""
+    if not (callable(method) and callable(plain)):
+        return []
+    return [
+        f"{name}={_Shown(name, each.default)!r}"
+        for name, each in inspect.signature(method).parameters.items()
+        if name not in inspect.signature(plain).parameters and each.default is not each.empty
+    ]
 
 
 def _arguments(function: Callable[..., Any]) -> str:
@@ -181,4 +201,5 @@ class _Shown:
             return oct(self.value)
         if isinstance(self.value, Mapping):
             return repr(dict(self.value))
-        return "..." if self.value is ... or repr(self.value).startswith("<") else repr(self.value)
+        is_sentinel = self.value is ... or self.value is USUAL_PATIENCE or repr(self.value).startswith("<")
+        return "..." if is_sentinel else repr(self.value)

@@ -55,3 +55,10 @@ def test_what_is_left_out_as_internal_exists(monkeypatch):
 def test_a_name_without_a_docstring_is_refused():
     with pytest.raises(ValueError, match="lock needs a docstring"):
         sentence(None, "lock")
+
+
+def test_the_api_page_shows_no_false_default_and_the_arguments_of_asyncio():
+    page = "\n".join(api.blocks())
+    assert "patience=..., " in page
+    assert "patience=0, " not in page
+    assert "`lock` also takes `cancel_on_lost=False`" in page
