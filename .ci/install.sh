@@ -73,7 +73,7 @@ install_programs() {
     iproute2 nftables util-linux bubblewrap bindfs               # networks, containers and disks that fail
     corosync libcpg4 redis-server etcd-server zookeeper          # peers
     systemd cron man-db logrotate zsh fish prometheus jq ctdb    # programs that work with ours
-    fence-agents chromium chromium-driver
+    fence-agents chromium chromium-driver haproxy postgresql
     build-essential debhelper pybuild-plugin-pyproject lintian   # tests/packages
     buildah dnsmasq-base curl git openssl procps python3-{hatchling,click,cryptography,msgpack,rich,structlog,zmq}
   )
