@@ -43,7 +43,7 @@ def blocks() -> Iterator[str]:
     yield "# Python API"
     yield (
         "All public names but the [exceptions](exceptions.md); `help()` tells more. Time-outs are in seconds.\n"
-        "Records of `dlm` have `to_json()`. A default of `...` means that omitting the argument has its own meaning.\n"
+        "Records of `dlm` have `to_json()`. A default of `...` cannot be written as a value.\n"
         "Without `patience`, a call waits only for a [planned restart](../restarts.md#a-planned-restart) of its\n"
         "daemon; `patience=0` turns that wait off."
     )
