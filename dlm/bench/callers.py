@@ -10,7 +10,7 @@ from dataclasses import replace
 from functools import cache
 from typing import Any
 
-from dlm.bench.measuring import Daemons
+from dlm.bench.measuring import Daemons, Spent
 from dlm.bench.pairs import Caller, Pair, at_daemon, at_peer, keep
 from dlm.bench.peers.services import Server
 from vsync.bench.report.rounds import Measure
@@ -34,18 +34,24 @@ class Callers(Workers):
     ) -> Sample:
         """Return pairs per second of all of them, or of ``which``, with what they and ``daemons`` spent on them."""
 
-        def spent() -> tuple[float, int]:
-            cpu, messages = (0.0, 0) if daemons is None else daemons.spent()
-            return cpu + self.cpu_s(), messages + sum(self.each("messages"))
+        def spent() -> tuple[Spent, Spent]:
+            return Spent(self.cpu_s(), sum(self.each("messages"))), daemons.spent() if daemons else Spent()
 
         self.each(way, 0.0, which=which)  # makes what the first pair needs
         before = spent()
         replies: list[tuple[int, float, list[float]]] = self.each(way, seconds, which=which)
-        cpu, sent = (now - then for now, then in zip(spent(), before, strict=True))
+        by_callers, by_daemons = map(Spent.since, spent(), before)
         count = sum(pairs for pairs, _, _ in replies)
         rate = sum(pairs / took for pairs, took, _ in replies)
         times = [each for _, _, kept in replies for each in kept]
-        return sample(times, value=rate, cpu_us=cpu / count * 1e6, messages=sent / count)
+        totals = {
+            "cpu_us": (by_callers.cpu_s + by_daemons.cpu_s) * 1e6,
+            "messages": by_callers.messages + by_daemons.messages,
+        }
+        if daemons:
+            totals["daemon_cpu_us"] = by_daemons.cpu_s * 1e6
+            totals["token_hops"], totals["wakeups"] = by_daemons.token_hops, by_daemons.wakeups
+        return sample(times, value=rate, **{name: total / count for name, total in totals.items()})
 
     def do(self, way: str, which: int) -> None:
         """Have one caller do something once; "busy" and "calm" begin and end a thread of it that computes."""

@@ -23,7 +23,7 @@ from vsync.bench.worker_processes import Handler, Workers
 __all__ = ["CONTENDED", "RIVALS", "Grant", "contention", "hand_overs"]
 
 CONTENDED = "contended"
-RIVALS: Sequence[str] = ("redis-py", "redlock", ETCD, "kazoo")
+RIVALS: Sequence[str] = ("redis-py", "redlock", ETCD, "etcd-grpc", "kazoo", "postgres")
 OURS = "vsyncd"
 PROCESSES = 3
 WAITERS: Sequence[int] = (3, 12, 48)

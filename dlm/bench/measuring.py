@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import dlm
@@ -16,7 +17,20 @@ from vsync.bench.worker_processes import cpu_s
 from vsync.settings import INIT_SETTINGS
 from vsync.testing.local_cluster import LocalCluster, LocalNode
 
-__all__ = ["Bench", "Daemons"]
+__all__ = ["Bench", "Daemons", "Spent"]
+
+
+class Spent(NamedTuple):
+    """The work of some processes, such as the daemons of a cluster."""
+
+    cpu_s: float = 0.0
+    messages: int = 0  #: ordered ones
+    token_hops: int = 0
+    wakeups: int = 0  #: of all threads, including those of ZeroMQ
+
+    def since(self, before: Spent) -> Spent:
+        """Return the difference."""
+        return Spent._make(now - then for now, then in zip(self, before, strict=True))
 
 
 class Daemons(NamedTuple):
@@ -29,9 +43,25 @@ class Daemons(NamedTuple):
         """Return what ``vsync status`` would show of each node."""
         return [client.session.channel.call("node", "status", {}) for client in self.clients]
 
-    def spent(self) -> tuple[float, int]:
-        """Return their CPU time so far, in seconds, and how many ordered messages they have sent."""
-        return sum(cpu_s(node.pid) for node in self.nodes), sum(map(sent_by, self.statuses()))
+    def spent(self) -> Spent:
+        """Return their work so far."""
+        statuses = self.statuses()
+        return Spent(
+            sum(cpu_s(node.pid) for node in self.nodes),
+            sum(map(sent_by, statuses)),
+            sum(status["ring"]["counters"].get("orf_token_tx", 0) for status in statuses),
+            sum(_wakeups(node.pid) for node in self.nodes),
+        )
+
+
+def _wakeups(pid: int) -> int:
+    """Return how often the present threads of a process have slept."""
+    count = 0
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        with suppress(OSError):  # the thread has ended
+            lines = (thread / "status").read_text().splitlines()
+            count += sum(int(line.split()[1]) for line in lines if line.startswith("voluntary_ctxt_switches"))
+    return count
 
 
 @dataclass(frozen=True, slots=True)

@@ -52,6 +52,7 @@ OTHERS = (
     Load("lock-shared", "handle", MANY),
     Load("entities", ENTITY, 4, warm=True),
     Load("entities", ENTITY, MANY),
+    Load("entities", ENTITY, 1),
     Load("lock-first", NEW_NAME, 1),
 )
 

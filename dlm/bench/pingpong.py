@@ -57,7 +57,7 @@ class Players(Workers):
         return rated(played, cpu, sent)
 
     def _spent(self) -> tuple[float, int]:
-        cpu, messages = self._daemons.spent()
+        cpu, messages, *_ = self._daemons.spent()
         return self.cpu_s() + cpu, messages
 
 

@@ -17,7 +17,7 @@ __all__ = ["bench"]
 @click.option("--only", multiple=True, metavar="WHAT", help="Only this row (lock-shared, ...); repeatable.")
 @click.option("-t", "--transport", "transports", multiple=True, help="Only this transport; repeatable.")
 @click.option("-n", "--rounds", type=click.IntRange(1, 1000), default=5, show_default=True, help="Rounds.")
-@click.option("--peers", is_flag=True, help="Also Redis, Redlock, etcd and ZooKeeper, if installed.")
+@click.option("--peers", is_flag=True, help="Also Redis, Redlock, etcd, ZooKeeper and PostgreSQL, if installed.")
 @click.option("--full", is_flag=True, help="All rows, with more sizes; takes longer.")
 @click.option("--plot", type=click.Path(dir_okay=False, path_type=Path), metavar="FILE.svg", help="Ratios as bars.")
 @click.option("--json", "as_json", is_flag=True, help="JSON instead of a table.")

@@ -79,10 +79,15 @@ def test_the_default_is_the_overview(capsys: pytest.CaptureFixture[str], monkeyp
     found = rows(capsys, dlm_main)
     assert [(row["what"], row["callers"]) for row in found] == [
         ("lock-cached", 1), ("lock-private", 1), ("lock-shared", 1), ("lock-shared", 16),
-        ("entities", 4), ("entities", 16), ("lock-first", 1), ("entities-batch", 4), ("entities-batch", 4),
+        ("entities", 4), ("entities", 16), ("entities", 1), ("lock-first", 1),
+        ("entities-batch", 4), ("entities-batch", 4),
     ]  # fmt: skip
     assert clusters == [2, 3]
     assert all(row["messages_per_op"] > 0.5 for row in found[2:])
+    for row in found[2:]:
+        assert 0 < row["daemon_cpu_us_per_op"] <= row["cpu_us_per_op"]
+        assert row["token_hops_per_op"] > 0
+        assert row["wakeups_per_op"] > 0
 
 
 def test_stable_beside_delivery(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:

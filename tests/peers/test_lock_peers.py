@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from types import SimpleNamespace
 
 import pytest
 
 from dlm.bench.callers import Callers
 from dlm.bench.pairs import at_peer
+from dlm.bench.peers.postgres import AdvisoryLocks, Postgres
 from dlm.bench.peers.redlock import Redlock
 from dlm.bench.peers.services import ALL_PEERS, Server, missing
 
@@ -52,3 +55,42 @@ def test_redlock_needs_a_majority_and_leaves_other_keys(monkeypatch: pytest.Monk
         assert [each.get("name") for each in servers] == [b"other", held.value, held.value]
         held.release()
         assert [each.get("name") for each in servers] == [b"other", None, None]
+
+
+@pytest.mark.long
+def test_etcd_over_grpc_polls_until_the_holder_releases() -> None:
+    if why := missing("etcd-grpc"):
+        pytest.skip(why)
+    program = """if True:
+        import sys, time
+        from dlm.bench.peers.etcd_grpc import EtcdGrpc
+
+        first, second = (EtcdGrpc([*map(int, sys.argv[1:])], 0) for _ in range(2))
+        held = first.acquire("name" * 50)
+        time.sleep = lambda _: (print("busy"), held.release())
+        second.acquire("name" * 50)
+        print("granted")
+    """
+    with Server("etcd-grpc") as server:  # the threads of gRPC must stay out of this process, which forks
+        output = subprocess.check_output([sys.executable, "-c", program, *map(str, server.ports)], text=True)
+    assert output.split() == ["busy", "granted"]
+
+
+@pytest.mark.long
+def test_postgres_shows_the_advisory_lock_until_its_release() -> None:
+    if why := missing("postgres"):
+        pytest.skip(why)
+    import psycopg
+
+    query = "SELECT mode FROM pg_locks WHERE locktype = 'advisory' AND granted"
+    with (
+        Postgres() as server,
+        psycopg.connect(server.url) as observer,
+        closing(AdvisoryLocks(server.port)) as locks,
+    ):
+        held = locks.acquire("name")
+        assert observer.execute(query).fetchall() == [("ExclusiveLock",)]
+        held.release()
+        assert observer.execute(query).fetchall() == []
+    with pytest.raises(psycopg.OperationalError):
+        psycopg.connect(server.url)

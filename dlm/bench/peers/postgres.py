@@ -11,13 +11,13 @@ import tempfile
 import time
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from vsync.bench.opened import Opened
 from vsync.errors import VsyncError
 from vsync.testing.local_cluster import die_with_parent, free_ports
 
-__all__ = ["PROGRAM", "Postgres"]
+__all__ = ["PROGRAM", "AdvisoryLocks", "Postgres"]
 
 PROGRAM = "/usr/lib/postgresql/*/bin/postgres"  #: where Debian installs it
 START_S = 60.0
@@ -73,6 +73,39 @@ class Postgres(Opened):
             if server.poll() is not None or time.monotonic() > deadline:
                 raise _failure(log)
             time.sleep(POLL_S)
+
+
+class AdvisoryLocks:
+    """A client with one connection to such a server. Its locks belong to the session."""
+
+    def __init__(self, port: int) -> None:
+        import psycopg
+
+        self._cursor = psycopg.connect(host=Postgres.host, port=port, user=Postgres.user, autocommit=True).cursor()
+
+    def acquire(self, name: str) -> Held:
+        """Wait for the lock."""
+        self._cursor.execute("SELECT pg_advisory_lock(hashtextextended(%s, 0))", [name])
+        return Held(self, name)
+
+    def release(self, name: str) -> None:
+        """Release the lock of this name."""
+        self._cursor.execute("SELECT pg_advisory_unlock(hashtextextended(%s, 0))", [name])
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._cursor.connection.close()
+
+
+class Held(NamedTuple):
+    """A lock that a client holds."""
+
+    client: AdvisoryLocks
+    name: str
+
+    def release(self) -> None:
+        """Release it."""
+        self.client.release(self.name)
 
 
 def _newest_programs() -> Path:

@@ -1,8 +1,8 @@
 """Other lock services for comparison, each with its usual Python client. We start their servers on the loopback.
 
-Redis, one server without persistence (redis-py's lock); Redlock, three such servers; etcd, three nodes (etcd3gw's
-lock, or etcd's own); ZooKeeper, three nodes (kazoo's lock). The clients are the extra ``peers``. What is not
-installed is left out, and the report says why.
+Redis, one server without persistence (redis-py's lock); Redlock, three such servers; etcd, three nodes (over gRPC,
+etcd3gw's lock, or etcd's own); ZooKeeper, three nodes (kazoo's lock); PostgreSQL, one server (advisory locks). The
+clients are the extra ``peers``. What is not installed is left out, and the report says why.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from dlm.bench.peers import etcd
+from dlm.bench.peers import etcd, postgres
+from dlm.bench.peers.etcd_grpc import EtcdGrpc
 from dlm.bench.peers.redlock import Redlock
 from vsync.bench.opened import Opened
 from vsync.errors import VsyncError
@@ -39,16 +40,17 @@ JARS = "/usr/share/java"
 
 
 class Peer(NamedTuple):
-    """A lock service. ``client`` connects to the first of the ports; that of Redlock to all.
+    """A lock service. ``client`` connects to the first of the ports, unless it needs all servers or the leader.
 
-    ``servers`` returns these ports, and the commands that start the servers with their data in a folder.
+    ``servers`` returns these ports, and the commands that start the servers with their data in a folder. It is
+    ``None`` for PostgreSQL, which has a launcher of its own.
     """
 
     program: str  #: or its path
     package: str  #: Debian's
     module: str  #: of Python
     client: Callable[[Sequence[int]], Acquire]
-    servers: Callable[[Path], Started]
+    servers: Callable[[Path], Started] | None
 
 
 def missing(peer: str) -> str:
@@ -57,7 +59,7 @@ def missing(peer: str) -> str:
     if program.startswith("/"):
         if not glob.glob(program):
             return f"{program} is not installed (package {package})"
-        if shutil.which("java") is None:
+        if program.endswith(".jar") and shutil.which("java") is None:
             return "java is not installed (package default-jre-headless)"
     elif shutil.which(program) is None:
         return f"{program} is not installed (package {package})"
@@ -84,9 +86,13 @@ class Server(Opened):
         self.ports: list[int] = []
 
     def _open(self, stack: contextlib.ExitStack) -> None:
+        servers = ALL_PEERS[self.peer].servers
+        if servers is None:
+            self.ports = [stack.enter_context(postgres.Postgres()).port]
+            return
         folder = Path(tempfile.mkdtemp(prefix="vsync-peer-"))
         stack.callback(shutil.rmtree, folder, True)
-        self.ports, commands = ALL_PEERS[self.peer].servers(folder)
+        self.ports, commands = servers(folder)
         log = folder / "log"
         with open(log, "ab") as out:
             for command in commands:
@@ -146,6 +152,10 @@ def _etcd_queue_client(ports: Sequence[int]) -> Acquire:
     return etcd.Etcd(("127.0.0.1", ports[0])).acquire
 
 
+def _etcd_grpc_client(ports: Sequence[int]) -> Acquire:
+    return EtcdGrpc(ports, RETRY_S).acquire
+
+
 def _etcd(folder: Path) -> Started:
     ports = free_ports(6)
     addresses = [("127.0.0.1", port) for port in ports]
@@ -179,11 +189,17 @@ def _zookeeper(folder: Path) -> Started:
     return ports[6:], commands
 
 
+def _postgres_client(ports: Sequence[int]) -> Acquire:
+    return postgres.AdvisoryLocks(ports[0]).acquire
+
+
 PEERS = {
     "redis-py": Peer("redis-server", "redis-server", "redis", _redis_client, partial(_redis, 1)),
     "redlock": Peer("redis-server", "redis-server", "redis", _redlock_client, partial(_redis, 3)),
+    "etcd-grpc": Peer("etcd", "etcd-server", "grpc", _etcd_grpc_client, _etcd),
     "etcd3gw": Peer("etcd", "etcd-server", "etcd3gw", _etcd_client, _etcd),
     "kazoo": Peer(f"{JARS}/zookeeper-3*.jar", "zookeeper", "kazoo", _zookeeper_client, _zookeeper),
+    "postgres": Peer(postgres.PROGRAM, "postgresql", "psycopg", _postgres_client, None),
 }
 #: etcd's own lock is the peer where callers wait or nodes fail.
 ALL_PEERS = PEERS | {ETCD: Peer("etcd", "etcd-server", "http.client", _etcd_queue_client, _etcd)}

@@ -25,7 +25,7 @@ __all__ = [
 BUILD_OPTIONS = ("--enable-optimizations", "--with-lto", "--with-pydebug", "--disable-gil")
 COLUMNS = (
     "WHAT", "CASE", "NODES", "NET", "VIA", "SIZE", "CALLERS", "VALUE", "UNIT", "P50", "P99", "P99.9", "CPU/OP",
-    "MSG/OP", "PEER", "ITS VALUE", "RATIO",
+    "MSG/OP", "DAEMONS/OP", "HOPS/OP", "WAKES/OP", "PEER", "ITS VALUE", "RATIO",
 )  # fmt: skip
 
 
@@ -34,7 +34,8 @@ class Sample:
     """One measurement. ``value`` is in the unit of its row; the other fields may be missing.
 
     ``p50_us`` to ``p999_us``: of single operations. ``cpu_us``: of all our processes, for each operation.
-    ``messages``: ordered messages of all nodes, for each operation.
+    ``messages``: ordered messages of all nodes, for each operation. ``daemon_cpu_us``, ``token_hops``,
+    ``wakeups``: of all daemons, for each operation.
     """
 
     value: float
@@ -43,6 +44,9 @@ class Sample:
     p999_us: float | None = None
     cpu_us: float | None = None
     messages: float | None = None
+    daemon_cpu_us: float | None = None
+    token_hops: float | None = None
+    wakeups: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +67,9 @@ class Row:
     p999_us: float | None = None
     cpu_us_per_op: float | None = None
     messages_per_op: float | None = None
+    daemon_cpu_us_per_op: float | None = None
+    token_hops_per_op: float | None = None
+    wakeups_per_op: float | None = None
     peer: str | None = None
     peer_value: float | None = None
     ratio: float | None = None
@@ -106,6 +113,9 @@ def rows_of(row: Mapping[str, Any], own: Sample, peers: Mapping[str, Sample]) ->
         "p999_us": _short(own.p999_us),
         "cpu_us_per_op": _short(own.cpu_us),
         "messages_per_op": _short(own.messages),
+        "daemon_cpu_us_per_op": _short(own.daemon_cpu_us),
+        "token_hops_per_op": _short(own.token_hops),
+        "wakeups_per_op": _short(own.wakeups),
     }
     if not peers:
         return [Row(**row, **figures)]
