@@ -40,6 +40,10 @@ class AsyncBlock(ABC, Generic[T]):
         """Give it back. ``error`` is what the block has raised."""
         await value.__aexit__(None, error, None)
 
+    async def _leave(self, entry: Entry, error: BaseException | None) -> None:
+        """End one pass through the block. Override this if ``_exit`` would need the claims."""
+        await self._exit(entry.value[0], error)
+
     async def __aenter__(self) -> T:
         entry = Entry()
         try:
@@ -56,10 +60,10 @@ class AsyncBlock(ABC, Generic[T]):
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         entry = pop_entry(vars(self)["_entries"], asyncio._get_running_loop() and asyncio.current_task())
-        value, guard = entry.value
+        _, guard = entry.value
         try:
             lost, ours = guard.stop(error) if guard else (None, False)
-            await self._exit(value, lost or error)
+            await self._leave(entry, lost or error)
         except BaseException:
             entry.abandon()
             raise
@@ -106,9 +110,9 @@ class AsyncLock(NamedLock[AsyncHeld], AsyncLockObject[AsyncHeld]):
 class AsyncReentrantLock(ReentrantBase[AsyncHeld], AsyncLock):
     """The lock that ``client.lock(name, reentrant=True)`` returns; see ``dlm.ReentrantLock``."""
 
-    async def _exit(self, value: AsyncHeld, error: BaseException | None) -> None:
-        if value._session.foreign or self._due():
-            await super()._exit(value, error)
+    async def _leave(self, entry: Entry, error: BaseException | None) -> None:
+        if (held := self._end_block(entry)) is not None:
+            await self._exit(held, error)
 
 
 class AsyncLockAll(LockAllBase[AsyncHeldAll], AsyncLockObject[AsyncHeldAll]):

@@ -8,9 +8,10 @@ import logging
 import sys
 import traceback
 import warnings
+import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from types import EllipsisType
+from types import EllipsisType, FrameType
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, TypeVar, overload
 
 from dlm.errors import LockTimeout, NoQuorum, NotHeld
@@ -19,10 +20,11 @@ from dlm.session.any_handle import AnyHandle
 from dlm.session.blocks import Block
 from dlm.session.callbacks import OnLost
 from dlm.session.deadline import Timeout, checked_timeout
-from dlm.session.flows import Claims, Flow, blocking_call, run
+from dlm.session.flows import Claims, Flow, Owner, blocking_call, run
 from dlm.session.janitor import Note
 from dlm.session.keeping.kept import Keep, checked_keep
 from dlm.session.lock_client import LockClient
+from dlm.session.owners.generators import running_generator
 from dlm.session.requests import WhenNoQuorum
 from dlm.types.locks import Holder, Mode
 from dlm.types.names import name_bytes, name_text
@@ -76,6 +78,9 @@ class _Acquired(Note):
     """A handle that ``acquire`` has returned. Refers to the thread or task, so that its end is noticed."""
 
     held: Any = None
+    claims: Claims
+    owner: weakref.ref[Owner]
+    generator: FrameType | None  #: the one that has called ``acquire``, if a thread pool may be running it
 
     def sweep(self) -> None:
         if self.held is not None and not self.held.released and not self.held.loss_now():
@@ -127,7 +132,11 @@ class LockObject(ABC, Generic[T]):
         held = await (self._take(claims, limit) if blocking else none_if_taken(self._take(claims, 0)))
         if held is not None:
             self._unreleased()
-            note = _Acquired(owner, driver.later)
+            note = _Acquired(owner.thread(), driver.later)
+            note.claims, note.owner = claims, weakref.ref(owner)
+            note.generator = running_generator() if owner.tracks_locks else None
+            if (outer := self._acquired.get(id(held))) is not None:  # a reentrant lock
+                note.generator = outer.generator or note.generator
             note.held, owner.failed = held, None
             self._acquired[id(held)] = note
         return held
@@ -138,13 +147,21 @@ class LockObject(ABC, Generic[T]):
                 self._acquired.pop(key, None)
         return list(self._acquired.values())
 
+    @staticmethod
+    def _of_this_generator(notes: list[_Acquired]) -> list[_Acquired]:
+        """Return what the calling generator has acquired, in any thread."""
+        return [note for note in notes if note.generator is not None and note.generator is running_generator()]
+
     def _due(self) -> Any:
         """Return the handle to release: the caller's last one, else that of another, as ``threading.Lock`` does.
 
         Not so after the caller's own ``acquire`` has failed: its ``finally`` must not free the lock of another.
         """
         owner, notes = self._client.connection.driver().owner(), self._unreleased()
-        due = [note for note in notes if note() is owner] or (notes if owner.failed is not self else [])
+        own = owner.acts_for()
+        due = self._of_this_generator(notes) or [note for note in notes if note.owner() in own]
+        if not due and owner.failed is not self:
+            due = [note for note in notes if note() is owner.thread()] or notes
         if not due:
             raise NotHeld(f"{self!r} is not held by this thread or task: release() needs an acquire()")
         return due[-1].held

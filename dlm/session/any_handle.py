@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from dlm.errors import LockLost, NotConnected
 from dlm.session.deadline import Timeout
+from dlm.session.flows import Claims
 from dlm.types.names import name_text
 from vsync.ipc.reply import Reply
 
@@ -95,11 +96,11 @@ class AnyHandle(ABC):
             part._told(reason)
         return reason
 
-    def _begin_block(self) -> None:
+    def _begin_block(self, claims: Claims | None = None) -> None:
         """Note that the caller enters a ``with`` block for it. Raises ``NotHeld`` after its release."""
         for part in self._parts:
             part._require_unreleased()
-            part._rely(self._session.identity(None))
+            part._rely(self._session.identity(None, claims, (part,)))
 
     async def _wait_lost(self, timeout: Timeout) -> bool:
         """Wait until it is lost (``True``), or until it is released or ``timeout`` seconds are over."""

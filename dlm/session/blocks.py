@@ -11,12 +11,14 @@ import sys
 import threading
 from abc import ABC, abstractmethod
 from functools import partial
+from types import FrameType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from dlm.session.flows import Claims
+from dlm.session.flows import Claims, Owner
 from dlm.session.janitor import Note, janitor
+from dlm.session.owners.generators import running_generator
 
-__all__ = ["Block", "Entry", "pop_entry", "sweep_blocks"]
+__all__ = ["Block", "Entry", "enclosing_owners", "pop_entry", "sweep_blocks"]
 
 T = TypeVar("T")
 
@@ -27,14 +29,16 @@ class Entry(Claims):
     in_block = True
     value: Any = None
     who: object = None
+    generator: FrameType | None = None  #: the one that has called ``__enter__`` without ``with``
 
     def __eq__(self, other: object) -> bool:
         return self is other
 
 
-def pop_entry(entries: list[Entry], who: object) -> Entry:
-    """Remove and return the last entry of ``who``; else the last of all, as another thread or task may exit."""
-    entry = ([entry for entry in entries[:] if entry.who == who] or entries)[-1]
+def pop_entry(entries: list[Entry], who: object, generator: FrameType | None = None) -> Entry:
+    """Remove and return the last entry of ``generator``, else of ``who``, else of all: anybody may exit."""
+    of_generator = [entry for entry in entries[:] if entry.generator is generator] if generator else []
+    entry = (of_generator or [entry for entry in entries[:] if entry.who == who] or entries)[-1]
     entries.remove(entry)
     return entry
 
@@ -70,6 +74,17 @@ def sweep_blocks() -> None:
             note.sweep()
 
 
+def enclosing_owners() -> list[Owner | None]:
+    """Return the owners of the ``with`` blocks on the caller's stack. A suspended generator is not on it."""
+    notes = [note for note in _thread.open.copy() if note() is not None]
+    frame, stack = sys._getframe(1) if notes else None, set()
+    while frame is not None:
+        stack.add(id(frame))
+        frame = frame.f_back
+    entries = [note.entry for note in notes if note.place[1] in stack]
+    return [entry.owner() for entry in entries if entry is not None and entry.owner is not None]
+
+
 class _Exit:
     """The ``__exit__`` of a block. ``ExitStack`` looks it up in the class, and gets a plain function."""
 
@@ -96,6 +111,10 @@ class Block(ABC, Generic[T]):
         """Give it back. ``error`` is what the block has raised."""
         value._exit(value, error)  # type: ignore[attr-defined]
 
+    def _leave(self, entry: Entry, error: BaseException | None) -> None:
+        """End one pass through the block. Override this if ``_exit`` would need the claims."""
+        self._exit(entry.value, error)
+
     def __enter__(self) -> T:
         entry, note = Entry(), _thread.fresh
         _thread.fresh = None
@@ -107,7 +126,7 @@ class Block(ABC, Generic[T]):
                 value = entry.value = self._enter(entry)
             else:  # the program, or ``ExitStack``, calls the two methods itself
                 value = entry.value = self._enter(entry)
-                entry.who = threading.get_ident()
+                entry.who, entry.generator = threading.get_ident(), running_generator()
                 vars(self).setdefault("_entries", []).append(entry)
             return value
         except BaseException:
@@ -126,13 +145,13 @@ class Block(ABC, Generic[T]):
         if note is None or note.entry is None:
             self._exit_by_hand(kind, error, trace)
         else:
-            self._exit(note.entry.value, error)
+            self._leave(note.entry, error)
             note.open.discard(note)  # the note ends before the sentinel, so the janitor sleeps on
 
     def _exit_by_hand(self, kind: object, error: BaseException | None, trace: object) -> None:
-        entry = pop_entry(vars(self).get("_entries", []), threading.get_ident())
+        entry = pop_entry(vars(self).get("_entries", []), threading.get_ident(), running_generator())
         try:
-            self._exit(entry.value, error)
+            self._leave(entry, error)
         except BaseException:
             entry.abandon()
             raise

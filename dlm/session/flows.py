@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from contextvars import ContextVar
 from typing import Any, Concatenate, NamedTuple, ParamSpec, Protocol, TypeVar
 
@@ -39,6 +39,7 @@ class Claims(list[Claim]):
     """What one call or one ``with`` block has requested."""
 
     in_block = False  #: only the thread or task in the block relies on these locks
+    owner: Callable[[], Owner | None] | None = None  #: a weak reference, set by an owner that tracks its locks
 
     def abandon(self) -> None:
         """Give all back, the newest first."""
@@ -48,12 +49,29 @@ class Claims(list[Claim]):
 
 
 class Owner:
-    """A thread or task, as one client knows it. Deadlock detection goes by its ``number``."""
+    """A thread, a task or a job of a pool, as one client knows it. Deadlock detection uses its ``number``."""
+
+    tracks_locks = False  #: it needs calls of ``track``
+    failed: object = None  #: the lock object whose ``acquire`` has failed last
 
     def __init__(self, number: int) -> None:
         self.number = number
         self.holds: dict[tuple[str, bytes], Any] = {}  #: its reentrant locks, by lockspace and name
-        self.failed: object = None  #: the lock object whose ``acquire`` has failed last
+
+    def track(self, claims: Claims, held: Any) -> None:
+        """Note that it requests this lock, or enters a block for it."""
+
+    def thread(self) -> object:
+        """Return an object that exists as long as its thread or task."""
+        return self
+
+    def acts_for(self) -> Sequence[Owner]:
+        """Return the owners whose locks count as its own, itself first."""
+        return (self,)
+
+    def neighbours(self) -> Sequence[Owner]:
+        """Return all owners of its thread or task."""
+        return (self,)
 
 
 class Driver(Protocol):

@@ -42,7 +42,7 @@ class LockHandles(AnyHandle, Sequence[H]):
         """Request all locks, and wait until they are granted."""
         session, ordered = self._session, sorted(self._parts, key=lambda part: part.serial)
         claims.append(self)
-        args = request_args(session, deadline, no_quorum, xid)
+        args = request_args(session, deadline, no_quorum, session.identity(xid, claims, ordered))
         args |= {"h": ordered[0].serial, "locks": [(part.name, int(part.mode)) for part in ordered]}
         if ordered[0]._keep is not None and session.seed:
             args["no_auto_keep"] = True

@@ -63,7 +63,7 @@ class BlockingHandle(AnyHandle, Block[Any]):
 
     def _enter(self, claims: Claims) -> Self:
         claims.append(self)
-        self._begin_block()
+        self._begin_block(claims)
         return self
 
     def _exit_by_hand(self, kind: object, error: BaseException | None, trace: object) -> None:

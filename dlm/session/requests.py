@@ -24,9 +24,9 @@ WhenNoQuorum = Literal["wait", "fail"]
 APART = 1 << 40
 
 
-def request_args(session: Session, deadline: Deadline, no_quorum: str, xid: int | None) -> dict[str, Any]:
+def request_args(session: Session, deadline: Deadline, no_quorum: str, identity: tuple[int, int]) -> dict[str, Any]:
     """Return the arguments that all lock requests have, without defaults: each one costs time at both ends."""
-    xid, owner = session.identity(xid)
+    xid, owner = identity
     args: dict[str, Any] = {"space": session.space, "valblk": True, "xid": xid, "owner": owner}
     if deadline.timeout == 0:
         args["noqueue"], no_quorum = True, "fail"
@@ -60,7 +60,7 @@ class LockRequest(Generic[H]):
         claims.append(held)
         session = held._session
         self.held, self._deadline = held, deadline
-        args = request_args(session, deadline, no_quorum, xid)
+        args = request_args(session, deadline, no_quorum, session.identity(xid, claims, (held,)))
         self._holder = (args["xid"], args["owner"]) if claims.in_block else None
         args["h"], args["name"], args["mode"] = held.serial, held.name, held.mode._value_
         if flags:

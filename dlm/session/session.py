@@ -11,7 +11,7 @@ import copy
 import logging
 import os
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Self
 
 from dlm.arguments import VALUE_LIMIT
@@ -20,6 +20,7 @@ from dlm.keep_secrets import SECRET_BYTES
 from dlm.session import replies
 from dlm.session.cache.lock_cache import LockCache
 from dlm.session.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Timeout
+from dlm.session.flows import Claims
 from dlm.session.janitor import Note
 from dlm.session.transaction import checked_xid, current_xid
 from dlm.types.names import name_text
@@ -232,9 +233,18 @@ class Session:
                 return False
         return True
 
-    def identity(self, xid: int | None) -> tuple[int, int]:
-        """Return the transaction ``xid``, by default that which the caller is in, and its thread or task."""
-        return current_xid(self.connection) if xid is None else checked_xid(xid), self.driver.owner().number
+    def identity(
+        self, xid: int | None, claims: Claims | None = None, handles: Iterable[LockHandle] = ()
+    ) -> tuple[int, int]:
+        """Return the transaction ``xid``, by default that which the caller is in, and the number of its owner.
+
+        With ``claims``, the caller is about to take ``handles``.
+        """
+        owner = self.driver.owner()
+        if owner.tracks_locks and claims is not None:
+            for held in handles:
+                owner.track(claims, held)
+        return current_xid(self.connection) if xid is None else checked_xid(xid), owner.number
 
     # -- handles
 

@@ -12,6 +12,7 @@ from dlm.errors import ForkedProcess
 from dlm.session.blocks import sweep_blocks
 from dlm.session.flows import CANCEL_SCOPE, Flow, Owner, run
 from dlm.session.janitor import janitor
+from dlm.session.owners.contexts import ThreadOwners
 from vsync.ipc.reply import Signal, ring, wait_until
 
 __all__ = ["ThreadDriver"]
@@ -33,10 +34,11 @@ class ThreadDriver:
         return wait_until(ready, timeout, *signals)
 
     def owner(self) -> Owner:
-        owner: Owner | None = getattr(self._thread, "owner", None)
-        if owner is None:
-            owner = self._thread.owner = Owner(next(self._numbers))
-        return owner
+        known: Owner | ThreadOwners | None = getattr(self._thread, "owners", None)
+        if known is None:
+            is_main = threading.get_ident() == threading.main_thread().ident  # it belongs to no pool
+            known = self._thread.owners = Owner(next(self._numbers)) if is_main else ThreadOwners(self._numbers)
+        return known if isinstance(known, Owner) else known.current()
 
     def usable(self) -> bool:
         if os.getpid() != self._pid:  # after ``os.fork`` the client has a new driver

@@ -19,19 +19,25 @@ __all__ = ["XID_BITS", "Transaction", "checked_xid", "current_xid", "in_transact
 
 XID_BITS = 63
 
-#: The transactions that this thread or task is in, innermost last, each with its client's connection.
-_inside: ContextVar[tuple[tuple[object, int], ...]] = ContextVar("dlm-transactions", default=())
+#: The transactions that this thread or task is in, innermost last.
+_inside: ContextVar[tuple[Transaction, ...]] = ContextVar("dlm-transactions", default=())
 
 
 def current_xid(connection: object) -> int:
     """Return the innermost transaction that this thread or task is in with that connection; 0 if there is none."""
-    inside = _inside.get()
-    return dict(inside).get(connection, 0) if inside else 0
+    for transaction in _inside.get()[::-1]:
+        if transaction._connection is connection and not transaction._ended_elsewhere:
+            return transaction.xid
+    return 0
 
 
 def in_transaction() -> bool:
     """True if this thread or task is in a transaction, of any client."""
-    return bool(_inside.get())
+    return bool(_inside.get() and _open_transactions())
+
+
+def _open_transactions() -> list[Transaction]:
+    return [transaction for transaction in _inside.get() if not transaction._ended_elsewhere]
 
 
 def checked_xid(xid: int) -> int:
@@ -54,22 +60,20 @@ class Transaction:
         if not self.xid:
             raise InvalidRequest("a transaction needs an id other than 0")
         self._entered = False
+        self._ended_elsewhere = False  #: its block has ended, but the context in which it began still lists it
 
     def __enter__(self) -> Self:
         if self._entered:
             raise RuntimeError(f"{self!r} was entered before; make another with client.transaction({self.xid})")
         self._entered = True
-        _inside.set((*_inside.get(), (self._connection, self.xid)))
+        _inside.set((*_open_transactions(), self))
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        inside = list(_inside.get())
+        inside = _inside.get()
+        self._ended_elsewhere = self not in inside
         # Generators may end their blocks in another order: remove this one, wherever it is.
-        for index in range(len(inside) - 1, -1, -1):
-            if inside[index] == (self._connection, self.xid):
-                del inside[index]
-                break
-        _inside.set(tuple(inside))
+        _inside.set(tuple(transaction for transaction in inside if transaction is not self))
 
     def __repr__(self) -> str:
         return f"<dlm.Transaction {self.xid:#x}>"

@@ -31,16 +31,18 @@ class LockCache:
 
     def reuse(self, claims: Claims, kind: type[H], session: Session, name: bytes, mode: Mode) -> H | None:
         """Return a handle for a cached lock of this thread or task, or ``None`` if there is none that is valid."""
-        owner = session.driver.owner().number
-        entry = self.locks.find((session.space, name, mode._value_, owner))
+        owner = session.driver.owner()
+        entry = self.locks.find((session.space, name, mode._value_, owner.number))
         if entry is None or in_transaction() or session.connection.former or getpid() != self._pid:
             return None
         held = kind.again(session, entry, mode, next(self._users))
         claims.append(held)
         if self.locks.take(entry, held.user, session.lease(), session.clock_us()):
             held._fence = entry.fence + entry.uses  # not by a method: this path has a budget of calls
+            if owner.tracks_locks:
+                owner.track(claims, held)
             note = session.register(held)
-            note.relied_on, note.holder = True, (0, owner) if claims.in_block else None
+            note.relied_on, note.holder = True, (0, owner.number) if claims.in_block else None
             # The news of an end may have come before the handle was registered.
             if not entry.ending and not session.root._closed and held.lost_reason is None:
                 return held

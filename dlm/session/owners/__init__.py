@@ -1,0 +1,1 @@
+"""Who owns a lock of a blocking client, when threads run the jobs of many requests."""

@@ -1,0 +1,144 @@
+"""The owners in a thread that may belong to a pool: one for each ``contextvars`` context that runs there.
+
+An owner is *busy* while it has a lock or a request. The caller *acts for* its own owner and for the busy owners
+that it continues. It may re-enter their locks, and deadlock detection knows it by their number.
+``docs/design/clients.md`` gives the reasons.
+
+Only the thread itself uses these objects, so they need no mutex. A context refers to them weakly, because it may
+be copied to other threads and outlive this one.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from contextvars import ContextVar
+from typing import TYPE_CHECKING
+from weakref import ref
+
+from dlm.session.blocks import enclosing_owners
+from dlm.session.flows import Claims, Owner
+
+if TYPE_CHECKING:
+    from dlm.session.handle import LockHandle
+    from dlm.session.session import Registration
+
+__all__ = ["ThreadOwners"]
+
+
+class _Period:
+    """The time from an owner's first request until it has no lock left."""
+
+
+#: The periods that began in this context, or in the one from which it was copied.
+_periods: ContextVar[Sequence[ref[_Period]]] = ContextVar("dlm-periods", default=())
+#: Only its tokens matter: ``reset`` accepts a token in the context that created it, but not in a copy.
+_probe: ContextVar[None] = ContextVar("dlm-probe")
+#: ``Owner.failed`` for each thread. It is in the context, because idle owners are discarded.
+_failures: ContextVar[Sequence[tuple[ref[ThreadOwners], object]]] = ContextVar("dlm-failures", default=())
+
+
+class _ContextOwner(Owner):
+    """One context in one thread."""
+
+    tracks_locks = True
+
+    def __init__(self, number: int, thread: ThreadOwners) -> None:
+        super().__init__(number)
+        self.period = _Period()
+        self.in_event_loop = False
+        self._thread = ref(thread)
+        self._token = _probe.set(None)
+        self._locks: list[tuple[ref[LockHandle], Mapping[int, Registration], int]] = []
+        self._compact_at = 16
+
+    def is_current(self) -> bool:
+        """True if the caller runs in this very context."""
+        try:
+            _probe.reset(self._token)
+        except (ValueError, RuntimeError):  # the second one: an interrupt has prevented the token's renewal
+            return False
+        self._token = _probe.set(None)
+        return True
+
+    def is_busy(self) -> bool:
+        """True if it has a request, or a lock that the program has not released."""
+        locks = self._locks
+        while locks and not _is_unreleased(*locks[-1]):
+            locks.pop()
+        return bool(locks)
+
+    def track(self, claims: Claims, held: LockHandle) -> None:
+        if not self.is_busy():
+            self.period = _Period()
+            _periods.set([*filter(ref.__call__, _periods.get()), ref(self.period)])
+            running_loop = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)  # avoids a slow import
+            self.in_event_loop = running_loop is not None and running_loop() is not None
+        elif len(self._locks) >= self._compact_at:
+            self._locks = [lock for lock in self._locks if _is_unreleased(*lock)]
+            self._compact_at = 2 * len(self._locks) + 16
+        claims.owner = ref(self)
+        self._locks.append((ref(held), held._session.registered, held.serial))
+
+    def thread(self) -> ThreadOwners:
+        thread = self._thread()
+        assert thread is not None, "only its own thread uses an owner"
+        return thread
+
+    def acts_for(self) -> Sequence[Owner]:
+        return [self, *_continued([owner for owner in self.neighbours() if owner is not self])]
+
+    def neighbours(self) -> Sequence[_ContextOwner]:
+        return self.thread().owners
+
+    @property
+    def failed(self) -> object:
+        return next((lock for thread, lock in _failures.get() if thread == self._thread), None)
+
+    @failed.setter
+    def failed(self, lock: object) -> None:
+        others = [(thread, failed) for thread, failed in _failures.get() if thread() and thread != self._thread]
+        _failures.set(others if lock is None else [*others, (self._thread, lock)])
+
+
+class ThreadOwners:
+    """The owners that one client has in one thread. ``numbers`` yields unused owner numbers."""
+
+    def __init__(self, numbers: Iterator[int]) -> None:
+        self._numbers = numbers
+        self.owners = [_ContextOwner(next(numbers), self)]  #: the latest caller, then those that may be busy
+
+    def current(self) -> Owner:
+        """Return the owner for the caller's context."""
+        if self.owners[0].is_current():
+            return self.owners[0]
+        busy = [owner for owner in self.owners if owner.is_busy()]
+        caller = next(filter(_ContextOwner.is_current, busy), None) or _ContextOwner(self._number(busy), self)
+        self.owners = [caller, *(owner for owner in busy if owner is not caller)]
+        return caller
+
+    def _number(self, busy: Sequence[_ContextOwner]) -> int:
+        """Choose a number that no unrelated owner uses. The previous caller's number brings its cached locks."""
+        continued = _continued(busy)
+        taken = {owner.number for owner in set(busy).difference(continued)}
+        for owner in (*continued, self.owners[0]):
+            if owner.number not in taken:
+                return owner.number
+        return next(self._numbers)
+
+
+def _continued(owners: Sequence[_ContextOwner]) -> list[_ContextOwner]:
+    """Return those owners of this thread whose work the caller continues."""
+    if not owners:
+        return []
+    inherited, enclosing = _periods.get(), enclosing_owners()
+    return [
+        owner for owner in owners if owner.in_event_loop or ref(owner.period) in inherited or owner in enclosing
+    ]
+
+
+def _is_unreleased(handle: ref[LockHandle], registered: Mapping[int, Registration], serial: int) -> bool:
+    if (held := handle()) is not None:
+        return not held._released
+    note = registered.get(serial)  # a dropped handle keeps its lock
+    return note is not None and note() is None  # a live handle is a later use of the same cached lock
