@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
@@ -83,8 +84,23 @@ def result(reply: Reply, name: bytes = b"", timeout: float | None = None) -> Any
     if reply.error is None:
         return reply.result
     if isinstance(reply.error, RequestFailed):
-        raise refusal(reply.error, name, timeout)
+        raise _with_caller(refusal(reply.error, name, timeout))
     raise errors.NotConnected(str(reply.error)) from reply.error
+
+
+def _with_caller(error: errors.DLMError) -> errors.DLMError:
+    """Explain a deadlock within one process. The node knows processes, but not their threads."""
+    if not isinstance(error, errors.Deadlock) or not error.cycle:
+        return error
+    first, *others = error.cycle
+    caller = f"The caller in thread {threading.current_thread().name!r}"
+    if not others:
+        remedy = "release it first, or use reentrant=True in both places"
+        error.args = (f"{error}. {caller}, or its transaction, holds this lock itself: {remedy}",)
+    elif any((other.node, other.session) == (first.node, first.session) for other in others):
+        cause = "is one of several threads or tasks of one process that wait for each other"
+        error.args = (f"{error}. {caller} {cause}: take locks in the same order, or together with all()",)
+    return error
 
 
 def too_late(name: bytes, timeout: float | None) -> errors.LockTimeout:

@@ -38,7 +38,7 @@ class ThreadDriver:
         if known is None:
             is_main = threading.get_ident() == threading.main_thread().ident  # it belongs to no pool
             known = self._thread.owners = Owner(next(self._numbers)) if is_main else ThreadOwners(self._numbers)
-        return known if isinstance(known, Owner) else known.current()
+        return known if type(known) is Owner else known.current()  # type: ignore[union-attr]
 
     def usable(self) -> bool:
         if os.getpid() != self._pid:  # after ``os.fork`` the client has a new driver

@@ -150,7 +150,7 @@ def test_a_nested_context_reenters_and_its_self_deadlock_is_reported(client, nam
 
     def work():
         with lock as held:
-            assert nested(nested, use, lock) is held
+            assert nested(in_copy, use, lock) is held
             with pytest.raises(dlm.Deadlock):
                 nested(use, client.lock(name, timeout=LONG_S))
             assert use(lock) is held
@@ -270,7 +270,7 @@ def test_an_owner_that_is_never_idle_does_not_grow(locks, one):
 
 def test_a_reentrant_block_may_end_in_another_task(three, name):
     async def main():
-        async with await dlm.aio.connect(three.client("a").connection.url) as client:
+        async with dlm.AsyncClient(three.nodes["a"]) as client:
             lock = client.lock(name, reentrant=True)
             held = await asyncio.create_task(lock.__aenter__())
             await lock.__aexit__(None, None, None)
