@@ -28,6 +28,7 @@ from vsync.config_check import print_check
 from vsync.errors import ConfigError, VsyncError
 from vsync.helpers.logs import configure, get_logger, print_error
 from vsync.helpers.text import one_line
+from vsync.ipc.portability import require_linux
 from vsync.keystore.folder import Folder
 from vsync.runtime.node import Node, post_to_ring
 from vsync.runtime.process_setup import set_up_process
@@ -55,6 +56,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         parser.error("--user belongs to --check-config: start the daemon itself as that user")
     systemd = Systemd()
     try:
+        require_linux("the daemon")
         _refuse_new_host(args.config)
         settings = _settings(args)
         if args.check_config:

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Sequence
 
 from vsync.helpers.option_types import leading_url
+from vsync.ipc.portability import IS_LINUX, needs_linux
 
 __all__ = ["main"]
 
@@ -19,6 +20,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     arguments = list(sys.argv[1:] if argv is None else argv)
     url, rest = leading_url(arguments)
     if rest and rest[0] == "run":
+        if not IS_LINUX:  # nothing could guarantee that the command dies with its lock
+            sys.exit(needs_linux("dlm run"))
         from dlm.cli.run.command_line import main as run
 
         return run(rest[1:], url)

@@ -14,6 +14,7 @@ from collections import deque
 from collections.abc import Callable
 
 from dlm.errors import InvalidRequest
+from vsync.helpers.polling import nonblocking_pipe
 
 __all__ = ["Callbacks"]
 
@@ -33,7 +34,7 @@ class Callbacks:
         self._thread: threading.Thread | None = None
         self._urgent: threading.Event | None = None  #: is set after the latest urgent call
         self._closed = False
-        self._reader, self._writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC) if poll else (-1, -1)
+        self._reader, self._writer = nonblocking_pipe() if poll else (-1, -1)
 
     def add(self, call: Callable[[], object], urgent: bool = False) -> None:
         """Queue a call. ``catch_up`` waits for one that is ``urgent``."""

@@ -396,7 +396,7 @@ def _holder_of(term: int, info: LockInfo | None) -> Holder | None:
 class TermEnd(TermEndBase, Loss):
     """The event ``Term.lost`` or ``Term.ending``. It is like a ``threading.Event``, and has the ``reason``."""
 
-    wait = blocking(TermEndBase._wait)
+    wait = blocking(TermEndBase._wait)  # type: ignore[arg-type]  # mypy compares the types of self
 
 
 class Term(TermBase[Held], BlockingHandle):

@@ -3,24 +3,43 @@
 The ring's time is CLOCK_BOOTTIME in microseconds. It also runs while the machine is suspended, so that a lease ends
 even if a laptop is closed. And the processes of a host read the same value, so a deadline can be shared as an
 absolute number. Only in a time namespace or a sandbox it is another one (``vsync.ipc.lease_page``).
+
+On macOS the clock that runs during sleep is CLOCK_MONOTONIC_RAW (``mach_continuous_time``). Other systems may use
+the same names for clocks that stop, so they are refused.
 """
 
 from __future__ import annotations
 
 import hashlib
 import os
+import sys
 import time
+from collections.abc import Callable
+
+from vsync.errors import ConfigError
 
 __all__ = ["EPOCH_2024_S", "boot_us", "clock_id", "first_ring_seq", "wall_us"]
 
 EPOCH_2024_S = 1_704_067_200  #: 2024-01-01T00:00:00Z in seconds since 1970
 
-_read_ns, _BOOT = time.clock_gettime_ns, time.CLOCK_BOOTTIME  # looked up once: every use of a lock reads it
+_CLOCKS = {"linux": "CLOCK_BOOTTIME", "darwin": "CLOCK_MONOTONIC_RAW"}
 _NAMESPACE = b"/proc/self/ns/time"  #: missing if the kernel has no time namespaces
 
 
+def _refuse(_: int) -> int:
+    raise ConfigError(
+        f"leases need a clock that runs while the machine sleeps, and none is known on {sys.platform}; "
+        "use Linux or macOS"
+    )
+
+
+# Looked up once, because every use of a lock reads the clock.
+_BOOT: int = getattr(time, _CLOCKS.get(sys.platform, ""), -1)
+_read_ns: Callable[[int], int] = time.clock_gettime_ns if _BOOT >= 0 else _refuse
+
+
 def boot_us() -> int:
-    """Return microseconds since boot, time in suspend included."""
+    """Return microseconds since boot, time in suspend included. Raises ``ConfigError`` without such a clock."""
     return _read_ns(_BOOT) // 1_000
 
 

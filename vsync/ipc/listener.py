@@ -43,8 +43,9 @@ def listen(path: Path) -> socket.socket:
         # Never removed: a wrong path in a configuration must not destroy a file.
         raise TransportError(f"{path} exists and is not a socket; remove it or set another socket")
     path.unlink(missing_ok=True)
-    listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+    listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
+        listener.setblocking(False)
         listener.bind(os.fspath(path))
         path.chmod(0o666)  # the directory's permissions decide who may connect
         listener.listen(1024)  # a client that finds it full waits

@@ -24,9 +24,11 @@ from vsync.errors import ProtocolError, TransportError
 from vsync.helpers.clock import boot_us
 from vsync.helpers.forked import close_in_child
 from vsync.helpers.logs import get_logger
+from vsync.helpers.polling import PollSet
 from vsync.ipc import restart_note
 from vsync.ipc.framing import PROTOCOL_VERSION, encode
 from vsync.ipc.listener import listen, lock, lock_again
+from vsync.ipc.portability import IS_LINUX
 from vsync.ipc.room import NO_DESCRIPTORS, Room
 from vsync.ipc.sessions import SessionHost
 from vsync.ipc.socket_session import SocketSession
@@ -45,6 +47,7 @@ SWEEP_US = 500_000  #: how often silent and slow connections are looked at, whil
 _RECEIVE = 1 << 16
 _REQUEST = (int, str, str, dict)  # class patterns are slow
 _EVENTS = 512  #: connections looked at in one turn
+_EDGE_TRIGGERED = getattr(select, "EPOLLET", 0)
 _TEXT = {str}
 _T = TypeVar("_T")
 
@@ -71,7 +74,8 @@ class Server:
         self._gone: dict[SocketSession, None] = {}  # their clients have ended, and they are still to be closed
         self._ready: deque[UserQueue] = deque()  # users with whole frames that were not handled yet
         self._logged: set[tuple[str, int]] = set()  # events and users since the last sweep
-        self._epoll = select.epoll()  # of ``selectors`` the wrapping costs more than the system call
+        # The wrapping of ``selectors`` would cost more than the system call.
+        self._epoll = select.epoll() if IS_LINUX else PollSet()
         self._connected: dict[int, SocketSession] = {}
         self._spare = os.open(os.devnull, os.O_RDONLY)
         try:
@@ -87,12 +91,17 @@ class Server:
             if isinstance(e, TransportError):
                 raise
             raise TransportError(f"the socket {path} cannot be made: {e.strerror or e}; set another one") from e
-        self._epoll.register(self._listener, select.EPOLLIN)
+        self._epoll.register(self._listener, select.POLLIN)
         close_in_child(self._drop_in_child)
 
     def fileno(self) -> int:
         """Return a descriptor that becomes readable when ``turn`` has something to do."""
+        assert not isinstance(self._epoll, PollSet)
         return self._epoll.fileno()
+
+    def watched(self) -> dict[int, int]:
+        """Return the descriptors and events to poll before ``turn``. Unlike ``fileno``, it works without Linux."""
+        return self._epoll.watched if isinstance(self._epoll, PollSet) else {self.fileno(): select.POLLIN}
 
     @property
     def backlog(self) -> bool:
@@ -109,9 +118,9 @@ class Server:
                 continue
             # An end or an error is neither; reading or writing, whichever is waited for, finds it.
             waits = session.events
-            if waits & select.EPOLLOUT and events & ~select.EPOLLIN:
+            if waits & select.POLLOUT and events & ~select.POLLIN:
                 self.flush(session, writable=True)
-            if waits & select.EPOLLIN and events & ~select.EPOLLOUT and session.open and not self._receive(session):
+            if waits & select.POLLIN and events & ~select.POLLOUT and session.open and not self._receive(session):
                 self._gone[session] = None
                 self._mute(session)
         if self._gone:
@@ -171,7 +180,7 @@ class Server:
             session.full = session.unsent_size > 0
         if session.unsent_size > MAX_UNSENT:
             self._cut_off(session, f"it has left more than {MAX_UNSENT} bytes unread")
-        elif session.unsent or session.paused or session.events != select.EPOLLIN:
+        elif session.unsent or session.paused or session.events != select.POLLIN:
             self._note_lag(session)
             self._listen_to(session)
 
@@ -227,7 +236,7 @@ class Server:
         self._epoll.unregister(self._listener)
         self._listener.close()
         self._listener = listener
-        self._epoll.register(listener, select.EPOLLIN if self._spare >= 0 else 0)
+        self._epoll.register(listener, select.POLLIN if self._spare >= 0 else 0)
         _log.warning("socket_made_again", path=str(self.path))
 
     def status(self) -> dict[str, Any]:
@@ -301,7 +310,7 @@ class Server:
         except OSError:
             self._spare = -1
             self._sweep_soon()
-        self._epoll.modify(self._listener, select.EPOLLIN if self._spare >= 0 else 0)
+        self._epoll.modify(self._listener, select.POLLIN if self._spare >= 0 else 0)
 
     def _receive(self, session: SocketSession) -> bool:
         """Read from the socket once. Return false at its end."""
@@ -440,8 +449,8 @@ class Server:
         stopped = session.paused or session.held
         if not stopped and not session.queued and session.decoder.has_frame():
             self._line_up(session)
-        events = (0 if stopped or session.muted else select.EPOLLIN) | (select.EPOLLOUT if session.full else 0)
-        events = events or select.EPOLLET  # the end of a connection is always reported; like this only once
+        events = (0 if stopped or session.muted else select.POLLIN) | (select.POLLOUT if session.full else 0)
+        events = events or _EDGE_TRIGGERED  # the end of a connection is always reported; like this only once
         if events != session.events:
             session.events = events
             self._epoll.modify(session.connection, events)

@@ -16,6 +16,7 @@ from vsync.errors import ProtocolError
 from vsync.helpers.logs import get_logger
 from vsync.ipc.framing import MAX_IPC_FRAME, Decoder, encode
 from vsync.ipc.lease_page import LeasePage
+from vsync.ipc.portability import IS_LINUX
 from vsync.ipc.sessions import Encoded, Session
 from vsync.ipc.shared_memory import POSSIBLE, MappedMemory, sealed_file
 from vsync.service import Credentials
@@ -43,7 +44,7 @@ class SocketSession(Session):
         self.credentials = who or _credentials(connection)
         self.uid = self.credentials[1]
         self.account = self.uid  #: under which quotas count it
-        self.events = select.EPOLLIN
+        self.events = select.POLLIN
         self.open = True
         self.paused = False  #: no requests are taken until the client has read its replies
         self.held = False  #: no requests are taken until its messages have left
@@ -165,6 +166,8 @@ class SocketSession(Session):
 
 
 def _credentials(connection: socket.socket) -> tuple[int, int, int]:
+    if not IS_LINUX:  # only the cluster in memory listens there, in a directory that other users cannot enter
+        return os.getpid(), os.geteuid(), os.getegid()
     raw = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
     pid, uid, gid = _UCRED.unpack(raw)
     return pid, uid, gid

@@ -2,6 +2,7 @@
 
 Linux takes a short frame whole or not at all, so the caller sends it with one system call and needs no mutex. A
 long frame, or one that meets a full buffer, may be cut. A thread of our own writes those, as no handler runs there.
+Other systems may cut any frame, so there that thread writes all of them.
 """
 
 from __future__ import annotations
@@ -13,13 +14,14 @@ import threading
 import time
 from collections import deque
 
+from vsync.ipc.portability import IS_LINUX, NO_SIGPIPE
 from vsync.ipc.reply import Reply, from_c, ring, wait_until
 
 __all__ = ["SocketWriter", "hang_up"]
 
-WHOLE = 1 << 15  #: bytes that the kernel does not cut
+WHOLE = 1 << 15 if IS_LINUX else 0  #: bytes that the kernel does not cut
 QUEUED_S = 1.0  #: how long a caller waits until its queued frame is written; the daemon may be stopped
-_AT_ONCE = int(socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
+_AT_ONCE = int(socket.MSG_DONTWAIT | NO_SIGPIPE)
 
 
 class SocketWriter:
@@ -77,7 +79,7 @@ class SocketWriter:
             while self._queue:
                 self._wait_for_senders()
                 try:
-                    self._socket.sendall(self._queue[0][0], socket.MSG_NOSIGNAL)
+                    self._socket.sendall(self._queue[0][0], NO_SIGPIPE)
                 except OSError:
                     hang_up(self._socket)
                 self._queue.popleft()[1].settle(None, None)

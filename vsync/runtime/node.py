@@ -18,6 +18,7 @@ from vsync.config.file import load
 from vsync.errors import ConfigError, ForkedProcess, NotConnected, RequestFailed, VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.channel import Channel
+from vsync.ipc.portability import require_linux
 from vsync.ipc.socket_channel import program_name
 from vsync.runtime.process import NodeProcess
 from vsync.runtime.thread import LaunchSettings, NodeThread
@@ -68,6 +69,7 @@ class Node:
         process: bool = False,
     ) -> None:
         """Raises ``ConfigError``; opens nothing yet."""
+        require_linux("a node")
         if config is None:
             raise ConfigError("a node needs a configuration: config=ClusterConfig(...) or the path of a file")
         if isinstance(config, ClusterConfig):

@@ -25,6 +25,7 @@ from vsync.client import client
 from vsync.config.new_cluster import declaration
 from vsync.errors import NotConnected, RequestFailed
 from vsync.helpers.clock import wall_us
+from vsync.ipc.portability import require_linux
 from vsync.settings import INIT_SETTINGS
 from vsync.testing.ports import ClusterError, free_ports
 from vsync.transport.cluster_key import create_key_file
@@ -344,6 +345,7 @@ def die_with_parent(number: int = signal.SIGKILL) -> Callable[[], None]:
 
     The thread that starts the child must live as long as the process: start children from the main thread.
     """
+    require_linux("a cluster of real daemons")
     prctl, parent = ctypes.CDLL(None).prctl, os.getpid()
 
     def in_child() -> None:

@@ -13,10 +13,10 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import socket
 import struct
 from collections import deque
 from collections.abc import Callable, Sequence
-from socket import SO_ERROR, SOCK_CLOEXEC, SOCK_DGRAM, SOCK_NONBLOCK, SOCK_STREAM, SOL_SOCKET, socket
 
 import zmq
 
@@ -81,8 +81,8 @@ class Connection:
         self.refused = False  #: it broke, and the port refuses
         self.accepted_at = 0  #: when the last handshake began
         self._hang_ups = 0  # handshakes in a row that the peer has ended
-        self._udp: socket | None = None
-        self._probe: socket | None = None
+        self._udp: socket.socket | None = None
+        self._probe: socket.socket | None = None
         self._broke = 0
         self._tries = len(TRIES_US)  # made since it broke
         self._reconnect_at: int | None = None
@@ -155,7 +155,9 @@ class Connection:
                 answer = self._udp.recv(len(question) + 1)
         self._close_udp()
         with contextlib.suppress(OSError):
-            self._udp = socket(self._target[0], SOCK_DGRAM | SOCK_NONBLOCK | SOCK_CLOEXEC)
+            self._udp = socket.socket(
+                self._target[0], socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC
+            )
             self._udp.sendto(question, self._target[1])
         return answer
 
@@ -207,7 +209,7 @@ class Connection:
         self._tries += 1
         family, address = self._target
         try:
-            probe = socket(family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC)
+            probe = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
         except OSError:  # no descriptor is free, which says nothing about the peer
             return
         error = probe.connect_ex(address)
@@ -221,7 +223,7 @@ class Connection:
     def probed(self) -> None:
         """The descriptor is ready, and not watched any more."""
         assert self._probe is not None
-        error = self._probe.getsockopt(SOL_SOCKET, SO_ERROR)
+        error = self._probe.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         self._probe.close()
         self._probe = None
         self._judge(error)

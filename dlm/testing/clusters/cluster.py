@@ -35,7 +35,7 @@ SETTLE_S = 90.0  #: by the cluster's clock, and some leases more
 STEP_S = 0.05
 POLL_S = 0.002
 CONFIRM_S = 0.2  #: of real time for a holder to confirm a break; then its lease is made to pass
-_LONGEST_FOLDER = 70  #: bytes; the path of a socket may have 107
+_LONGEST_FOLDER = 70  #: bytes; the path of a socket may have 107, and 103 on macOS
 _PASSING = ("catch-up", "transfer", "lease", "horizon")  #: why grants may wait after a view change
 _T = TypeVar("_T")
 

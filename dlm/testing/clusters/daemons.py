@@ -13,6 +13,7 @@ from typing import Any
 from dlm.testing.clusters.cluster import LOG_LINES, NO_ANSWER, NO_TIMING, Cluster
 from vsync.helpers.clock import boot_us
 from vsync.ipc import socket_channel
+from vsync.ipc.portability import require_linux
 from vsync.runtime.leases import STEP_US
 from vsync.testing.local_cluster import LocalCluster, LocalNode
 
@@ -31,6 +32,7 @@ class DaemonCluster(Cluster):
         return _Cuttable(len(self.nodes), folder=folder, name="test", timing=NO_TIMING, answer=NO_ANSWER)
 
     def _start(self, stack: contextlib.ExitStack) -> None:
+        require_linux("a cluster of real daemons")
         self._began = time.monotonic()
         self._sessions: dict[str, socket_channel.SocketChannel] = {}  # they show the lease of a paused node, too
         self._parent = stack.enter_context(ThreadPoolExecutor(1))  # a daemon dies with the thread that started it

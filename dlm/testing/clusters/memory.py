@@ -21,6 +21,7 @@ from dlm.testing.clusters.cluster import LOG_LINES, NO_ANSWER, NO_TIMING, STEP_S
 from dlm.testing.clusters.served_node import ServedNode
 from vsync.config.plugins import load_services
 from vsync.core.core import Core
+from vsync.helpers.polling import nonblocking_pipe
 from vsync.helpers.text import one_line
 from vsync.ring.outputs import LogEvent
 from vsync.runtime.event_levels import DEBUG, EventLevels
@@ -77,7 +78,8 @@ class MemoryCluster(Cluster):
         self._hosts = dict(zip(self.nodes, self._sim.nodes.values(), strict=True))
         self._mutex = threading.Lock()  # guards the simulator and the sockets
         self._frozen, self._ending = 0, False
-        self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._wake, self._waker = nonblocking_pipe()
+        stack.callback(os.close, self._waker)
         stack.callback(os.close, self._wake)
         stack.callback(self._sockets.close)
         for name, host in self._hosts.items():
@@ -90,9 +92,13 @@ class MemoryCluster(Cluster):
 
     def _close(self) -> None:
         self._ending = True
-        os.eventfd_write(self._wake, 1)
+        self._wake_thread()
         self._thread.join()
         self._check()
+
+    def _wake_thread(self) -> None:
+        with contextlib.suppress(BlockingIOError):  # a full pipe wakes it too
+            os.write(self._waker, b"!")
 
     def _check(self, *nodes: str) -> None:
         super()._check(*nodes)
@@ -112,7 +118,7 @@ class MemoryCluster(Cluster):
                     poll, patience = self._sockets.poll(), self._patience()
                 poll.register(self._wake, select.POLLIN)
                 if self._wake in dict(poll.poll(patience * 1000)):
-                    os.eventfd_read(self._wake)
+                    os.read(self._wake, 1 << 16)
                 waited = time.monotonic() - began
         except Exception as error:  # noqa: BLE001 - the next verb raises it, and no client is left waiting
             with self._mutex:
@@ -152,7 +158,7 @@ class MemoryCluster(Cluster):
                 self._turn()
             yield
             self._sockets.flush()
-        os.eventfd_write(self._wake, 1)
+        self._wake_thread()
 
     # -- the verbs
 
@@ -263,7 +269,8 @@ class _Sockets(Plugin):
     def poll(self) -> select.poll:
         poll = select.poll()
         for served in self.awake():
-            poll.register(served.server, select.POLLIN)
+            for descriptor, events in served.server.watched().items():
+                poll.register(descriptor, events)
         return poll
 
     def flush(self) -> None:

@@ -101,7 +101,7 @@ def test_without_a_descriptor_there_is_no_evidence(monkeypatch):
     a, b = (opened("zmq", n, (one,), (two,)) for n in (1, 2))
     with closing(a, b):
         until(lambda: connected(a) and connected(b), a, b)
-        monkeypatch.setattr("vsync.transport.zmq_connection.socket", full)
+        monkeypatch.setattr("vsync.transport.zmq_connection.socket.socket", full)
         b.close()
         until(lambda: not connected(a), a)
         end = boot_us() + 2 * TRIES_US[-1]

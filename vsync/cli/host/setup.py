@@ -14,6 +14,7 @@ from vsync.client.client import connect
 from vsync.errors import ConfigError
 from vsync.helpers.files import as_text
 from vsync.helpers.text_table import say
+from vsync.ipc.portability import require_linux
 
 __all__ = ["adopt", "init", "join"]
 
@@ -32,6 +33,7 @@ def init(folder: str | None, wait: float, as_json: bool, transport: str | None, 
     It makes key and configuration, and installs and starts the service. Run again, it finishes what is left.
     It refuses to create a cluster while members of another one are calling at its port.
     """
+    require_linux("a node")
     from vsync.setup.init import Wishes, init
 
     with opened_place(folder) as place:
@@ -60,6 +62,7 @@ def join(
     Without INVITATION, or with -, it is read from standard input, where other users cannot see it. Run again, the
     command finishes what is left.
     """
+    require_linux("a node")
     from vsync.keystore.invitation import Invitation
     from vsync.setup.join import join
 

@@ -20,6 +20,7 @@ from vsync.helpers.forked import close_in_child
 from vsync.helpers.polling import new_poll
 from vsync.helpers.url import host_text
 from vsync.ipc.framing import encode
+from vsync.ipc.portability import NO_SIGPIPE
 from vsync.ipc.remote.dial import BYE, Line, try_last
 from vsync.ipc.remote.tls import reason
 from vsync.ipc.socket_channel import RECEIVE
@@ -196,9 +197,7 @@ class Tunnel:
 def _send(end: socket.socket, unsent: bytearray) -> None:
     try:
         if unsent:
-            del unsent[
-                : end.send(bytes(unsent[:RECEIVE]), 0 if isinstance(end, ssl.SSLSocket) else socket.MSG_NOSIGNAL)
-            ]
+            del unsent[: end.send(bytes(unsent[:RECEIVE]), 0 if isinstance(end, ssl.SSLSocket) else NO_SIGPIPE)]
     except _NOT_NOW:
         pass
     except ConnectionError:  # reading finds the end, after the last frames

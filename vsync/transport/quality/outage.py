@@ -9,7 +9,7 @@ succeeds, the network is back, and a new connection is quicker than the old one.
 from __future__ import annotations
 
 import contextlib
-from socket import SOCK_CLOEXEC, SOCK_NONBLOCK, SOCK_STREAM, socket
+import socket
 
 from vsync.transport.address import Target
 from vsync.transport.link_monitor import NEVER
@@ -28,7 +28,7 @@ class OutageWatch:
     def __init__(self, target: Target) -> None:
         self.deadline = NEVER  #: when ``has_ended`` should be called
         self._target = target
-        self._attempt: socket | None = None
+        self._attempt: socket.socket | None = None
         self._interval = self._failures = self._ends_at = self._rests_until = 0
 
     def may_start(self, now: int) -> bool:
@@ -61,7 +61,7 @@ class OutageWatch:
         self.deadline = now + self._interval
         family, address = self._target
         with contextlib.suppress(OSError):  # no descriptor is free
-            self._attempt = socket(family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC)
+            self._attempt = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
             self._attempt.connect_ex(address)
 
     def _is_connected(self) -> bool:

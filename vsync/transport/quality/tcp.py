@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import socket
 import struct
 from collections.abc import Iterator
-from socket import AF_INET6, IPPROTO_TCP, SOCK_NONBLOCK, SOCK_STREAM, TCP_INFO, socket
 
 from vsync.transport.address import Target
 
@@ -30,13 +30,13 @@ class TcpConnection:
         self.round_trip = 0  #: the shortest one in µs, as of the last call of ``is_stuck``
         for option, value in ((_THIN_LINEAR_TIMEOUTS, 1), (_RTO_MIN_US, RETRANSMIT_US)):
             with contextlib.suppress(OSError), self._borrowed() as sock:
-                sock.setsockopt(IPPROTO_TCP, option, value)
+                sock.setsockopt(socket.IPPROTO_TCP, option, value)
 
     def take_sample(self) -> tuple[int, int]:
         """Return how many packets were sent since the last sample, and how many of them were lost."""
         try:
             with self._borrowed() as sock:
-                info = sock.getsockopt(IPPROTO_TCP, TCP_INFO, _INFO.size)
+                info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO.size)
             timeouts, repeated, sent, needless = _INFO.unpack(info)
         except (OSError, struct.error):
             return 0, 0
@@ -50,7 +50,7 @@ class TcpConnection:
         """True if the peer's kernel has not acknowledged a packet in time, or the connection has ended."""
         try:
             with self._borrowed() as sock:
-                info = sock.getsockopt(IPPROTO_TCP, TCP_INFO, _PROGRESS.size)
+                info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _PROGRESS.size)
             timeouts, probes, round_trip = _PROGRESS.unpack(info)
         except OSError:
             return True
@@ -60,11 +60,11 @@ class TcpConnection:
         return bool(timeouts or probes)
 
     @contextlib.contextmanager
-    def _borrowed(self) -> Iterator[socket]:
+    def _borrowed(self) -> Iterator[socket.socket]:
         """Raises ``OSError`` if the descriptor is that of something else by now."""
         host, port, *_ = self._target[1]
         # libzmq reaches IPv4 addresses from IPv6 sockets. The arguments change none of the descriptor's flags.
-        sock = socket(AF_INET6, SOCK_STREAM | SOCK_NONBLOCK, 0, self._descriptor)
+        sock = socket.socket(socket.AF_INET6, socket.SOCK_STREAM | socket.SOCK_NONBLOCK, 0, self._descriptor)
         try:
             peer = sock.getpeername()
             if not isinstance(peer, tuple) or peer[1] != port or not str(peer[0]).endswith(host):
