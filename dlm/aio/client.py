@@ -15,6 +15,7 @@ import os
 from collections.abc import Callable
 from typing import Protocol, Self
 
+from dlm.aio.connections import Connections, LoopConnection
 from dlm.aio.driver import LoopDriver
 from dlm.aio.held import AsyncHeld, AsyncHeldAll, OnLost
 from dlm.aio.lock import AsyncLock, AsyncLockAll, AsyncReentrantLock
@@ -31,6 +32,7 @@ from dlm.session.flows import async_call
 from dlm.session.handle_group import NameAndMode, merged
 from dlm.session.keeping.kept import Keep
 from dlm.session.requests import WhenNoQuorum
+from dlm.session.session import Session
 from dlm.types.locks import Mode
 from vsync.helpers.clock import boot_us
 from vsync.ipc import aio
@@ -49,15 +51,14 @@ class HasAsyncChannel(Protocol):
 
 
 class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
-    """A connection to a node, and the locks it takes, for the tasks of one event loop at a time.
+    """A connection to a node, and the locks it takes, for the tasks of any number of event loops and threads.
 
-    It connects at its first use. ``async with`` opens it and closes it; closing releases all locks that are still
-    held. After that, or after the end of its event loop, it can be opened again in any loop.
+    Each loop gets its own session at its first call, and closing the loop ends that session. ``async with`` opens
+    and closes the session of the running loop, which releases the locks that it still holds.
     """
 
     handle_class = AsyncHeld
     _multilock = AsyncLockAll
-    _blocks = 0  #: how many ``async with`` blocks use it; the last one to end closes it
 
     def __init__(
         self,
@@ -80,15 +81,16 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
             with replies.connecting():
                 return await (url.async_channel() if name is None else url.async_channel(name))
 
-        super().__init__(Connection(LoopDriver, channel, patience, reconnect, dropped, keep), space, create)
-        self.connection.attach(url)
+        connection = LoopConnection(LoopDriver, channel, patience, reconnect, dropped, keep)
+        connection.attach(url)
+        super().__init__(connection, space, create)
 
     @classmethod
     def over(
         cls, channel: Channel, *, space: str = "default", create: bool = True, clock_us: Callable[[], int] = boot_us
     ) -> Self:
         """Return a client that uses a channel of the running loop; ``clock_us`` is the clock of the lease."""
-        return cls(space=space, create=create)._use(channel, clock_us)
+        return cls(space=space, create=create, reconnect=False)._use(channel, clock_us)
 
     # -- taking locks
 
@@ -203,16 +205,42 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
 
     # -- the session
 
-    close = ClientBase._close
+    @property
+    def connection(self) -> Connection:
+        """The connection of the running event loop; for the other parts of this package."""
+        return self._connections.current()
+
+    @connection.setter
+    def connection(self, first: Connection) -> None:
+        assert isinstance(first, LoopConnection)
+        self._connections = Connections(first)
+
+    @property
+    def _session(self) -> Session | None:
+        return self._connections.current().views.get(self)
+
+    @_session.setter
+    def _session(self, session: Session | None) -> None:
+        self._connections.current().views[self] = session
+
+    async def close(self) -> None:
+        """End the sessions of all event loops. Calls then raise ``NotConnected`` until the client is opened again.
+
+        Locks that are still held are released, and their handles count as lost (``session_closed``). A client that
+        ``space`` returned releases only the running loop's locks in its lockspace (``space_closed``). Closing twice
+        is not an error. A forked child closes only its own sessions.
+        """
+        await (self._connections.close() if self._root else self._close())
 
     async def open(self) -> Self:
         """Open a session now, if there is none, and return the client. Raises what ``dlm.connect`` raises."""
-        if self._root and self.connection.closed:
-            self.connection.reopen()
+        if self._root:
+            self._connections.reopen()
         return await self._open()
 
     async def __aenter__(self) -> Self:
-        self._blocks += 1
+        if self._root:
+            self._connections.current().blocks += 1
         try:
             return await self.open()
         except BaseException:
@@ -220,6 +248,4 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
             raise
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        self._blocks = max(0, self._blocks - 1)
-        if not self._blocks or not self._root:
-            await self.close()
+        await (self._connections.leave_block() if self._root else self._close())

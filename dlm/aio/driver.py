@@ -46,7 +46,9 @@ class LoopDriver:
         woken = self._loop.create_future()
 
         def wake() -> None:
-            if not woken.done() and not self._loop.is_closed():
+            if asyncio._get_running_loop() is not self._loop:  # the signal of an object that several loops use
+                self._later(wake)
+            elif not woken.done():
                 woken.set_result(None)
 
         timer = None if limit is None else self._loop.call_at(limit, wake)
@@ -66,11 +68,18 @@ class LoopDriver:
             return Owner(next(self._numbers))  # a callback, not a task: it holds nothing else
         return self._owners.get(task) or self._owners.setdefault(task, Owner(next(self._numbers)))
 
+    def unfinished_owners(self) -> set[int]:
+        """Return the numbers of the tasks that have not finished."""
+        return {owner.number for task, owner in self._owners.items() if not task.done()}
+
     def usable(self) -> bool:
         if asyncio.get_running_loop() is self._loop:
             return True
         if not self._loop.is_closed():
-            raise RuntimeError("a dlm.AsyncClient and its locks are used in the event loop that opened it")
+            raise RuntimeError(
+                "a session and its lock handles can be used only in the event loop that opened it: "
+                "release a lock where it was acquired, and do not share a client that has reconnect=False"
+            )
         return False
 
     def spawn(self, flow: Callable[[], Flow[None]]) -> None:

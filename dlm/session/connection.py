@@ -115,6 +115,7 @@ class Connection:
         self.closed = False  #: by the program
         self.session: Session | None = None  #: the latest one; it may have ended
         self.on_state: list[OnState] = []
+        self.client_key = object()  #: the same for the connections that a client has in several event loops
         self.new_channel = new_channel
         self._new_driver = new_driver
         self.url = ""  #: of remote nodes, for messages
@@ -166,14 +167,7 @@ class Connection:
         """Return the driver for a call that begins. A session ends if its event loop has."""
         if not self.watch.driver.usable():
             former = self.former
-            self.keeper.end_all("session_closed")
-            if self.session is not None and not self.session.closed:
-                former.add(self.session)
-                self.session.end_all("session_closed")
-                if self.moves:
-                    with contextlib.suppress(RuntimeError):  # a full socket would need the event loop
-                        self.session.post("farewell", {})
-                self.session.channel.close()
+            self.end_without_loop()
             self._reset()
             self.former = former
         return self.watch.driver
@@ -336,6 +330,19 @@ class Connection:
             self.keeper.news(session)
         if session.closed == "daemon_gone" and self.on_state:
             self.watch.states.append(("offline", "daemon_gone"))
+
+    def end_without_loop(self) -> None:
+        """End all handles and the session without waiting, because their event loop does not run."""
+        self.keeper.end_all("session_closed")
+        if (session := self.session) is None:
+            return
+        if not session.closed:
+            self.former.add(session)
+            session.end_all("session_closed")
+            if self.moves:
+                with contextlib.suppress(RuntimeError):  # a full socket would need the event loop
+                    session.post("farewell", {})
+        session.channel.close()
 
     def untold(self, xid: int, owner: int) -> list[Registration]:
         """Return the lost locks of former sessions on which this transaction, thread or task still relies."""

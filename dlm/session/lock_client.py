@@ -103,7 +103,7 @@ class LockClient(Generic[H]):
         number of 63 bits, or ``xid``, so that other threads, processes and nodes can take part. Tasks that are
         started in the block take part as well.
         """
-        return Transaction(self.connection, xid)
+        return Transaction(self.connection.client_key, xid)
 
     # -- flows for the other parts of this package
 

@@ -244,7 +244,7 @@ class Session:
         if owner.tracks_locks and claims is not None:
             for held in handles:
                 owner.track(claims, held)
-        return current_xid(self.connection) if xid is None else checked_xid(xid), owner.number
+        return current_xid(self.connection.client_key) if xid is None else checked_xid(xid), owner.number
 
     # -- handles
 

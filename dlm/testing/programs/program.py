@@ -6,9 +6,10 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from dlm.aio.client import AsyncClient
+from dlm.aio.connections import LoopConnection
 from dlm.client.base import ClientBase
 from dlm.errors import NotConnected
-from dlm.session.connection import USUAL_PATIENCE, Connection
+from dlm.session.connection import USUAL_PATIENCE
 from dlm.session.handle import LockHandle
 from dlm.testing.programs.beliefs import Belief
 from dlm.testing.programs.channels import LocalChannel, RemoteChannel, Seat, SimChannel
@@ -58,7 +59,7 @@ class Program:
         self._ppm = rng.choice([-drift, drift]) if remote else rng.choice([0, -1_000, 1_000]) if other_clock else 0
         patience = rng.choice([0, None, timing.token / MILLION])
         usual = timing.keep and not patience and patience is not None
-        connection = Connection(
+        connection = LoopConnection(
             lambda: self.process, self._connect, USUAL_PATIENCE if usual else patience, True, "keep"
         )
         connection.clock_us, connection.jitter = self.clock, Random(self.pid).random

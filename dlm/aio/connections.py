@@ -1,0 +1,203 @@
+"""The connections of an ``AsyncClient``: one for each event loop that uses it; see docs/design/clients.md.
+
+A connection is used only in its loop, so sessions need no mutex. The table of connections is shared by threads.
+Each change of it is one atomic step, and whoever removes a connection from it ends that connection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import copy
+from typing import Self
+from weakref import WeakKeyDictionary
+
+from dlm.aio.driver import LoopDriver
+from dlm.aio.loop_end import notify_at_end
+from dlm.session.connection import FLUSH_S, RETRY_S, Connection
+from dlm.session.deadline import Deadline
+from dlm.session.flows import Driver
+from dlm.session.keeping.keeper import SETTLE_S
+from dlm.session.session import Registration, Session
+from vsync.helpers.forked import close_in_child
+
+__all__ = ["Connections", "LoopConnection"]
+
+
+class LoopConnection(Connection):
+    """The connection of one event loop."""
+
+    table: Connections
+    loop: asyncio.AbstractEventLoop | None = None
+    blocks = 0  #: how many ``async with`` blocks use it; the last one to end closes it
+
+    def _reset(self) -> None:
+        super()._reset()
+        #: The latest session of the client, and of each client that its ``space`` has returned.
+        self.views: WeakKeyDictionary[object, Session | None] = getattr(self, "views", WeakKeyDictionary())
+        self._is_used = False
+
+    def sibling(self) -> Self:
+        """Return an unused connection with the same options and ``on_state`` callbacks."""
+        new = copy.copy(self)
+        new.session, new.loop, new.blocks, new.views = None, None, 0, WeakKeyDictionary()
+        new._reset()
+        new._back_by = self._back_by
+        close_in_child(new._reset)
+        return new
+
+    def driver(self) -> Driver:
+        if not self._is_used and self.loop is not None:
+            self._is_used = True
+            self.former |= self.table.end_leftovers()
+        return super().driver()
+
+    def notice(self) -> None:
+        if self.loop is None or self.loop is asyncio._get_running_loop():
+            super().notice()
+        elif self._watches:
+            self.watch.driver.later(super().notice)
+
+    async def loop_shuts_down(self) -> None:
+        """Deliver the last releases. Otherwise a lock that was released during a restart would stay parked."""
+        if self.closed or self.session is None or self.session.foreign:
+            return
+        keeper = self.keeper  # it gives up a release when the keep time is over
+        await self.watch.driver.wait(lambda: self.closed or not keeper.releasing, None, self.changed)
+        await self.session.channel.flushed(FLUSH_S)
+
+    def loop_closed(self) -> None:
+        """End the session, unless the program may still be working under one of its locks."""
+        if self.loop is None or not self.loop.is_closed():  # a forked child has closed the loop of its parent
+            return
+        driver = self._watches[0].driver if self._watches else None
+        stranded = driver.unfinished_owners() if isinstance(driver, LoopDriver) else set()
+        notes = [note for session in self.sessions() if session.connection is self for note in _notes(session)]
+        needed = {
+            note.serial
+            for note in notes
+            if note.relied_on and note.is_needed() and not (note.holder and note.holder[1] in stranded)
+        }
+        if self.table.closed or not needed:
+            self.table.end(self)
+            return
+        for note in notes:
+            if note.serial not in needed and (held := note()) is not None and held._matters():
+                held.mark_lost("session_closed")
+                with contextlib.suppress(RuntimeError):  # a full socket would need the event loop
+                    held.abandon()
+
+    def sessions(self) -> set[Session]:
+        """Return the current session, and the previous ones on whose locks the program may rely."""
+        return self.former | ({self.session} if self.session and not self.session.foreign else set())
+
+
+class Connections:
+    """Finds the connection of the calling event loop."""
+
+    def __init__(self, first: LoopConnection) -> None:
+        first.table = self
+        self.closed = False  #: by ``close``, so new loops get no session either
+        self._latest = first
+        self._by_loop: dict[asyncio.AbstractEventLoop, LoopConnection] = {}
+        self._reset()
+        close_in_child(self._reset)
+
+    def _reset(self) -> None:
+        for connection in self._by_loop.values():
+            connection.loop = None
+        self._by_loop = {}
+        self._unclaimed = [self._latest]
+        self._lost: set[Session] = set()  #: of closed loops, with locks whose loss the program has not seen
+
+    def current(self) -> LoopConnection:
+        """Return the connection of the running loop; outside a loop, preferably one that has a session."""
+        loop: asyncio.AbstractEventLoop | None = asyncio._get_running_loop()
+        if loop is None:
+            connections = self._by_loop.copy().values()
+            return next((each for each in connections if each.session and not each.session.closed), self._latest)
+        return self._by_loop.get(loop) or self._add(loop)
+
+    def _add(self, loop: asyncio.AbstractEventLoop) -> LoopConnection:
+        if not self._latest.reconnect:  # the program wants only one session
+            return self._latest
+        try:
+            connection = self._unclaimed.pop()
+        except IndexError:
+            connection = self._latest.sibling()
+        connection.loop, connection.blocks = loop, 0
+        self._latest = self._by_loop[loop] = connection
+        connection.closed = self.closed  # last: either ``close`` finds the connection, or this reads its flag
+        notify_at_end(connection)
+        return connection
+
+    def end(self, connection: LoopConnection) -> None:
+        """End the connection of a loop that does not run."""
+        if connection.loop is None or self._by_loop.pop(connection.loop, None) is None:
+            return
+        if not connection.closed:
+            for session in connection.sessions():
+                for note in _notes(session):
+                    note.told = note.told or note.holder is not None  # only a task of that loop relied on it
+                if _has_untold_locks(session):
+                    self._lost.add(session)
+        connection.end_without_loop()
+        connection.losses.write()
+        if self._latest is connection:
+            self._latest = connection.sibling()
+
+    def end_leftovers(self) -> set[Session]:
+        """End the sessions that closed loops have left. Return those on whose locks the program still relies."""
+        for loop, connection in self._by_loop.copy().items():
+            if loop.is_closed():
+                self.end(connection)
+        self._lost -= {session for session in self._lost.copy() if not _has_untold_locks(session)}
+        return self._lost.copy()
+
+    def reopen(self) -> None:
+        """Undo ``close`` for the running loop, and for new ones."""
+        connection, self.closed = self.current(), False
+        if connection.closed:
+            connection.reopen()
+
+    async def leave_block(self) -> None:
+        """Close the connection of the running loop at the end of its last ``async with``."""
+        connection = self.current()
+        if connection.loop is not None and connection.loop is not asyncio._get_running_loop():
+            return  # the garbage collector finalizes a task of a closed loop
+        if not connection.blocks:  # the block began in another loop
+            self.end_leftovers()
+            return
+        connection.blocks -= 1
+        if not connection.blocks:
+            await connection.close()
+
+    async def close(self) -> None:
+        """Close all connections. A loop that is blocked closes its own when it continues."""
+        own, self.closed = self.current(), True
+        running = []
+        for loop, connection in self._by_loop.copy().items():
+            if not loop.is_running():
+                connection.closed = True
+                self.end(connection)
+            elif connection is not own:
+                running.append((loop, connection))
+                with contextlib.suppress(RuntimeError):  # the loop has just been closed
+                    loop.call_soon_threadsafe(_close_soon, connection)
+        self._lost.clear()
+        await own.close()
+        deadline = Deadline(SETTLE_S + FLUSH_S)
+        while any(loop.is_running() and not each.closed for loop, each in running) and not deadline.over:
+            await asyncio.sleep(RETRY_S)
+
+
+def _close_soon(connection: Connection) -> None:
+    connection.watch.driver.spawn(connection.close)
+
+
+def _notes(session: Session) -> list[Registration]:
+    return list(session.registered.copy().values())
+
+
+def _has_untold_locks(session: Session) -> bool:
+    return any(note.relied_on and not note.told for note in _notes(session))
