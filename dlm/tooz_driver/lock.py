@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
+from types import FrameType
 from typing import NamedTuple, Self
 
 from tooz import ToozError, locking, utils
@@ -13,6 +14,7 @@ from dlm.errors import LockLost, NotConnected
 from dlm.session.connection import RETRY_S
 from dlm.session.deadline import Deadline
 from dlm.session.held import Held
+from dlm.session.owners.generators import running_generator
 from dlm.tooz_driver.backend import Backend, log, translated
 from dlm.tooz_driver.hub import Hub, at_hub, caller
 from dlm.tooz_driver.layout import lock_name
@@ -29,6 +31,7 @@ class _Hold(NamedTuple):
     thread: threading.Thread
     held: Held
     backend: Backend
+    generator: FrameType | None  #: the one that has acquired it; a pool may resume it in any thread
 
 
 class VsyncLock(locking.Lock):
@@ -55,12 +58,13 @@ class VsyncLock(locking.Lock):
         with self._mutex:
             own = self._own()
             if shared and own and own.held.mode is Mode.PR and own.held.valid:
-                self._holds.append(own)  # a new request would stand behind a writer that waits for this thread
+                # A new request would stand behind a writer that waits for this thread.
+                self._holds.append(own._replace(thread=caller(), generator=running_generator()))
                 return True
         with translated():
             held = self._request(backend, Mode.PR if shared else Mode.EX, deadline)
         if held is not None:
-            self._holds.append(_Hold(caller(), held, backend))
+            self._holds.append(_Hold(caller(), held, backend, running_generator()))
         return held is not None
 
     def _request(self, backend: Backend, mode: Mode, deadline: Deadline) -> Held | None:
@@ -108,7 +112,8 @@ class VsyncLock(locking.Lock):
     @at_hub
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         """If the body has released the lock, another thread may have it by now: that one keeps it."""
-        thread = caller()
+        own = self._own()
+        thread = own.thread if own else caller()
         if entered := thread in self._blocks:
             self._blocks.remove(thread)
         hold, valid = self._end(self._own if entered else self._meant)
@@ -118,8 +123,9 @@ class VsyncLock(locking.Lock):
             raise ToozError(f"lock {name_text(self._key)!r} was lost before the end of its block")
 
     def _own(self) -> _Hold | None:
-        thread = caller()
-        return next((hold for hold in self._holds[::-1] if hold.thread is thread), None)
+        thread, generator, holds = caller(), running_generator(), self._holds[::-1]
+        of_generator = [hold for hold in holds if generator is not None and hold.generator is generator]
+        return next(iter(of_generator or [hold for hold in holds if hold.thread is thread]), None)
 
     def _meant(self) -> _Hold | None:
         return self._own() or next(iter(self._holds), None)
@@ -130,7 +136,7 @@ class VsyncLock(locking.Lock):
             if (hold := which()) is None:
                 return None, False
             self._holds.remove(hold)
-            valid, last = hold.held.valid, hold not in self._holds
+            valid, last = hold.held.valid, all(other.held is not hold.held for other in self._holds)
         if last:
             hold.backend.release([hold.held])
         if not valid and not hold.backend.closed:

@@ -65,6 +65,23 @@ def candidate(coordinator):
     return terms
 
 
+def test_a_generator_whose_lock_was_lost_spares_the_next_holder_in_its_thread(at):
+    lock = at("a").get_lock(b"x")
+
+    def request():
+        with suppress(tooz.tooz.ToozError), lock:
+            yield
+
+    first, second = request(), request()
+    next(first)
+    assert lock.break_()
+    next(second)
+    list(first)
+    assert lock.is_still_owner()
+    list(second)
+    assert lock.fence is None
+
+
 def test_the_program_of_the_page_runs(cluster):
     page = (Path(__file__).parents[2] / "docs/tooz.md").read_text()
     (program,) = re.findall(r"```python\n(.*?)```", page, re.DOTALL)

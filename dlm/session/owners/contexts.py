@@ -139,6 +139,6 @@ def _continued(owners: Sequence[_ContextOwner]) -> list[_ContextOwner]:
 
 def _is_unreleased(handle: ref[LockHandle], registered: Mapping[int, Registration], serial: int) -> bool:
     if (held := handle()) is not None:
-        return not held._released
+        return not held._released or held._at_node  # another thread may be about to send the release
     note = registered.get(serial)  # a dropped handle keeps its lock
     return note is not None and note() is None  # a live handle is a later use of the same cached lock

@@ -129,6 +129,14 @@ def test_siblings_exclude_each_other_while_their_parent_holds_a_lock(client, nam
         two.job(list, first)
 
 
+def test_an_owner_lasts_until_another_thread_has_sent_its_release(client, name, one):
+    held = one.job(client.acquire, name)
+    held.begin_release(False)  # the releasing thread is preempted here
+    with pytest.raises(dlm.LockTimeout):
+        one.job(use, client.lock(name, timeout=BRIEF_S))
+    held.abandon()
+
+
 def in_copy(function, *args):
     return copy_context().run(function, *args)
 
@@ -252,6 +260,7 @@ def test_successive_jobs_share_the_cached_locks_of_their_thread(channel, locks, 
     owners = set()
     for _ in range(3):
         one.job(use, locks.lock("x"))
+        one.job(use, locks.all("y", "z"))
         owners.add(channel.last("lock")["owner"])
     assert len(owners) == 1
 
