@@ -40,7 +40,7 @@ class AsyncBlock(ABC, Generic[T]):
         """Give it back. ``error`` is what the block has raised."""
         await value.__aexit__(None, error, None)
 
-    async def _leave(self, entry: Entry, error: BaseException | None) -> None:
+    async def _exit_entry(self, entry: Entry, error: BaseException | None) -> None:
         """End one pass through the block. Override this if ``_exit`` would need the claims."""
         await self._exit(entry.value[0], error)
 
@@ -63,7 +63,7 @@ class AsyncBlock(ABC, Generic[T]):
         _, guard = entry.value
         try:
             lost, ours = guard.stop(error) if guard else (None, False)
-            await self._leave(entry, lost or error)
+            await self._exit_entry(entry, lost or error)
         except BaseException:
             entry.abandon()
             raise
@@ -110,7 +110,7 @@ class AsyncLock(NamedLock[AsyncHeld], AsyncLockObject[AsyncHeld]):
 class AsyncReentrantLock(ReentrantBase[AsyncHeld], AsyncLock):
     """The lock that ``client.lock(name, reentrant=True)`` returns; see ``dlm.ReentrantLock``."""
 
-    async def _leave(self, entry: Entry, error: BaseException | None) -> None:
+    async def _exit_entry(self, entry: Entry, error: BaseException | None) -> None:
         if (held := self._end_block(entry)) is not None:
             await self._exit(held, error)
 

@@ -166,7 +166,7 @@ class ReentrantLock(ReentrantBase[Held], BlockingLock[Held]):
             use.abandon()
             raise
 
-    def _leave(self, entry: Entry, error: BaseException | None) -> None:
+    def _exit_entry(self, entry: Entry, error: BaseException | None) -> None:
         if (held := self._end_block(entry)) is not None:
             self._exit(held, error)
 

@@ -111,7 +111,7 @@ class Block(ABC, Generic[T]):
         """Give it back. ``error`` is what the block has raised."""
         value._exit(value, error)  # type: ignore[attr-defined]
 
-    def _leave(self, entry: Entry, error: BaseException | None) -> None:
+    def _exit_entry(self, entry: Entry, error: BaseException | None) -> None:
         """End one pass through the block. Override this if ``_exit`` would need the claims."""
         self._exit(entry.value, error)
 
@@ -145,13 +145,13 @@ class Block(ABC, Generic[T]):
         if note is None or note.entry is None:
             self._exit_by_hand(kind, error, trace)
         else:
-            self._leave(note.entry, error)
+            self._exit_entry(note.entry, error)
             note.open.discard(note)  # the note ends before the sentinel, so the janitor sleeps on
 
     def _exit_by_hand(self, kind: object, error: BaseException | None, trace: object) -> None:
         entry = pop_entry(vars(self).get("_entries", []), threading.get_ident(), running_generator())
         try:
-            self._leave(entry, error)
+            self._exit_entry(entry, error)
         except BaseException:
             entry.abandon()
             raise

@@ -256,13 +256,11 @@ def test_a_transaction_may_end_in_another_thread(channel, locks, one, two):
     assert channel.last("lock")["xid"] == 0
 
 
-def test_successive_jobs_share_the_cached_locks_of_their_thread(channel, locks, one):
-    owners = set()
+def test_successive_jobs_share_the_cached_locks_of_their_thread(client, name, one):
     for _ in range(3):
-        one.job(use, locks.lock("x"))
-        one.job(use, locks.all("y", "z"))
-        owners.add(channel.last("lock")["owner"])
-    assert len(owners) == 1
+        one.job(use, client.lock(name, cache=True))
+        one.job(use, client.all(f"{name}/x", f"{name}/y"))
+    assert client.session.cache.locks.hits > 0
 
 
 def test_an_owner_that_is_never_idle_does_not_grow(locks, one):
