@@ -143,7 +143,7 @@ class Client(ClientBase[Held, HeldAll], Recipes):
     # -- taking locks
 
     @overload
-    def lock(
+    def lock(  # type: ignore[overload-overlap]  # a variable flag gives Lock, as programs have it annotated
         self, name: str | bytes, mode: Mode | str = ..., timeout: Timeout = ..., *, no_quorum: WhenNoQuorum = ...,
         on_lost: OnLost | None = ..., xid: int | None = ..., reentrant: Literal[True], cache: bool | None = ...,
         keep: Keep = ...,
@@ -156,7 +156,7 @@ class Client(ClientBase[Held, HeldAll], Recipes):
         keep: Keep = ...,
     ) -> Lock: ...  # fmt: skip
 
-    @check_plain_number  # type: ignore[misc]
+    @check_plain_number
     def lock(
         self,
         name: str | bytes,
