@@ -6,7 +6,7 @@ Some use process groups to wake those who wait.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar, overload
 
 from dlm.recipes.barrier import Barrier, Passage
 from dlm.recipes.counter import Counter
@@ -58,6 +58,19 @@ class Recipes:
     def counter(self: Any, name: str | bytes, start: int = 0) -> Counter:
         """Return a number that is common to all nodes as long as anybody has it open. It begins at ``start``."""
         return Counter(self, name, start)
+
+    @overload
+    def synchronized(
+        self: Any, template: str, mode: Mode | str = ..., timeout: Timeout = ..., *, reentrant: bool = ...,
+        held_as: None = ...,
+    ) -> Callable[[Callable[P, R]], Callable[P, R]]: ...  # fmt: skip
+
+    # Callers omit the parameter ``held_as``, and a type cannot express "all parameters except one".
+    @overload
+    def synchronized(
+        self: Any, template: str, mode: Mode | str = ..., timeout: Timeout = ..., *, reentrant: bool = ...,
+        held_as: str,
+    ) -> Callable[[Callable[..., R]], Callable[..., R]]: ...  # fmt: skip
 
     @check_plain_number
     def synchronized(
