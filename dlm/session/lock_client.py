@@ -27,6 +27,7 @@ __all__ = ["LockClient"]
 R = TypeVar("R")
 PROMPT_MOVES = 3  #: to other nodes in one call; each further one takes a pause, and counts against the patience
 
+_DROPPED_ADVICE = "the program had dropped its handle, so this is reported only once; stop relying on the lock"
 _OF_ALL_SPACES = ("failures", "purge", "space_ls")  #: verbs that take no ``space``
 
 
@@ -213,16 +214,21 @@ class LockClient(Generic[H]):
         if self.connection.untold(*who):
             await session.driver.wait(watch.caught_up, deadline.patient().rest(), watch.called)
         untold = [note for note in self.connection.untold(*who) if note() not in watch.excused()]
-        if handles := tuple([note() or self._stand_in(note) for note in untold]):
+        alive = [note() for note in untold]
+        if handles := tuple([held or self._stand_in(note) for held, note in zip(alive, untold, strict=True)]):
             names = ", ".join(repr(name_text(handle.name)) for handle in handles)
-            text = f"{names} was lost with the former session: leave its block or release its handle first"
-            raise SessionLost(text, handles=handles)
+            advice = "leave its block or release its handle first" if any(alive) else _DROPPED_ADVICE
+            raise SessionLost(f"{names} was lost with the former session: {advice}", handles=handles)
 
     def _stand_in(self, note: Registration) -> H:
-        """Return a new handle for a lost lock whose handle the program has dropped."""
+        """Return a new handle for a lost lock whose handle the program has dropped.
+
+        The program has nothing to release or check, so the exception that carries this handle counts as notice.
+        """
         held = self.handle_class(note.session, note.name, Mode.NL, note.serial)
         held.mark_granted({"fence": 0, "generation": 0})
         held._rely(None)
+        held._told(note.session.closed or "daemon_gone")
         return held
 
     async def _explained(self, late: LockTimeout) -> LockTimeout:

@@ -53,6 +53,17 @@ def test_03_a_lost_handle_stops_all_threads_until_it_is_looked_at(host, in_threa
     locks.acquire("b", timeout=LONG_S).release()
 
 
+def test_the_loss_of_a_dropped_handle_is_reported_once(host):
+    locks = host.client()
+    assert locks.try_lock("a")
+    host.restart()
+    with pytest.raises(dlm.SessionLost, match="'a'") as lost:
+        locks.acquire("b")
+    locks.acquire("b", timeout=LONG_S).release()
+    assert "release its handle" not in str(lost.value)
+    assert [(held.name, held.valid) for held in lost.value.handles] == [(b"a", False)]
+
+
 def test_04_on_lost_returns_before_anything_new_is_granted(host, in_thread):
     locks, events, go = host.client(), [], threading.Event()
     locks.acquire("a", on_lost=lambda _, reason: go.wait(LONG_S) and events.append(reason))
