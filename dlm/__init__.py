@@ -4,6 +4,24 @@
 >>> with dlm.connect() as locks:                       # doctest: +SKIP
 ...     with locks.lock("reports/nightly", timeout=10) as held:
 ...         print(held.fence)
+
+The client talks to the daemon ``vsyncd`` at ``$VSYNC_URL``, by default the one on this host. A lock has no time to
+live: it lasts until it is released, or until its program or its node fails.
+
+Where to start, for example with ``help(dlm.Client.acquire)``::
+
+    connect, Client, AsyncClient     a client for threads, or for asyncio
+    Client.lock, Client.shared       an exclusive or a shared lock, for a with block
+    Client.acquire, Client.try_lock  a lock without a block; acquire explains the arguments
+    Client.all                       several locks, acquired atomically
+    Client.synchronized              a decorator that holds a lock during each call
+    Client.election                  leader election; see also semaphore, barrier and counter
+    Client.show, Client.why          who holds a lock, and who waits for it
+    Held                             a granted lock: fence, valid, check(), release()
+    LockTimeout, LockLost            the usual exceptions; help(dlm.errors) lists all
+    Lockspace                        the callback interface of libdlm
+
+The manual begins at docs/tutorial.md. The rest of ``help(dlm)`` is the reference of every class.
 """
 
 from typing import TYPE_CHECKING

@@ -153,3 +153,19 @@ def test_a_lasting_refusal_is_not_tried_again(site, monkeypatch, code):
     Balancer(site, monkeypatch, [code])
     with pytest.raises(NotConnected, match=code):
         dialled_node(site.url("a"))
+
+
+@pytest.mark.parametrize(("port", "purpose"), [(7410, "traffic between nodes"), (7413, "vsync join")])
+def test_a_wrong_default_port_is_explained(site, monkeypatch, port, purpose):
+    def answer_without_tls():
+        with listener.accept()[0] as plain, contextlib.suppress(OSError):
+            while plain.recv(4096):
+                plain.sendall(b"\xff" + bytes(8) + b"\x7f")
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=answer_without_tls, daemon=True).start()
+        monkeypatch.setattr(dial, "_connect", lambda _: socket.create_connection(listener.getsockname(), LONG_S))
+        monkeypatch.setattr(dial, "BALANCER_TRIES", 1)
+        options = url_with_names(site, "a").partition("?")[2]
+        with pytest.raises(NotConnected, match=f"not a client port.*is for {purpose}, and clients use port 7412"):
+            dialled_node(f"vsync://127.0.0.1:{port}?{options}")

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from vsync.errors import NotConnected
 from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
 
-__all__ = ["DEFAULT_PORT", "Url", "host_and_port", "host_text", "parse"]
+__all__ = ["DEFAULT_PORT", "Url", "host_and_port", "host_text", "lacks_scheme", "parse"]
 
 DEFAULT_PORT = 7412
 _FORMS = "use unix:///run/vsync/vsyncd.sock or a path, or vsync://HOST:PORT,HOST:PORT"
@@ -42,6 +42,14 @@ def parse(url: str) -> Url:
         return _vsync(rest)
     except ValueError as e:
         raise NotConnected(f"{url} is not an address of vsyncd: {e}; {_FORMS}") from None
+
+
+def lacks_scheme(url: str) -> bool:
+    """True if this relative path was probably meant as ``vsync://HOST:PORT``."""
+    try:
+        return ":" in url.partition("?")[0] and bool(_vsync(url).hosts)
+    except ValueError:
+        return False
 
 
 def _vsync(rest: str) -> Url:

@@ -18,7 +18,7 @@ from vsync.helpers.clock import boot_us
 from vsync.helpers.late_import import check_release
 from vsync.helpers.polling import new_poll
 from vsync.helpers.shapes import COUNT, either, fits
-from vsync.helpers.url import parse
+from vsync.helpers.url import lacks_scheme, parse
 from vsync.ipc.channel import Channel, OnReply, ThreadChannel
 from vsync.ipc.framing import PROTOCOL_VERSION, Decoder, encode
 from vsync.ipc.lease_page import LeasePageError, LeasePageReader
@@ -269,6 +269,8 @@ def refusal(url: str, cause: OSError | ProtocolError) -> NotConnected:
         why, remedy = "does not answer", "is the process stopped or overloaded? (systemctl status vsyncd)"
     elif isinstance(cause, PermissionError):
         why, remedy = "may not be used by this user", "ask for access to the socket's directory"
+    elif isinstance(cause, FileNotFoundError) and lacks_scheme(url):
+        why, remedy = "is not there, because this was read as a path", f"use vsync://{url} for a host and port"
     elif isinstance(cause, (FileNotFoundError, ConnectionRefusedError)):
         why, remedy = "is not there", "start vsyncd, or set VSYNC_URL or --url to its socket"
     else:

@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 from vsync.errors import NotConnected, ProtocolError
 from vsync.helpers.clock import boot_us
 from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
-from vsync.helpers.url import host_text, parse
+from vsync.helpers.url import DEFAULT_PORT, host_text, parse
 from vsync.ipc.framing import Decoder, encode
 from vsync.ipc.remote.lease import Answer
 from vsync.ipc.remote.names import Address, prefetch, resolve
@@ -36,6 +36,8 @@ NEXT_S = 0.3  #: after this time without an answer the next attempt begins, too
 BALANCER_TRIES = 6  #: of a single address whose node gives no locks: a balancer may choose another one
 BYE = encode(["bye"])
 LASTING_REFUSALS = ("revoked", "policy", "protocol")  #: codes with which every node would answer
+#: The other default ports of a node, which users mistake for the client port.
+OTHER_PORTS = {7410: "traffic between nodes", 7411: "traffic between nodes", 7413: "vsync join"}
 
 _failed: dict[Address, float] = {}  # when each has last failed this process
 
@@ -150,7 +152,7 @@ class _Attempts:
                 self._set_aside(result)
                 todo, again = todo + again[:1], again[1 if not result.welcome.get("wanted") else 3 :]
             elif isinstance(result, OSError | ProtocolError):
-                troubles[f"{host_text(*address)} {_trouble(result)}"] = None
+                troubles[f"{host_text(*address)} {_trouble(result)}{_port_hint(address[1], result)}"] = None
                 try_last(address)
                 if again and _is_temporary(result):
                     todo.append(again.pop())
@@ -251,7 +253,16 @@ def _trouble(error: OSError | ProtocolError) -> str:
     if isinstance(error, ConnectionRefusedError):
         return "is not there (does vsyncd run, with [remote] listen?)"
     if isinstance(error, ssl.SSLCertVerificationError):
-        return "does not have the key list for which this client key was made"
+        return "is not a client port, or does not have the key list for which this client key was made"
+    if "wrong version number" in reason(error):
+        return "is not a client port: it does not speak TLS"
     if "unknown ca" in reason(error):
         return "refuses this client key: it is revoked, or not yet in that node's list"
     return f"cannot be used: {reason(error)}"
+
+
+def _port_hint(port: int, error: OSError | ProtocolError) -> str:
+    is_client_port = isinstance(error, ProtocolError) or "unknown ca" in reason(error)
+    if is_client_port or port not in OTHER_PORTS:
+        return ""
+    return f" (by default, port {port} is for {OTHER_PORTS[port]}, and clients use port {DEFAULT_PORT})"
