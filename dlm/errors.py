@@ -31,6 +31,7 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from dlm.types.deadlock import Waiting
+    from dlm.types.locks import Holder
 
 __all__ = [
     "ConfigError", "DLMError", "Deadlock", "ForkedProcess", "InvalidRequest", "LockBusy", "LockCancelled",
@@ -77,7 +78,12 @@ class LockTimeout(LockError, TimeoutError):
     """The lock was not granted within ``timeout`` seconds; 0: it was not free. The request is withdrawn.
 
     ``reason``: ``held`` (by others), ``no_quorum``, ``recovery`` (grants wait after a failure), ``no_daemon``.
+
+    ``holders`` has up to three locks that were held on the name when the request was refused; the message names
+    them, too. It is empty if the node did not report any, for example because it has no quorum.
     """
+
+    holders: tuple[Holder, ...] = ()
 
     def __init__(
         self, message: str = "", *, name: bytes = b"", timeout: float | None = None, reason: str = "held"
@@ -154,6 +160,7 @@ class SessionLost(NotConnected):
     """The daemon has restarted, and the caller has not been told that it has lost the locks of ``handles``.
 
     It gets no new lock before it has left their ``with`` blocks, or has released or checked these handles.
+    A lock whose handle the program has dropped is reported only once.
     """
 
     handles: tuple[Any, ...] = ()

@@ -21,6 +21,7 @@ from dlm.cli.history import history
 from dlm.cli.ls import ls
 from dlm.cli.node_names import node_names
 from dlm.cli.output import fresh_option, in_space, json_option, print_json, print_lock
+from dlm.cli.recipe_hints import recipe_hints
 from dlm.cli.record import record, replay
 from dlm.cli.run.locked_command import UNREACHABLE
 from dlm.cli.space import space
@@ -97,6 +98,7 @@ def show(url: str | None, name: str, space_name: str, explain: bool, fresh: bool
         info = locks.show(name, fresh=fresh)
         why = locks.why(name) if explain else None
         nodes = {} if as_json else node_names(locks.session.channel)
+        hints = list(recipe_hints(locks, name, nodes, fresh)) if info is None and not as_json else []
     if why is not None and as_json:
         print_json(why=why.to_json())
     elif why is not None and (why.known or why.withheld):
@@ -104,6 +106,8 @@ def show(url: str | None, name: str, space_name: str, explain: bool, fresh: bool
             say(line)
     elif as_json:
         print_json(lock=None if info is None else info.to_json())
+    elif hints:
+        say(f"dlm: {name!r} is not a lock, but {', and '.join(hints)}", err=True)
     elif info is None:
         say(f"dlm: nobody holds or waits for {name!r}", err=True)
     else:

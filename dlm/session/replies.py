@@ -11,7 +11,7 @@ from dlm import arguments, errors
 from dlm.arguments import BadArgument
 from dlm.session.keeping.kept import RESUMABLE_REASONS, STOPPING
 from dlm.types.deadlock import cycle_from, cycle_text
-from dlm.types.locks import LOW_LEVEL, Flag
+from dlm.types.locks import LOW_LEVEL, Flag, Holder
 from dlm.types.names import name_bytes, name_text
 from vsync import errors as vsync_errors
 from vsync.errors import RequestFailed
@@ -119,8 +119,19 @@ def no_daemon(name: bytes, timeout: float | None, why: str) -> errors.DLMError:
 def explained(late: errors.LockTimeout, probe: Reply) -> errors.LockTimeout:
     """Add why the node defers replies, if it does, and return the exception."""
     for row in [row for row in probe.result or () if row["for"] != "stable"][:1]:
-        late.args = (f"{late}: {row['text']}; {row['remedy']}",)
+        late.args = (f"{late}{';' if late.holders else ':'} {row['text']}; {row['remedy']}",)
         late.reason = "no_quorum" if row["for"] in ("quorum", "lease") else "recovery"
+    return late
+
+
+def _with_holders(late: errors.LockTimeout, failed: RequestFailed) -> errors.LockTimeout:
+    """Add the holders that the node has named, if any, and return the exception."""
+    if rows := failed.more.get("holders"):
+        late.holders = tuple(map(Holder.from_row, rows))
+        nodes, held = {row["node"]: row["node_name"] for row in rows}, failed.more["held"]
+        which = "" if held == late.name else f"{name_text(held)!r} is "
+        who = ", ".join(dict.fromkeys(holder.who_with(nodes) for holder in late.holders))
+        late.args = (f"{late}; {which}held by {who}",)
     return late
 
 
@@ -177,11 +188,10 @@ def refusal(failed: RequestFailed, name: bytes, timeout: float | None = None) ->
     text = _about(name, rule) + (UPGRADE if name and str(failed) == FORMER_LIMIT else str(failed))
     match failed.code:
         case "again":
-            return errors.LockTimeout(
-                f"lock {name_text(name)!r} is not free", name=name, timeout=0 if timeout is None else timeout
-            )
+            taken = errors.LockTimeout(f"lock {name_text(name)!r} is not free", name=name, timeout=timeout or 0)
+            return _with_holders(taken, failed)
         case "timeout":
-            return too_late(name, timeout)
+            return _with_holders(too_late(name, timeout), failed)
         case "canceled":
             return errors.LockCancelled(text, name=name)
         case "no_quorum":

@@ -10,6 +10,7 @@ from typing import Any, ClassVar
 from dlm.modes import COMPATIBLE
 from dlm.types.names import NO_NAMES
 from dlm.types.rows import Row
+from vsync.helpers.text import as_word
 
 __all__ = ["LOW_LEVEL", "NO_FLAGS", "Flag", "Holder", "LockInfo", "Mode", "Outcome"]
 
@@ -125,6 +126,13 @@ class Holder(Row):
         if self.parked:
             return f"parked/{self.pid or '?'}"
         return f"{nodes.get(self.node, self.node)}/{self.pid or self.session}{wanted}{self._remark()}"
+
+    def who_with(self, nodes: Mapping[int, str]) -> str:
+        """Describe its process for a message. ``nodes`` has the names of nodes by their ids."""
+        process = f"process {self.pid or '?'} ({as_word(self.program or '?')})"
+        if self.parked:
+            return f"{process} (disconnected; its lock is kept)"
+        return f"{'an orphan of ' if self.orphan else ''}{process} of node {nodes.get(self.node, self.node)}"
 
     def _remark(self) -> str:
         others = len(self.together) - 1

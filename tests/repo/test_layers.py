@@ -136,7 +136,7 @@ def test_imports_run_downwards(path: Path) -> None:
 
 #: The parts of ``dlm.node``. Each imports only those before it.
 NODE = (
-    "jobs", "locks", "failures", "lockspaces", "inspection", "operators", "restarts", "notices", "node",
+    "jobs", "holders", "locks", "failures", "lockspaces", "inspection", "operators", "restarts", "notices", "node",
     "ordered_inputs", "requests", "service",
 )  # fmt: skip
 

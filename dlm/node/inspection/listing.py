@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgpack
 
 from dlm.modes import NAMES, NONE
-from dlm.table.grants.lock import NOBODY
-from dlm.table.grants.resource import Lock, Resource, State
+from dlm.node.holders import lock_row
+from dlm.table.grants.resource import Resource, State
 from dlm.table.messages import split_key
 from dlm.table.names.directory import DirectoryEntry, Placement
 from dlm.table.names.packing import contents
@@ -67,30 +67,10 @@ def _add_contents(row: NameRow, resource: Resource) -> None:
     top = resource.top_mode()
     row.update({
         "mode": NAMES[top] if top != NONE else None,
-        "holders": [_lock(lock) for lock in sorted(granted, key=lambda lock: lock.fence)],
-        "converting": [_lock(lock) for lock in resource.converting],
-        "waiters": [_lock(lock) for lock in resource.waiting],
+        "holders": [lock_row(lock) for lock in sorted(granted, key=lambda lock: lock.fence)],
+        "converting": [lock_row(lock) for lock in resource.converting],
+        "waiters": [lock_row(lock) for lock in resource.waiting],
         "fence": max((lock.fence for lock in resource.locks.values()), default=0),
         "value_valid": resource.valid,
         "value": resource.value,
     })  # fmt: skip
-
-
-def _lock(lock: Lock) -> LockRow:
-    node, session, h = lock.key
-    return {
-        "node": node,
-        "session": session,
-        "h": h,
-        "mode": NAMES[lock.mode] if lock.mode != NONE else None,
-        "asked": NAMES[lock.asked],
-        "pid": lock.pid,
-        "name": lock.program,
-        "fence": lock.fence,
-        "since_us": lock.since,
-        "orphan": lock.orphan,
-        "cached": lock.cached,
-        "kept": lock.kept is not None,
-        "parked": node == NOBODY,
-        "together": [split_key(key)[1] for key in lock.multilock],
-    }

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Protocol
 
 from dlm.modes import DEMOTED, NAMES, NONE, NOTIFY, VALNOTVALID
+from dlm.node.holders import blocking_holders, lock_row
 from dlm.node.locks.blocking_callbacks import BlockingCallbacks
 from dlm.node.locks.deferred_replies import LEASE, STABLE, DeferredReplies, Waiting, stable_after, why_deferred
 from dlm.node.locks.handles import BY_NODE, Handle, MultiLock, Sessions
@@ -178,8 +179,8 @@ class Replies:
 
     # -- replies to lock and convert requests ----------------------------------------------------------------
 
-    def send(self, handle: Handle, effect: Effect) -> None:
-        """Reply to the request of a handle."""
+    def send(self, handle: Handle, effect: Effect, others: Sequence[Handle] = ()) -> None:
+        """Reply to the request of a handle. ``others`` are the remaining parts of a refused multi-lock."""
         request = handle.request
         assert request is not None
         if request.one_of and effect.what is GRANTED and not self._choose(handle.session, request.one_of):
@@ -204,6 +205,8 @@ class Replies:
         if effect.cycle:
             more["cycle"] = self._cycle(handle.session, effect.cycle)
         code = effect.code or "canceled"
+        if code in ("again", "timeout"):
+            more |= self._holders(handle, request.mode, others)
         self.refusals[code if code in self.refusals else "other"] += 1
         self._host.refuse(handle.session, request.rid, code, _TEXTS.get(code, code), **more)
         if effect.what is EffectKind.CANCELED or handle.mode == NONE:  # the cancel's outcome finds no handle
@@ -226,6 +229,16 @@ class Replies:
         spaces, client = self._replica.table.spaces, self._sessions.get(session)
         return [row if may_see(spaces, client, row["space"]) else hidden_wait() for row in map(_waiting, steps)]
 
+    def _holders(self, handle: Handle, mode: int, others: Sequence[Handle]) -> dict[str, Any]:
+        """Return the fields of a refusal that say who holds the name, if this client may see that."""
+        table, host = self._replica.table, self._host
+        wanted = [(handle.key, mode), *((each.key, each.request.mode) for each in others if each.request)]
+        key, locks = blocking_holders(table, wanted, (host.me.node, handle.session, handle.h))
+        if not locks or not may_see(table.spaces, self._sessions.get(handle.session), split_key(key)[0]):
+            return {}
+        rows = [{**lock_row(lock), "together": [], "node_name": host.config.name(lock.key[0])} for lock in locks]
+        return {"held": split_key(key)[1], "holders": rows}
+
     def _send_multilock(self, multilock: MultiLock) -> None:
         """It is decided: one reply for all its handles, now or later."""
         decided = [(handle, handle.outcome) for handle in multilock.handles if handle.outcome is not None]
@@ -237,7 +250,7 @@ class Replies:
         if first.outcome is None or first.outcome.what is GRANTED:
             self.send_granted([first, *others])
             return
-        self.send(first, first.outcome)
+        self.send(first, first.outcome, others)
         for other in others:
             self.ended(other)
 

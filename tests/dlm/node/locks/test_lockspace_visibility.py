@@ -108,3 +108,9 @@ class TestALockspaceCalledLikeAll:
 
     def test_it_cannot_make_all_lockspaces_wait(self, bus):
         assert done(bus, 1, "space_create", BOB, space="*", recovery=True) == "invalid"
+
+
+def test_a_refusal_names_the_holder_only_to_those_who_may_see_it(cores):
+    for session in (ANN, BOB):
+        refusal = cores.call(1, "dlm", "lock", session, h=1, name=b"secret", mode=EX, space="vault", noqueue=True)
+        assert ("secret-program" in repr(refusal)) == (session == ANN)

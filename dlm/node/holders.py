@@ -1,0 +1,68 @@
+"""The holders that a node names when it refuses a request with ``again`` or ``timeout``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import islice
+
+from dlm.modes import EX, NAMES, NONE
+from dlm.table.grants.lock import NOBODY, Key, Lock
+from dlm.table.grants.lock_counts import CONFLICTS, UNITS
+from dlm.table.messages import split_key
+from dlm.table.names.packing import contents
+from dlm.table.table import Table
+from vsync.status.rows import LockRow
+
+__all__ = ["MAX_NAMED", "MAX_SCANNED", "blocking_holders", "lock_row"]
+
+MAX_NAMED = 3  #: holders in one refusal
+MAX_SCANNED = 256  #: locks of one name, because all of its waiters may time out together
+
+
+def blocking_holders(table: Table, wanted: Sequence[tuple[bytes, int]], own: Key) -> tuple[bytes, list[Lock]]:
+    """Return one of the ``wanted`` names and some of its holders, except the requester's lock ``own``.
+
+    Holders in a conflicting mode are preferred. Without any, the request was behind another one in the queue, and
+    any holder of more than NL is returned. This changes nothing, so it may be called in the middle of an event.
+    """
+    for key, mode in (*wanted, *((key, EX) for key, mode in wanted if mode != EX)):
+        others = (lock for lock in _conflicting(table, key, mode) if lock.key != own)
+        if found := list(islice(others, MAX_NAMED)):
+            return key, found
+    return b"", []
+
+
+def _conflicting(table: Table, key: bytes, mode: int) -> Iterator[Lock]:
+    entry = table.names.get(key)
+    if entry is None or entry.change_number != table.change_number:  # it may still list the locks of failed nodes
+        return
+    if (resource := contents(key, entry)) is None:
+        return
+    remaining = resource.held & CONFLICTS[mode]
+    for lock in islice(resource.locks.values(), MAX_SCANNED):
+        if not remaining:
+            return
+        if UNITS[lock.mode] & CONFLICTS[mode]:
+            remaining -= UNITS[lock.mode]
+            yield lock
+
+
+def lock_row(lock: Lock) -> LockRow:
+    """Return a lock as ``show`` lists it."""
+    node, session, h = lock.key
+    return {
+        "node": node,
+        "session": session,
+        "h": h,
+        "mode": NAMES[lock.mode] if lock.mode != NONE else None,
+        "asked": NAMES[lock.asked],
+        "pid": lock.pid,
+        "name": lock.program,
+        "fence": lock.fence,
+        "since_us": lock.since,
+        "orphan": lock.orphan,
+        "cached": lock.cached,
+        "kept": lock.kept is not None,
+        "parked": node == NOBODY,
+        "together": [split_key(key)[1] for key in lock.multilock],
+    }
