@@ -60,7 +60,6 @@ class TestTimers:
         assert len(timers) <= 2 * len(waiting) + SLACK + 1
         assert timers.due(3600 * SECOND, MANY) == waiting
 
-
     def test_what_has_piled_up_is_cleaned_a_few_at_a_time(self) -> None:
         """A clean-up looks at some entries with each new one, and changes nothing else."""
         timers, rng = Timeouts(), random.Random(3)
@@ -296,7 +295,8 @@ class TestOrdered:
         bus.run()
         bus.advance(1100 * MS)
         assert bus.result(rid) == "timeout"
-        assert said == [{"mode": NL, "flags": DEMOTED}]
+        assert [row["node"] for row in said[0].pop("holders")] == [2]
+        assert said == [{"mode": NL, "flags": DEMOTED, "held": b"R"}]
         bus.check_at_rest()
 
     @pytest.mark.parametrize("timeout", [-1, "x", 1.5, True])
