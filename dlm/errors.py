@@ -80,7 +80,8 @@ class LockTimeout(LockError, TimeoutError):
     ``reason``: ``held`` (by others), ``no_quorum``, ``recovery`` (grants wait after a failure), ``no_daemon``.
 
     ``holders`` has up to three locks that were held on the name when the request was refused; the message names
-    them, too. It is empty if the node did not report any, for example because it has no quorum.
+    them, too. It is empty if the node did not report any, for example because it has no quorum or is overloaded,
+    and for semaphores and barriers.
     """
 
     holders: tuple[Holder, ...] = ()

@@ -30,7 +30,7 @@ from dlm.session.handle import H, LockHandle
 from dlm.session.held import BlockingHandle, Held, Loss
 from dlm.session.keeping.kept import Keep, checked_keep
 from dlm.session.lock_client import LockClient
-from dlm.session.replies import recipe_name
+from dlm.session.replies import recipe_name, with_holders
 from dlm.session.requests import LockRequest
 from dlm.session.session import Session
 from dlm.types.locks import Flag, Holder, LockInfo, Mode
@@ -225,7 +225,7 @@ class ElectionBase(Generic[T]):
         self._require_candidate(resigned)
         if (held := await asked.if_free(relied_on=True)) is None:
             text = f"election {name_text(self.name)!r} was not won within {deadline.timeout:g} s"
-            raise LockTimeout(text, name=self.name, timeout=deadline.timeout)
+            raise with_holders(LockTimeout(text, name=self.name, timeout=deadline.timeout), asked.reply.error)
         term = self.term_class(self, held, notifier)
         claims[:] = [term]
         self._terms.add(term)

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "LOST_TEXT", "SILENT", "bad_argument", "cause", "check_friendly", "connecting", "explained", "lost",
-    "no_daemon", "recipe_name", "refusal", "refusing", "result", "too_late",
+    "no_daemon", "recipe_name", "refusal", "refusing", "result", "too_late", "with_holders",
 ]  # fmt: skip
 
 SILENT = "the daemon does not answer; is the process stopped or overloaded? (systemctl status vsyncd)"
@@ -124,9 +124,9 @@ def explained(late: errors.LockTimeout, probe: Reply) -> errors.LockTimeout:
     return late
 
 
-def _with_holders(late: errors.LockTimeout, failed: RequestFailed) -> errors.LockTimeout:
+def with_holders(late: errors.LockTimeout, failed: BaseException | None) -> errors.LockTimeout:
     """Add the holders that the node has named, if any, and return the exception."""
-    if rows := failed.more.get("holders"):
+    if isinstance(failed, RequestFailed) and (rows := failed.more.get("holders")):
         late.holders = tuple(map(Holder.from_row, rows))
         nodes, held = {row["node"]: row["node_name"] for row in rows}, failed.more["held"]
         which = "" if held == late.name else f"{name_text(held)!r} is "
@@ -189,9 +189,9 @@ def refusal(failed: RequestFailed, name: bytes, timeout: float | None = None) ->
     match failed.code:
         case "again":
             taken = errors.LockTimeout(f"lock {name_text(name)!r} is not free", name=name, timeout=timeout or 0)
-            return _with_holders(taken, failed)
+            return with_holders(taken, failed)
         case "timeout":
-            return _with_holders(too_late(name, timeout), failed)
+            return with_holders(too_late(name, timeout), failed)
         case "canceled":
             return errors.LockCancelled(text, name=name)
         case "no_quorum":

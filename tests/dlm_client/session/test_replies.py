@@ -47,6 +47,12 @@ def test_a_conversion_does_not_name_itself(three, name):
         assert [each.fence for each in timeout_of(own.convert, "EX", 0).holders] == [other.fence]
 
 
+def test_a_lost_election_names_the_leader(three, name):
+    with three.client("a").election(name).campaign() as term:
+        error = timeout_of(three.client("b").election(name).campaign, 0)
+    assert [each.fence for each in error.holders] == [term.held.fence]
+
+
 def test_an_older_daemon_names_nobody():
     error = replies.refusal(RequestFailed("timeout", "not granted in time"), b"x", 1)
     assert (str(error), error.holders) == ("lock 'x' was not granted within 1 s", ())
