@@ -23,7 +23,7 @@ from dlm.aio.recipes import AsyncBarrier, AsyncCounter, AsyncElection, AsyncSema
 from dlm.client import failures as node_failures
 from dlm.client import lockspaces
 from dlm.client.base import ClientBase
-from dlm.recipes import Recipes
+from dlm.recipes import Recipes, once
 from dlm.recipes.lock_object import check_plain_number
 from dlm.session import breaking, inspection, replies
 from dlm.session.connection import USUAL_PATIENCE, Connection, Dropped
@@ -177,6 +177,8 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
         return AsyncCounter(self, name, start)
 
     synchronized = Recipes.synchronized
+    once_per = async_call(once.once_per)
+    reset_once = async_call(once.reset_once)
 
     # -- questions, lockspaces, failures
 

@@ -23,6 +23,7 @@ from dlm.cli.node_names import node_names
 from dlm.cli.output import fresh_option, in_space, json_option, print_json, print_lock
 from dlm.cli.recipe_hints import recipe_hints
 from dlm.cli.record import record, replay
+from dlm.cli.reset_once import reset_once
 from dlm.cli.run.locked_command import UNREACHABLE
 from dlm.cli.space import space
 from vsync import __version__
@@ -80,7 +81,7 @@ def program() -> None:
 
 for _command in (
     ls, bench, space, history, failures, recovered, fences, fence_ack, fence_check, record, replay, break_lock,
-    ctdb_mutex,
+    ctdb_mutex, reset_once,
 ):  # fmt: skip
     program.add_command(_command)
 

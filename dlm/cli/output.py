@@ -73,7 +73,7 @@ def print_lock(info: dlm.LockInfo, nodes: Mapping[int, str]) -> None:
     queues = {"held": info.holders, "converting": info.converting or (), "waiting": info.waiters or ()}
     rows = [
         (
-            "parked" if one.parked else f"{queue}, kept" if one.kept else queue,
+            "pinned" if one.pinned else "parked" if one.parked else f"{queue}, kept" if one.kept else queue,
             nodes.get(one.node, one.node),
             one.pid,
             one.program or None,

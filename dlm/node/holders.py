@@ -63,6 +63,6 @@ def lock_row(lock: Lock) -> LockRow:
         "orphan": lock.orphan,
         "cached": lock.cached,
         "kept": lock.kept is not None,
-        "parked": node == NOBODY,
+        "parked": node == NOBODY and lock.kept is not None,
         "together": [split_key(key)[1] for key in lock.multilock],
     }

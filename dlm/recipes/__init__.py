@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, ParamSpec, TypeVar, overload
 
+from dlm.recipes import once
 from dlm.recipes.barrier import Barrier, Passage
 from dlm.recipes.counter import Counter
 from dlm.recipes.election import Election, Leader, Term
@@ -17,7 +18,7 @@ from dlm.recipes.semaphore import Permit, Semaphore
 from dlm.recipes.synchronized import synchronized
 from dlm.session import inspection
 from dlm.session.deadline import Timeout
-from dlm.session.flows import blocking
+from dlm.session.flows import blocking, blocking_call
 from dlm.session.keeping.kept import Keep
 from dlm.types.locks import Mode
 
@@ -87,6 +88,9 @@ class Recipes:
         See ``dlm.recipes.synchronized`` for ``template`` and ``held_as``.
         """
         return synchronized(self, template, mode, timeout, reentrant=reentrant, held_as=held_as)
+
+    once_per = blocking_call(once.once_per_in_thread)
+    reset_once = blocking_call(once.reset_once)
 
     contenders = blocking(inspection.contenders)
     snapshot = blocking(inspection.snapshot)

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, TypeVar
 
 __all__ = [
     "Answer", "Break", "Broken", "CancelAll", "CatchUp", "Cause", "Chunk", "Cleared", "ClearedUpTo", "End",
-    "FenceTried", "GiveBack", "LockAll", "Look", "Mark", "Operation", "Ownership", "Publish", "Purge",
+    "FenceTried", "GiveBack", "LockAll", "Look", "Mark", "Operation", "Ownership", "Pin", "Publish", "Purge",
     "Question", "RefillSome", "SpaceAnswer", "SpaceCreate", "SpaceRelease", "SpaceSet", "UnlockAll", "read",
 ]  # fmt: skip
 
@@ -88,6 +88,16 @@ class Purge(NamedTuple):
 
     node: int
     pid: int
+
+
+class Pin(NamedTuple):
+    """PIN: add or remove the pin of a name. It is void in another view, whose members may not all know it."""
+
+    key: bytes
+    on: bool
+    uid: int
+    view_seq: int
+    view_rep: int
 
 
 # -- private names

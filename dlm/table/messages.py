@@ -79,6 +79,7 @@ class Kind(IntEnum):
     RESUME = 35
     EXPIRE = 36
     REFILL_SOME = 37
+    PIN = 38
 
 
 LOCK, UNLOCK = Kind.LOCK, Kind.UNLOCK  # Python 3.11 is slow to look up a member of an enum
@@ -190,6 +191,7 @@ _BODIES: dict[int, Any] = {
     Kind.GIVE_BACK: (_are_numbered_names,),
     Kind.REFILL: (bytes, int),
     Kind.REFILL_SOME: (bytes, int, range(1, 1 << 16)),
+    Kind.PIN: (_is_key, bool, int, int, int),
     Kind.CHUNK: (int, int, int, bool, bytes),
     Kind.PURGE: (int, int, ...),
     Kind.LOCK_ALL: (int, range(1 << 63), [(_is_key, _MODE, _FLAGS)], *_REQUESTER),

@@ -37,7 +37,7 @@ from dlm.table.budget import ITEM_COST, Start
 from dlm.table.deadlocks.breaking import break_cycles, break_private_cycle, enter_multilock, mark_in_use
 from dlm.table.deferred_changes import MembersRemoved
 from dlm.table.effects import Effects, Expired, LockspaceEnded, PurgeOrphans, ReviewName, SendContents
-from dlm.table.grants import kept_locks
+from dlm.table.grants import kept_locks, pins
 from dlm.table.grants.conversions import convert
 from dlm.table.grants.resource import Effect, EffectKind, Lock, Resource
 from dlm.table.lockspace_messages import nodes_gone
@@ -287,6 +287,18 @@ class Table(TableState):
     def _on_purge(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
         out.append(PurgeOrphans(*bodies.read(bodies.Purge, body)))
 
+    def _on_pin(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
+        """Only a shared name can have a pin. A private one is handed over, and the client then asks again."""
+        key, on, uid, *view = bodies.Pin(*body)
+        entry = self.find(key) if tuple(view) == self.ring else None
+        if entry is None:
+            return
+        if entry.placement is PRIVATE and on:
+            self.begin_handover(key, entry, out)
+        elif entry.placement is SHARED and entry.resource is not None and entry.resource.locks:
+            pins.set_pin(entry.resource, on, uid, self.now)
+            self.changed_names[key] = None
+
     def _on_publish(self, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
         key, epoch, contents = bodies.Publish(*body)
         entry = self.find(key)
@@ -424,6 +436,7 @@ _HANDLERS: dict[int, Callable[[Table, Membership, tuple[Any, ...], Effects], Non
     Kind.GIVE_BACK: Table._on_give_back,
     Kind.REFILL: Table._on_refill,
     Kind.REFILL_SOME: Table._on_refill_some,
+    Kind.PIN: Table._on_pin,
     Kind.PURGE: Table._on_purge,
     Kind.LOCK_ALL: multilock_messages.on_lock_all,
     Kind.UNLOCK_ALL: multilock_messages.on_unlock_all,

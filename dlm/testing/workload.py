@@ -16,6 +16,7 @@ from dlm.modes import COMPATIBLE, NAMES, NONE
 from dlm.node.failures.node_fencing import STARTUP_US
 from dlm.node.service import DlmService
 from dlm.plugin import service as make_service
+from dlm.table.grants.pins import PIN
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.testing.client_requests import ClientRequests
 from dlm.testing.failure_rules import FailureRules
@@ -274,14 +275,14 @@ class LockPlugin(ClientRequests, Plugin):
         return ""
 
     def finish(self, cluster: SimCluster) -> None:
-        """Check that all tables are complete and equal, and that no lock is left in them. Raises ``Violation``."""
+        """Check that all tables are complete and equal, and that only pins are left. Raises ``Violation``."""
         for node, locker in self._running():
             self._tables.check(node, locker)
             self._tables.invariants(node, locker)
             for key in locker.table.names:
                 known = contents_of(locker.table, key)
-                if known is not None and known.locks:
-                    raise Violation("TABLE", f"node {node}: {key!r} has a ghost lock {next(iter(known.locks))}")
+                if known is not None and (ghosts := known.locks.keys() - {PIN}):
+                    raise Violation("TABLE", f"node {node}: {key!r} has a ghost lock {min(ghosts)}")
 
     # -- what the clients read
 

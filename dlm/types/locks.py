@@ -117,12 +117,19 @@ class Holder(Row):
         """Make one from an element of a queue in the reply to ``ls`` or ``show``; ``waits``: not of the holders."""
         return cls.read(row if waits else {**row, "asked": None})
 
+    @property
+    def pinned(self) -> bool:
+        """True for the NL lock that keeps the record of a periodic job. It belongs to no node and no process."""
+        return self.node == 0 and self.mode is Mode.NL and not self.kept
+
     def __str__(self) -> str:
         return self.text()
 
     def text(self, nodes: Mapping[int, str] = NO_NAMES) -> str:
         """For people. ``nodes`` has the names of nodes by their ids."""
         wanted = f":{self.asked.name}" if self.asked is not None else ""
+        if self.pinned:
+            return "pinned"
         if self.parked:
             return f"parked/{self.pid or '?'}"
         return f"{nodes.get(self.node, self.node)}/{self.pid or self.session}{wanted}{self._remark()}"

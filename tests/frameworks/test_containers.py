@@ -90,6 +90,7 @@ def host(container, tmp_path):
 
 def run_on_two_hosts(command, locks, programs):
     """Both wait for the lock; afterwards there is a report."""
+    locks.reset_once("reports/nightly")
     with locks.lock("reports/nightly") as before:
         started = [programs.start(*command) for _ in range(2)]
         until(lambda: len(locks.show("reports/nightly").waiters) == 2, "both jobs")
@@ -122,3 +123,10 @@ def test_the_command_of_the_service_makes_the_report_once(host, locks, programs)
     made = report.read_text()
     programs.run(*command)
     assert report.read_text() == made
+
+
+def test_the_python_job_makes_the_report_once(locks, programs):
+    locks.reset_once("reports/nightly")
+    Page("cron", {"make_report)": "make_report, clock=lambda: 0)"}).write_files()
+    assert "made with fencing token" in programs.run(sys.executable, "report.py")
+    assert programs.run(sys.executable, "report.py") == ""

@@ -30,7 +30,7 @@ OTHERS = [
     "dlm space create @", "dlm space set @2 --recovery", "dlm space release @", "dlm recovered @ 1", "dlm fences",
     "dlm fence-ack @", "dlm fence-check @", "dlm record @/@", "dlm replay @", "dlm --url @ ls", "dlm --@",
     "vsync clients add @ --user @ -c @", "vsync clients ls -c @", "vsync clients revoke @ -c @",
-    "dlm break @", "vsync drain --undo", "dlm ctdb-mutex @ --url @",
+    "dlm break @", "dlm reset-once @", "vsync drain --undo", "dlm ctdb-mutex @ --url @",
     "dlm run --@ a --", "vsync config diff", "vsync keys show", "vsync keys reload",
     "vsync init --dir @", "vsync join @ --dir @", "vsync invite --replace @", "vsync adopt", "vsync keys rotate",
     "vsync view", "vsync view set @ --off @", "vsync backup @", "vsync restore @ --dir @",

@@ -6,6 +6,7 @@ import re
 from pathlib import Path
 
 from dlm.node.locks.handles import LOCKS_PER_NAME
+from dlm.node.requests.pin_requests import PINS_PER_USER
 from dlm.table.protocol import MAX_PER_USER, MAX_SPACES
 from vsync import limits
 from vsync.ipc.room import OWN_DESCRIPTORS
@@ -31,6 +32,7 @@ def test_the_table_has_every_limit():
         "[lock memory](#lock-memory)": (0, *shares.pop("LOCK_MEMORY"), 0),
         "locks on one name": (0, 0, LOCKS_PER_NAME, 0),
         "lockspaces, in the whole cluster": (0, MAX_PER_USER, MAX_SPACES, 0),
+        "names of [periodic jobs](frameworks/cron.md), in the whole cluster": (0, PINS_PER_USER, 0, 0),
         "waiting requests": (limits.FREE_REQUESTS, *shares.pop("REQUESTS"), 0),
         "bytes of [group memberships](process-groups.md)": (0, *shares.pop("GROUPS"), MAX_MESSAGE),
         "group watches": (0, *shares.pop("WATCHES"), 0),

@@ -17,7 +17,7 @@ from vsync.helpers.timeouts import MAX_SECONDS
 __all__ = ["MAX_COUNT", "SEED", "duration", "for_click", "leading_url", "number", "time_type", "whole"]
 
 MAX_COUNT = (1 << 63) - 1  #: what a request can carry
-UNIT_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000}
+UNIT_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 
 _T = TypeVar("_T")
 
@@ -49,13 +49,13 @@ def number(low: float, high: float, what: str = "a number", endless: bool = Fals
 def duration(
     low: float = 0, endless: bool = False, high: float = MAX_SECONDS, unit: str = "s"
 ) -> Callable[[str], float]:
-    """Return the type of an option for a time: ``5s``, ``500ms``, ``2m``, ``1h``, or a bare number.
+    """Return the type of an option for a time: ``5s``, ``500ms``, ``2m``, ``1h``, ``1d``, or a bare number.
 
     The bare number, the limits and the result are in ``unit``. ``endless``: it may be ``inf``.
     """
 
     def convert(text: str) -> float:
-        found = re.fullmatch(r"(.*[\d.]) *(ms|s|m|h)", text)
+        found = re.fullmatch(r"(.*[\d.]) *(ms|s|m|h|d)", text)
         with contextlib.suppress(ValueError):
             value = float(found[1]) * UNIT_MS[found[2]] / UNIT_MS[unit] if found else float(text)
             if low <= value <= high or (endless and value == math.inf):

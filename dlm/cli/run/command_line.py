@@ -12,6 +12,7 @@ from dlm.cli.run.locked_command import LOCK_LOST, NOT_ACQUIRED, LockedCommand, O
 from dlm.modes import NAMES
 from dlm.session.connection import USUAL_PATIENCE
 from dlm.types.names import name_bytes, name_text
+from dlm.types.periods import Periods
 from vsync.errors import NotConnected
 from vsync.helpers.option_types import duration, whole
 from vsync.helpers.text import one_line
@@ -25,6 +26,10 @@ Options stand before NAME, also -h and --url. All that follows NAME belongs to t
 
 The command runs in a process group of its own. Its environment has DLM_LOCK, DLM_SPACE, DLM_MODE and DLM_FENCE (the
 fencing token). Signals are passed on to it. A signal that comes before the lock is granted ends dlm run.
+
+With --once-per the command is skipped, silently and with exit code 0, if it has already succeeded in the current
+period on any host. Periods follow the clock in UTC. While another host runs the command, dlm run waits for up to
+one period, and takes over if that run fails. dlm show NAME prints the last run; dlm reset-once NAME forgets it.
 
 A dlm run inside another one inherits DLM_XIDS. It is refused at once if it would wait for ever: for the lock of
 the outer one, or in a deadlock with other scripts.
@@ -100,8 +105,26 @@ def parse(arguments: Sequence[str]) -> tuple[Options, str | None]:
         parser.error("no command: dlm run NAME -- CMD [ARGUMENT ...]")
     if found["keep"] and found["no_fork"]:
         parser.error("--keep needs dlm run to stay, so that it can move the lock: leave out --no-fork")
+    found["periods"] = _periods(parser, found.pop("once_per"), found.pop("period_offset"))
+    if found["periods"] and found["no_fork"]:
+        parser.error("--once-per needs the exit code of the command: leave out --no-fork")
+    if found["periods"] and found["mode"] != "EX":
+        parser.error("--once-per needs an exclusive lock: leave out --shared and --mode")
+    if found["not_acquired_code"] is None:
+        found["not_acquired_code"], found["skips_if_held"] = NOT_ACQUIRED, bool(found["periods"])
+    else:
+        found["skips_if_held"] = found["not_acquired_code"] == 0
     url = found.pop("url")
     return Options(**{**found, "command": tuple(command)}), url
+
+
+def _periods(parser: argparse.ArgumentParser, period: float | None, offset: float | None) -> Periods | None:
+    if period is None and offset is not None:
+        parser.error("--period-offset needs --once-per")
+    try:
+        return None if period is None else Periods.of(period, offset or 0)
+    except ValueError as error:
+        parser.error(f"--once-per: {error}")
 
 
 def _split(arguments: list[str]) -> tuple[list[str], list[str] | None]:
@@ -141,15 +164,22 @@ def command_line() -> argparse.ArgumentParser:
     fork("--close", "-o", help="the default: processes that the command leaves behind do not keep the lock")
     fork("--no-fork", "-F", help="the command replaces this process; it and its children keep the lock")
     code = partial(add, type=whole(0, 255, "an exit code"), metavar="N")
-    code("--conflict-exit-code", "-E", dest="not_acquired_code", default=NOT_ACQUIRED,
-         help="code if not granted; 75")  # fmt: skip
+    code("--conflict-exit-code", "-E", dest="not_acquired_code", help="code if not granted; 75")
     code("--lost-exit-code", dest="lost_code", default=LOCK_LOST, help="code if the lock is lost; 76")
     add("--on-lost", choices=("kill", "warn", "ignore"), default="kill", help="when the lock is lost; default kill")
     kill = "lock lost: send SIGKILL so long after SIGTERM; default 0"
     add("--kill-after", dest="kill_after_s", type=duration(), default=0.0, metavar="TIME", help=kill)
     keep = "keep the lock even if the daemon crashes; or never keep it. Default: across a planned restart"
     add("--keep", action=argparse.BooleanOptionalAction, help=keep)
-    add("--verbose", "-v", action="store_true", help="print how long the lock was waited for")
+    time = partial(add, type=duration(), metavar="TIME")
+    time("--once-per", help="skip the command if it has succeeded on any host in this period (15m, 1h, 1d)")
+    time("--period-offset", help="periods begin this much later than midnight UTC; default 0")
+    add(
+        "--verbose",
+        "-v",
+        action="store_true",
+        help="print how long the lock was waited for, and why CMD is skipped",
+    )
     return parser
 
 

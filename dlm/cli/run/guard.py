@@ -22,13 +22,13 @@ import contextlib
 import errno
 import json
 import os
-import select
 import signal
 import socket
 from array import array
 from collections.abc import Iterable, Mapping, Sequence
 
 from dlm.cli.run.guard_process import MESSAGE_LIMIT, GuardProcess, Report
+from dlm.cli.run.processes import ready_descriptors
 from dlm.cli.run.terminal import Terminal
 
 __all__ = ["Guard"]
@@ -70,7 +70,7 @@ class Guard:
 
     def has_report(self, seconds: float | None = 0) -> bool:
         """True if ``report`` need not wait, now or within ``seconds``."""
-        return bool(select.select([self._line], [], [], seconds)[0])
+        return bool(ready_descriptors([self._line.fileno()], seconds))
 
     def report(self, seconds: float | None) -> tuple[Report, int]:
         """Wait for the guard's next report. Raises ``TimeoutError`` after ``seconds``."""

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 
 from dlm.cli.run.descendants import GUARD_NAME, adopt_orphans, kill_descendants
 from dlm.cli.run.job import OWN_FAILURE, kill_group, repeat_while
-from dlm.cli.run.processes import close_all_but
+from dlm.cli.run.processes import close_all_but, inherited_descriptors, ready_descriptors
 from dlm.cli.run.terminal import Terminal
 from vsync.helpers.clock import boot_us
 from vsync.ipc.lease_page import LeasePageError, LeasePageReader
@@ -64,6 +64,7 @@ class GuardProcess:
         self._command = command
         self._terminal = terminal
         self._mask = mask
+        self._inherited = inherited_descriptors()  #: the command gets them, as under flock(1)
         self._child: subprocess.Popen[bytes] | None = None
         self._exited = False
         self._told = 0  #: when ``dlm run`` wants the command killed, by ``boot_us``; 0: it names no time
@@ -77,7 +78,7 @@ class GuardProcess:
         os.setpgid(0, 0)  # not a session: the command needs the terminal
         adopt_orphans()
         _rename()
-        close_all_but(0, 1, 2, self._line.fileno(), self._terminal.fileno())
+        close_all_but(0, 1, 2, *self._inherited, self._line.fileno(), self._terminal.fileno())
         try:
             if self._wait_for_start():
                 self._watch()
@@ -97,9 +98,9 @@ class GuardProcess:
             self._tell(Report.FAILED, error.errno or errno.EIO)
             return False
         # A pipe's reader waits for all writers.
-        for standard in {0, 1, 2} - {self._line.fileno(), *self._connections}:
+        for passed_on in {0, 1, 2, *self._inherited} - {self._line.fileno(), *self._connections}:
             with contextlib.suppress(OSError):
-                os.close(standard)
+                os.close(passed_on)
         self._tell(Report.STARTED, self._child.pid)
         return True
 
@@ -137,7 +138,9 @@ class GuardProcess:
             signal.pthread_sigmask(signal.SIG_SETMASK, self._mask)
 
         environment = {**os.environ, **variables}
-        return subprocess.Popen(self._command, env=environment, process_group=0, preexec_fn=in_child)
+        return subprocess.Popen(
+            self._command, env=environment, process_group=0, preexec_fn=in_child, pass_fds=self._inherited
+        )
 
     def _watch(self) -> None:
         """Report on the command and watch the lease, until the line closes."""
@@ -152,7 +155,7 @@ class GuardProcess:
             self._look_at_lease()
             limit = max(self._told, self._by_lease)
             rest = min(limit - boot_us(), LOOK_US) / 1e6 if limit else None
-            ready = select.select([line, woken], [], [], None if rest is None else max(rest, 0))[0]
+            ready = ready_descriptors([line, woken], rest)
             if woken in ready:
                 os.read(woken, MESSAGE_LIMIT)
             if line in ready:
@@ -194,7 +197,7 @@ class GuardProcess:
 
     def _tell(self, report: Report, number: int) -> None:
         """A stopped ``dlm run`` reads nothing, and must not hold the guard up. So stops may go unreported."""
-        if report is Report.STOPPED and not select.select([], [self._line], [], 0)[1]:
+        if report is Report.STOPPED and not ready_descriptors([self._line.fileno()], 0, select.POLLOUT):
             return
         with contextlib.suppress(ConnectionError):
             self._line.send(json.dumps([report, number]).encode())

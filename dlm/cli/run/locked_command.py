@@ -15,6 +15,7 @@ import signal
 import threading
 import time
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -28,11 +29,14 @@ from dlm.cli.run.job import OWN_FAILURE, Job, not_started, say
 from dlm.cli.run.long_wait import explaining
 from dlm.cli.run.processes import reserve_standard_descriptors
 from dlm.cli.run.terminal import STOPS
+from dlm.recipes.once import Attempt, write_and_release
+from dlm.session import flows
 from dlm.session.loss_log import keep_off_stderr
 from dlm.session.replies import LOST_TEXT, cause
 from dlm.types.deadlock import cycle_text
 from dlm.types.locks import Mode
-from dlm.types.names import NO_NAMES, name_bytes
+from dlm.types.names import NO_NAMES, name_bytes, name_text
+from dlm.types.periods import Periods
 from vsync.helpers.clock import boot_us
 from vsync.ipc.socket_channel import SocketBase
 
@@ -73,6 +77,8 @@ class Options:
     verbose: bool
     no_fork: bool
     keep: bool | None = None
+    periods: Periods | None = None  #: of ``--once-per``
+    skips_if_held: bool = False  #: another holder is no error, so it causes no message and exit code 0
 
 
 class LockedCommand:
@@ -84,6 +90,7 @@ class LockedCommand:
     def __init__(self, options: Options, connect: Callable[[], Client]) -> None:
         self._options = options
         self._connect = connect
+        self._attempt = Attempt(options.periods) if options.periods else None
         self._order = threading.Lock()
         self._started = False
         self._ended = threading.Event()  #: the command has exited; its process is reaped only after this is set
@@ -125,12 +132,21 @@ class LockedCommand:
 
     def _not_granted(self, error: errors.DLMError) -> int:
         """Say why, and return the exit code."""
+        is_held = isinstance(error, errors.LockTimeout) and error.reason == "held"
+        if is_held and self._options.skips_if_held:
+            return self._skip(str(error))
         say(self._text(error))
         if getattr(error, "reason", "") in ("no_daemon", "daemon_gone", "leaving"):
             return UNREACHABLE
         if isinstance(error, errors.LockTimeout | errors.LockLost | errors.NoQuorum | errors.Deadlock):
             return self._options.not_acquired_code
         return UNREACHABLE if isinstance(error, errors.NotConnected) else OWN_FAILURE
+
+    def _skip(self, reason: str) -> int:
+        """Stay silent by default, because cron mails any output."""
+        if self._options.verbose:
+            say(f"skipped: {reason}")
+        return 0
 
     def _text(self, error: errors.DLMError) -> str:
         lock = f"lock {self._options.name!r}"
@@ -150,10 +166,13 @@ class LockedCommand:
         locks.connection.keeper.before_resume = self._before_resume
         locks.connection.keeper.after_look = self._tell_guard
         held = self._acquire(locks, xids)
+        if self._attempt and not self._is_due(self._attempt, held):
+            return self._skip(f"{options.name!r} already {name_text(held.value)}")
         if options.on_lost == "kill":
             self._watch_lease(held)
         variables = {"DLM_LOCK": options.name, "DLM_SPACE": options.space, "DLM_MODE": held.mode.name}
         variables |= {"DLM_FENCE": str(held.fence), nesting.VARIABLE: " ".join(map(str, xids))}
+        records = False
         try:
             try:
                 with self._order:
@@ -163,8 +182,11 @@ class LockedCommand:
                 return not_started(options.command[0], error)
             threading.Thread(target=self._watch_loss, args=(held,), name="loss", daemon=True).start()
             code = self._wait_for_end()
+            if self._attempt and code == 0 and not self._killed_for_loss:
+                self._attempt.succeeded(held)
+                records = True
         finally:
-            held_to_the_end = self._give_back(held)
+            held_to_the_end = self._give_back(held, records)
         if self._killed_for_loss or (not held_to_the_end and options.on_lost == "kill"):
             return options.lost_code
         return code
@@ -172,11 +194,23 @@ class LockedCommand:
     def _acquire(self, locks: Client, xids: list[int]) -> Held:
         options, name, began = self._options, name_bytes(self._options.name), time.monotonic()
         keep_off_stderr()
-        with explaining(locks, name):
-            held = nesting.acquire_inside(locks, name, Mode.parse(options.mode), options.wait_s, xids)
+        wait_s = options.periods.length / 1e6 if options.periods and options.wait_s is None else options.wait_s
+        is_quiet = (options.skips_if_held or options.periods) and not options.verbose
+        with nullcontext() if is_quiet else explaining(locks, name):
+            held = nesting.acquire_inside(locks, name, Mode.parse(options.mode), wait_s, xids)
         if options.verbose:
             say(f"got {options.name!r}, fence {held.fence}, after {time.monotonic() - began:.3f} s")
         return held
+
+    def _is_due(self, attempt: Attempt, held: Held) -> bool:
+        """Release the lock unless the job is due: closing the session would mark the value block as invalid."""
+        is_due = False
+        try:
+            is_due = flows.run(attempt.begin(held))
+        finally:
+            if not is_due:
+                held.abandon()
+        return is_due
 
     def _watch_lease(self, held: Held) -> None:
         """See to it that the command ends with the lease, even if this process stands still."""
@@ -228,14 +262,19 @@ class LockedCommand:
             os._exit(self._options.lost_code)  # a release or a goodbye would tell the node that they have ended
         return code
 
-    def _give_back(self, held: Held) -> bool:
-        """Release the lock. Return whether it was held until now."""
+    def _give_back(self, held: Held, records: bool) -> bool:
+        """Release the lock. Return whether it was held until now. ``records``: that writes the record of a run."""
         try:
-            held.release()
+            if records:
+                flows.run(write_and_release(held))
+            else:
+                held.release()
         except errors.LockLost as lost:
             if not self._killed_for_loss and self._options.on_lost != "ignore":
                 say(str(lost))
             return False
+        except errors.NotConnected:
+            say("the command succeeded, but the cluster has not confirmed the record, so it may be run again")
         return True
 
     # -- the other threads

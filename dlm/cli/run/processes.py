@@ -4,10 +4,15 @@ from __future__ import annotations
 
 import contextlib
 import os
+import select
+from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
-__all__ = ["Process", "all_processes", "close_all_but", "has_open", "process", "reserve_standard_descriptors"]
+__all__ = [
+    "Process", "all_processes", "close_all_but", "has_open", "inherited_descriptors", "process",
+    "ready_descriptors", "reserve_standard_descriptors",
+]  # fmt: skip
 
 
 class Process(NamedTuple):
@@ -46,6 +51,24 @@ def has_open(pid: int, target: str) -> bool:
                 if os.readlink(f"/proc/{pid}/fd/{name}") == target:
                     return True
     return False
+
+
+def inherited_descriptors() -> set[int]:
+    """Return the descriptors that the caller has passed to this process. Python's own are not inheritable."""
+    found = set()
+    for each in map(int, os.listdir("/proc/self/fd")):
+        with contextlib.suppress(OSError):  # the one that listdir used is closed
+            if os.get_inheritable(each):
+                found.add(each)
+    return found
+
+
+def ready_descriptors(descriptors: Iterable[int], seconds: float | None, event: int = select.POLLIN) -> list[int]:
+    """Wait as ``select`` does, which refuses descriptors above 1023."""
+    poll = select.poll()
+    for each in descriptors:
+        poll.register(each, event)
+    return [each for each, _ in poll.poll(None if seconds is None else 1000 * max(seconds, 0))]
 
 
 def close_all_but(*kept: int) -> None:

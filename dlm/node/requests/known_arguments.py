@@ -25,6 +25,7 @@ DLM = {
     # Not ``cancel``: the handler would release the lock.
     "unlock_all": Arguments(records={"locks": Arguments("h value", "valblk ivvalblk forceunlock keep")}),
     **dict.fromkeys(("cancel", "in_use", "unkeep", "confirm_break"), Arguments("h")),
+    "pin": Arguments("h on"),
     "purge": Arguments("node pid"),
     "keep": Arguments("h secret keep_us"),
     "auto_keep": Arguments("secret"),

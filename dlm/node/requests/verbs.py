@@ -14,6 +14,7 @@ from dlm.node.requests import (
     lock_requests,
     lockspace_requests,
     operator_requests,
+    pin_requests,
 )
 
 __all__ = ["VERBS", "handle"]
@@ -25,6 +26,7 @@ VERBS: dict[str, Callable[[LockNode, int, int, Mapping[str, Any]], None]] = {
     **failure_requests.VERBS,
     **operator_requests.VERBS,
     **inspection_requests.VERBS,
+    **pin_requests.VERBS,
 }
 
 

@@ -63,6 +63,7 @@ class Habits:
     other_clocks: float = 0.0  #: share of local programs whose clock is not their daemon's
     holders: int = 0  #: tasks that hold one lock for long, per program of the busiest node; others have one
     counting: float = 0.0  #: share of programs that have a counter open
+    periodic: bool = False  #: programs with holders also start periodic jobs
     keeping_clients: float = 0.0  #: share of programs that connect with ``keep=True``
     one_address: float = 0.0  #: share of remote programs that know only one node
     only_keepable: bool = False  #: no request is persistent, or limits its keep time

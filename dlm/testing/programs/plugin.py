@@ -15,8 +15,10 @@ from dlm.testing.programs.calls import RandomCalls
 from dlm.testing.programs.door import Door
 from dlm.testing.programs.habits import Habits
 from dlm.testing.programs.lasting import Counting, Holding
+from dlm.testing.programs.periodic import ConfirmedRuns, Periodic
 from dlm.testing.programs.program import Program
 from dlm.testing.rules import FenceRules, HolderRules, ValueRules
+from dlm.testing.table_watch import watch_table
 from dlm.types.locks import Mode
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SimNode
@@ -49,6 +51,7 @@ class Programs(Plugin):
         self.takes_orphans = takes_orphans
         self.met: Counter[str] = Counter()  #: how often rare things happened, by name
         self.granted = 0
+        self.runs = ConfirmedRuns()
         self.over = False  #: the faults have ended
         self.doors: dict[int, Door] = {}  #: by node: that of its latest process
         self.running: dict[Program, list[RandomCalls]] = {}
@@ -126,6 +129,8 @@ class Programs(Plugin):
             self.add_task(Holding(program, b"k%d" % number, leads=number % 6 == 0))
         if rng.random() < habits.counting:
             self.add_task(Counting(program, b"c%d" % rng.randrange(2)))
+        if habits.periodic:
+            self.add_task(Periodic(program))
 
     # -- hooks of the simulator
 
@@ -140,6 +145,7 @@ class Programs(Plugin):
         """Let the daemon accept sessions. Programs start with the first daemon of their host, and outlive it."""
         (locker,) = (service for service in node.services if isinstance(service, DlmService))
         self.doors[node.id] = Door(node, locker)
+        watch_table(node.id, locker, self.runs.entered)
         locker.graceful_stop.moving_together = self.habits.moving_together
         if node not in self._peopled:
             self._peopled.append(node)

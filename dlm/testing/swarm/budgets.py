@@ -88,6 +88,7 @@ TINY: dict[str, tuple[int | Limit, ...]] = {
     "dlm.table.protocol.MAX_PER_USER": (1,),
     "vsync.limits.LOCKS": (Limit("locks", 4, 6),),
     "vsync.limits.LOCK_MEMORY": (Limit("bytes of lock memory", 12_000, 20_000),),
+    "dlm.node.requests.pin_requests.PINS_PER_USER": (1,),
 }
 
 #: The client's pauses between attempts to connect, in seconds. The real ones would outlast a simulated keep time.

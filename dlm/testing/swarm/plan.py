@@ -167,7 +167,7 @@ def _with_kept_locks(plan: Plan, rng: Random) -> Plan:
         plan.locks.programs, programs=rng.choice([1, 1, 2]), interval=TOKEN // rng.choice([2, 4]),
         remote=rng.choice([0.0, 0.5, 1.0]), cut=rng.choice([0.0, 0.03, 0.1]), keeping=rng.choice([0.0, 0.9, 0.9]),
         staying=rng.choice([0.7, 0.95, 0.98]), apart=rng.choice([0.5, 0.9]), breaking=rng.choice([0.0, 0.0, 0.05]),
-        tasks=1, holders=1, counting=rng.choice([0.0, 0.5]),
+        tasks=1, holders=1, counting=rng.choice([0.0, 0.5]), periodic=plan.seed % 4 == 0,
         keeping_clients=rng.choice([0.0, 0.5]), one_address=rng.choice([0.0, 0.5, 1.0]),
         batch=rng.choice([1, 2, 128, 128]), moving_together=rng.choice([1, 1, 8]),
     )  # fmt: skip

@@ -11,6 +11,7 @@ from typing import Any
 
 from dlm.modes import NONE
 from dlm.node.service import DlmService
+from dlm.table.grants.pins import PIN
 from dlm.table.lockspace_options import Options
 from dlm.testing.node_failures import sections
 from dlm.testing.programs.losses import LossRules
@@ -159,8 +160,8 @@ class SwarmPlugin(LockPlugin):
         """A lock outlasts its handle while it is broken, or while its session is closed."""
         for node, locker in self._running():
             for key in locker.table.names:
-                if (known := contents_of(locker.table, key)) is not None and known.locks:
-                    return f"node {node}: {key!r} has a ghost lock {next(iter(known.locks))}"
+                if (known := contents_of(locker.table, key)) and (ghosts := known.locks.keys() - {PIN}):
+                    return f"node {node}: {key!r} has a ghost lock {min(ghosts)}"
         return ""
 
     # -- faults

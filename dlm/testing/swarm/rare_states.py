@@ -31,6 +31,8 @@ RARE_STATES = (
     "lasting loss of quorum",
     "crash after a confirmation",
     "stall after a grant",
+    "periodic job ran",
+    "periodic job skipped",
     "counter",
     "counter with keep=True",
 )

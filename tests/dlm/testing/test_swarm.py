@@ -57,7 +57,7 @@ def test_every_verb_flag_and_option_succeeds() -> None:
     for seed in (141, 205, 256, 344, 89, 310, 342, *range(1, 601)):  # the first ones have the rarest verbs
         if not never_sent(served):
             break
-        served += run_seed(seed, kept=set(never_sent(served)) <= {"keep", "unkeep", "resume"}).served
+        served += run_seed(seed, kept=set(never_sent(served)) <= {"keep", "unkeep", "resume", "pin"}).served
     assert not never_sent(served)
 
 

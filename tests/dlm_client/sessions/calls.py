@@ -23,6 +23,8 @@ LEFT_OUT = {
         Client.contenders Client.failures Client.held_at Client.history Client.holders Client.ls Client.snapshot
         Client.spaces Client.waiting Client.why Client.create_space Client.set_space Client.recoveries
         Client.next_recovery Client.recovered Lockspace.blockers Lockspace.query""",
+    "it locks by acquire, and its handle stays within the call": """
+        Client.once_per Client.reset_once""",
     "it changes no lock": """
         Client.fileno Client.on_state Client.open HeldAll.count HeldAll.index Lockspace.fileno""",
     "only the other parts of the package call it": """

@@ -175,6 +175,11 @@ def test_a_request_that_makes_no_sense_is_125(runs: Runs) -> None:
         ["--wait", "nan", "job", "--", "true"],
         ["--wait", "1", "--no-wait", "job", "--", "true"],
         ["--shared", "--mode", "EX", "job", "--", "true"],
+        ["--once-per", "0", "job", "--", "true"],
+        ["--once-per", "1d", "--shared", "job", "--", "true"],
+        ["--once-per", "1d", "--no-fork", "job", "--", "true"],
+        ["--once-per", "1d", "--period-offset", "24h", "job", "--", "true"],
+        ["--period-offset", "1h", "job", "--", "true"],
         ["-E", "256", "job", "--", "true"],
         ["--wait", "1e12", "job", "--", "true"],
         ["--space", "\udcff", "job", "--", "true"],
@@ -494,3 +499,21 @@ def test_with_no_fork_a_lost_lock_ends_the_command_and_what_it_has_started(runs:
     assert "lost (no_quorum)" in process.communicate(timeout=30)[1]
     assert process.returncode == -signal.SIGKILL
     until(lambda: not any(map(alive, started)), "a process has outlived the lock")
+
+
+def test_with_exit_code_0_for_a_conflict_another_holder_causes_no_output(runs: Runs) -> None:
+    assert runs.run("-n", "-E", "0", "job", "--", "echo", "ran", LOCK="again") == (0, "", "")
+    assert "is not free" in runs.run("-v", "-n", "-E", "0", "job", "true", LOCK="again")[2]
+
+
+@pytest.mark.parametrize("form", ["--close", "--no-fork"])
+@pytest.mark.parametrize("last", [3, 1100])
+def test_the_command_inherits_the_descriptors_of_the_caller(form: str, last: int) -> None:
+    script = f'ulimit -n 2000; for n in $(seq 3 {last}); do eval "exec $n</dev/null"; done; "$@" <(echo ok)'
+    command = ["bash", "-c", script, "-", sys.executable, str(PROGRAM), form, "job", "cat", f"/dev/fd/{last}"]
+    done = subprocess.run(command, env={**os.environ, "PYTHONPATH": str(ROOT)}, capture_output=True, timeout=30)
+    assert (done.returncode, done.stdout, done.stderr) == (0, b"ok\n", b"")
+
+
+def test_the_command_inherits_no_descriptor_of_dlm_run(runs: Runs) -> None:
+    assert runs.run("job", "--", SHELL, "-c", "ls /proc/$$/fd; true")[1].split() == ["0", "1", "2"]

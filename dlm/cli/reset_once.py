@@ -1,0 +1,33 @@
+"""``dlm reset-once``: remove the record of a periodic job."""
+
+from __future__ import annotations
+
+import click
+
+import dlm
+from dlm.cli.output import in_space
+from vsync.helpers.habits import url_option
+from vsync.helpers.text_table import say
+
+__all__ = ["reset_once"]
+
+WAIT_S = 2.0  #: long enough for hosts that only look at the record
+
+
+@click.command("reset-once")
+@click.argument("name")
+@in_space
+@url_option
+def reset_once(url: str | None, name: str, space_name: str) -> int:
+    """Forget when the periodic job NAME last ran.
+
+    The next dlm run --once-per then runs the job. dlm show NAME prints the record.
+
+    Exit code 1 if there was no record, or if the job is running.
+    """
+    with dlm.connect(url, space=space_name, create=False, name="dlm") as locks:
+        if not locks.reset_once(name, WAIT_S):
+            say(f"dlm: no run of {name!r} is recorded", err=True)
+            return 1
+    say(f"the next start of {name!r} runs the job")
+    return 0

@@ -1,0 +1,58 @@
+"""The request that pins a name or removes its pin (``dlm.table.grants.pins``).
+
+The reply reports the resulting state. The client repeats the request if that is not what it asked for: the name
+had to become shared first, or the view has changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from dlm.arguments import BadArgument
+from dlm.node.locks.orphan_permissions import acting_uid
+from dlm.node.node import LockNode
+from dlm.node.requests.lock_requests import Args, Verb, handle_of, session_of
+from dlm.replication.present_rules import all_know_pins
+from dlm.table import bodies
+from dlm.table.grants.pins import PIN, count_pins
+from dlm.table.messages import Kind
+
+__all__ = ["PINS_PER_USER", "VERBS"]
+
+PINS_PER_USER = 1000  #: in the whole cluster; operators have no limit
+
+
+def _pin(service: LockNode, session: int, rid: int, args: Args) -> None:
+    replica, view, on = service.replica, service.replica.primary, args.get("on", True)
+    if type(on) is not bool:
+        raise BadArgument("on must be true or false")
+    handle = handle_of(service, session, args)
+    if handle is None or view is None or not replica.complete:
+        raise BadArgument("no such lock", code="unknown")
+    if _is_pinned(service, handle.key) == on:
+        service.host.reply(session, rid, {"pinned": on})
+        return
+    if not all_know_pins(view):
+        raise BadArgument("a member is too old to pin names: upgrade all nodes first", code="not_supported")
+    uid = acting_uid(replica, session_of(service, session).who)
+    is_limited, room = on and uid != 0, PINS_PER_USER - count_pins(replica.table.waits, uid)
+    if is_limited and room <= 0:
+        text = f"a user may pin at most {PINS_PER_USER} names: remove unused ones with dlm reset-once NAME"
+        raise BadArgument(text, code="too_many")
+    if not is_limited or len(replica.outbox) < room:  # any message in flight may be another pin
+        replica.send(Kind.PIN, bodies.Pin(handle.key, on, uid, *view.id))
+    if rid:
+        service.jobs.start(_reply_when_applied(service, session, rid, handle.key))
+
+
+def _reply_when_applied(service: LockNode, session: int, rid: int, key: bytes) -> Iterator[int]:
+    yield from service.jobs.delivered()
+    service.host.reply(session, rid, {"pinned": _is_pinned(service, key)})
+
+
+def _is_pinned(service: LockNode, key: bytes) -> bool:
+    entry = service.replica.table.peek(key)
+    return entry is not None and entry.resource is not None and PIN in entry.resource.locks
+
+
+VERBS: dict[str, Verb] = {"pin": _pin}

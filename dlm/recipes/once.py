@@ -1,0 +1,188 @@
+"""A job that runs once per period in the whole cluster (docs/frameworks/cron.md).
+
+The job holds its name in EX. The value block records the last successful run, and a pin keeps it while no client
+is connected. The release writes the record, so the next holder sees either the old record or the new one. That is
+why a value block that a crashed holder has left invalid can still be trusted.
+"""
+
+from __future__ import annotations
+
+import inspect
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from datetime import timedelta
+from typing import Any
+
+from dlm.errors import InvalidRequest, LockTimeout, NotConnected, NotHeld, NotSupported
+from dlm.session import replies
+from dlm.session.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Timeout
+from dlm.session.flows import Claims
+from dlm.session.handle import H, LockHandle
+from dlm.session.held import Held
+from dlm.session.keeping.kept import Keep
+from dlm.session.lock_client import LockClient
+from dlm.types.locks import Mode
+from dlm.types.names import name_text
+from dlm.types.periods import RECORD_SIZE, Periods, decode_record, encode_record, time_text
+
+__all__ = ["Attempt", "once_per", "once_per_in_thread", "reset_once", "write_and_release"]
+
+PIN_PAUSE_S = 0.01  #: between requests for a pin
+
+
+class Attempt:
+    """One host's attempt to run the job. It belongs to the period in which it is created, however long it waits."""
+
+    def __init__(self, periods: Periods, clock: Callable[[], float] | None = None) -> None:
+        self._periods = periods
+        self._clock = clock or time.time
+        self._started = self._now()
+
+    def _now(self) -> int:
+        return round(self._clock() * 1e6)
+
+    async def begin(self, held: LockHandle) -> bool:
+        """Return whether the job is due. If so, make sure first that its success can be recorded."""
+        if not self._periods.is_due(self._last_run(held), self._started):
+            return False
+        if held._session.value_limit < RECORD_SIZE:
+            text = f"a periodic job needs a lockspace with a value_limit of at least {RECORD_SIZE} bytes"
+            raise InvalidRequest(text, rule="E7")
+        await _set_pin(held, True)
+        return True
+
+    def succeeded(self, held: LockHandle) -> None:
+        """Let the release of the lock record this run."""
+        node = held._session.channel.welcome.get("node", {}).get("name", "?")
+        held.value = encode_record(self._started, f"at node {node}")[: held._session.value_limit]
+
+    def _last_run(self, held: LockHandle) -> int | None:
+        job, now = f"job {name_text(held.name)!r}", self._now()
+        try:
+            last_run = decode_record(held.value)
+        except ValueError:
+            text = f"{job}: another program has written the value block; use another name, or dlm reset-once"
+            raise InvalidRequest(text, code="mismatch") from None
+        if last_run is not None and self._periods.is_implausible(last_run, now):
+            raise InvalidRequest(
+                f"{job} last {name_text(held.value)}, but this host's clock shows {time_text(now)}. "
+                "Correct the wrong clock; if the record is wrong, remove it with dlm reset-once",
+                code="clock",
+            )
+        return last_run
+
+
+async def _set_pin(held: LockHandle, on: bool) -> None:
+    """Repeat the request until it has taken effect, or until the lock is lost. A kept lock may move meanwhile."""
+    is_done = False
+    while True:
+        await held._wait_for_lease(Deadline(TRY_PATIENCE_S))
+        if is_done:
+            return
+        session = held._session
+        try:
+            with suppress(NotConnected, NotHeld):
+                reply = session.request("pin", {"h": held.serial, "on": on})
+                if await session.driver.wait(reply.done, GRACE_S, reply):
+                    is_done = replies.result(reply, held.name)["pinned"] == on
+        except NotSupported:
+            text = "a node of this cluster is too old to record periodic jobs: upgrade all nodes first"
+            raise NotSupported(text, code="not_supported") from None
+        if not is_done:
+            await session.driver.wait(lambda: False, PIN_PAUSE_S)
+
+
+async def write_and_release(held: LockHandle) -> None:
+    """Release the lock, and wait until all members have its value block. Without a quorum that wait is limited."""
+    limit = held.lease_rest_s() + held._session.root.keep_us / 1e6 + TRY_PATIENCE_S
+    await held._released_by(*held._release(True, False), limit)
+
+
+async def once_per(
+    self: LockClient[H],
+    claims: Claims,
+    name: str | bytes,
+    period: float | timedelta,
+    job: Callable[[H], Awaitable[object]],
+    *,
+    offset: float | timedelta = 0,
+    timeout: Timeout = None,
+    keep: Keep = None,
+    clock: Callable[[], float] | None = None,
+) -> bool:
+    """Await ``job(held)`` under the lock ``name``, unless it has already succeeded in the current period.
+
+    The arguments, the result and the exceptions are those of ``Client.once_per``. A cancelled job is not recorded.
+    """
+    if not callable(job):
+        raise TypeError(f"job must be a function that takes the lock's handle, not {job!r}")
+    attempt = Attempt(Periods.of(period, offset), clock)
+    claims.in_block = True
+    try:
+        held = await self._acquire(
+            claims, name, Mode.EX, period if timeout is None else timeout, cache=False, keep=keep
+        )
+    except LockTimeout as late:
+        if late.reason != "held":
+            raise
+        return False
+    if not await attempt.begin(held):
+        held.abandon()
+        return False
+    work = job(held)
+    if inspect.isawaitable(work):  # a plain function has already done its work
+        await work
+    attempt.succeeded(held)
+    await write_and_release(held)
+    return True
+
+
+async def once_per_in_thread(
+    self: Any,
+    claims: Claims,
+    name: str | bytes,
+    period: float | timedelta,
+    job: Callable[[Held], object],
+    *,
+    offset: float | timedelta = 0,
+    timeout: Timeout = None,
+    keep: Keep = None,
+    clock: Callable[[], float] | None = None,
+) -> bool:
+    """Call ``job(held)`` under the lock ``name``, unless it has already succeeded in the current period.
+
+    ``period`` and ``offset`` are seconds or a ``timedelta``. Periods are counted from 1970-01-01 00:00 UTC plus
+    ``offset``. While another client runs the job, the call waits for up to ``timeout`` seconds, by default one
+    period, and takes over if that run fails. ``keep`` is as for ``acquire``. ``clock`` replaces ``time.time``.
+
+    Returns ``True`` if this call ran the job, and ``False`` if the job was done or is still running elsewhere.
+
+    An exception of the job is passed on, and the period stays open. Raises what ``acquire`` raises, except a
+    ``LockTimeout`` that is due to another holder. ``LockLost`` or ``NotConnected`` after the job means that the run
+    may not have been recorded. Raises ``InvalidRequest`` with the code ``clock`` if the last run lies in the
+    future, or ``mismatch`` if the value block holds other data, and ``NotSupported`` if a node is too old.
+    """
+    if not callable(job):
+        raise TypeError(f"job must be a function that takes the lock's handle, not {job!r}")
+
+    async def call(held: Held) -> None:
+        if inspect.iscoroutine(result := job(held)):
+            result.close()
+            raise TypeError("a job that is a coroutine function needs AsyncClient.once_per")
+
+    return await once_per(self, claims, name, period, call, offset=offset, timeout=timeout, keep=keep, clock=clock)
+
+
+async def reset_once(self: Any, claims: Claims, name: str | bytes, timeout: Timeout = None) -> bool:
+    """Remove the record of the periodic job ``name``, so that its next start runs it. Return whether there was one.
+
+    Waits for up to ``timeout`` seconds while the job is running. Raises what ``acquire`` raises, and
+    ``NotSupported`` if a node is too old.
+    """
+    held = await self._acquire(claims, name, Mode.EX, timeout, cache=False)
+    existed = bool(held.value)
+    await _set_pin(held, False)
+    held.value = b""
+    await write_and_release(held)
+    return existed

@@ -1,0 +1,74 @@
+"""Whether a periodic job is due, and the record of its last successful run. Times are µs since the Unix epoch.
+
+Periods are fixed intervals of the clock, not intervals since the last run. Hosts whose schedulers fire at 02:00
+by their own clocks therefore agree on the period, even if their clocks differ, and a late run delays no later one.
+The record holds a time instead of the number of a period, so it keeps its meaning when the period is changed.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+
+__all__ = ["RECORD_SIZE", "Periods", "decode_record", "encode_record", "time_text"]
+
+RECORD_SIZE = 31  #: bytes of a record without its remark
+LONGEST_S = 366 * 86_400
+LEAST_TOLERANCE_US = 60_000_000  #: a smaller clock difference is never reported as an error
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_MICROSECOND = timedelta(microseconds=1)
+
+
+@dataclass(frozen=True, slots=True)
+class Periods:
+    """Consecutive intervals of ``length``, one of which begins ``offset`` after the epoch."""
+
+    length: int
+    offset: int = 0
+
+    @classmethod
+    def of(cls, period: float | timedelta, offset: float | timedelta = 0) -> Periods:
+        """Convert a program's arguments, in seconds. Raises ``TypeError`` or ``ValueError``."""
+        length_s, offset_s = _seconds("period", period), _seconds("offset", offset)
+        if not 0.001 <= length_s <= LONGEST_S:
+            raise ValueError(f"the period must be from 1 ms to 366 days, not {length_s} s")
+        if not 0 <= offset_s < length_s:
+            raise ValueError(f"the offset must be at least 0 and less than the period, not {offset_s} s")
+        return cls(round(length_s * 1e6), round(offset_s * 1e6))
+
+    def is_due(self, last_run: int | None, started: int) -> bool:
+        """True if an attempt at ``started`` falls into a later period than the last successful one."""
+        return last_run is None or last_run < started - (started - self.offset) % self.length
+
+    def is_implausible(self, last_run: int, now: int) -> bool:
+        """True if the last run lies so far in the future that one of the two clocks must be wrong."""
+        return last_run - now > max(self.length, LEAST_TOLERANCE_US)
+
+
+def _seconds(what: str, value: object) -> float:
+    if isinstance(value, timedelta):
+        return value.total_seconds()
+    if isinstance(value, bool) or not isinstance(value, int | float):
+        raise TypeError(f"the {what} must be a number of seconds or a timedelta, not {value!r}")
+    return value
+
+
+def time_text(time: int) -> str:
+    """Return a time in ISO 8601, in UTC."""
+    return (_EPOCH + time * _MICROSECOND).isoformat(timespec="microseconds").replace("+00:00", "Z")
+
+
+def encode_record(started: int, remark: str) -> bytes:
+    """Return the value block for a successful run. ``remark`` is for people, and may be truncated."""
+    return f"ran {time_text(started)} {remark}".encode()
+
+
+def decode_record(value: bytes) -> int | None:
+    """Return the time in a value block, or ``None`` if it is empty. Raises ``ValueError`` for other contents."""
+    if not value:
+        return None
+    if not (found := re.match(rb"ran ([-\d]{10}T[:.\d]{15}Z)", value)):
+        raise ValueError("not the record of a run")
+    return (datetime.fromisoformat(found[1].decode()) - _EPOCH) // _MICROSECOND

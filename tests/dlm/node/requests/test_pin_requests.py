@@ -1,0 +1,111 @@
+"""Pins keep the record of a periodic job. The real client in the simulator."""
+
+import pytest
+
+import dlm
+from dlm.node.requests import pin_requests
+from dlm.table.grants import pins
+from dlm.testing.swarm.run import run_seed
+from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
+
+
+def begin(stage, program, period=0, name="r", work_s=0.001):
+    async def job(held):
+        await program.process.sleep(round(work_s * 1e6))
+
+    return stage.begin(program, lambda: program.client.once_per(name, 60, job, clock=lambda: 60 * period))
+
+
+def runs(stage, node, period=0, name="r", remote=False, uid=0):
+    program = stage.program(node, remote)
+    program.uid = uid
+    result = stage.result(begin(stage, program, period, name))
+    stage.call(program, program.client.close)
+    return result
+
+
+@pytest.mark.parametrize("how", ["stop", "crash"])
+@pytest.mark.parametrize("keep_s", [0, KEEP_S])
+def test_the_record_survives_a_restart_of_each_node_without_any_client(how, keep_s):
+    stage = KeepStage(keep_s=keep_s)
+    assert runs(stage, 1) is True
+    for node in (1, 2, 3):
+        getattr(stage, how)(node)
+        stage.start(node)
+    assert [runs(stage, node) for node in (1, 2, 3)] == [False] * 3
+    assert runs(stage, 2, period=1) is True
+
+
+def test_a_restart_of_all_nodes_repeats_the_period():
+    stage = KeepStage()
+    assert runs(stage, 1) is True
+    stage.crash(1, 2, 3)
+    stage.start(1, 2, 3)
+    assert [runs(stage, node) for node in (1, 2, 3)] == [True, False, False]
+
+
+def test_after_a_crash_a_waiter_takes_over_and_the_previous_record_still_counts():
+    stage = KeepStage()
+    assert runs(stage, 1) is True
+    calls = []
+    for node, period, work_s in ((1, 1, 50), (2, 0, 0.001), (3, 1, 0.001)):
+        calls.append(begin(stage, stage.program(node), period, work_s=work_s))
+        stage.cluster.advance(LEASE_S / 4)
+    stage.crash(1)
+    assert [stage.result(call) for call in calls[1:]] == [False, True]
+
+
+@pytest.mark.parametrize("remote", [False, True])
+def test_a_job_that_finishes_while_its_daemon_restarts_is_recorded(remote):
+    stage = KeepStage()
+    first = begin(stage, stage.program(1, remote), work_s=2 * LEASE_S)
+    stage.cluster.advance(LEASE_S / 4)
+    second = begin(stage, stage.program(2))
+    stage.stop(1)
+    stage.cluster.advance(2 * LEASE_S)
+    stage.start(1)
+    assert [stage.result(first), stage.result(second)] == [True, False]
+
+
+def test_all_users_and_remote_clients_share_one_record_and_one_pin():
+    stage = KeepStage()
+    clients = [{"uid": 1000}, {"uid": 1001, "remote": True}, {"uid": 0}]
+    for period in range(3):
+        assert [runs(stage, 1 + i, period, **clients[i - period]) for i in range(3)] == [True, False, False]
+    stage.cluster.advance(LEASE_S)
+    assert list(stage.locks.lockers[2].table.find(b"\0r").resource.locks) == [pins.PIN]
+
+
+def test_a_user_has_a_quota_and_a_reset_frees_it(monkeypatch):
+    monkeypatch.setattr(pin_requests, "PINS_PER_USER", 1)
+    stage = KeepStage()
+    assert runs(stage, 1, uid=1000) is True
+    assert runs(stage, 2, name="s", uid=1000).code == "too_many"
+    assert runs(stage, 2, period=1, uid=1000) is True
+    assert runs(stage, 2, name="t", uid=1001) is True
+    operator = stage.program(3)
+    assert stage.call(operator, lambda: operator.client.reset_once("r")) is True
+    assert runs(stage, 2, name="s", uid=1000) is True
+
+
+def test_a_pin_from_an_earlier_view_is_void(monkeypatch):
+    """A member that would ignore it may have joined since."""
+    stage = KeepStage()
+    stage.holder(remote=False, mode="NL", keep=False, node=2)
+    send, late = (replica := stage.locks.lockers[1].replica).send, []
+    replica.send = lambda kind, *rest: late.append((kind, *rest)) if kind.name == "PIN" else send(kind, *rest)
+    call = begin(stage, stage.program(1))
+    stage.until(lambda: late)
+    monkeypatch.setattr(pin_requests, "all_know_pins", lambda view: False)
+    assert isinstance(stage.result(call), dlm.NotSupported)
+    stage.stop(3)
+    stage.start(3)
+    send(*late[0])
+    stage.cluster.advance(LEASE_S)
+    assert pins.PIN not in replica.table.find(b"\0r").resource.locks
+
+
+@pytest.mark.long
+def test_the_swarm_notices_a_record_without_a_pin(monkeypatch):
+    monkeypatch.setattr(pin_requests, "_is_pinned", lambda service, key: True)
+    assert any(run_seed(seed, kept=True).rule == "ONCE" for seed in range(4, 200, 4))

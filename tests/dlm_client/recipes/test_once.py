@@ -1,0 +1,142 @@
+"""``once_per`` of both clients. Restarts and crashes are in ``tests/dlm/node/requests/test_pin_requests.py``."""
+
+import asyncio
+from datetime import UTC, datetime, timedelta
+from zoneinfo import ZoneInfo
+
+import pytest
+
+import dlm
+from dlm.testing.clusters import MemoryCluster
+from dlm.types.periods import Periods, decode_record
+from tests.in_loop import in_loop
+
+HOUR, DAY = 3600, 86_400
+NOON = datetime(2030, 1, 1, 12, tzinfo=UTC).timestamp()
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with MemoryCluster(init_settings=True) as started:
+        yield started
+
+
+@pytest.fixture
+def locks(cluster):
+    with cluster.connect() as client:
+        yield client
+        client.reset_once("job")
+
+
+def runs(locks, after_noon, period=HOUR, job=id, **more):
+    return locks.once_per("job", period, job, clock=lambda: NOON + after_noon, **more)
+
+
+def test_periods_follow_the_clock_and_not_the_last_run(locks):
+    times = [5, 0, HOUR - 0.001, HOUR, 3 * HOUR - 1, 3 * HOUR]
+    assert [runs(locks, each) for each in times] == [True, False, False, True, True, True]
+
+
+def test_a_failed_job_leaves_the_period_open(locks):
+    with pytest.raises(ZeroDivisionError):
+        runs(locks, 0, job=lambda held: 1 / 0)
+    assert [runs(locks, 1), runs(locks, 2)] == [True, False]
+
+
+def test_a_job_that_has_lost_its_lock_is_not_recorded(locks, cluster):
+    with pytest.raises(dlm.LockLost):
+        runs(locks, 0, job=lambda held: cluster.break_lock("job"))
+    assert runs(locks, 1)
+
+
+def test_a_job_that_outlasts_its_period_counts_for_the_one_in_which_it_was_started(locks, cluster):
+    now, other = [NOON], cluster.connect("b")
+
+    def job(held):
+        now[0] += 1.5 * HOUR
+        assert not runs(other, HOUR, timeout=0)
+
+    assert locks.once_per("job", HOUR, job, clock=lambda: now[0])
+    assert runs(other, HOUR)
+
+
+def test_a_changed_period_applies_to_the_time_of_the_last_run(locks):
+    assert runs(locks, 0, DAY)
+    assert runs(locks, HOUR, HOUR)
+    assert not runs(locks, 2 * HOUR, DAY)
+    assert runs(locks, 12 * HOUR, timedelta(days=1))
+
+
+def test_a_clock_that_steps_back_repeats_nothing(locks):
+    assert [runs(locks, each) for each in (0, -HOUR, 0, HOUR)] == [True, False, False, True]
+
+
+def test_a_record_from_the_future_is_an_error_until_it_is_reset(locks):
+    assert runs(locks, 365 * DAY)
+    with pytest.raises(dlm.InvalidRequest, match=r"ran 2031-01-01T12.* at node a.*shows 2030.*reset-once"):
+        runs(locks, 0)
+    assert [locks.reset_once("job"), locks.reset_once("job"), locks.show("job")] == [True, False, None]
+    assert runs(locks, 0)
+
+
+def test_the_value_block_of_another_program_is_left_alone(locks):
+    with locks.lock("job") as held:
+        held.convert("NL", value=b"41")
+        with pytest.raises(dlm.InvalidRequest, match="another program"):
+            runs(locks, 0)
+        assert locks.show("job").value == b"41"
+
+
+def test_the_record_needs_31_bytes_and_keeps_its_lockspace_busy(locks):
+    for limit in (30, 31):
+        locks.create_space(f"s{limit}", value_limit=limit)
+    with pytest.raises(dlm.InvalidRequest, match="value_limit"):
+        runs(locks.space("s30"), 0, job=pytest.fail)
+    assert [runs(locks.space("s31"), 0), runs(locks.space("s31"), 0)] == [True, False]
+    with pytest.raises(dlm.SpaceBusy):
+        locks.release_space("s31")
+    locks.release_space("s31", force=2)
+    assert runs(locks.space("s31"), 0)
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [{"period": each} for each in (0, -1, float("nan"), float("inf"), "1h", None, True)]
+    + [{"offset": HOUR}, {"job": None}, {"job": asyncio.sleep}],
+)
+def test_a_wrong_argument_is_named_and_records_nothing(locks, wrong):
+    with pytest.raises((TypeError, ValueError), match=next(iter(wrong))):
+        runs(locks, 0, **wrong)
+    assert runs(locks, 0)
+
+
+@in_loop
+async def test_one_task_takes_over_from_a_cancelled_one(locks, cluster):
+    began = asyncio.Event()
+
+    async def hang(held):
+        began.set()
+        await asyncio.Future()
+
+    async with cluster.async_client("b") as client:
+        first = asyncio.create_task(runs(client, 0, job=hang))
+        await began.wait()
+        others = asyncio.gather(*[runs(client, 0, job=lambda held: asyncio.sleep(0)) for _ in range(5)])
+        first.cancel()
+        assert sum(await others) == 1
+        assert not runs(locks, 0)
+        assert await client.reset_once("job")
+
+
+@pytest.mark.parametrize(
+    ("zone", "hour", "offset", "skipped"),
+    [("Europe/Berlin", 3, 0, 0), ("Europe/London", 0, 0, 1), ("Europe/London", 0, 12 * HOUR, 0)],
+)
+def test_daylight_saving_time_skips_a_day_only_if_it_moves_the_start_across_a_boundary(zone, hour, offset, skipped):
+    first, periods = datetime(2030, 1, 1, hour, 30, tzinfo=ZoneInfo(zone)), Periods.of(DAY, offset)
+    starts = [int((first + timedelta(days=day)).timestamp()) * 10**6 for day in range(365)]
+    assert list(map(periods.is_due, starts, starts[1:])).count(False) == skipped
+
+
+def test_the_format_of_the_record_is_fixed():
+    assert decode_record(b"ran 2030-01-01T12:00:00.000001Z at node a") == int(NOON) * 10**6 + 1
