@@ -1,6 +1,7 @@
-"""A daemon for each file of tests; a folder, programs and a Redis for each test."""
+"""A daemon and a PostgreSQL server per file; a directory, programs, a database and a Redis per test."""
 
 import contextlib
+import glob
 import os
 import sys
 from pathlib import Path
@@ -8,6 +9,7 @@ from pathlib import Path
 import pytest
 
 import dlm
+from dlm.bench.peers.postgres import PROGRAM, Postgres
 from tests.frameworks.pages import PATIENCE_S, Programs, needs
 from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster, free_ports
@@ -48,3 +50,29 @@ def redis_port(programs):
     server = programs.start("redis-server", "--bind", "127.0.0.1", "--port", port, "--save", "")
     until(lambda: "Ready to accept" in server.log.read_text(), "Redis")
     return port
+
+
+@pytest.fixture(scope="module")
+def postgres():
+    needs("psycopg")
+    if not glob.glob(PROGRAM):
+        pytest.skip("PostgreSQL is not installed (Debian package postgresql)")
+    with Postgres() as server:
+        yield server
+
+
+@pytest.fixture
+def database(postgres, monkeypatch):
+    """A connection to the empty database ``bank``. The environment leads programs to its server."""
+    import psycopg
+
+    for name in [name for name in os.environ if name.startswith("PG")]:
+        monkeypatch.delenv(name)  # they could name a server that is not the test's
+    monkeypatch.setenv("PGHOST", postgres.host)
+    monkeypatch.setenv("PGPORT", str(postgres.port))
+    monkeypatch.setenv("PGUSER", postgres.user)
+    with psycopg.connect(postgres.url, autocommit=True) as admin:
+        admin.execute("DROP DATABASE IF EXISTS bank WITH (FORCE)")
+        admin.execute("CREATE DATABASE bank")
+    with psycopg.connect(postgres.url, dbname="bank", autocommit=True) as connection:
+        yield connection

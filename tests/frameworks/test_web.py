@@ -1,13 +1,11 @@
 """docs/frameworks/gunicorn.md and docs/frameworks/fastapi.md, with the real servers."""
 
-import contextlib
-import http.client
-import json
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from tests.frameworks.pages import PATIENCE_S, Page, needs, restart
+from tests.frameworks.web_requests import post
 from tests.waiting import until
 from vsync.testing.local_cluster import free_ports
 
@@ -28,17 +26,6 @@ def serve(programs, server, changes):
     page.write_files()
     programs.start(*page.command(server))
     return port
-
-
-def post(port):
-    """Return status and body, or ``None`` while the server does not listen."""
-    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, PATIENCE_S)) as connection:
-        try:
-            connection.request("POST", "/invoices")
-        except ConnectionRefusedError:
-            return None
-        response = connection.getresponse()
-        return response.status, json.load(response)
 
 
 @pytest.mark.parametrize(
@@ -70,8 +57,30 @@ def test_a_lock_that_stays_taken_is_status_503(server, locks, programs):
     assert (status, list(body)) == (503, ["error"])
 
 
+def test_an_async_dependency_serves_more_waiters_than_fastapi_has_threads(locks, programs):
+    port = serve(programs, "uvicorn", {"=10": f"={PATIENCE_S}", "--workers 2": "--workers 1"})
+    until(lambda: post(port, "/"), "the server")
+    with ThreadPoolExecutor(60) as pool, locks.lock("invoices"):
+        answers = pool.map(post, [port] * 60, ["/credit-notes"] * 60)
+        until(lambda: len(locks.contenders("invoices")) == 60, "all requests")
+    assert sorted(body["number"] for _, body in answers) == list(range(1, 61))
+
+
+@pytest.mark.parametrize(
+    ("changes", "status"), [({}, 500), ({', scope="function"': ""}, 200)], ids=["function", "default"]
+)
+def test_the_scope_of_a_dependency_decides_whether_the_caller_learns_of_a_loss(changes, status, programs):
+    loses_the_lock = {"    held.check()": "    dlm.connect().break_lock('invoices')", "--workers 2": "--workers 1"}
+    port = serve(programs, "uvicorn", loses_the_lock | changes)
+    assert until(lambda: post(port, "/credit-notes"), "the server")[0] == status
+
+
 def test_uwsgi_without_fork_hooks_is_told_the_option(programs):
-    changes = {"--py-call-osafterfork": "", "(dlm.NotConnected)": "(dlm.ForkedProcess)"}
+    changes = {
+        "--py-call-osafterfork": "",
+        "(dlm.NotConnected)": "(dlm.ForkedProcess)",
+        "type(error).__name__": "str(error)",
+    }
     port = serve(programs, "uwsgi", changes)
     _, body = until(lambda: post(port), "the server")
     assert "--py-call-osafterfork" in body["error"]
