@@ -245,9 +245,9 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
             self._connections.current().blocks += 1
         try:
             return await self.open()
-        except BaseException:
-            await self.__aexit__(None, None, None)
+        except BaseException as error:
+            await self.__aexit__(None, error, None)
             raise
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        await (self._connections.leave_block() if self._root else self._close())
+        await (self._connections.leave_block(error) if self._root else self._close())

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import copy
+import threading
 from typing import Self
 from weakref import WeakKeyDictionary
 
@@ -23,12 +24,15 @@ from vsync.helpers.forked import close_in_child
 
 __all__ = ["Connections", "LoopConnection"]
 
+MAX_IDLE_LOOPS = 8  #: that keep their sessions although the program seems to have dropped them without closing them
+
 
 class LoopConnection(Connection):
     """The connection of one event loop."""
 
     table: Connections
     loop: asyncio.AbstractEventLoop | None = None
+    thread: threading.Thread  #: in which the loop first used the client
     blocks = 0  #: how many ``async with`` blocks use it; the last one to end closes it
 
     def _reset(self) -> None:
@@ -52,12 +56,6 @@ class LoopConnection(Connection):
             self.former |= self.table.end_leftovers()
         return super().driver()
 
-    def notice(self) -> None:
-        if self.loop is None or self.loop is asyncio._get_running_loop():
-            super().notice()
-        elif self._watches:
-            self.watch.driver.later(super().notice)
-
     async def loop_shuts_down(self) -> None:
         """Deliver the last releases. Otherwise a lock that was released during a restart would stay parked."""
         if self.closed or self.session is None or self.session.foreign:
@@ -70,6 +68,7 @@ class LoopConnection(Connection):
         """End the session, unless the program may still be working under one of its locks."""
         if self.loop is None or not self.loop.is_closed():  # a forked child has closed the loop of its parent
             return
+        self.table.stranded_blocks += [None] * self.blocks
         driver = self._watches[0].driver if self._watches else None
         stranded = driver.unfinished_owners() if isinstance(driver, LoopDriver) else set()
         notes = [note for session in self.sessions() if session.connection is self for note in _notes(session)]
@@ -87,6 +86,14 @@ class LoopConnection(Connection):
                 with contextlib.suppress(RuntimeError):  # a full socket would need the event loop
                     held.abandon()
 
+    def seems_dropped(self) -> bool:
+        """True if its loop has no task and no lock, and no other thread is about to run that loop."""
+        if self.loop is None or self.loop.is_running():
+            return False
+        in_other_thread = self.thread.is_alive() and self.thread is not threading.current_thread()
+        has_locks = self.keeper.releasing or any(session.registered for session in self.sessions())
+        return not (in_other_thread or has_locks or self.blocks or asyncio.all_tasks(self.loop))
+
     def sessions(self) -> set[Session]:
         """Return the current session, and the previous ones on whose locks the program may rely."""
         return self.former | ({self.session} if self.session and not self.session.foreign else set())
@@ -98,6 +105,7 @@ class Connections:
     def __init__(self, first: LoopConnection) -> None:
         first.table = self
         self.closed = False  #: by ``close``, so new loops get no session either
+        self.stranded_blocks: list[None] = []  #: an atomic count of the ``async with`` blocks of closed loops
         self._latest = first
         self._by_loop: dict[asyncio.AbstractEventLoop, LoopConnection] = {}
         self._reset()
@@ -125,7 +133,7 @@ class Connections:
             connection = self._unclaimed.pop()
         except IndexError:
             connection = self._latest.sibling()
-        connection.loop, connection.blocks = loop, 0
+        connection.loop, connection.thread, connection.blocks = loop, threading.current_thread(), 0
         self._latest = self._by_loop[loop] = connection
         connection.closed = self.closed  # last: either ``close`` finds the connection, or this reads its flag
         notify_at_end(connection)
@@ -147,28 +155,36 @@ class Connections:
             self._latest = connection.sibling()
 
     def end_leftovers(self) -> set[Session]:
-        """End the sessions that closed loops have left. Return those on whose locks the program still relies."""
+        """End the sessions that previous loops have left. Return those on whose locks the program still relies."""
         for loop, connection in self._by_loop.copy().items():
             if loop.is_closed():
                 self.end(connection)
+        for connection in [each for each in self._by_loop.copy().values() if each.seems_dropped()][
+            :-MAX_IDLE_LOOPS
+        ]:
+            self.end(connection)
         self._lost -= {session for session in self._lost.copy() if not _has_untold_locks(session)}
         return self._lost.copy()
 
     def reopen(self) -> None:
-        """Undo ``close`` for the running loop, and for new ones."""
-        connection, self.closed = self.current(), False
-        if connection.closed:
-            connection.reopen()
+        """Undo ``close`` for all loops, and the end of ``async with`` for the running one."""
+        own, was_closed, self.closed = self.current(), self.closed, False
+        for loop, connection in self._by_loop.copy().items():
+            if was_closed and connection is not own:
+                with contextlib.suppress(RuntimeError):  # the loop has just been closed
+                    loop.call_soon_threadsafe(_reopen, connection)
+        _reopen(own)
 
-    async def leave_block(self) -> None:
+    async def leave_block(self, error: BaseException | None) -> None:
         """Close the connection of the running loop at the end of its last ``async with``."""
+        if isinstance(error, GeneratorExit):
+            with contextlib.suppress(IndexError):
+                self.stranded_blocks.pop()
+                return  # the garbage collector finalizes a task of a closed loop, perhaps within another loop
         connection = self.current()
-        if connection.loop is not None and connection.loop is not asyncio._get_running_loop():
-            return  # the garbage collector finalizes a task of a closed loop
         if not connection.blocks:  # the block began in another loop
             self.end_leftovers()
-            return
-        connection.blocks -= 1
+        connection.blocks = max(0, connection.blocks - 1)
         if not connection.blocks:
             await connection.close()
 
@@ -191,8 +207,14 @@ class Connections:
             await asyncio.sleep(RETRY_S)
 
 
-def _close_soon(connection: Connection) -> None:
-    connection.watch.driver.spawn(connection.close)
+def _reopen(connection: LoopConnection) -> None:
+    if connection.closed and not connection.table.closed:
+        connection.reopen()
+
+
+def _close_soon(connection: LoopConnection) -> None:
+    if connection.table.closed:  # a loop that was blocked may find the client open again
+        connection.watch.driver.spawn(connection.close)
 
 
 def _notes(session: Session) -> list[Registration]:

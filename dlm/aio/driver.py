@@ -39,23 +39,25 @@ class LoopDriver:
         while not ready():
             if limit is not None and self._loop.time() >= limit:
                 return False
-            await self._sleep(limit, signals)
+            await self._sleep(ready, limit, signals)
         return True
 
-    async def _sleep(self, limit: float | None, signals: tuple[Signal, ...]) -> None:
-        woken = self._loop.create_future()
+    async def _sleep(self, ready: Callable[[], object], limit: float | None, signals: tuple[Signal, ...]) -> None:
+        loop = asyncio.get_running_loop()  # another one if an election resigns from there
+        woken = loop.create_future()
 
         def wake() -> None:
-            if asyncio._get_running_loop() is not self._loop:  # the signal of an object that several loops use
-                self._later(wake)
+            if asyncio._get_running_loop() is not loop:
+                self._later(wake, loop)
             elif not woken.done():
                 woken.set_result(None)
 
-        timer = None if limit is None else self._loop.call_at(limit, wake)
+        timer = None if limit is None else loop.call_later(limit - self._loop.time(), wake)
         try:
             for signal in signals:
                 signal.listeners.add(wake)
-            await woken
+            if not ready():  # another thread may have signalled before the listeners were added
+                await woken
         finally:
             if timer is not None:
                 timer.cancel()
@@ -97,7 +99,9 @@ class LoopDriver:
                 timers.append(self._loop.call_later(rest, work))
 
         def wake() -> None:
-            if not soon and not self._loop.is_closed():
+            if asyncio._get_running_loop() is not self._loop:
+                self._later(wake)
+            elif not soon:
                 soon.append(self._loop.call_soon(work))
 
         return wake
@@ -116,7 +120,7 @@ class LoopDriver:
         if not task.cancelled() and task.exception() is not None:
             _log.error("a callback for a lock failed", exc_info=task.exception())
 
-    def _later(self, chore: Any) -> None:
+    def _later(self, chore: Any, loop: asyncio.AbstractEventLoop | None = None) -> None:
         if os.getpid() == self._pid:
             with contextlib.suppress(RuntimeError):  # the loop has ended
-                self._loop.call_soon_threadsafe(do, chore)
+                (loop or self._loop).call_soon_threadsafe(do, chore)

@@ -59,7 +59,8 @@ class AsyncBlock(ABC, Generic[T]):
             raise
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        entry = pop_entry(vars(self)["_entries"], asyncio._get_running_loop() and asyncio.current_task())
+        entries = vars(self)["_entries"]
+        entry = pop_entry(entries, _exiting_task(entries))
         _, guard = entry.value
         try:
             lost, ours = guard.stop(error) if guard else (None, False)
@@ -68,6 +69,16 @@ class AsyncBlock(ABC, Generic[T]):
             entry.abandon()
             raise
         raise_loss(lost, ours, error)
+
+
+def _exiting_task(entries: list[Entry]) -> object:
+    """Return the task whose block ends: the caller if it is in one, else the last to enter in the caller's loop."""
+    loop = asyncio._get_running_loop()
+    caller = loop and asyncio.current_task()
+    tasks = [entry.who for entry in entries[:]]
+    if caller in tasks:
+        return caller
+    return next((task for task in tasks[::-1] if isinstance(task, asyncio.Task) and task.get_loop() is loop), None)
 
 
 class AsyncLockObject(LockObject[A], AsyncBlock[A]):
@@ -86,8 +97,11 @@ class AsyncLockObject(LockObject[A], AsyncBlock[A]):
 
     def release(self) -> Awaitable[None]:
         """Undo an ``acquire``, at once: with ``await`` or without. Raises what ``Lock.release`` raises."""
-        if (held := self._due()) is not None and (lost := held._release(False, False)[0]) is not None:
-            raise lost
+        if (held := self._due()) is not None:
+            held._session.check_process()
+            held._session.driver.usable()
+            if (lost := held._release(False, False)[0]) is not None:
+                raise lost
         done = asyncio.get_running_loop().create_future()
         done.set_result(None)
         return done

@@ -195,7 +195,10 @@ class Connection:
         if session is not None and not session.closed:
             return session
         if self.closed:
-            raise NotConnected("the session was closed by this program")
+            raise NotConnected(
+                "the session was closed by this program, with close() or at the end of the client's block; "
+                "connect again, or call open() of an AsyncClient"
+            )
         if session is not None and session.foreign and (session.channel.local or not self.reconnect):
             raise ForkedProcess("this client belongs to the parent process; connect again in the child")
         if session is not None and not self.reconnect:

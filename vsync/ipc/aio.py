@@ -130,8 +130,17 @@ class SocketLoopChannel(ipc.SocketBase, LoopChannel):
         return not self._unsent
 
     def _transmit(self, rid: int, service: str, verb: str, args: Mapping[str, Any]) -> None:
+        frame = encode([rid, service, verb, args])
+        if asyncio._get_running_loop() is not self.loop and self.loop.is_running():
+            # A finalizer, or an object that several loops share, gives something back from another thread.
+            with contextlib.suppress(RuntimeError):  # the loop has just been closed
+                self.loop.call_soon_threadsafe(self._send, frame)
+        else:
+            self._send(frame)
+
+    def _send(self, frame: bytes) -> None:
         waiting = bool(self._unsent)
-        self._unsent += encode([rid, service, verb, args])
+        self._unsent += frame
         if not waiting and not self._write():
             self._sent.clear()
             self.loop.add_writer(self._socket, self._writable)

@@ -1,0 +1,301 @@
+"""One ``AsyncClient`` in many event loops, with a real daemon."""
+
+import asyncio
+import contextlib
+import gc
+import multiprocessing
+import os
+import threading
+import weakref
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import dlm
+from tests.restarts.site import LONG_S, Site
+from tests.waiting import until
+
+pytestmark = pytest.mark.live
+
+
+@pytest.fixture(scope="module")
+def site():
+    site = Site(1)
+    with site.cluster, site.stack:
+        site.heal()
+        site.local("a").create_space("shop", permissions=0o666)
+        yield site
+
+
+@pytest.fixture(scope="module")
+def other(site):
+    return site.local("a")
+
+
+@pytest.fixture(params=["local", pytest.param("remote", marks=pytest.mark.long)])
+def locks(site, request):
+    locks = dlm.AsyncClient(site.cluster["a"].url if request.param == "local" else site.url("a"))
+    yield locks
+    asyncio.run(locks.close())
+
+
+@pytest.fixture
+def elsewhere():
+    """Starts a coroutine in a loop that runs in another thread. Debug mode rejects calls from the wrong thread."""
+    loop = asyncio.new_event_loop()
+    loop.set_debug(True)
+    thread = threading.Thread(target=loop.run_forever)
+    thread.start()
+    yield lambda coroutine: asyncio.run_coroutine_threadsafe(coroutine, loop)
+    loop.call_soon_threadsafe(loop.stop)
+    thread.join()
+    loop.close()
+
+
+def with_run(main):
+    asyncio.run(main())
+
+
+def without_shutdown(main):
+    with contextlib.closing(asyncio.new_event_loop()) as loop:
+        loop.run_until_complete(main())
+
+
+def with_uvloop(main):
+    pytest.importorskip("uvloop").run(main())
+
+
+def with_asgiref(main):
+    pytest.importorskip("asgiref.sync").async_to_sync(main)()
+
+
+async def visit(block):
+    async with block:
+        pass
+
+
+def descriptors():
+    return len(os.listdir("/proc/self/fd"))
+
+
+def assert_free(other, name):
+    other.acquire(name, timeout=30).release(wait=True)
+
+
+@pytest.mark.parametrize("kind", ["lock", "reentrant", "all", "semaphore", "synchronized", "election", "space"])
+def test_concurrent_loops_share_a_client_and_its_objects(locks, kind):
+    election, together, count = locks.election("leader"), threading.Barrier(4), 0
+    blocks = {
+        "lock": locks.lock("x"),
+        "reentrant": locks.lock("x", reentrant=True),
+        "all": locks.all("x", "y"),
+        "semaphore": locks.semaphore("permits", 1),
+        "space": asyncio.run(locks.space("shop")).lock("x"),
+    }
+
+    async def increment():
+        nonlocal count
+        before = count
+        await asyncio.sleep(0.002)
+        count = before + 1
+
+    decorated = locks.synchronized("x")(increment)
+
+    async def request():
+        together.wait(LONG_S)
+        if kind == "synchronized":
+            await decorated()
+            return
+        async with await election.campaign() if kind == "election" else blocks[kind] as held:
+            assert kind != "space" or held.space == "shop"
+            await increment()
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(with_run, [request] * 8))
+    assert count == 8
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("run", [with_run, without_shutdown, with_uvloop, with_asgiref])
+def test_hundreds_of_loops_leave_nothing_behind(site, locks, run):
+    lock, objects = locks.lock("x"), weakref.WeakSet()
+    locks.on_state(lambda *_: None)
+
+    async def request():
+        async with lock:
+            objects.update([asyncio.get_running_loop(), locks.connection, locks.session])
+
+    def resources():
+        return descriptors(), threading.active_count(), len(os.listdir(f"/proc/{site.cluster['a'].pid}/fd"))
+
+    run(request)
+    before = resources()
+    gc.disable()
+    try:
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(run, [request] * 200))
+        until(lambda: all(now <= then for now, then in zip(resources(), before, strict=True)))
+    finally:
+        gc.enable()
+    gc.collect()
+    gc.collect()  # the first pass has run finalizers
+    assert not list(objects)
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+def test_loops_that_are_never_closed_do_not_accumulate_sessions(locks):
+    async def request():
+        await visit(locks.lock("x"))
+        return locks.session
+
+    with contextlib.ExitStack() as stack:
+        holder, *loops = [stack.enter_context(contextlib.closing(asyncio.new_event_loop())) for _ in range(21)]
+        held = holder.run_until_complete(locks.acquire("held"))
+        sessions = [loop.run_until_complete(request()) for loop in loops]
+        assert sum(not session.closed for session in sessions) <= 9
+        assert not loops[0].run_until_complete(request()).closed
+        assert held.lost_reason is None
+
+
+def test_a_lock_outlives_its_loop_until_a_new_loop_uses_the_client(locks, other):
+    held = asyncio.run(locks.acquire("x"))
+    assert other.try_lock("x") is None
+    for _ in range(2):
+        with pytest.raises(dlm.SessionLost):
+            asyncio.run(locks.acquire("y"))
+    assert (held.valid, held.lost_reason) == (False, "session_closed")
+    asyncio.run(visit(locks.lock("x", timeout=30)))
+
+
+@pytest.mark.parametrize("has_leftover", [False, True])
+def test_closing_a_loop_frees_the_blocks_and_requests_of_its_unfinished_tasks(locks, other, has_leftover):
+    async def stuck():
+        async with locks, locks.lock("x"), locks.lock("busy"):
+            pass
+
+    async def main():
+        if has_leftover:
+            handles.append(await locks.acquire("leftover"))
+        tasks.append(asyncio.create_task(stuck()))
+        await asyncio.to_thread(until, lambda: other.contenders("busy"))
+
+    async def collect_the_task():
+        async with locks, locks.lock("x") as held:
+            with contextlib.suppress(RuntimeError):
+                tasks[0].get_coro().close()  # as the garbage collector does, in whichever thread it runs
+            assert held.valid
+
+    tasks, handles = [], []
+    with other.lock("busy"):
+        without_shutdown(main)
+    tasks[0]._log_destroy_pending = False
+    assert_free(other, "x")
+    assert_free(other, "busy")
+    assert bool(other.holders("leftover")) == has_leftover
+    asyncio.run(locks.close())
+    asyncio.run(collect_the_task())
+
+
+def test_a_generator_that_the_shutdown_finalizes_releases_its_own_lock(locks, elsewhere):
+    lock, seen = locks.shared("x"), []
+
+    async def rows():
+        async with lock as held:
+            try:
+                yield held
+            finally:
+                await locks.ls()
+                seen.append(held.valid)
+
+    async def main():
+        return await anext(generator), elsewhere(lock.__aenter__()).result(LONG_S)
+
+    generator = rows()
+    own, foreign = asyncio.run(main())
+    assert (seen, own.released, foreign.valid) == ([True], True, True)
+
+
+def test_the_end_of_async_with_concerns_only_its_loop(locks, elsewhere):
+    async def lifespan():
+        await visit(locks)
+        with pytest.raises(dlm.NotConnected):
+            await locks.acquire("y")
+
+    held = elsewhere(locks.acquire("x")).result(LONG_S)
+    asyncio.run(lifespan())
+    asyncio.run(visit(locks.lock("y")))
+    assert held.valid
+
+
+def test_a_later_loop_without_the_lifespan_gets_a_session(locks):
+    asyncio.run(visit(locks))
+    assert locks.closed
+    asyncio.run(visit(locks.lock("x")))
+    assert (locks.state, locks.closed) == ("offline", False)
+
+
+def test_close_ends_the_sessions_of_all_loops_until_the_client_is_opened(locks, other, elsewhere):
+    handles = [elsewhere(locks.acquire("x")).result(LONG_S), asyncio.run(locks.acquire("y"))]
+    asyncio.run(locks.close())
+    until(lambda: all(held.lost_reason == "session_closed" for held in handles))
+    assert_free(other, "x")
+    assert_free(other, "y")
+    with pytest.raises(dlm.NotConnected, match=r"closed by this program.*open\(\)"):
+        asyncio.run(locks.acquire("x"))
+    asyncio.run(locks.open())
+    asyncio.run(visit(locks.lock("x")))
+    elsewhere(visit(locks.lock("x"))).result(LONG_S)
+
+
+def test_a_lock_cannot_be_released_in_another_loop(locks, elsewhere):
+    lock = locks.lock("x")
+    held = elsewhere(lock.acquire()).result(LONG_S)
+
+    async def release(what):
+        await what.release()
+
+    for what in (held, lock):
+        with pytest.raises(RuntimeError, match="event loop that opened it"):
+            asyncio.run(release(what))
+    assert held.valid
+
+
+def test_resign_reaches_the_term_and_the_campaign_of_another_loop(locks, other, elsewhere):
+    election = locks.election("leader", keep=True)
+    term = elsewhere(election.campaign()).result(LONG_S)
+    ended, waiting = elsewhere(term.lost.wait()), elsewhere(election.campaign())
+    until(lambda: other.contenders("leader/leader"))
+
+    async def resign():
+        await election.resign()
+
+    asyncio.run(resign())
+    assert ended.result(LONG_S)
+    assert isinstance(waiting.exception(LONG_S), dlm.LockCancelled)
+    assert_free(other, "leader/leader")
+
+
+def test_a_transaction_that_began_outside_applies_in_each_loop(locks):
+    async def request():
+        async with locks.lock("x"):
+            return (await locks.holders("x"))[0].xid
+
+    with locks.transaction() as transaction:
+        assert [asyncio.run(request()) for _ in range(2)] == [transaction.xid] * 2
+
+
+def test_a_forked_child_has_its_own_sessions(locks, other, elsewhere):
+    held = elsewhere(locks.acquire("x")).result(LONG_S)
+
+    def child():
+        for _ in range(3):
+            assert asyncio.run(locks.try_lock("x")) is None
+            asyncio.run(visit(locks.lock("y")))
+        asyncio.run(locks.close())
+
+    process = multiprocessing.get_context("fork").Process(target=child, daemon=True)
+    process.start()
+    process.join(LONG_S)
+    assert process.exitcode == 0
+    assert held.valid
+    assert other.try_lock("x") is None
