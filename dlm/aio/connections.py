@@ -141,7 +141,9 @@ class Connections:
 
     def end(self, connection: LoopConnection) -> None:
         """End the connection of a loop that does not run."""
-        if connection.loop is None or self._by_loop.pop(connection.loop, None) is None:
+        if connection.loop is None or self._by_loop.get(connection.loop) is not connection:
+            return  # it has ended, and its loop may have another one
+        if self._by_loop.pop(connection.loop, None) is None:  # another thread was faster
             return
         if not connection.closed:
             for session in connection.sessions():

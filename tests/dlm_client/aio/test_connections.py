@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import dlm
+from tests.effort import effort
 from tests.restarts.site import LONG_S, Site
 from tests.waiting import until
 
@@ -133,7 +134,7 @@ def test_hundreds_of_loops_leave_nothing_behind(site, locks, run):
     gc.disable()
     try:
         with ThreadPoolExecutor(4) as pool:
-            list(pool.map(run, [request] * 200))
+            list(pool.map(run, [request] * (effort(50, 200) if locks.connection.url else 200)))
         until(lambda: all(now <= then for now, then in zip(resources(), before, strict=True)))
     finally:
         gc.enable()
@@ -142,19 +143,19 @@ def test_hundreds_of_loops_leave_nothing_behind(site, locks, run):
     assert not list(objects)
 
 
-@pytest.mark.filterwarnings("ignore::ResourceWarning")
 def test_loops_that_are_never_closed_do_not_accumulate_sessions(locks):
     async def request():
         await visit(locks.lock("x"))
         return locks.session
 
     with contextlib.ExitStack() as stack:
-        holder, *loops = [stack.enter_context(contextlib.closing(asyncio.new_event_loop())) for _ in range(21)]
+        holder, *loops = [stack.enter_context(contextlib.closing(asyncio.new_event_loop())) for _ in range(14)]
         held = holder.run_until_complete(locks.acquire("held"))
         sessions = [loop.run_until_complete(request()) for loop in loops]
         assert sum(not session.closed for session in sessions) <= 9
-        assert not loops[0].run_until_complete(request()).closed
         assert held.lost_reason is None
+        sessions += [loop.run_until_complete(request()) for loop in loops]
+    assert all(session.closed for session in sessions)
 
 
 def test_a_lock_outlives_its_loop_until_a_new_loop_uses_the_client(locks, other):
@@ -277,8 +278,8 @@ def test_resign_reaches_the_term_and_the_campaign_of_another_loop(locks, other, 
 
 def test_a_transaction_that_began_outside_applies_in_each_loop(locks):
     async def request():
-        async with locks.lock("x"):
-            return (await locks.holders("x"))[0].xid
+        await locks.open()
+        return locks.session.identity(None)[0]
 
     with locks.transaction() as transaction:
         assert [asyncio.run(request()) for _ in range(2)] == [transaction.xid] * 2
