@@ -19,9 +19,11 @@ import msgpack
 
 from vsync.client.events import Claim, View
 from vsync.helpers.shapes import either, unpacked
-from vsync.replication.applier import VERDICTS, Applier
+from vsync.replication.applier import Applier
+from vsync.replication.entries import Entries
 from vsync.replication.link import Link
 from vsync.replication.messages import EPOCH, NO_EPOCH, Batch, Epoch, Outcome, Place, place_of
+from vsync.replication.verdicts import VERDICTS, Verdicts
 from vsync.replication.writers import ROWS, Writers
 from vsync.types import RingId
 
@@ -33,6 +35,7 @@ Event = View | Claim | Batch | Outcome
 Saved = tuple[bytes, bytes | Iterable[bytes]]  #: the head, which says where a copy stands, and the program's state
 _LEGACY_HEAD = (str, EPOCH, bytes, int, [(EPOCH, int)], ROWS)
 _HEAD = either(_LEGACY_HEAD, (*_LEGACY_HEAD, ROWS, int, VERDICTS, bool))
+_CLAIM = either((str, bytes), (str, bytes, int, int))  # generation, mark, arguments of ``Verdicts.begin_epoch``
 
 
 class Machine(NamedTuple):
@@ -41,6 +44,11 @@ class Machine(NamedTuple):
     apply: Callable[[bytes], Any]
     save: Callable[[], bytes | Iterable[bytes]]
     load: Callable[[bytes], object]
+
+    @property
+    def may_differ(self) -> bool:
+        """True if a write may raise at some members only. The library's own dictionary has no such write."""
+        return not isinstance(getattr(self.apply, "__self__", None), Entries)
 
 
 class Copy:
@@ -54,9 +62,10 @@ class Copy:
         self.own_counted = 0  #: the number of this member's last batch that has counted
         self.interrupted = False  #: it has missed events since it was last current
         self.has_gap = False  #: writes of its own epoch may be among those
-        self.applier = Applier(link, machine.apply, self._confirm)
+        self.applier = Applier(link, machine.apply, self._confirm, machine.may_differ)
         self.writers = Writers()
         self._machine, self._name, self._applied = machine, link.name, applied
+        self._peers = link.peers
         self._mark = link.name  # no other member can go on from an initial state, which is this program's
         self._seen = "0.0:0"
         self._tail: list[Batch] = []
@@ -72,20 +81,23 @@ class Copy:
     def claim_data(self, new_generation: bool = False, with_tail: bool = True) -> bytes:
         """Return what a claim tells the other copies."""
         mark = self._marks()[-1] if with_tail else self._marks()[0]
-        packed: bytes = msgpack.packb(("" if new_generation else self.generation, mark))
+        verdicts = self.applier.verdicts
+        has_legacy_reader = any(peer.legacy for peer in self._peers)
+        decided = (verdicts.decided, verdicts.known_after) if verdicts.decided and not has_legacy_reader else ()
+        packed: bytes = msgpack.packb(("" if new_generation else self.generation, mark, *decided))
         return packed
 
     def repeat_claim(self, epoch: Epoch, data: bytes) -> bytes:
         """Return claim data for the state with which that epoch began. It is empty if this copy is another one."""
         try:
-            generation, mark = unpacked(data, (str, bytes))
+            generation, mark, *decided = unpacked(data, _CLAIM)
         except ValueError:
             return b""
-        return msgpack.packb((generation or _seq_of(epoch), mark)) if mark in self._marks() else b""
+        return msgpack.packb((generation or _seq_of(epoch), mark, *decided)) if mark in self._marks() else b""
 
     def fingerprint(self) -> bytes:
-        """Return what is equal for copies with equal states. It is empty during a dispute."""
-        return b"" if self.applier.disputes else self._marks()[0]
+        """Return what is equal for copies with equal states. It may be empty while a verdict is missing."""
+        return self._marks()[0] if self.applier.is_comparable else b""
 
     def interrupt(self) -> None:
         """Events are missing from here on."""
@@ -115,7 +127,7 @@ class Copy:
 
     def _begin(self, claim: Claim) -> None:
         try:
-            generation, mark = unpacked(claim.data, (str, bytes))
+            generation, mark, *decided = unpacked(claim.data, _CLAIM)
             shared = self._marks().index(mark)
         except ValueError:
             self.ring = ""
@@ -124,7 +136,8 @@ class Copy:
         place = _seq_of(claim.epoch)
         self.generation = generation or place
         self._tail = self._tail[:shared]
-        self.applier.on_epoch()
+        self.applier.verdicts.begin_epoch(*decided)
+        self.applier.on_epoch(claim.epoch)
         if not self._transitional:
             self.applier.run()
             tail, self._tail = self._tail, []
@@ -138,7 +151,7 @@ class Copy:
 
     def _marks(self) -> list[bytes]:
         """Return the mark now, and after each batch of the tail. Copies with different verdicts do not match."""
-        marks, verdicts = [self._mark], self.applier.digest()
+        marks, verdicts = [self._mark], self.applier.verdicts.digest
         for batch in self._tail:
             marks.append(_next_mark(marks[-1], batch))
         return [mark + verdicts for mark in marks]
@@ -174,7 +187,7 @@ class Copy:
         def save() -> Saved:
             head = [*position, writers.rows(departed=False)]
             if fingerprint is not None:
-                head += [writers.rows(departed=True), writers.complete_after, self.applier.verdicts(), equal]
+                head += [writers.rows(departed=True), writers.complete_after, self.applier.verdicts.saved(), equal]
             return msgpack.packb(head), b"" if equal else self._machine.save()
 
         return save
@@ -182,17 +195,17 @@ class Copy:
     def load(self, seq: str, head: bytes, state: bytes) -> bool:
         """Become the saved copy. Return whether it has all that this one has applied, as far as that is known."""
         generation, epoch, mark, length, lengths, present, *more = unpacked(head, _HEAD)
-        departed, complete_after, verdicts, equal = more or ((), length, (b"", length, ()), False)
-        has_all = self._is_part_of(dict(lengths))
+        departed, complete_after, saved, equal = more or ((), length, (length, length), False)
+        has_all, verdicts = self._is_part_of(dict(lengths)), Verdicts(*saved)
         if has_all:
-            self.applier.compare(verdicts[2])
+            self.applier.compare(verdicts)
         if not equal:
             self._machine.load(state)
         self._enter(epoch)
         self.generation, self._mark, self.length, self._lengths = generation, mark, length, dict(lengths)
         self._seen, self._tail, self._transitional, self.own_counted = seq, [], False, 0
         self.writers.load(present, departed, length, complete_after)
-        self.applier.load(length, *verdicts)
+        self.applier.load(epoch, length, verdicts)
         return has_all
 
     def _is_part_of(self, lengths: dict[Epoch, int]) -> bool:

@@ -362,12 +362,11 @@ class Member:
 
     def _serve(self, now: float) -> None:
         link, copy = self._link, self.copy
-        if copy.applier.disputes:
-            copy.applier.act(copy.epoch, now)
-        if self.closing:
-            return
-        self._handover.answer()
-        if self._reconnected and self._former_session_may_write():
+        closing = self.closing
+        if not closing:
+            self._handover.answer()
+        copy.applier.act(now)
+        if closing or (self._reconnected and self._former_session_may_write()):
             return
         for message in self.outbox.due(copy.epoch, copy.own_counted, now):
             link.group.send_buffer.put(message, "safe")

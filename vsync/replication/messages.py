@@ -44,7 +44,7 @@ _SHAPES = {
     STATUS: (str, bytes, int, bool, bool, either(None, (*EPOCH, COUNT)), bytes, bool),  # see ``Status``
     KEEP: (bytes,),  # the closing member for which the sender keeps the state
     FAILED: (str, str),  # transfer, what ``save`` has raised; empty if the sender no longer has the state
-    OUTCOME: (EPOCH, int, either(None, [int]), bool, str),  # see ``Outcome``
+    OUTCOME: (EPOCH, int, either(None, [int]), bool, str, int),  # see ``Outcome``
 }
 
 
@@ -83,6 +83,7 @@ class Outcome(NamedTuple):
     raised: Raised | None  #: ``None`` if the sender does not know
     final: bool  #: it is a verdict
     error: str  #: the type of the first exception
+    after: int  #: the sender knew the verdicts up to this length
 
 
 def place_of(seq: str) -> Place:

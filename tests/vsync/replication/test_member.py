@@ -220,7 +220,7 @@ def test_a_member_that_dropped_its_backlog_gets_the_state_and_its_answers(group)
     write, read = group.send_and_stop(b, b"x"), group.send_and_stop(b)
     a.call(b"y")
     group.run()
-    assert [messages.is_batch(event.data) for event in b.events] == [True] * 3
+    assert [messages.is_batch(event.data) for event in b.events] == [True, True, True, False]  # and a verdict
     b.events.clear()
     b.member.skip()
     b.stopped = False
@@ -404,15 +404,61 @@ def test_a_stopped_member_delays_only_the_first_write_that_raises(group):
     assert (a.error, type(stopped.error)) == (None, Diverged)
 
 
-def test_a_member_that_may_have_confirmed_the_write_is_never_overruled(group):
+@pytest.mark.parametrize("call", ["write", "read"])
+def test_a_success_is_not_confirmed_while_the_others_could_continue_without_it(group, call):
     old, new = group.join("old", rejects=[b"x"]), group.join("new")
-    reply = group.send_and_stop(new, b"x")
+    old.stopped = call == "write"
+    reply = new.call(b"x") if call == "write" else (group.send_and_stop(old, b"x"), new.call())[1]
+    group.run(until=lambda: new.member.copy.own_counted)
+    group.unordered.clear()  # it is partitioned before it can say that the write has succeeded
+    group.disconnect(new)
+    old.stopped, read = False, old.call()
     group.run()
-    group.run(10 * applier.SILENT_S)
-    assert "new" in old.member.waits_for()
+    assert (new.state, old.state, read.settled, read.error) == (b"x", b"", True, None)
+    assert not reply.settled
+
+
+def test_a_confirmed_success_binds_the_others_after_its_writer_has_gone(group):
+    old, new = group.join("old", rejects=[b"x"]), group.join("new")
+    old.stopped, reply = True, new.call(b"x")
+    group.run()
+    group.disconnect(new)
+    old.stopped, read = False, old.call()
+    group.run()
+    assert (reply.result, read.settled, type(old.error)) == (b"x", False, Diverged)
+
+
+def test_a_member_that_missed_a_verdict_of_success_learns_it_from_the_next_claim(group):
+    old, new = group.join("old", rejects=[b"x"]), group.join("new")
+    reply = new.call(b"x")
+    group.run(until=lambda: new.state)
+    group.disconnect(old)
+    group.run()
+    group.disconnect(new)
+    group.epoch, group.record = (4, 1, next(group.counter)), {"began_with": new.member.copy.claim_data()}
+    group.reconnect(old)
+    assert (reply.result, type(old.error)) == (b"x", Diverged)
+
+
+def test_the_verdict_of_an_overruled_member_does_not_count(group):
+    old, new = group.join("old", rejects=[b"x", b"y"]), group.join("new")
+    new.stopped, first = True, old.call(b"x")
+    group.run()
+    second = group.send_and_stop(new, b"y")
+    group.run()
+    group.run(applier.SILENT_S, until=lambda: True)
     new.stopped = False
     group.run()
-    assert (reply.result, new.error, type(old.error)) == (b"x", None, Diverged)
+    assert (type(first.error), old.error, second.settled, type(new.error)) == (ValueError, None, False, Diverged)
+
+
+def test_a_read_needs_no_verdict_if_all_writes_have_one(group):
+    a, b = group.join("a"), group.join("b")
+    a.call(b"x")
+    group.run()
+    a.stopped, read = True, b.call()
+    group.run()
+    assert (read.settled, len(a.events)) == (True, 1)
 
 
 def test_a_write_that_raises_does_not_wait_for_a_member_that_is_loading(group):

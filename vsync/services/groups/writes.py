@@ -10,7 +10,7 @@ from vsync.helpers.shapes import PAIR, unpacked
 
 __all__ = ["continues_generation", "former_sessions", "has_write"]
 
-_WRITES, _OUTCOME = b"\x96\x00", b"\x96\x0a"  #: how these messages begin; their epoch follows
+_WRITES, _OUTCOME = b"\x96\x00", b"\x97\x0a"  #: how these messages begin; their epoch follows
 _LONGEST_READ = 100  #: bytes
 _LONGEST_EXAMINED = 4096  #: bytes of a batch; a longer one counts as a write, which saves unpacking it
 

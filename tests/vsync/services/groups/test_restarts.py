@@ -253,9 +253,9 @@ def test_a_survivor_is_not_believed_about_a_ring_that_it_has_missed():
 
 def test_the_nodes_recognize_the_writes_of_the_library():
     epoch = (1 << 40, 2, 3 << 16)
-    verdict = messages.encode(messages.OUTCOME, epoch, 1, [], True, "")
+    verdict = messages.encode(messages.OUTCOME, epoch, 1, [], True, "", 0)
     others = [writes(epoch), writes((1, 2, 3), b"w"), messages.encode(messages.RESUME, "round")]
-    others.append(messages.encode(messages.OUTCOME, epoch, 1, [0], False, "a report"))
+    others.append(messages.encode(messages.OUTCOME, epoch, 1, [0], False, "a report", 0))
     assert not has_write(msgpack.packb(others), epoch)
     for write in (writes(epoch, b""), writes(epoch, b"\x90"), writes(epoch, bytes(9000)), verdict):
         assert has_write(msgpack.packb([*others, write]), epoch)
