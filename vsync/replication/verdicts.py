@@ -1,7 +1,7 @@
 """What the members have agreed about the outcome of each batch: which of its writes have raised.
 
-A batch is known by the length of the copy after it. A verdict on one batch also says that every earlier batch without
-a verdict has succeeded. All members see the verdicts in one order, so they count the same ones.
+A batch is known by the length of the copy after it. A verdict on one batch also says that every earlier batch
+without a verdict has succeeded. All members see the verdicts in one order, so they count the same ones.
 """
 
 from __future__ import annotations
