@@ -80,6 +80,11 @@ class Applier:
         """True if the state is the result of all batches and verdicts so far."""
         return not (self._queue or self._raised or self._diverged)
 
+    def unconfirmed_results(self) -> dict[int, list[Any]]:
+        """Return the results of this member's batches that have succeeded here and wait for a verdict."""
+        own = (each for each in self._unconfirmed if each.batch.writer == self._link.name and not self._diverged)
+        return {each.batch.number: each.results for each in own if each.length <= self._succeeded()}
+
     # -- applying
 
     def add(self, work: Batch | Callable[[], None]) -> None:

@@ -82,7 +82,7 @@ class Copy:
         """Return what a claim tells the other copies."""
         mark = self._marks()[-1] if with_tail else self._marks()[0]
         verdicts = self.applier.verdicts
-        has_legacy_reader = any(peer.legacy for peer in self._peers)
+        has_legacy_reader = self._peers.include_legacy()
         decided = (verdicts.decided, verdicts.known_after) if verdicts.decided and not has_legacy_reader else ()
         packed: bytes = msgpack.packb(("" if new_generation else self.generation, mark, *decided))
         return packed

@@ -277,7 +277,7 @@ class Member:
                 assert self._receiver.receiving is not None
                 self._load(self._receiver.receiving, *whole)
         elif kind in self._in_round and fields[0] == self._link.round:
-            peer.legacy = peer.status is None
+            self._link.peers.on_round_message(peer)
             self._in_round[kind](peer, seq, now, *fields[1:])
 
     def _on_need(self, peer: Peer, seq: str, now: float, epoch: Epoch, length: int) -> None:
@@ -313,10 +313,10 @@ class Member:
 
     def _load(self, receiving: Receiving, head: bytes, state: bytes) -> None:
         copy, name = self.copy, self._link.group.name
-        had = copy.applier.confirmed_length
+        had, local_results = copy.applier.confirmed_length, copy.applier.unconfirmed_results()
         if copy.load(receiving.name, head, state):
             for number, results in copy.own_results():
-                self.outbox.applied(number, results)
+                self.outbox.applied(number, local_results.get(number, results))
             if self._reconnected and had < copy.writers.complete_after:
                 self.outbox.fail_sent_writes(partial(NotConnected, _UNKNOWN_FATE.format(name)))
         else:

@@ -18,7 +18,7 @@ from vsync.helpers.shapes import COUNT, PAIR, either, fits
 __all__ = [
     "ACK", "BYTES_UNDER_WAY", "EPOCH", "FAILED", "FETCH", "KEEP", "NEED", "NO_EPOCH", "OFFER", "OUTCOME", "PIECE",
     "RESUME", "STATUS", "WRITES", "Batch", "Epoch", "Key", "Outcome", "Place", "Raised", "Status", "backlog_limit",
-    "decode", "encode", "is_batch", "place_of",
+    "decode", "encode", "is_batch", "may_be_skipped", "place_of",
 ]  # fmt: skip
 
 WRITES, NEED, OFFER, FETCH, PIECE, ACK, RESUME, STATUS, KEEP, FAILED, OUTCOME = range(11)
@@ -97,6 +97,11 @@ def place_of(seq: str) -> Place:
 def is_batch(data: bytes) -> bool:
     """True for a WRITES message, without decoding it."""
     return data[:2] == b"\x96\x00"
+
+
+def may_be_skipped(data: bytes) -> bool:
+    """True for WRITES and OUTCOME, whose effects a slow member can get by a transfer instead."""
+    return data[:2] in (b"\x96\x00", b"\x97\x0a")
 
 
 def backlog_limit(members: int) -> int:

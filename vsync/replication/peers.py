@@ -49,6 +49,7 @@ class Peers:
         self.me: Key = (0, 0)
         self.missing: deque[bytes] = deque(maxlen=MISSING_KEPT)  #: names of those that went without closing
         self._peers: dict[Key, Peer] = {}
+        self._legacy_programs: deque[tuple[int, int]] = deque(maxlen=MISSING_KEPT)  #: node and pid
 
     def __iter__(self) -> Iterator[Peer]:
         return iter(self._peers.values())
@@ -86,6 +87,17 @@ class Peers:
         peer.status, peer.silent = status, False
         while status.name in self.missing:
             self.missing.remove(status.name)
+
+    def on_round_message(self, peer: Peer) -> None:
+        """Only a legacy member sends such a message before its STATUS."""
+        peer.legacy = peer.status is None
+        if peer.legacy and (program := (peer.process.node, peer.process.pid)) not in self._legacy_programs:
+            self._legacy_programs.append(program)
+
+    def include_legacy(self) -> bool:
+        """True if a legacy member is present, even if it has been silent since a merge or a reconnection."""
+        unidentified = (peer.process for peer in self.others() if peer.status is None)
+        return any((process.node, process.pid) in self._legacy_programs for process in unidentified)
 
     def _note_missing(self, gone: Iterable[Peer]) -> None:
         self.missing.extend(peer.status.name for peer in gone if peer.status and not peer.closing)

@@ -4,6 +4,7 @@ import itertools
 import logging
 from collections import deque
 
+import msgpack
 import pytest
 
 from vsync import Diverged, NotConnected, OutdatedMember, StateLost, TransferFailed
@@ -220,7 +221,7 @@ def test_a_member_that_dropped_its_backlog_gets_the_state_and_its_answers(group)
     write, read = group.send_and_stop(b, b"x"), group.send_and_stop(b)
     a.call(b"y")
     group.run()
-    assert [messages.is_batch(event.data) for event in b.events] == [True, True, True, False]  # and a verdict
+    assert [messages.may_be_skipped(event.data) for event in b.events] == [True] * 4
     b.events.clear()
     b.member.skip()
     b.stopped = False
@@ -450,6 +451,32 @@ def test_the_verdict_of_an_overruled_member_does_not_count(group):
     new.stopped = False
     group.run()
     assert (type(first.error), old.error, second.settled, type(new.error)) == (ValueError, None, False, Diverged)
+
+
+def test_a_writer_that_is_disconnected_before_its_verdict_keeps_its_own_result(group, monkeypatch):
+    monkeypatch.setattr(writers, "_PLAIN", ())  # no result can travel with the state
+    a, _ = group.join("a"), group.join("b")
+    reply = a.call(b"x")
+    group.run(until=lambda: a.state)
+    group.disconnect(a)
+    group.reconnect(a)
+    assert (reply.result, reply.error) == (b"x", None)
+
+
+def test_a_legacy_member_can_read_the_claim_of_a_member_that_has_reconnected(group):
+    a = group.join("a")
+    a.call(b"x")
+    old = group.join("old", run=False)
+    old.stopped = True
+    group.run()
+    group.unordered.append((old.session.me, messages.encode(messages.NEED, a.member._link.round, (0, 0, 0), 0)))
+    group.run()
+    group.disconnect(a)
+    group.reconnect(a)
+    assert len(msgpack.unpackb(a.member.copy.claim_data())) == 2
+    group.disconnect(old)
+    group.run()
+    assert len(msgpack.unpackb(a.member.copy.claim_data())) == 4
 
 
 def test_a_read_needs_no_verdict_if_all_writes_have_one(group):

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 from vsync.client.events import Message, Process
 from vsync.client.inbox import Queued
-from vsync.replication.messages import backlog_limit, is_batch
+from vsync.replication.messages import backlog_limit, may_be_skipped
 from vsync.types import REPLICA_DATA
 
 __all__ = ["GAP", "Backlog"]
@@ -51,7 +51,7 @@ class Backlog:
         messages = [message for message in arrived if message.sender.data == REPLICA_DATA]
         if not messages:
             return None
-        size = sum([len(message.data) + OVERHEAD for message in messages if is_batch(message.data)])
+        size = sum([len(message.data) + OVERHEAD for message in messages if may_be_skipped(message.data)])
         fits = not size or self._added - self._taken <= backlog_limit(self._members())
         if fits or not self._may_skip():
             self._added, self._ends_with_gap = self._added + size, False
@@ -69,4 +69,4 @@ class Backlog:
 
 
 def _without_writes(messages: list[Message]) -> list[Message]:
-    return [GAP if is_batch(message.data) else message for message in messages]
+    return [GAP if may_be_skipped(message.data) else message for message in messages]

@@ -139,7 +139,7 @@ class Program:
         self._ledger.interrupted(self)
         events, self.backlog = self.backlog, deque()
         for event in events:
-            if not (isinstance(event, Message) and messages.is_batch(event.data)):
+            if not (isinstance(event, Message) and messages.may_be_skipped(event.data)):
                 self.backlog.append(event)
             elif not self.backlog or self.backlog[-1] is not None:
                 self.backlog.append(None)
