@@ -68,6 +68,7 @@ class Applier:
         self._raised: Raised = ()  #: in the last unconfirmed batch; nothing has raised in the others
         self._diverged: Diverged | None = None  #: raised only when the verdict is known to be at all nodes
         self._last_verdict: Outcome | None = None
+        self._last_reports: list[Outcome] = []  #: those that it has answered
         self.on_epoch(epoch)
 
     def on_epoch(self, epoch: Epoch) -> None:
@@ -170,9 +171,10 @@ class Applier:
         self._last_verdict = verdict
         if verdict.raised and verdict.length <= self._succeeded() and self._diverged is None:
             self._diverged = self._divergence(verdict.length)
-        for length in [length for length in self._disputes if length <= verdict.length]:
-            for report in self._disputes.pop(length).reports.values():
-                self._log_difference(report)
+        closed = [self._disputes.pop(length) for length in list(self._disputes) if length <= verdict.length]
+        self._last_reports = [report for dispute in closed for report in dispute.reports.values()]
+        for report in self._last_reports:
+            self._log_difference(report)
 
     def _succeeded(self) -> int:
         """Return the length up to which all undecided batches have succeeded here."""
@@ -247,8 +249,10 @@ class Applier:
         else:
             there = _verb("an exception" if length in self.verdicts.raised else "")
         other = describe([verdict.sender]) if verdict and verdict.length >= length else "another member"
+        same = [each.sender for each in self._last_reports if (each.length, each.raised) == (length, self._raised)]
+        with_this_one = {key_of(process): process for process in (group.me, *same)}
         diverged = Diverged(
-            f"this copy of {group.name!r} has diverged: apply {here} at {describe([group.me])}, "
+            f"this copy of {group.name!r} has diverged: apply {here} at {describe(with_this_one.values())}, "
             f"but {there} at {other}. {_REMEDY}"
         )
         diverged.__cause__ = cause

@@ -392,6 +392,13 @@ def test_success_wins_whichever_member_wrote(group, writer):
     assert [level for level, text in new.member.notices if "at old" in text] == [logging.ERROR]
 
 
+def test_the_error_names_all_members_that_have_reported_the_same_exception(group):
+    first, _, _ = group.join("first", rejects=[b"x"]), group.join("second", rejects=[b"x"]), group.join("new")
+    first.call(b"x")
+    group.run()
+    assert all(name in str(first.error) for name in ("at first", ", second", "succeeded at new"))
+
+
 def test_a_stopped_member_delays_only_the_first_write_that_raises(group):
     a, stopped = group.join("a", rejects=[b"x"]), group.join("b")
     stopped.stopped, first = True, a.call(b"x")
