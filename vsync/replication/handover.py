@@ -51,6 +51,12 @@ class Handover:
         while self.unanswered:
             self._copy.applier.add(partial(self._link.send, KEEP, self.unanswered.pop()))
 
+    def answer_again(self) -> None:
+        """A transfer has discarded the confirmations that waited in the applier."""
+        for peer in self._link.peers.others():
+            if peer.status:
+                self.on_status(peer.status)
+
     def on_keep(self, sender: Peer, name: bytes) -> None:
         """Take a confirmation."""
         self._confirmed |= name == self._link.name and not sender.closing

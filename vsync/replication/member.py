@@ -315,6 +315,8 @@ class Member:
         copy, name = self.copy, self._link.group.name
         had, local_results = copy.applier.confirmed_length, copy.applier.unconfirmed_results()
         if copy.load(receiving.name, head, state):
+            if copy.applier.verdicts.known_after > had:  # they may have been overruled unnoticed
+                local_results = {}
             for number, results in copy.own_results():
                 self.outbox.applied(number, local_results.get(number, results))
             if self._reconnected and had < copy.writers.complete_after:
@@ -323,6 +325,7 @@ class Member:
             self.notices.append((logging.ERROR, _REPLACED.format(name)))
             self._replaced = not self.outbox.fail(partial(StateLost, _REPLACED.format(name)))
         self.outbox.must_resend = True
+        self._handover.answer_again()
         for event in receiving.since:
             copy.follow(event)
         self._update()

@@ -98,7 +98,8 @@ class Writers:
 
 def lost_result() -> Failed:
     """Return what stands for a result that could not travel."""
-    return Failed(ResultLost("the write was done while this member was cut off; read the state to see its effect"))
+    text = "the write was applied while this member was cut off, and may have raised; read the state to find out"
+    return Failed(ResultLost(text))
 
 
 def _read(rows: Iterable[Any], length: int) -> dict[bytes, _Writer]:

@@ -7,10 +7,10 @@ from collections import deque
 import msgpack
 import pytest
 
-from vsync import Diverged, NotConnected, OutdatedMember, StateLost, TransferFailed
+from vsync import Diverged, NotConnected, OutdatedMember, ResultLost, StateLost, TransferFailed
 from vsync.client.events import Claim, Message, Process, View
 from vsync.ipc.reply import Reply
-from vsync.replication import applier, messages, recovery, transfer, writers
+from vsync.replication import applier, messages, recovery, transfer, verdicts, writers
 from vsync.replication.copy import Machine
 from vsync.replication.member import Member
 from vsync.replication.outbox import Call
@@ -468,6 +468,30 @@ def test_a_writer_that_is_disconnected_before_its_verdict_keeps_its_own_result(g
     group.disconnect(a)
     group.reconnect(a)
     assert (reply.result, reply.error) == (b"x", None)
+
+
+def test_a_writer_does_not_trust_its_own_result_if_the_verdict_was_forgotten(group, monkeypatch):
+    monkeypatch.setattr(verdicts, "VERDICTS_KEPT", 1)
+    new, old = group.join("new"), group.join("old", rejects=[b"x"])
+    reply = new.call(b"x")
+    group.run(until=lambda: new.state)
+    group.disconnect(new)
+    group.unordered = deque(each for each in group.unordered if each[0] == old.session.me)
+    old.call(b"x")
+    group.run()
+    group.reconnect(new)
+    assert (type(reply.error), new.state) == (ResultLost, b"")
+
+
+def test_a_close_is_confirmed_by_a_member_that_dropped_its_backlog_while_it_was_paused(group):
+    a, b = (group.join(name, rejects=[b"x"]) for name in "ab")
+    b.call(b"x")
+    b.member.act(group.now)
+    a.member.closing = True
+    group.run(until=lambda: b.member.copy.applier._queue)
+    b.member.skip()
+    group.run()
+    assert a.member.handed_over is True
 
 
 def test_a_legacy_member_can_read_the_claim_of_a_member_that_has_reconnected(group):
