@@ -270,7 +270,7 @@ MUTANTS = (
         if entry.placement is SHARED and entry.resource and node in entry.resource.locks_per_node:
             entry.resource.remove_nodes([node], out)
             self.changed_names[key] = None
-    return"""), stress=LEAVES, plugins=flagged),
+    return"""), stress=LEAVES, plugins=flagged, seed=2),
     _mutant("an owner overtakes its own messages", "K12, A1",
         (PrivateNames.local, " or key in replica.outbox.under_way", ""),
         seed=16, stress=PAUSES, plugins=sharing),

@@ -18,6 +18,7 @@ __all__ = ["GIVE_BACK_AFTER_US", "UnusedNames"]
 
 GIVE_BACK_AFTER_US = 10_000_000  #: a private name without locks for so long is given back
 GIVE_BACK_BATCH = 500  #: names in one GIVE_BACK message
+ALMOST_DUE = 10  #: up to ``EARLY_BATCH`` names in the last such part of that time accompany one that is due
 UNUSED_KEPT = 100_000  #: private names without locks; of more, the oldest are given back early
 LARGE = 128  #: names in a GIVE_BACK message that the next one waits for
 
@@ -93,11 +94,15 @@ class UnusedNames:
         return min(due, now) if self._replica.outbox.passed(self._given_back) else None
 
     def _expired(self, now: int) -> list[bytes]:
-        """Return the oldest names, as far as their time is over, they are too many, or the table has lost them."""
+        """Return the oldest names, as far as their time is over, they are too many, or the table has lost them.
+
+        Names that are almost due are added. Otherwise a steady load would cost a second message for each lock.
+        """
         latest = now if len(self.since) > UNUSED_KEPT else now - self.give_back_after
-        keys = []
+        keys: list[bytes] = []
         for key in islice(self.since, GIVE_BACK_BATCH):
-            if self.since[key] > latest and key in self._replica.table.names:
+            advance = self.give_back_after // ALMOST_DUE if 0 < len(keys) < EARLY_BATCH else 0
+            if self.since[key] > latest + advance and key in self._replica.table.names:
                 break
             keys.append(key)
         return keys

@@ -61,6 +61,17 @@ def test_a_random_entity_takes_one_message(monkeypatch: pytest.MonkeyPatch) -> N
     assert not bus[1].table.placements[Placement.PRIVATE]
 
 
+def test_a_steady_load_gives_names_back_in_batches() -> None:
+    bus = Counting()
+    for number in range(200):
+        bus.pair(1, f"order/{number}")
+        bus.advance(GIVE_BACK_AFTER_US // 100, step=50 * MS)
+    assert 89 <= bus[1].table.placements[Placement.PRIVATE] <= 100
+    bus.advance(GIVE_BACK_AFTER_US, step=50 * MS)
+    assert not bus[1].table.placements[Placement.PRIVATE]
+    assert sum(decode(payload).kind == Kind.GIVE_BACK for _, payload in bus[1].ring.log) <= 21
+
+
 def test_names_of_one_node_stay_private_while_others_wander() -> None:
     bus = Counting()
     requests = []
