@@ -133,6 +133,7 @@ class EngineState:
         self.series_length = 0  #: SAFE messages in a row that were promptly followed by another message
         self.series_until = 0  #: time until which the next message extends the series; 0: none is expected
         self.series_at = 0  #: when the series was last extended
+        self.renews_hold = True  #: False only in the replay of older recordings
         self.detects_series = True  #: False only in the replay of older recordings
         self.repeated_at = 0  #: when the token was last sent again for a member that waits
         self.pieces: deque[tuple[bytes, int]] = deque()  #: the rest of a large message that is being sent

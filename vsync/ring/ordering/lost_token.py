@@ -16,7 +16,7 @@ from vsync.ring.ordering.window import RingWindow
 from vsync.ring.states import RETRANSMIT_TIMER
 from vsync.wire.frames import FrameType, encode_hold_cancel
 
-__all__ = ["ask_all", "expect", "repeat"]
+__all__ = ["ask_all", "expect", "repeat", "seen_elsewhere"]
 
 SLACK = 32  #: this part of ``Timing.hold`` is added to the time that the token should take
 
@@ -30,6 +30,14 @@ def expect(e: EngineState, now: int) -> None:
     if RETRANSMIT_TIMER in e.timers and not e.late_since:
         e.waits_since = now
         e.timers[RETRANSMIT_TIMER] = min(e.timers[RETRANSMIT_TIMER], now + _patience(e))
+
+
+def seen_elsewhere(e: EngineState, ring: RingWindow) -> None:
+    """Another member has just used the token, so it is not lost. Begin the wait again, unless it is needed here."""
+    is_needed = e.queue or e.pieces or ring.cancel_sent
+    if e.waits_since and not e.late_since and not is_needed and ring.sent_at is not None:
+        e.timers[RETRANSMIT_TIMER] = ring.sent_at + e.timing.token_retransmit
+        expect(e, e.now)
 
 
 def ask_all(e: EngineState, ring: RingWindow, now: int) -> None:

@@ -10,6 +10,7 @@ for that the other members must come to know the same.
 from __future__ import annotations
 
 from vsync.ring.engine_state import EngineState
+from vsync.ring.ordering import lost_token, token_hold
 from vsync.ring.ordering.window import RingWindow
 from vsync.ring.outputs import Received
 from vsync.ring.states import OPERATIONAL
@@ -36,12 +37,17 @@ def on_receipt(e: EngineState, sender: Member, receipt: Receipt) -> None:
     if receipt.wanted:
         ring.receipts_owed[sender.node] = max(receipt.wanted, ring.receipts_owed.get(sender.node, 0))
         answer(e, ring)
+        may_renew_hold = sender.node == ring.last_origin and token_hold.sole_sender(ring)
+        if e.renews_hold and may_renew_hold and receipt.wanted > ring.last_seq:
+            lost_token.seen_elsewhere(e, ring)
     ring.receipts[sender.node] = max(receipt.aru, ring.receipts.get(sender.node, 0))
     if len(ring.receipts) == len(ring.others):
         least = min(ring.asked_up_to, *ring.receipts.values())
         if least > ring.received_by_all:
             ring.received_by_all = least
             e.outputs.append(Received(least))
+            if e.renews_hold and ring.held_until:
+                token_hold.renew(e, ring)
 
 
 def answer(e: EngineState, ring: RingWindow) -> None:

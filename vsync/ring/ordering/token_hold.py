@@ -6,6 +6,9 @@ member that was the only sender for some visits holds the token, for ``Timing.li
 messages as they come. It sends no more packets than at any other visit. To the other members this is one visit that
 takes longer.
 
+Receipts from all members tell the holder what a rotation would, so they renew its hold for another
+``Timing.linger``. The whole visit still ends within a small part of ``Timing.hold``, because leases need the token.
+
 A SAFE message needs a rotation, so the token always leaves with it. Its sender may hold the token when it returns,
 but the other members cannot deliver the message meanwhile. So it does that only in a *series*, in which each
 message has promptly followed the delivery of the previous one, and only for a part of ``Timing.linger``.
@@ -29,11 +32,21 @@ from vsync.ring.states import (
 )
 from vsync.wire.frames import SAFE, FrameType, Token, encode_hold_cancel
 
-__all__ = ["ask", "ask_through_another", "count_series", "in_series", "keep_token", "release", "sole_sender"]
+__all__ = [
+    "ask",
+    "ask_through_another",
+    "count_series",
+    "in_series",
+    "keep_token",
+    "release",
+    "renew",
+    "sole_sender",
+]
 
 STREAK = 2  #: visits with packets of one member only before it holds the token
 SERIES = 8  #: prompt messages in a row before the token is held on its return from a SAFE one
 PROMPT = 4  #: a message is prompt within this part of ``Timing.linger``
+LONGEST_VISIT = 8  #: receipts renew a hold until the visit has lasted for this part of ``Timing.hold``
 ASK_AGAIN = 16  #: a member that has asked for the token waits for this part of ``Timing.hold``
 
 
@@ -76,6 +89,17 @@ def keep_token(e: EngineState, ring: RingWindow, token: Token, new: int, now: in
     ring.held = token
     e.timers[HOLD_TIMER] = until
     return True
+
+
+def renew(e: EngineState, ring: RingWindow) -> None:
+    """All members have sent receipts. Hold the token for longer, unless somebody waits for it."""
+    confirms_this_visit = ring.received_by_all > ring.last_seq
+    delays_safe_packet = ring.held_until == e.series_until
+    until = min(e.now + e.timing.linger, ring.last_accepted + e.timing.hold // LONGEST_VISIT)
+    if e.now < ring.held_until < until and confirms_this_visit and not delays_safe_packet:
+        if e.timers.get(HOLD_TIMER) == ring.held_until:  # otherwise it is due now, to send a waiting message
+            e.timers[HOLD_TIMER] = until
+        ring.held_until = until
 
 
 def _confirms_safe_packet(ring: RingWindow) -> bool:
