@@ -32,6 +32,7 @@ DESIGN = (
 )
 #: By list: its numbered cases, and how many tests it names at least.
 CASES = {
+    "applications": ([str(number) for number in range(47, 67)], 20),
     "group-communication": ([str(number) for number in range(1, 38)], 60),
     "lock-managers": ([f"S{number}" for number in range(1, 74)], 73),
     "lock-recovery": (list(DESIGN), 30),

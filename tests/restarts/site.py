@@ -16,8 +16,8 @@ LONG_S = 90
 
 
 class Site(RemoteAccess):
-    def __init__(self, nodes=3, **timing):
-        self.cluster = LocalCluster(nodes, timing={"keep_ms": KEEP_MS, **timing})
+    def __init__(self, nodes=3, cluster_class=LocalCluster, **timing):
+        self.cluster = cluster_class(nodes, timing={"keep_ms": KEEP_MS, **timing})
         super().__init__(self.cluster)
         self.stack = contextlib.ExitStack()
 
