@@ -12,7 +12,7 @@ from dlm.session.connection import Connection, OnState
 from dlm.session.deadline import FOREVER, GRACE_S, Deadline, Timeout
 from dlm.session.flows import Claims, Flow
 from dlm.session.handle import H
-from dlm.session.keeping.kept import Keep, checked_keep
+from dlm.session.keeping.kept import STOPPING, Keep, checked_keep
 from dlm.session.requests import LockRequest, WhenNoQuorum
 from dlm.session.session import Registration, Session
 from dlm.session.transaction import Transaction
@@ -122,6 +122,7 @@ class LockClient(Generic[H]):
         again; not without ``repeat``, for steps that may have changed something.
         """
         connection, patience, first, young, moves = self.connection, None, self._session, None, 0
+        redialed = False
         while True:
             begun = False
             try:
@@ -154,6 +155,9 @@ class LockClient(Generic[H]):
                         continue
                 proven = begun and (session is first or (young is not None and young.over))
                 may_wait = not patience.over or self._is_restarting(error, deadline)
+                if not (may_wait or proven or redialed) and _missed_the_stop(session):
+                    redialed = True
+                    continue  # the next attempt finds another node, or the note of a planned restart
                 if not may_wait and not (proven and await self._is_back(deadline)):
                     raise
                 if deadline.timeout and deadline.over:
@@ -349,3 +353,8 @@ class LockClient(Generic[H]):
         return (
             f"<dlm.{kind} session {welcome.get('session', '?')} at node {node}{where}, {session.closed or 'open'}>"
         )
+
+
+def _missed_the_stop(session: Session | None) -> bool:
+    """True if the node stopped gracefully before it could announce that in this new session."""
+    return session is not None and session.channel.end_code == "stopped" and session.root.phase != STOPPING

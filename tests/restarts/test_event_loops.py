@@ -1,12 +1,14 @@
 """A module-level ``AsyncClient`` with an event loop for each request, while daemons restart."""
 
 import asyncio
+import contextlib
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import dlm
+from dlm.session.connection import Connection
 from tests.restarts.site import KEEP_MS, LONG_S
 from tests.waiting import until
 
@@ -60,3 +62,33 @@ def test_a_release_while_the_daemon_is_away_is_delivered_before_the_loop_ends(si
         site.cluster.restart("a")
         site.local("b").acquire("report", timeout=BEFORE_EXPIRY_S).release()
         served.result(LONG_S)
+
+
+@pytest.mark.parametrize("client", ["threads", "asyncio"])
+@pytest.mark.parametrize("place", ["local", "remote"])
+def test_a_request_survives_a_node_that_stops_right_after_its_welcome(site, monkeypatch, place, client):
+    """The session ends before the node has announced its stop there."""
+    url = site.cluster["a"].url if place == "local" else site.url(*"abc")
+    begin, stops = Connection._begin, []
+
+    def begin_after_the_stop(connection, channel):
+        if not stops:
+            stops.append(site.cluster.leave("a"))
+        begin(connection, channel)
+
+    async def async_request():
+        async with dlm.AsyncClient(url).lock("welcome", timeout=LONG_S) as held:
+            return held.valid
+
+    def request():
+        if client == "asyncio":
+            return asyncio.run(async_request())
+        with contextlib.closing(dlm.Client(url)) as locks, locks.lock("welcome", timeout=LONG_S) as held:
+            return held.valid
+
+    monkeypatch.setattr(Connection, "_begin", begin_after_the_stop)
+    with ThreadPoolExecutor(1) as pool:
+        served = pool.submit(request)
+        assert until(lambda: stops) == [0]
+        site.cluster.restart("a")
+        assert served.result(LONG_S)
