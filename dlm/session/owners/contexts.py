@@ -10,7 +10,6 @@ be copied to other threads and outlive this one.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
@@ -18,6 +17,7 @@ from weakref import ref
 
 from dlm.session.blocks import enclosing_owners
 from dlm.session.flows import Claims, Owner
+from dlm.session.owners.callers import in_event_loop, in_plain_pool, is_initial_context
 
 if TYPE_CHECKING:
     from dlm.session.handle import LockHandle
@@ -49,6 +49,7 @@ class _ContextOwner(Owner):
         self.in_event_loop = False
         self._thread = ref(thread)
         self._token = _probe.set(None)
+        self.is_initial = is_initial_context(self._token)
         self._locks: list[tuple[ref[LockHandle], Mapping[int, Registration], int]] = []
         self._compact_at = 16
 
@@ -72,8 +73,7 @@ class _ContextOwner(Owner):
         if not self.is_busy():
             self.period = _Period()
             _periods.set([*filter(ref.__call__, _periods.get()), ref(self.period)])
-            running_loop = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)  # avoids a slow import
-            self.in_event_loop = running_loop is not None and running_loop() is not None
+            self.in_event_loop = in_event_loop()
         elif len(self._locks) >= self._compact_at:
             self._locks = [lock for lock in self._locks if _is_unreleased(*lock)]
             self._compact_at = 2 * len(self._locks) + 16
@@ -86,7 +86,23 @@ class _ContextOwner(Owner):
         return thread
 
     def acts_for(self) -> Sequence[Owner]:
-        return [self, *_continued([owner for owner in self.neighbours() if owner is not self])]
+        return [self, *self.continued([owner for owner in self.neighbours() if owner is not self])]
+
+    def continued(self, owners: Sequence[_ContextOwner]) -> list[_ContextOwner]:
+        """Return those owners of this thread whose work the caller continues."""
+        in_pool = self.thread().in_plain_pool
+        if not owners or (self.is_initial and not in_pool):
+            return list(owners)
+        inherited, enclosing = _periods.get(), enclosing_owners()
+        called_by_initial = not in_pool or in_event_loop()
+        return [
+            owner
+            for owner in owners
+            if owner.in_event_loop
+            or ref(owner.period) in inherited
+            or owner in enclosing
+            or (owner.is_initial and called_by_initial)
+        ]
 
     def neighbours(self) -> Sequence[_ContextOwner]:
         return self.thread().owners
@@ -106,6 +122,7 @@ class ThreadOwners:
 
     def __init__(self, numbers: Iterator[int]) -> None:
         self._numbers = numbers
+        self.in_plain_pool = in_plain_pool()  #: then even the initial context may run an unrelated job
         self.owners = [_ContextOwner(next(numbers), self)]  #: the latest caller, then those that may be busy
 
     def current(self) -> Owner:
@@ -113,28 +130,20 @@ class ThreadOwners:
         if self.owners[0].is_current():
             return self.owners[0]
         busy = [owner for owner in self.owners if owner.is_busy()]
-        caller = next(filter(_ContextOwner.is_current, busy), None) or _ContextOwner(self._number(busy), self)
+        caller = next(filter(_ContextOwner.is_current, busy), None)
+        if caller is None:
+            caller = _ContextOwner(0, self)
+            caller.number = self._number(busy, caller.continued(busy))
         self.owners = [caller, *(owner for owner in busy if owner is not caller)]
         return caller
 
-    def _number(self, busy: Sequence[_ContextOwner]) -> int:
+    def _number(self, busy: Sequence[_ContextOwner], continued: Sequence[_ContextOwner]) -> int:
         """Choose a number that no unrelated owner uses. The previous caller's number brings its cached locks."""
-        continued = _continued(busy)
         taken = {owner.number for owner in set(busy).difference(continued)}
         for owner in (*continued, self.owners[0]):
             if owner.number not in taken:
                 return owner.number
         return next(self._numbers)
-
-
-def _continued(owners: Sequence[_ContextOwner]) -> list[_ContextOwner]:
-    """Return those owners of this thread whose work the caller continues."""
-    if not owners:
-        return []
-    inherited, enclosing = _periods.get(), enclosing_owners()
-    return [
-        owner for owner in owners if owner.in_event_loop or ref(owner.period) in inherited or owner in enclosing
-    ]
 
 
 def _is_unreleased(handle: ref[LockHandle], registered: Mapping[int, Registration], serial: int) -> bool:

@@ -2,7 +2,8 @@
 
 import asyncio
 import contextlib
-from concurrent.futures import ThreadPoolExecutor
+import threading
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import Context, copy_context
 
 import pytest
@@ -216,6 +217,75 @@ def test_a_lock_outlives_the_context_that_acquired_it(client, name, one):
     held = one.job(lock.acquire)
     one.job(lock.release)
     assert held.released
+
+
+def in_own_thread(function):
+    outcome = Future()
+
+    def run():
+        try:
+            outcome.set_result(function())
+        except BaseException as error:  # noqa: BLE001 - raised in the caller
+            outcome.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return outcome.result(2 * LONG_S)
+
+
+def directly(function, *args):
+    return function(*args)
+
+
+def assert_one_owner(client, name, first, second):
+    lock = client.lock(name, timeout=LONG_S, reentrant=True)
+    held = first(lock.acquire)
+    assert second(lock.acquire, False) is held
+    with pytest.raises(dlm.Deadlock):
+        second(use, client.lock(name, timeout=LONG_S))
+    second(lock.release)
+    assert not held.released
+    lock.release()
+    assert held.released
+
+
+@pytest.mark.parametrize(("first", "second"), [(in_copy, directly), (directly, in_empty_context)])
+def test_a_thread_outside_a_pool_shares_locks_with_the_contexts_that_it_runs(client, name, first, second):
+    in_own_thread(lambda: assert_one_owner(client, name, first, second))
+
+
+def test_a_plain_job_reenters_in_an_event_loop_that_is_older_than_its_lock(client, name, one):
+    async def call(function, *args):
+        return function(*args)
+
+    def work():
+        with asyncio.Runner() as runner:
+            assert_one_owner(client, name, directly, lambda *what: runner.run(call(*what)))
+
+    one.plain(work)
+
+
+@both_kinds
+def test_plain_jobs_and_jobs_with_a_context_exclude_each_other(client, name, one, reentrant):
+    lock = client.lock(name, timeout=BRIEF_S, reentrant=reentrant)
+    for first, second in ((one.plain, one.job), (one.job, one.plain)):
+        first(lock.acquire, True, LONG_S)
+        with pytest.raises(dlm.LockTimeout):
+            second(use, lock)
+        first(lock.release)
+
+
+@both_kinds
+def test_the_jobs_of_an_unknown_pool_exclude_each_other(client, name, reentrant):
+    lock = client.lock(name, timeout=BRIEF_S, reentrant=reentrant)
+
+    def pool():
+        with client.lock(f"{name}/worker"):
+            in_copy(lock.acquire, True, LONG_S)
+            with pytest.raises(dlm.LockTimeout):
+                in_copy(use, lock)
+            lock.release()
+
+    in_own_thread(pool)
 
 
 @both_kinds
