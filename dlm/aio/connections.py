@@ -13,7 +13,6 @@ import threading
 from typing import Self
 from weakref import WeakKeyDictionary
 
-from dlm.aio.driver import LoopDriver
 from dlm.aio.loop_end import notify_at_end
 from dlm.session.connection import FLUSH_S, RETRY_S, Connection
 from dlm.session.deadline import Deadline
@@ -60,8 +59,9 @@ class LoopConnection(Connection):
         """Deliver the last releases. Otherwise a lock that was released during a restart would stay parked."""
         if self.closed or self.session is None or self.session.foreign:
             return
-        keeper = self.keeper  # it gives up a release when the keep time is over
-        await self.watch.driver.wait(lambda: self.closed or not keeper.releasing, None, self.changed)
+        keeper = self.keeper  # it waits without limit for a node that is stopped or has no quorum
+        keep_us = max((kept.keep_us or self.session.keep_us for kept in keeper.releasing.copy()), default=0)
+        await self.watch.driver.wait(lambda: self.closed or not keeper.releasing, keep_us / 1e6, self.changed)
         await self.session.channel.flushed(FLUSH_S)
 
     def loop_closed(self) -> None:
@@ -69,14 +69,8 @@ class LoopConnection(Connection):
         if self.loop is None or not self.loop.is_closed():  # a forked child has closed the loop of its parent
             return
         self.table.stranded_blocks += [None] * self.blocks
-        driver = self._watches[0].driver if self._watches else None
-        stranded = driver.unfinished_owners() if isinstance(driver, LoopDriver) else set()
         notes = [note for session in self.sessions() if session.connection is self for note in _notes(session)]
-        needed = {
-            note.serial
-            for note in notes
-            if note.relied_on and note.is_needed() and not (note.holder and note.holder[1] in stranded)
-        }
+        needed = {note.serial for note in notes if note.is_needed()}
         if self.table.closed or not needed:
             self.table.end(self)
             return
@@ -203,9 +197,11 @@ class Connections:
                 with contextlib.suppress(RuntimeError):  # the loop has just been closed
                     loop.call_soon_threadsafe(_close_soon, connection)
         self._lost.clear()
-        await own.close()
+        await _close(own)
         deadline = Deadline(SETTLE_S + FLUSH_S)
-        while any(loop.is_running() and not each.closed for loop, each in running) and not deadline.over:
+        while any(loop.is_running() and not each.closed for loop, each in running):
+            if deadline.over or not self.closed:
+                return
             await asyncio.sleep(RETRY_S)
 
 
@@ -216,7 +212,12 @@ def _reopen(connection: LoopConnection) -> None:
 
 def _close_soon(connection: LoopConnection) -> None:
     if connection.table.closed:  # a loop that was blocked may find the client open again
-        connection.watch.driver.spawn(connection.close)
+        connection.watch.driver.spawn(lambda: _close(connection))
+
+
+async def _close(connection: LoopConnection) -> None:
+    await connection.close()
+    _reopen(connection)  # if the client was opened meanwhile
 
 
 def _notes(session: Session) -> list[Registration]:

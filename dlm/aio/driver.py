@@ -70,10 +70,6 @@ class LoopDriver:
             return Owner(next(self._numbers))  # a callback, not a task: it holds nothing else
         return self._owners.get(task) or self._owners.setdefault(task, Owner(next(self._numbers)))
 
-    def unfinished_owners(self) -> set[int]:
-        """Return the numbers of the tasks that have not finished."""
-        return {owner.number for task, owner in self._owners.items() if not task.done()}
-
     def usable(self) -> bool:
         if asyncio.get_running_loop() is self._loop:
             return True

@@ -157,11 +157,13 @@ class LockObject(ABC, Generic[T]):
 
         Not so after the caller's own ``acquire`` has failed: its ``finally`` must not free the lock of another.
         """
-        owner, notes = self._client.connection.driver().owner(), self._unreleased()
+        driver = self._client.connection.driver()
+        owner, notes = driver.owner(), self._unreleased()
         own = owner.acts_for()
         due = self._of_this_generator(notes) or [note for note in notes if note.owner() in own]
         if not due and owner.failed is not self:
-            due = [note for note in notes if note() is owner.thread()] or notes
+            of_this_loop = [note for note in notes if note.held._session.driver is driver]
+            due = [note for note in notes if note() is owner.thread()] or of_this_loop or notes
         if not due:
             raise NotHeld(f"{self!r} is not held by this thread or task: release() needs an acquire()")
         return due[-1].held

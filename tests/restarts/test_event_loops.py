@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import os
+import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -92,3 +94,19 @@ def test_a_request_survives_a_node_that_stops_right_after_its_welcome(site, monk
         assert until(lambda: stops) == [0]
         site.cluster.restart("a")
         assert served.result(LONG_S)
+
+
+def test_a_release_that_gets_no_answer_does_not_block_the_end_of_the_loop(site):
+    locks, daemon = dlm.AsyncClient(site.cluster["a"].url), site.cluster["a"].pid
+
+    async def request():
+        async with locks.lock("unanswered", keep=2) as held:
+            assert held.kept
+            os.kill(daemon, signal.SIGSTOP)
+
+    with ThreadPoolExecutor(1) as pool:
+        try:
+            pool.submit(asyncio.run, request()).result(BEFORE_EXPIRY_S)
+        finally:
+            os.kill(daemon, signal.SIGCONT)
+    site.local("b").acquire("unanswered", timeout=LONG_S).release()

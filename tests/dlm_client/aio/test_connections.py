@@ -169,9 +169,9 @@ def test_a_lock_outlives_its_loop_until_a_new_loop_uses_the_client(locks, other)
 
 
 @pytest.mark.parametrize("has_leftover", [False, True])
-def test_closing_a_loop_frees_the_blocks_and_requests_of_its_unfinished_tasks(locks, other, has_leftover):
+def test_closing_a_loop_withdraws_the_requests_of_its_unfinished_tasks(locks, other, has_leftover):
     async def stuck():
-        async with locks, locks.lock("x"), locks.lock("busy"):
+        async with locks, locks.lock("busy"):
             pass
 
     async def main():
@@ -190,11 +190,98 @@ def test_closing_a_loop_frees_the_blocks_and_requests_of_its_unfinished_tasks(lo
     with other.lock("busy"):
         without_shutdown(main)
     tasks[0]._log_destroy_pending = False
-    assert_free(other, "x")
     assert_free(other, "busy")
     assert bool(other.holders("leftover")) == has_leftover
     asyncio.run(locks.close())
     asyncio.run(collect_the_task())
+
+
+def test_closing_a_loop_keeps_the_lock_of_a_task_whose_thread_still_works(locks, other):
+    loop, finish, handles = asyncio.new_event_loop(), threading.Event(), []
+
+    def work(held):
+        handles.append(held)
+        loop.call_soon_threadsafe(loop.stop)
+        finish.wait(LONG_S)
+
+    async def main():
+        async with locks.lock("x") as held:
+            await asyncio.to_thread(work, held)
+
+    task = loop.create_task(main())
+    task._log_destroy_pending = False
+    try:
+        loop.run_forever()
+        loop.close()
+        assert handles[0].lost_reason is None
+        assert other.try_lock("x") is None
+        finish.set()
+        asyncio.run(visit(locks.lock("x", timeout=30)))
+    finally:
+        finish.set()
+        with contextlib.suppress(RuntimeError):
+            task.get_coro().close()
+
+
+def test_an_open_counter_keeps_its_number_after_its_loop(locks, other):
+    async def main():
+        await counter.__aenter__()
+        await counter.add(5)
+
+    counter = locks.counter(f"count-{id(locks)}")
+    asyncio.run(main())
+    assert locks.state == "open"
+    with other.counter(counter.name) as reader:
+        assert reader.value == 5
+
+
+def test_release_prefers_the_handle_of_its_own_loop(locks, elsewhere):
+    lock = locks.shared("x")
+
+    async def main():
+        own = await asyncio.create_task(lock.acquire())  # as asyncio.wait_for does in Python 3.11
+        foreign = elsewhere(lock.acquire()).result(LONG_S)
+        await lock.release()
+        assert (own.released, foreign.released) == (True, False)
+
+    asyncio.run(main())
+
+
+def test_a_loop_that_is_closing_its_session_follows_a_concurrent_open(locks, elsewhere):
+    blocked, proceed = threading.Semaphore(0), threading.Semaphore(0)
+
+    def block():
+        blocked.release()
+        proceed.acquire(timeout=LONG_S)
+
+    async def running_loop():
+        await locks.open()
+        return asyncio.get_running_loop()
+
+    async def main():
+        loop.call_soon_threadsafe(block)
+        assert blocked.acquire(timeout=LONG_S)
+        closing = asyncio.create_task(locks.close())
+        await asyncio.sleep(0)
+        loop.call_soon_threadsafe(block)
+        proceed.release()
+        assert blocked.acquire(timeout=LONG_S)  # the other loop has started to close
+        await locks.open()
+        proceed.release()
+        await closing
+
+    async def slow_settle():
+        await asyncio.sleep(0)  # as if the release of a kept lock were pending
+
+    async def delay_closing():
+        locks.connection.keeper.settle = slow_settle
+        return locks.session
+
+    loop = elsewhere(running_loop()).result(LONG_S)
+    session = elsewhere(delay_closing()).result(LONG_S)
+    asyncio.run(main())
+    until(lambda: session.closed)
+    elsewhere(visit(locks.lock("x"))).result(LONG_S)
 
 
 def test_a_generator_that_the_shutdown_finalizes_releases_its_own_lock(locks, elsewhere):
