@@ -173,6 +173,7 @@ class Claim(NamedTuple):
     ``last_write`` is an upper bound for the place of the last write, if the nodes know one. ``returning`` names the
     nodes whose replicas are expected back after a restart, and ``absent`` the others that may have the state.
     ``began_with`` is the data of the claim that began the newest epoch, if nothing has been written since.
+    ``last_change`` is an upper bound for the place of the last message that may have changed a copy.
     """
 
     sender: Process
@@ -183,6 +184,7 @@ class Claim(NamedTuple):
     returning: tuple[str, ...] = ()
     absent: tuple[str, ...] = ()
     began_with: bytes = b""
+    last_change: tuple[int, int, int] | None = None
 
     @classmethod
     def from_dict(cls, data: Mapping[str, Any]) -> Claim:
@@ -190,8 +192,9 @@ class Claim(NamedTuple):
         seq, rep, position = data["epoch"]
         verdict = Process.from_dict(data["sender"]), data["accepted"], (seq, rep, position), data["data"]
         last_write = tuple(data["last_write"]) if data.get("last_write") else None
+        last_change = tuple(data["last_change"]) if data.get("last_change") else None
         nodes = tuple(data.get("returning", ())), tuple(data.get("absent", ()))
-        return cls(*verdict, last_write, *nodes, data.get("began_with", b""))
+        return cls(*verdict, last_write, *nodes, data.get("began_with", b""), last_change)
 
 
 def messages_of(data: Mapping[str, Any]) -> Iterator[Message]:

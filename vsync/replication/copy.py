@@ -78,12 +78,12 @@ class Copy:
         """The copy has every write up to this place, without its tail."""
         return place_of(self._seen)
 
-    def claim_data(self, new_generation: bool = False, with_tail: bool = True) -> bytes:
-        """Return what a claim tells the other copies."""
+    def claim_data(self, new_generation: bool = False, with_tail: bool = True, as_verdict: bool = False) -> bytes:
+        """Return what a claim tells the other copies. ``as_verdict`` adds that all undecided writes succeeded."""
         mark = self._marks()[-1] if with_tail else self._marks()[0]
         verdicts = self.applier.verdicts
-        has_legacy_reader = self._peers.include_legacy()
-        decided = (verdicts.decided, verdicts.known_after) if verdicts.decided and not has_legacy_reader else ()
+        reach = self.length if as_verdict else verdicts.decided
+        decided = (reach, verdicts.known_after) if reach and not self._peers.include_legacy() else ()
         packed: bytes = msgpack.packb(("" if new_generation else self.generation, mark, *decided))
         return packed
 

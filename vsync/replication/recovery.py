@@ -122,13 +122,15 @@ class Recovery:
         copy = self._copy
         if copy.generation and self._has_whole_epoch(answer.epoch):
             return copy.claim_data()
-        if copy.generation and self._has_last_write(answer):
+        if copy.generation and self._has_seen(answer.last_write):
             return copy.claim_data(with_tail=False)
+        if copy.generation and copy.applier.is_comparable and self._has_seen(answer.last_change):
+            return copy.claim_data(with_tail=False, as_verdict=True)
         return copy.repeat_claim(answer.epoch, answer.began_with)
 
-    def _has_last_write(self, answer: Claim) -> bool:
-        """The nodes know of no write after the last place that this copy has seen."""
-        last, seen = answer.last_write, self._copy.seen[:3]
+    def _has_seen(self, last: tuple[int, int, int] | None) -> bool:
+        """True if this copy has every message up to this place, which the nodes have named."""
+        seen = self._copy.seen[:3]
         return last is not None and (last < seen if self.skipped else last <= seen)
 
     def _has_whole_epoch(self, newest: Epoch) -> bool:

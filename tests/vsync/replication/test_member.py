@@ -448,6 +448,19 @@ def test_a_member_that_missed_a_verdict_of_success_learns_it_from_the_next_claim
     assert (reply.result, type(old.error)) == (b"x", Diverged)
 
 
+@pytest.mark.parametrize("has_raised", [False, True])
+def test_a_copy_that_missed_only_a_verdict_continues_if_the_write_succeeded_there(group, has_raised):
+    writer, other = group.join("writer"), group.join("other", rejects=[b"x"] * has_raised)
+    writer.call(b"x")
+    group.run(until=lambda: other.member.copy.length)
+    group.record = {"last_change": other.member.copy.seen[:3]}
+    group.disconnect(other)
+    group.run()
+    group.disconnect(writer)
+    group.reconnect(other)
+    assert (other.member.current, other.member.copy.applier.verdicts.decided) == (not has_raised, not has_raised)
+
+
 def test_the_verdict_of_an_overruled_member_does_not_count(group):
     old, new = group.join("old", rejects=[b"x", b"y"]), group.join("new")
     new.stopped, first = True, old.call(b"x")

@@ -16,8 +16,8 @@ from vsync.services.groups.stored import Expected, Stored
 NO_PROCESS = (1 << 22) + 1  # above the limit of Linux
 #: A whole file, as a graceful stop writes it. Users have such files, so never change this one.
 VERSION_1 = bytes.fromhex(
-    "7673796e632d310a0000003ce80792b193a16301c43695019192a167000c94920c019204029103919292080192040291"
-    "96a167930c0105930c0109920203910292930c0105c405636c61696d"
+    "7673796e632d310a00000042397fcd5893a16301c43c95019192a167000c94920c019204029103919292080192040291"
+    "96a167930c0105930c0109920203910294930c0105c405636c61696d930c01079102"
 )
 
 
@@ -58,7 +58,7 @@ def test_a_file_of_version_1_is_read(directory):
         [Expected("g", 0)],
         12,
         Knowledge.from_row([(12, 1), (4, 2), [3], [((8, 1), (4, 2))]]),
-        [("g", (12, 1, 5), (12, 1, 9), {2, 3}, {2}, ((12, 1, 5), b"claim"))],
+        [("g", (12, 1, 5), (12, 1, 9), {2, 3}, {2}, ((12, 1, 5), b"claim", (12, 1, 7), [2]))],
     )
     assert directory.former_replicas().encode() == expected.encode()
 

@@ -92,11 +92,33 @@ class _Record:
     written: Epoch = NO_EPOCH  #: the place of the last write in the rings that are known
     stopped: set[int] = field(default_factory=set)  #: nodes that are absent because of a graceful stop
     accepted: tuple[Epoch, bytes] = (NO_EPOCH, b"")  #: place and data of the last accepted claim that is known
+    # These two belong to the epoch of that claim.
+    changed: Epoch = NO_EPOCH  #: the last write or verdict of an exception that is known to have been applied
+    unasked: set[int] = field(default_factory=set)  #: the nodes at which a later one may have been applied
 
     @property
     def last_write(self) -> Epoch:
         """An upper bound for the place of the last write."""
         return self.written if self.epoch.position else max(self.written, _end_of(self.epoch))
+
+    @property
+    def last_change(self) -> Epoch:
+        """As ``last_write``, but without verdicts of success, and without writes that nobody can have applied."""
+        return self.changed if self.accepted[0] == self.epoch and not self.unasked else self.last_write
+
+    def history(self) -> tuple[Any, ...]:
+        """Return the arguments of ``merge_history``."""
+        return *self.accepted, self.changed, sorted(self.unasked)
+
+    def merge_history(
+        self, place: Sequence[int], data: bytes, changed: Sequence[int], unasked: Iterable[int]
+    ) -> None:
+        """Add what another node knows about the last accepted claim and its epoch."""
+        if (accepted := (Epoch(*place), data)) > self.accepted:
+            self.accepted, self.changed, self.unasked = accepted, Epoch(*changed), set(unasked)
+        elif accepted == self.accepted:
+            self.changed = max(self.changed, Epoch(*changed))
+            self.unasked.intersection_update(unasked)
 
     def end_places_of(self, sessions: Iterable[Key]) -> None:
         """The replica of these sessions is back, perhaps at another node."""
@@ -150,9 +172,9 @@ class Epochs:
             record.end_places_of(former_sessions(data))
         if accepted:
             counts_as_write = force or newest == NO_EPOCH or group not in self.records
-            record.written = place if counts_as_write else record.last_write
+            record.written = record.changed = place if counts_as_write else record.last_write
             self.records[group], record.epoch = record, place
-            record.accepted = place, data[:CLAIM_BYTES_KEPT]
+            record.accepted, record.unasked = (place, data[:CLAIM_BYTES_KEPT]), set()
             record.keepers |= self._waiting.pop(group, set())
             gives_up_others = force and not (self.knows_restarts and continues_generation(data))
             if gives_up_others:
@@ -160,10 +182,21 @@ class Epochs:
                 record.awaited.clear()
         return accepted, record.epoch
 
-    def sent(self, group: str, batch: bytes, ring: RingId, position: int) -> None:
-        """A batch of messages has been delivered in a group that has a record."""
+    def sent(self, group: str, batch: bytes, ring: RingId, position: int, only_at: set[int] | None) -> None:
+        """A batch of messages has been delivered in a group that has a record.
+
+        If this node's members cannot apply it, because the ring has ended here, ``only_at`` has the other nodes.
+        """
         record = self.records[group]
-        if record.epoch[:2] == ring and has_write(batch, record.epoch):
+        if record.epoch[:2] != ring:
+            return
+        if has_write(batch, record.epoch, counts_success=False):
+            record.written = Epoch(*ring, position)
+            if only_at is None:
+                record.changed = record.written
+            else:
+                record.unasked = only_at
+        elif has_write(batch, record.epoch):
             record.written = Epoch(*ring, position)
 
     def outlook(self, group: str) -> tuple[Epoch | None, set[int], set[int]]:
@@ -249,10 +282,10 @@ class Epochs:
         ]  # fmt: skip
 
     def details(self) -> list[tuple[Any, ...]]:
-        """Return what ``rows`` cannot tell older nodes: group, last write, stopped nodes, claim, ``awaited``."""
+        """Return what ``rows`` cannot tell older nodes: the remaining fields of each record."""
         records = sorted(self.records.items()) if self.knows_restarts else ()
         return [
-            (group, record.written, sorted(record.stopped), record.accepted, sorted(record.awaited))
+            (group, record.written, sorted(record.stopped), record.history(), sorted(record.awaited))
             for group, record in records
         ]
 
@@ -297,10 +330,10 @@ class Epochs:
     def _merge_details(self, said: Said, details: Mapping[int, Sequence[Any]]) -> None:
         for node, rows in details.items():
             is_up_to_date = said[node][0].as_of == self.knowledge.as_of
-            for group, written, stopped, (place, data), awaited in rows:
+            for group, written, stopped, history, awaited in rows:
                 if record := self.records.get(group):
                     record.written = max(record.written, Epoch(*written))
-                    record.accepted = max(record.accepted, (Epoch(*place), data))
+                    record.merge_history(*history)
                     record.stopped |= record.absent.intersection(stopped if is_up_to_date else ())
                     record.awaited |= {
                         key for key in map(tuple, awaited) if is_up_to_date and key[0] in record.absent
@@ -344,7 +377,7 @@ class Epochs:
     # -- from one process to the next
 
     def stored_rows(self, me: int) -> list[tuple[Any, ...]]:
-        """Return the records at a graceful stop: group, epoch, last write, absent and stopped nodes, and claim.
+        """Return the records at a stop: group, epoch, last write, absent and stopped nodes, and history.
 
         The nodes of this ring count as stopped: if no node knows better at the next start, all have stopped.
         """
@@ -352,7 +385,7 @@ class Epochs:
         for group, record in sorted(self.records.items()):
             others = {key[0] for key in record.keepers if self._outlives_node(group, key)} - {me}
             nodes = record.absent | others, record.stopped | others
-            rows.append((group, record.epoch, record.written, *nodes, record.accepted))
+            rows.append((group, record.epoch, record.written, *nodes, record.history()))
         return rows
 
     def restore(
@@ -360,12 +393,10 @@ class Epochs:
     ) -> None:
         """Begin with ``stored_rows`` and these placeholders. After a crash, only the placeholders are known."""
         self.knowledge = knowledge
-        self.records = {
-            group: _Record(
-                Epoch(*epoch), set(), set(absent), set(), Epoch(*written), set(stopped), (Epoch(*place), data)
-            )
-            for group, epoch, written, absent, stopped, (place, data) in rows
-        }
+        self.records = {}
+        for group, epoch, written, absent, stopped, history in rows:
+            self.records[group] = _Record(Epoch(*epoch), set(), set(absent), set(), Epoch(*written), set(stopped))
+            self.records[group].merge_history(*history)
         for group, placeholder in places:
             if group in self.records or not is_complete:
                 self.records.setdefault(group, _Record(NO_EPOCH)).keepers.add(placeholder)

@@ -32,9 +32,10 @@ _ROWS = {
     ACCESS: (int, str, int, int, int),  # session, group, uid, gid, permissions
 }
 EPOCH = (COUNT, COUNT, COUNT)
+HISTORY = (EPOCH, bytes, EPOCH, [COUNT])  #: the last accepted claim of a record, and what was applied since
 _SHAPES = {
     RECORDS: [(str, EPOCH, [COUNT], [COUNT])],  # group, epoch, nodes that may have keepers, own keepers
-    DETAILS: [(str, EPOCH, [COUNT], (EPOCH, bytes), [(COUNT, COUNT)])],  # see ``Epochs.details``
+    DETAILS: [(str, EPOCH, [COUNT], HISTORY, [(COUNT, COUNT)])],  # see ``Epochs.details``
     FAREWELL: [(str, COUNT)],  # group and session of the keepers that outlive the sender
     DIRECT: (COUNT, COUNT, bytes),  # node and session of the one receiver, batch
     CLAIM: (str, EPOCH, bool, bytes),  # ring, epoch, force, data

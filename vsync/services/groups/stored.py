@@ -10,13 +10,13 @@ import msgpack
 
 from vsync.helpers.shapes import COUNT, either, unpacked
 from vsync.services.groups.epochs import KNOWLEDGE, Knowledge
-from vsync.services.groups.messages import EPOCH
+from vsync.services.groups.messages import EPOCH, HISTORY
 
 __all__ = ["Expected", "StoreReplicas", "Stored"]
 
 VERSION = 1  #: of the stored format. A node ignores a file of a version that it does not know
 
-_RECORD = (str, EPOCH, EPOCH, [COUNT], [COUNT], (EPOCH, bytes))
+_RECORD = (str, EPOCH, EPOCH, [COUNT], [COUNT], HISTORY)
 _SHAPE = (range(1, VERSION + 1), [(str, range(1 << 31))], either(None, COUNT), KNOWLEDGE, [_RECORD])
 
 

@@ -87,7 +87,9 @@ class Stream:
             push, number, body["batch"] = "messages", 0, more
             size = len(more)
             if self.merge is None and self._view is not None and group in self.epochs.records:
-                self.epochs.sent(group, more, self._view.id, position)  # no epoch begins during a merge
+                has_ended_here = self.ring["transitional"] or self._backlog.closed
+                only_at = set(self._view.nodes) - {self._host.me.node} if has_ended_here else None
+                self.epochs.sent(group, more, self._view.id, position, only_at)  # no epoch begins during a merge
         else:
             push, (number, body["data"]) = "message", more
             size = len(more[1])
@@ -204,6 +206,7 @@ class Stream:
         last_write, returning, absent = self.epochs.outlook(group)
         return {
             "last_write": last_write and list(last_write),
+            "last_change": last_write and list(self.epochs.records[group].last_change),
             "began_with": self.epochs.began_with(group),
             "returning": [self._host.config.name(node) for node in sorted(returning)],
             "absent": [self._host.config.name(node) for node in sorted(absent)],

@@ -15,13 +15,17 @@ _LONGEST_READ = 100  #: bytes
 _LONGEST_EXAMINED = 4096  #: bytes of a batch; a longer one counts as a write, which saves unpacking it
 
 
-def has_write(batch: bytes, epoch: tuple[int, int, int]) -> bool:
-    """True if a batch of messages may have a write of this epoch, or a verdict on one."""
+def has_write(batch: bytes, epoch: tuple[int, int, int], counts_success: bool = True) -> bool:
+    """True if a batch of messages may have a write of this epoch, or a verdict on one.
+
+    Without ``counts_success``, a verdict counts only if it says that a write has raised.
+    """
     if len(batch) > _LONGEST_EXAMINED:
         return True
     beginnings = _beginnings(epoch)
     try:
-        return any(message.startswith(beginnings) and _changes_state(message) for message in msgpack.unpackb(batch))
+        unpacked_batch = msgpack.unpackb(batch)
+        return any(each.startswith(beginnings) and _counts(each, counts_success) for each in unpacked_batch)
     except (ValueError, TypeError, AttributeError):
         return True
 
@@ -48,9 +52,11 @@ def _beginnings(epoch: tuple[int, int, int]) -> tuple[bytes, bytes]:
     return _WRITES + packed, _OUTCOME + packed
 
 
-def _changes_state(message: bytes) -> bool:
-    """Of the messages about an outcome, only a verdict does."""
-    return msgpack.unpackb(message)[4] is True if message.startswith(_OUTCOME) else not _is_read(message)
+def _counts(message: bytes, counts_success: bool) -> bool:
+    if not message.startswith(_OUTCOME):
+        return not _is_read(message)
+    raised, is_verdict = msgpack.unpackb(message)[3:5]
+    return is_verdict is True and (counts_success or bool(raised))
 
 
 def _is_read(message: bytes) -> bool:

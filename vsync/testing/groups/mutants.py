@@ -76,7 +76,7 @@ MUTANTS = (
     Mutant("a write that was given up is sent again", "DICT-ONCE",
         (Outbox.due, " if not call.given_up]", "]"), seed=23),
     Mutant("a returning copy claims without a proof", "DICT-ORDER",
-        (Recovery._has_last_write, FIRST, "return self._copy.interrupted"), seed=16),
+        (Recovery._has_seen, FIRST, "return self._copy.interrupted"), seed=16),
     Mutant("a returning copy counts for nothing", "DICT-PLANNED",
         (Recovery._proven_claim, FIRST, 'if self._copy.interrupted: return b""'), seed=8),
     Mutant("the copies of a node count as ended when it begins to stop", "DICT-PLANNED",

@@ -10,7 +10,7 @@ from vsync.core.core import Core
 from vsync.replication import messages
 from vsync.ring.state_record import StateRecord
 from vsync.service import Credentials
-from vsync.services.groups.epochs import END_OF_RING, Epochs
+from vsync.services.groups.epochs import END_OF_RING, Epochs, _Record
 from vsync.services.groups.restarts import HOLD_US
 from vsync.services.groups.stream import Stream
 from vsync.services.groups.writes import has_write
@@ -260,6 +260,9 @@ def test_the_nodes_recognize_the_writes_of_the_library():
     for write in (writes(epoch, b""), writes(epoch, b"\x90"), writes(epoch, bytes(9000)), verdict):
         assert has_write(msgpack.packb([*others, write]), epoch)
     assert has_write(b"\xc1", epoch)
+    raised = messages.encode(messages.OUTCOME, epoch, 1, [0], True, "ValueError", 0)
+    assert has_write(msgpack.packb([raised]), epoch, counts_success=False)
+    assert not has_write(msgpack.packb([verdict]), epoch, counts_success=False)
 
 
 def test_the_claim_that_began_an_epoch_is_reported_until_the_first_write():
@@ -310,3 +313,34 @@ def test_a_remote_replica_sees_its_last_write_before_a_stop_ends_its_session():
     member.post("sends", batch=batch, order="safe")
     world.cluster.run_until(lambda: not member.node.up, 5)
     assert delivered.count("messages") == [kind for kind, _ in member.pushes].count("messages") == 1
+
+
+def changes_after_a_restart(applied_at):
+    """All nodes get a write as their ring ends. Return whether it counts with two of them back, and with all."""
+    world = World()
+    member = Member(world, 1)
+    epoch = member.claim()["epoch"]
+    *ring, position = member.write(epoch, b"w")
+    world.cluster.advance(0.1)
+    for number, node in world.cluster.nodes.items():
+        only_at = None if number == applied_at else {1, 2, 3} - {number}
+        batch = msgpack.packb([writes(epoch, b"last")])
+        node.core.groups.stream.epochs.sent("g", batch, tuple(ring), position + 1, only_at)
+    world.stop(1, 2, 3)
+    world.start(1, 2)
+    member = Member(world, 1)
+    answers = [member.claim(PROBE, force=True)]
+    world.start(3)
+    answers.append(member.claim(PROBE, force=True))
+    assert member.claim(epoch)["last_change"][2] > position  # the claimant may have had it in its tail
+    return [answer["last_change"][2] > position for answer in answers]
+
+
+@fails_with(reverted(_Record.merge_history, "intersection_update", "update"))
+def test_a_write_that_no_node_delivered_in_a_regular_view_is_no_change():
+    assert changes_after_a_restart(applied_at=None) == [True, False]
+
+
+@fails_with(reverted(_Record.merge_history, "max(", "min("))
+def test_a_write_that_one_node_delivered_in_a_regular_view_is_a_change():
+    assert changes_after_a_restart(applied_at=3) == [True, True]
