@@ -120,7 +120,7 @@ class DeferredReplies:
         self.unstable_since = 0  #: when the first of those, or of ``writes``, came
         self.failed: Waiting = {}  #: for what a failure needs
         self.released: Waiting = {}  #: for those who held locks when their lockspace was released by force
-        #: Releases that have written value blocks, and KEEPs: position of the table, session, request, result.
+        #: Releases that wrote value blocks, KEEPs and pins: position of the table, session, request, result.
         self.writes: deque[tuple[int, int, int, dict[str, int]]] = deque()
 
     def __len__(self) -> int:

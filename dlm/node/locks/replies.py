@@ -108,15 +108,19 @@ class Replies:
             self._sessions[handle.session].kept.pop(handle.h, None)
             return
         self.keeps += 1
-        replica, rid, handle.keep_rid = self._replica, handle.keep_rid, 0
+        rid, handle.keep_rid = handle.keep_rid, 0
         is_withdrawn = rid == BY_NODE and not self._sessions.keep_time(handle)
         if rid and not is_withdrawn:
             result = {"keep_us": self._sessions.keep_time(handle), "generation": self._generation(handle)}
             if rid == BY_NODE:
                 result["h"] = handle.h
-            self.deferred.wrote(replica.table.applied, handle.session, rid, replica.now, result)
-            self._host.ask_receipts()
-            self._send_writes()
+            self.reply_when_stable(handle.session, rid, result)
+
+    def reply_when_stable(self, session: int, rid: int, result: dict[str, int]) -> None:
+        """Reply as soon as all members have everything that this node has applied so far."""
+        self.deferred.wrote(self._replica.table.applied, session, rid, self._replica.now, result)
+        self._host.ask_receipts()
+        self._send_writes()
 
     def _generation(self, handle: Handle) -> int:
         return self._replica.lease.generation + self._ahead.get(handle.session, 0)

@@ -1,7 +1,8 @@
 """The request that pins a name or removes its pin (``dlm.table.grants.pins``).
 
 The reply reports the resulting state. The client repeats the request if that is not what it asked for: the name
-had to become shared first, or the view has changed.
+had to become shared first, or the view has changed. The reply waits until all members have that state, because a
+kept lock outlives this node, whereas a pin that only this node has applied does not.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ def _pin(service: LockNode, session: int, rid: int, args: Args) -> None:
     if handle is None or view is None or not replica.complete:
         raise BadArgument("no such lock", code="unknown")
     if _is_pinned(service, handle.key) == on:
-        service.host.reply(session, rid, {"pinned": on})
+        _reply(service, session, rid, handle.key)
         return
     if not all_know_pins(view):
         raise BadArgument("a member is too old to pin names: upgrade all nodes first", code="not_supported")
@@ -41,13 +42,17 @@ def _pin(service: LockNode, session: int, rid: int, args: Args) -> None:
         raise BadArgument(text, code="too_many")
     if not is_limited or len(replica.outbox) < room:  # any message in flight may be another pin
         replica.send(Kind.PIN, bodies.Pin(handle.key, on, uid, *view.id))
-    if rid:
-        service.jobs.start(_reply_when_applied(service, session, rid, handle.key))
+    service.jobs.start(_reply_when_applied(service, session, rid, handle.key))
 
 
 def _reply_when_applied(service: LockNode, session: int, rid: int, key: bytes) -> Iterator[int]:
     yield from service.jobs.delivered()
-    service.host.reply(session, rid, {"pinned": _is_pinned(service, key)})
+    _reply(service, session, rid, key)
+
+
+def _reply(service: LockNode, session: int, rid: int, key: bytes) -> None:
+    if rid:
+        service.replies.reply_when_stable(session, rid, {"pinned": _is_pinned(service, key)})
 
 
 def _is_pinned(service: LockNode, key: bytes) -> bool:

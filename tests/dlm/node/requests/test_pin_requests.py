@@ -9,11 +9,11 @@ from dlm.testing.swarm.run import run_seed
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 
 
-def begin(stage, program, period=0, name="r", work_s=0.001):
+def begin(stage, program, period=0, name="r", work_s=0.001, **more):
     async def job(held):
         await program.process.sleep(round(work_s * 1e6))
 
-    return stage.begin(program, lambda: program.client.once_per(name, 60, job, clock=lambda: 60 * period))
+    return stage.begin(program, lambda: program.client.once_per(name, 60, job, clock=lambda: 60 * period, **more))
 
 
 def runs(stage, node, period=0, name="r", remote=False, uid=0):
@@ -109,3 +109,44 @@ def test_a_pin_from_an_earlier_view_is_void(monkeypatch):
 def test_the_swarm_notices_a_record_without_a_pin(monkeypatch):
     monkeypatch.setattr(pin_requests, "_is_pinned", lambda service, key: True)
     assert any(run_seed(seed, kept=True).rule == "ONCE" for seed in range(4, 200, 4))
+
+
+def test_the_job_does_not_begin_before_all_members_have_the_pin():
+    """A kept lock outlives its node. A pin that only this node has applied does not."""
+    stage = KeepStage()
+    program, replica = stage.program(1, remote=True), stage.locks.lockers[1].replica
+    send = replica.send
+
+    def send_pin_to_nobody(kind, *rest):
+        if kind.name == "PIN":
+            stage.mute(1)
+        send(kind, *rest)
+
+    replica.send = send_pin_to_nobody
+    call = begin(stage, program, work_s=LEASE_S, keep=True)
+    stage.until(lambda: pin_requests._is_pinned(stage.locks.lockers[1], b"\0r"))
+    stage.cluster.advance(LEASE_S / 10)
+    program.goes_to = 2
+    stage.crash(1)
+    assert [stage.result(call), runs(stage, 3)] == [True, False]
+
+
+@pytest.mark.parametrize("how", ["stop", "crash"])
+def test_the_record_survives_a_restart_of_a_majority(how):
+    stage = KeepStage()
+    assert runs(stage, 1) is True
+    for node in (1, 2):
+        getattr(stage, how)(node)
+    stage.cluster.advance(3 * LEASE_S)
+    stage.start(1, 2)
+    assert runs(stage, 1) is False
+
+
+@pytest.mark.parametrize("timeout", [0, LEASE_S / 4])
+@pytest.mark.parametrize("fault", ["no quorum", "grace period"])
+def test_a_job_that_nobody_runs_is_not_skipped_silently(fault, timeout):
+    stage = KeepStage()
+    program, _ = stage.holder(mode="NL", keep=False)
+    stage.crash(*((2, 3) if fault == "no quorum" else (3,)))
+    stage.until(lambda: not (stage.grants() and stage.locks.lockers[1].replica.open))
+    assert stage.result(begin(stage, program, name="s", timeout=timeout)) is not False
