@@ -15,8 +15,8 @@ from datetime import timedelta
 from typing import Any
 
 from dlm.errors import InvalidRequest, LockTimeout, NotConnected, NotHeld, NotSupported
-from dlm.session import replies
-from dlm.session.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Timeout
+from dlm.session import inspection, replies
+from dlm.session.deadline import TRY_PATIENCE_S, Deadline, Timeout
 from dlm.session.flows import Claims
 from dlm.session.handle import H, LockHandle
 from dlm.session.held import Held
@@ -62,8 +62,11 @@ class Attempt:
         try:
             last_run = decode_record(held.value)
         except ValueError:
-            text = f"{job}: another program has written the value block; use another name, or dlm reset-once"
-            raise InvalidRequest(text, code="mismatch") from None
+            raise InvalidRequest(
+                f"{job}: another program has written the value block. Use another name; "
+                "if the job's own record was overwritten, remove it with dlm reset-once",
+                code="mismatch",
+            ) from None
         if last_run is not None and self._periods.is_implausible(last_run, now):
             raise InvalidRequest(
                 f"{job} last {name_text(held.value)}, but this host's clock shows {time_text(now)}. "
@@ -84,7 +87,7 @@ async def _set_pin(held: LockHandle, on: bool) -> None:
         try:
             with suppress(NotConnected, NotHeld):
                 reply = session.request("pin", {"h": held.serial, "on": on})
-                if await session.driver.wait(reply.done, GRACE_S, reply):
+                if await session.driver.wait(reply.done, TRY_PATIENCE_S, reply):
                     is_done = replies.result(reply, held.name)["pinned"] == on
         except NotSupported:
             text = "a node of this cluster is too old to record periodic jobs: upgrade all nodes first"
@@ -130,9 +133,12 @@ async def once_per(
     if not await attempt.begin(held):
         held.abandon()
         return False
-    work = job(held)
-    if inspect.isawaitable(work):  # a plain function has already done its work
-        await work
+    try:
+        work = job(held)
+        if inspect.isawaitable(work):  # a plain function has already done its work
+            await work
+    finally:
+        held._discard_value()  # a value that the job has set must not replace the record
     attempt.succeeded(held)
     await write_and_release(held)
     return True
@@ -174,13 +180,25 @@ async def once_per_in_thread(
     return await once_per(self, claims, name, period, call, offset=offset, timeout=timeout, keep=keep, clock=clock)
 
 
+async def _has_foreign_value(client: LockClient[Any], held: LockHandle) -> bool:
+    """True if the value block holds other data than a record, and no periodic job has pinned the name."""
+    try:
+        decode_record(held.value)
+    except ValueError:
+        return not any(each.pinned for each in await inspection.holders(client, held.name) or ())
+    return False
+
+
 async def reset_once(self: Any, claims: Claims, name: str | bytes, timeout: Timeout = None) -> bool:
     """Remove the record of the periodic job ``name``, so that its next start runs it. Return whether there was one.
 
-    Waits for up to ``timeout`` seconds while the job is running. Raises what ``acquire`` raises, and
-    ``NotSupported`` if a node is too old.
+    Waits for up to ``timeout`` seconds while the job is running. A name that no periodic job has used is left
+    unchanged. Raises what ``acquire`` raises, and ``NotSupported`` if a node is too old.
     """
     held = await self._acquire(claims, name, Mode.EX, timeout, cache=False)
+    if await _has_foreign_value(self, held):
+        held.abandon()
+        return False
     existed = bool(held.value)
     await _set_pin(held, False)
     held.value = b""

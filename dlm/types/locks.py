@@ -136,6 +136,8 @@ class Holder(Row):
 
     def who_with(self, nodes: Mapping[int, str]) -> str:
         """Describe its process for a message. ``nodes`` has the names of nodes by their ids."""
+        if self.pinned:
+            return "the pin of a periodic job"
         process = f"process {self.pid or '?'} ({as_word(self.program or '?')})"
         if self.parked:
             return f"{process} (disconnected; its lock is kept)"

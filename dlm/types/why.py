@@ -45,6 +45,9 @@ class Party(Row):
 
     def who_with(self, nodes: Mapping[int, str]) -> str:
         """The same with the names of nodes, which ``nodes`` has by their ids."""
+        is_pin = self.mode is Mode.NL and not self.node and not self.fence
+        if is_pin:
+            return "the pin of a periodic job"
         node = nodes.get(self.node, self.node)
         xid = f", transaction {self.xid}" if self.xid else ""
         orphan = ", an orphan" if self.orphan else ""

@@ -55,6 +55,9 @@ def node_name(nodes: Nodes, node: int) -> str:
 
 def who(nodes: Nodes, lock: Mapping[str, Any], program: str) -> Row:
     """Return the owner of a lock."""
+    is_pin = (lock["node"], lock.get("mode"), lock.get("fence")) == (0, "NL", 0)
+    if is_pin:
+        return {"program": "periodic job", "pid": 0, "node": "no node (pinned)"}
     label = (program or "?") + (" (ended)" if lock.get("orphan") else "")
     return {"program": label, "pid": lock["pid"], "node": node_name(nodes, lock["node"])}
 

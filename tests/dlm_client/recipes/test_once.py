@@ -7,9 +7,11 @@ from zoneinfo import ZoneInfo
 import pytest
 
 import dlm
+from dlm.session import flows
 from dlm.testing.clusters import MemoryCluster
 from dlm.types.periods import Periods, decode_record
 from tests.in_loop import in_loop
+from vsync.web import one_lock
 
 HOUR, DAY = 3600, 86_400
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC).timestamp()
@@ -140,3 +142,37 @@ def test_daylight_saving_time_skips_a_day_only_if_it_moves_the_start_across_a_bo
 
 def test_the_format_of_the_record_is_fixed():
     assert decode_record(b"ran 2030-01-01T12:00:00.000001Z at node a") == int(NOON) * 10**6 + 1
+
+
+def test_a_failed_job_cannot_overwrite_the_record(locks):
+    def job(held):
+        held.value = b"half done"
+        raise KeyError
+
+    assert runs(locks, 0)
+    with pytest.raises(KeyError):
+        runs(locks, HOUR, job=job)
+    assert [runs(locks, 0), runs(locks, HOUR)] == [False, True]
+
+
+def test_a_reset_of_the_wrong_name_leaves_its_value_block_alone(locks):
+    with locks.lock("serial") as held:
+        held.convert("NL", value=b"41")
+        assert not locks.reset_once("serial")
+        assert locks.show("serial").value == b"41"
+
+
+def test_a_reset_repairs_a_record_that_another_program_has_overwritten(locks):
+    assert runs(locks, 0)
+    with locks.lock("job") as held:
+        held.value = b"41"
+    assert [locks.reset_once("job"), runs(locks, 0)] == [True, True]
+
+
+def test_a_pin_is_not_described_as_a_process(locks):
+    assert runs(locks, 0)
+    assert "the pin of a periodic job holds NL" in str(locks.why("job"))
+    assert [each.who_with({}) for each in locks.holders("job")] == ["the pin of a periodic job"]
+    assert not locks.lock("job").locked()
+    on_web_page = one_lock.queue({}, flows.run(locks.call("show", {"name": b"job"})))
+    assert [each["node"] for each in on_web_page["holders"]] == ["no node (pinned)"]
