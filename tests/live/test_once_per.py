@@ -66,6 +66,7 @@ def restart(cluster, nodes):
         cluster.settle()
 
 
+@pytest.mark.timeout(1800)  # each run and each restart has its own deadline
 def test_three_hosts_run_a_job_exactly_once_in_each_of_100_periods(cluster, hosts, tmp_path):
     """Starts are played in the order of true time. Those less than a third of a period apart race each other."""
     log, rng, running, restarts = tmp_path / "log", Random(1), {}, []
