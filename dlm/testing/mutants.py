@@ -328,7 +328,7 @@ MUTANTS = (
 
 KEPT = (
     Mutant("KEEP is answered before all members have it", "M1",
-        (Replies._keep_done, "wrote(replica.table.applied,", "wrote(0,")),
+        (Replies.reply_when_stable, "wrote(self._replica.table.applied,", "wrote(0,")),
     Mutant("a kept lock ends with its node", "M2", (Resource.remove_nodes, "lock.kept is not None", "False")),
     Mutant("a kept lock ends with its session", "M2", (Resource.session_ended, "lock.kept is not None", "False")),
     Mutant("the end of a former session finds a lock that has moved", "M3",
