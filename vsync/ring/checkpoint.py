@@ -44,7 +44,7 @@ _CLASSES: dict[str, type] = {
 _ADDED: dict[type, dict[str, Any]] = {
     Engine: {
         "roll": roll_call.RollCall(), "detects_series": False, "series_length": 0, "series_until": 0,
-        "series_at": 0, "renews_hold": False,
+        "series_at": 0, "renews_hold": False, "longest_wait": 0,
     },
     node_list.NodeList: {"word": None, "key_store": b""},
     peers.Peers: {"is_replaced": False, "is_silent": False},

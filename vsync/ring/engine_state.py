@@ -129,6 +129,7 @@ class EngineState:
         self.agreement = Agreement()
         self.waits_since = 0  #: for the token of a working ring; 0: this member does not need it now
         self.late_since = 0  #: when it began to search for that token; 0: it does not
+        self.longest_wait = 0  #: µs of the longest wait that was restarted since the previous visit
         self.usual_wait = 0  #: µs of such waits, smoothed
         self.series_length = 0  #: SAFE messages in a row that were promptly followed by another message
         self.series_until = 0  #: time until which the next message extends the series; 0: none is expected
@@ -236,7 +237,7 @@ class EngineState:
                 "cannot_agree", attempts=MANY_GATHERS, advice="look for a firewall, a broken link, a wrong address"
             )
         if state is State.GATHER:
-            self.lease_basis, self.waits_since, self.late_since = None, 0, 0
+            self.lease_basis, self.waits_since, self.late_since, self.longest_wait = None, 0, 0, 0
         self.state = state
         self.timers = {timer: deadline for timer, deadline in self.timers.items() if timer in TIMERS[state]}
 

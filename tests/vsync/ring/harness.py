@@ -253,5 +253,3 @@ def replay(text: str) -> str:
         elif line.startswith("#"):
             out.append(line)
     return "\n".join(out) + "\n"
-
-

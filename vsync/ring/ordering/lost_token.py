@@ -36,6 +36,7 @@ def seen_elsewhere(e: EngineState, ring: RingWindow) -> None:
     """Another member has just used the token, so it is not lost. Begin the wait again, unless it is needed here."""
     is_needed = e.queue or e.pieces or ring.cancel_sent
     if e.waits_since and not e.late_since and not is_needed and ring.sent_at is not None:
+        e.longest_wait = max(e.longest_wait, e.now - e.waits_since)
         e.timers[RETRANSMIT_TIMER] = ring.sent_at + e.timing.token_retransmit
         expect(e, e.now)
 

@@ -194,8 +194,8 @@ def _accept(e: EngineState, ring: RingWindow, token: Token, now: int) -> None:
     if ring.visits:
         e.rotation += (now - ring.last_accepted - e.rotation) // 8
     if e.waits_since:
-        e.usual_wait += (now - e.waits_since - e.usual_wait) // 8
-    e.waits_since = e.late_since = 0
+        e.usual_wait += (max(now - e.waits_since, e.longest_wait) - e.usual_wait) // 8
+    e.waits_since = e.late_since = e.longest_wait = 0
     ring.token_seq = token.token_seq
     ring.visits += 1
     if token.seq != ring.last_seq:

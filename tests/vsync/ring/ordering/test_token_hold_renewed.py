@@ -58,6 +58,17 @@ def test_the_token_rotates_once_in_the_longest_visit_and_nobody_searches_for_it(
     assert max(story.ring.received_by_all, story.ring.stable) == story.ring.aru
 
 
+@pytest.mark.parametrize(("nodes", "hop_us"), [(5, 3000), (9, 2000)])
+def test_nobody_searches_for_the_token_of_a_slow_ring(nodes, hop_us):
+    """The sender's successor waits for most of a rotation before the first request for a receipt."""
+    story = Locking(nodes)
+    story.hop = lambda source, target: hop_us
+    story.lock(100, every_ms=3)
+    searches = [story.counter(node, "token_late") for node in story.engines]
+    story.lock(200, every_ms=3)
+    assert [story.counter(node, "token_late") for node in story.engines] == searches
+
+
 def test_the_hold_ends_soon_after_the_last_message():
     story = renewed()
     story.do(f"run {LINGER_US / 1000 + 1}")
