@@ -171,8 +171,7 @@ class Epochs:
         if held == PROBE and self.knows_restarts:
             record.end_places_of(former_sessions(data))
         if accepted:
-            counts_as_write = force or newest == NO_EPOCH or group not in self.records
-            record.written = record.changed = place if counts_as_write else record.last_write
+            record.written = record.changed = place  # the claimant's tail may have writes that no node here knows
             self.records[group], record.epoch = record, place
             record.accepted, record.unasked = (place, data[:CLAIM_BYTES_KEPT]), set()
             record.keepers |= self._waiting.pop(group, set())

@@ -344,3 +344,15 @@ def test_a_write_that_no_node_delivered_in_a_regular_view_is_no_change():
 @fails_with(reverted(_Record.merge_history, "max(", "min("))
 def test_a_write_that_one_node_delivered_in_a_regular_view_is_a_change():
     assert changes_after_a_restart(applied_at=3) == [True, True]
+
+
+@fails_with(reverted(Epochs.claim, "record.changed = place", "record.changed = record.last_write"))
+def test_every_accepted_claim_counts_as_a_write():
+    """It may bring a verdict, or writes from the claimant's tail that no node of this ring has received."""
+    world = World()
+    member = Member(world, 1)
+    epoch = member.claim()["epoch"]
+    world.stop(3)
+    answer = member.claim(epoch, data=b"mark")
+    assert answer["last_write"] == answer["last_change"] == answer["epoch"] != epoch
+    assert answer["began_with"] == b"mark"

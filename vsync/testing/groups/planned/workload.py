@@ -172,9 +172,9 @@ class PlannedPlugin(SessionsPlugin):
 
     def finish(self, cluster: SimCluster) -> None:
         self._wait(self._is_at_rest)
-        until_retry = int(transfer.RETRY_S) if self.met["program fails to save"] else 0  # one may still be failing
-        if not self._passes(lambda program: program.member.current, until_retry + 5):
-            self.ledger.check_loss(f"the state does not come back ({self._states()})")
+        if not self._passes(lambda program: program.member.current, 5):
+            if not any(program.member.current for program in self.living()):  # otherwise it is being transferred
+                self.ledger.check_loss(f"the state does not come back ({self._states()})")
             for program in self.living():
                 program.resume()
         self._wait(lambda program: program.member.current and not program.calls)
