@@ -58,7 +58,7 @@ MUTANTS = (
     Mutant("a write counts in any ring", "DICT-ORDER",
         (Copy.follow, ' and event.seq.partition(":")[0] == self.ring', ""), seed=65),
     Mutant("writes that came with a transfer are sent again", "DICT-ORDER",
-        (Copy.own_results, FIRST, "return []"), seed=17),
+        (Copy.own_results, FIRST, "return []"), seed=233),
     Mutant("any copy may go on", "DICT-ORDER",
         (Epochs.claim, "newest.ring <= held.ring and", "(held != NO_EPOCH or newest == NO_EPOCH) and"), seed=1),
     Mutant("members out of sight count as ended", "DICT-KEPT",
