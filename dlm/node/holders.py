@@ -33,8 +33,8 @@ def blocking_holders(table: Table, wanted: Sequence[tuple[bytes, int]], own: Key
 
 
 def _conflicting(table: Table, key: bytes, mode: int) -> Iterator[Lock]:
-    entry = table.names.get(key)
-    if entry is None or entry.change_number != table.change_number:  # it may still list the locks of failed nodes
+    entry = table.if_up_to_date(key)  # otherwise it may still list the locks of failed nodes
+    if entry is None:
         return
     if (resource := contents(key, entry)) is None:
         return

@@ -76,6 +76,11 @@ class TableState:
         entry = self.names.get(key)
         return entry if entry is None or entry.change_number == self.change_number else self.find(key)
 
+    def if_up_to_date(self, key: bytes) -> DirectoryEntry | None:
+        """Return the entry of a name if it lacks no deferred change. This changes nothing."""
+        entry = self.names.get(key)
+        return entry if entry is not None and entry.change_number == self.change_number else None
+
     def own(self, key: bytes) -> DirectoryEntry | None:
         """The same as ``peek`` for a name that is private to this node, else ``None``.
 
