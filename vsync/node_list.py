@@ -146,6 +146,13 @@ class NodeList:
     @classmethod
     def unpack(cls, packed: bytes) -> NodeList:
         """The inverse of ``packed``. Raises ``ValueError`` for anything else."""
+        if not isinstance(packed, bytes):
+            raise ValueError("a node list is unreadable: it does not consist of bytes")
+        return cls._unpack(packed)
+
+    @classmethod
+    @lru_cache(maxsize=64)  # a view change reads the same few lists at every step
+    def _unpack(cls, packed: bytes) -> NodeList:
         try:
             version, rows, removed_ids, *agreed = msgpack.unpackb(packed)
             peers = tuple(Peer(node, name, tuple(addresses), votes) for node, name, addresses, votes, _ in rows)
