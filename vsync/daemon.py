@@ -13,6 +13,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import faulthandler
+import gc
 import os
 import signal
 import sys
@@ -21,6 +22,13 @@ import time
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
+
+if __name__ == "__main__":  # this process is only a daemon, so it can save a quarter of the time of its imports
+    gc.disable()
+    sys.modules["rich"] = None  # type: ignore[assignment]  # structlog would load it for output that is never used
+    import structlog  # noqa: F401
+
+    del sys.modules["rich"]
 
 import vsync
 from vsync.config.file import DEFAULT_CONFIG, Settings, directory_option, load, with_paths
@@ -264,4 +272,6 @@ def _on_second_signal(events: _Events) -> None:
 
 
 if __name__ == "__main__":
+    gc.freeze()
+    gc.enable()
     sys.exit(main())
