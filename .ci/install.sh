@@ -53,6 +53,7 @@ install_venv() {
 }
 
 install_linters() {
+  [ -z "${installed[extras]:-}" ] || return 0  # they are included, and tests may already be running
   need venv
   .venv/bin/pip install -q --no-compile -e '.[test,lint]'
 }
