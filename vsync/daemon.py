@@ -23,7 +23,7 @@ from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
-if __name__ == "__main__":  # this process is only a daemon, so it can save a quarter of the time of its imports
+if __name__ == "__main__":  # this process is only a daemon, so it may change global state to import faster
     gc.disable()
     sys.modules["rich"] = None  # type: ignore[assignment]  # structlog would load it for output that is never used
     import structlog  # noqa: F401

@@ -1,7 +1,7 @@
 """The connections of an ``AsyncClient``: one for each event loop that uses it; see docs/design/clients.md.
 
 A connection is used only in its loop, so sessions need no mutex. The table of connections is shared by threads.
-Each change of it is one atomic step, and whoever removes a connection from it ends that connection.
+Each change of it is one atomic step, and the caller that removes a connection from it ends that connection.
 """
 
 from __future__ import annotations

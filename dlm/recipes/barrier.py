@@ -222,7 +222,7 @@ class Barrier(BarrierBase, Block[Passage]):
     """A barrier at which ``parties`` parties wait for each other. Reusable, also by several at once.
 
     ``wait()`` returns when so many wait. ``with barrier:`` is a double barrier: all
-    enter the block together, and all who still live leave it together. If a party dies, or gives up by a time-out
+    enter the block together, and all survivors leave it together. If a party dies, or gives up by a time-out
     or an exception, the others go on waiting; a ``threading.Barrier`` would break. A party that dies after the last
     one has arrived counts as arrived.
     """

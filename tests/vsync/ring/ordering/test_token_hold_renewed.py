@@ -102,7 +102,7 @@ def test_a_member_whose_request_is_lost_does_not_wait_for_the_whole_visit():
 @pytest.mark.parametrize("node", [1, 2, 3])
 def test_a_service_that_needs_a_rotation_ends_the_hold(node):
     story = renewed()
-    story.lock(every_ms=0.15)  # its receipts are under way
+    story.lock(every_ms=0.15)  # its receipts are in flight
     visits = story.ring.visits
     story.engines[node].release_token(story.now)
     story._carry_out(node)
