@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests import forking
 from tests.effort import THOROUGH, source_seed
 from tests.simulated import is_simulated, limit_cpu_time
 
@@ -30,6 +31,7 @@ ALL_LONG = re.compile(r"^pytestmark = (\[[^]]*)?pytest\.mark\.long\b", re.MULTIL
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Add the options of the suite."""
     parser.addoption("--rotate", action="store_true", help="run a sample of large matrices and of benchmarks")
+    parser.addoption("--fork", action="store_true", help="start daemons and commands faster (tests/forking.py)")
     parser.addoption("--rewrite", action="store_true", help="write the transcripts anew; read the diff")
 
 
@@ -37,6 +39,8 @@ def pytest_configure(config: pytest.Config) -> None:
     """Ctrl-C works in all that tests start, also where a shell began this in the background, with it ignored."""
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    if config.option.fork and not THOROUGH:
+        forking.install()
 
 
 def pytest_collection_finish() -> None:

@@ -1,6 +1,5 @@
-"""Runs ``vsync`` on a machine as a fork of a process that has imported it. Imports are most of a command's work."""
+"""Runs ``vsync`` or ``vsyncd`` on a machine as a fork of a process that has imported it, to save CPU time."""
 
-import ctypes
 import gc
 import multiprocessing
 import os
@@ -10,24 +9,43 @@ import sys
 import tempfile
 from pathlib import Path
 
-import vsync.cli
+import vsync
+from tests import forking
 
 _SERVER = multiprocessing.get_context("forkserver")
 _MODULES = [
     module.name
-    for package in ("cli", "cli.host", "health", "setup")
+    for package in ("cli", "cli.host", "health", "setup", "management", "transport")
     for module in pkgutil.iter_modules([os.path.join(*vsync.__path__, *package.split("."))], f"vsync.{package}.")
 ]
+
+
+def _process(*arguments):
+    _SERVER.set_forkserver_preload([__name__, "vsync.daemon", "dlm.plugin", *_MODULES])
+    return _SERVER.Process(target=_run, args=arguments)
+
+
+class ForkedDaemon:
+    """Has the part of ``Popen`` that the rig uses. It starts immediately, and appends its output to ``log``."""
+
+    def __init__(self, words, namespaces, directory, env, log):
+        self._process = _process(words, namespaces, directory, env, [os.devnull, log, log])
+        self._process.start()
+
+    def poll(self):
+        return self._process.exitcode
+
+    def wait(self):
+        self._process.join()
 
 
 class ForkedCommand:
     """Has the part of ``Popen`` that the rig uses. It starts with the first ``communicate``."""
 
     def __init__(self, words, namespaces, directory, env):
-        _SERVER.set_forkserver_preload([__name__, "vsync.daemon", "dlm.plugin", *_MODULES])
         self._words, self._folder = words, tempfile.TemporaryDirectory(dir=directory.parent)
         self._streams = [Path(self._folder.name, name) for name in ("in", "out", "err")]
-        self._process = _SERVER.Process(target=_run, args=(words, namespaces, directory, env, self._streams))
+        self._process = _process(words, namespaces, directory, env, self._streams)
 
     def __enter__(self):
         return self
@@ -52,15 +70,18 @@ class ForkedCommand:
 
 def _run(words, namespaces, directory, env, streams):
     gc.freeze()  # a collection would copy all shared pages
-    for number, path in enumerate(streams):
-        os.dup2(os.open(path, os.O_RDWR), number)
-    sys.stdin, sys.argv = os.fdopen(0), words
+    os.setsid()
     for kind in ("net", "uts", "pid_for_children", "mnt"):
-        if ctypes.CDLL(None, use_errno=True).setns(os.open(f"{namespaces}/{kind}", os.O_RDONLY), 0):
-            raise OSError(ctypes.get_errno(), f"cannot enter the namespace {kind}")
+        forking.libc("setns", os.open(f"{namespaces}/{kind}", os.O_RDONLY), 0)
+    for number, path in enumerate(streams):
+        os.dup2(os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o666), number)
+    sys.stdin = os.fdopen(0)
     if child := os.fork():  # only a child gets into a namespace of processes
         sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+    os.closerange(3, 1024)  # the rig waits until a pipe of this command closes, so its daemon must not inherit that
     os.chdir(directory)
     os.environ.clear()
     os.environ.update(env)
-    vsync.cli.main()
+    words = [str(Path(sys.executable).with_name(words[0])), *words[1:]]
+    forking.show_in_proc(words, [f"{name}={value}" for name, value in env.items()])
+    forking.run(None, words)

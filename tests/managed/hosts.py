@@ -10,6 +10,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import threading
 from pathlib import Path
 
 import vsync
@@ -89,7 +90,10 @@ class Hosts:
         """As after a reboot. ``vsync init`` would do it, too, but waits for a quorum."""
         command = [sys.executable, "-P", "-m", "vsync.daemon", "-c", str(self.folder / name / "vsyncd.toml")]
         inside = self.network.inside(name) if self.network else ()
-        subprocess.run(["setsid", "--fork", *inside, *command], env=self.env, stdin=subprocess.DEVNULL, check=True)
+        daemon = subprocess.Popen(
+            [*inside, *command], env=self.env, stdin=subprocess.DEVNULL, start_new_session=True
+        )
+        threading.Thread(target=daemon.wait, daemon=True).start()
         until(lambda: self.status(name), f"the start of {name}")
 
     def pid(self, name):
