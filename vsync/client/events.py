@@ -172,7 +172,7 @@ class Claim(NamedTuple):
 
     ``last_write`` is an upper bound for the place of the last write, if the nodes know one. ``returning`` names the
     nodes whose replicas are expected back after a restart, and ``absent`` the others that may have the state.
-    ``began_with`` is the data of the claim that began the newest epoch, if nothing has been written since.
+    ``began_with`` is the data of the claim that began the newest epoch, if no copy has changed since.
     ``last_change`` is an upper bound for the place of the last message that may have changed a copy.
     """
 

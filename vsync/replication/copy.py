@@ -87,12 +87,20 @@ class Copy:
         packed: bytes = msgpack.packb(("" if new_generation else self.generation, mark, *decided))
         return packed
 
-    def repeat_claim(self, epoch: Epoch, data: bytes) -> bytes:
-        """Return claim data for the state with which that epoch began. It is empty if this copy is another one."""
+    def repeat_claim(self, epoch: Epoch, data: bytes, as_verdict: bool) -> bytes:
+        """Return claim data for the state with which that epoch began. It is empty if this copy is another one.
+
+        ``as_verdict`` adds that all undecided writes succeeded, so this copy must have applied them with success.
+        """
         try:
             generation, mark, *decided = unpacked(data, _CLAIM)
         except ValueError:
             return b""
+        if as_verdict:
+            if mark != self.fingerprint():
+                return b""
+            known_after = max([self.applier.verdicts.known_after, *decided[1:]])
+            decided = [] if self._peers.include_legacy() else [self.length, known_after]
         return msgpack.packb((generation or _seq_of(epoch), mark, *decided)) if mark in self._marks() else b""
 
     def fingerprint(self) -> bytes:

@@ -126,7 +126,8 @@ class Recovery:
             return copy.claim_data(with_tail=False)
         if copy.generation and copy.applier.is_comparable and self._has_seen(answer.last_change):
             return copy.claim_data(with_tail=False, as_verdict=True)
-        return copy.repeat_claim(answer.epoch, answer.began_with)
+        may_lack_verdict = answer.last_write is not None and answer.last_write > answer.epoch
+        return copy.repeat_claim(answer.epoch, answer.began_with, as_verdict=may_lack_verdict)
 
     def _has_seen(self, last: tuple[int, int, int] | None) -> bool:
         """True if this copy has every message up to this place, which the nodes have named."""

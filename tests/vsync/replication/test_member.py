@@ -199,6 +199,7 @@ def test_a_member_that_missed_its_own_accepted_claim_continues(group):
     generation = a.member.copy.generation
     group.disconnect(a)
     group.epoch, group.record = (4, 1, next(group.counter)), {"began_with": a.member.copy.claim_data()}
+    group.record["last_write"] = group.epoch
     group.reconnect(a)
     assert (a.member.current, a.state, a.member.copy.generation) == (True, b"x", generation)
 
@@ -444,6 +445,7 @@ def test_a_member_that_missed_a_verdict_of_success_learns_it_from_the_next_claim
     group.run()
     group.disconnect(new)
     group.epoch, group.record = (4, 1, next(group.counter)), {"began_with": new.member.copy.claim_data()}
+    group.record["last_write"] = group.epoch
     group.reconnect(old)
     assert (reply.result, type(old.error)) == (b"x", Diverged)
 
@@ -457,6 +459,21 @@ def test_a_copy_that_missed_only_a_verdict_continues_if_the_write_succeeded_ther
     group.disconnect(other)
     group.run()
     group.disconnect(writer)
+    group.reconnect(other)
+    assert (other.member.current, other.member.copy.applier.verdicts.decided) == (not has_raised, not has_raised)
+
+
+@pytest.mark.parametrize("has_raised", [False, True])
+def test_a_copy_that_missed_a_claim_and_a_verdict_continues_if_the_write_succeeded_there(group, has_raised):
+    writer, other = group.join("writer"), group.join("other", rejects=[b"x"] * has_raised)
+    writer.call(b"x")
+    group.run(until=lambda: other.member.copy.length)
+    undecided = other.member.copy.claim_data()
+    group.disconnect(other)
+    group.run()
+    group.disconnect(writer)
+    group.epoch, verdict = (4, 1, next(group.counter)), (4, 1, next(group.counter))
+    group.record = {"began_with": undecided, "last_change": group.epoch, "last_write": verdict}
     group.reconnect(other)
     assert (other.member.current, other.member.copy.applier.verdicts.decided) == (not has_raised, not has_raised)
 

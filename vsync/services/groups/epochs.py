@@ -208,9 +208,9 @@ class Epochs:
         return last_write, holding | (record.absent & record.stopped), record.absent - record.stopped
 
     def began_with(self, group: str) -> bytes:
-        """Return the data of the claim that began the newest epoch, if nothing has been written since."""
+        """Return the data of the claim that began the newest epoch, if no copy has changed since."""
         record = self.records.get(group)
-        if record is None or record.last_write > record.epoch:
+        if record is None or record.last_change > record.epoch:
             return b""
         place, data = record.accepted
         return data if place == record.epoch else b""
