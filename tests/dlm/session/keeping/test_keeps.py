@@ -76,6 +76,13 @@ def test_a_shortened_keep_time_is_logged_once(caplog):
     assert warning.endswith("timing.keep_ms=60000")
 
 
+@pytest.mark.usefixtures("only_own_log")
+@pytest.mark.parametrize(("keep", "warnings"), [(None, 0), (True, 0), (1, 1)])
+def test_a_cluster_of_one_node_warns_only_about_explicit_seconds_and_names_the_cause(caplog, keep, warnings):
+    KeepStage(nodes=1).holder(keep=keep)
+    assert ["a cluster of one node keeps no locks" in text for text in caplog.messages] == [True] * warnings
+
+
 def dropped_handle(stage, remote, keep):
     program = stage.program(1, remote)
 
