@@ -89,6 +89,9 @@ TINY: dict[str, tuple[int | Limit, ...]] = {
     "vsync.limits.LOCKS": (Limit("locks", 4, 6),),
     "vsync.limits.LOCK_MEMORY": (Limit("bytes of lock memory", 12_000, 20_000),),
     "dlm.node.requests.pin_requests.PINS_PER_USER": (1,),
+    # holders in a refusal
+    "dlm.node.holders.MAX_NAMED": (1,),
+    "dlm.node.holders.MAX_SCANNED": (1, 2),
 }
 
 #: The client's pauses between attempts to connect, in seconds. The real ones would outlast a simulated keep time.
