@@ -85,6 +85,7 @@ class LockTimeout(LockError, TimeoutError):
     """
 
     holders: tuple[Holder, ...] = ()
+    _was_taken = False  # the node has refused a try, which proves a conflict even if it names no holder
 
     def __init__(
         self, message: str = "", *, name: bytes = b"", timeout: float | None = None, reason: str = "held"

@@ -26,7 +26,7 @@ from dlm.types.locks import Mode
 from dlm.types.names import name_text
 from dlm.types.periods import RECORD_SIZE, Periods, decode_record, encode_record, time_text
 
-__all__ = ["Attempt", "once_per", "once_per_in_thread", "reset_once", "write_and_release"]
+__all__ = ["Attempt", "once_per", "once_per_in_thread", "reset_once", "runs_elsewhere", "write_and_release"]
 
 PIN_PAUSE_S = 0.01  #: between requests for a pin
 
@@ -74,6 +74,11 @@ class Attempt:
                 code="clock",
             )
         return last_run
+
+
+def runs_elsewhere(late: LockTimeout) -> bool:
+    """True if the node has reported another holder. A free lock also times out, while a failure is undetected."""
+    return late.reason == "held" and (late._was_taken or bool(late.holders))
 
 
 async def _set_pin(held: LockHandle, on: bool) -> None:
@@ -127,7 +132,7 @@ async def once_per(
             claims, name, Mode.EX, period if timeout is None else timeout, cache=False, keep=keep
         )
     except LockTimeout as late:
-        if late.reason != "held":
+        if not runs_elsewhere(late):
             raise
         return False
     if not await attempt.begin(held):

@@ -189,6 +189,7 @@ def refusal(failed: RequestFailed, name: bytes, timeout: float | None = None) ->
     match failed.code:
         case "again":
             taken = errors.LockTimeout(f"lock {name_text(name)!r} is not free", name=name, timeout=timeout or 0)
+            taken._was_taken = True
             return with_holders(taken, failed)
         case "timeout":
             return with_holders(too_late(name, timeout), failed)

@@ -29,7 +29,7 @@ from dlm.cli.run.job import OWN_FAILURE, Job, not_started, say
 from dlm.cli.run.long_wait import explaining
 from dlm.cli.run.processes import reserve_standard_descriptors
 from dlm.cli.run.terminal import STOPS
-from dlm.recipes.once import Attempt, write_and_release
+from dlm.recipes.once import Attempt, runs_elsewhere, write_and_release
 from dlm.session import flows
 from dlm.session.loss_log import keep_off_stderr
 from dlm.session.replies import LOST_TEXT, cause
@@ -132,9 +132,10 @@ class LockedCommand:
 
     def _not_granted(self, error: errors.DLMError) -> int:
         """Say why, and return the exit code."""
-        is_held = isinstance(error, errors.LockTimeout) and error.reason == "held"
-        if is_held and self._options.skips_if_held:
-            return self._skip(str(error))
+        if isinstance(error, errors.LockTimeout) and self._options.skips_if_held:
+            is_held = runs_elsewhere(error) if self._attempt else error.reason == "held"
+            if is_held:
+                return self._skip(str(error))
         say(self._text(error))
         if getattr(error, "reason", "") in ("no_daemon", "daemon_gone", "leaving"):
             return UNREACHABLE

@@ -1,5 +1,7 @@
 """Pins keep the record of a periodic job. The real client in the simulator."""
 
+from collections import Counter
+
 import pytest
 
 import dlm
@@ -150,3 +152,21 @@ def test_a_job_that_nobody_runs_is_not_skipped_silently(fault, timeout):
     stage.crash(*((2, 3) if fault == "no quorum" else (3,)))
     stage.until(lambda: not (stage.grants() and stage.locks.lockers[1].replica.open))
     assert stage.result(begin(stage, program, name="s", timeout=timeout)) is not False
+
+
+@pytest.mark.parametrize(("timeout", "keep"), [(0, None), (0.1, None), (0.1, True)])
+def test_a_job_is_not_skipped_silently_while_the_ring_stalls(timeout, keep):
+    """The node has no reason to report yet, as before it detects the failure of another one."""
+    stage = KeepStage()
+    assert runs(stage, 2) is True
+    stage.delay_messages(1)
+    assert isinstance(stage.result(begin(stage, stage.program(1), 1, timeout=timeout, keep=keep)), dlm.LockTimeout)
+
+
+@pytest.mark.parametrize("timeout", [0, 0.0005, 0.01])
+def test_hosts_that_start_together_skip_without_an_error(timeout):
+    stage = KeepStage()
+    programs = [stage.program(node) for node in (1, 2, 3) * 3]
+    for period in range(3):
+        calls = [begin(stage, each, period, work_s=0.02 * period, timeout=timeout) for each in programs]
+        assert Counter(stage.result(call) for call in calls) == {True: 1, False: 8}

@@ -153,6 +153,12 @@ def test_a_wait_that_is_limited(runs: Runs) -> None:
     assert "not granted within 0.05 s" in err
 
 
+def test_a_periodic_job_reports_a_timeout_without_a_holder(runs: Runs) -> None:
+    code, _, err = runs.run("--once-per", "1h", "--wait", "0.05", "job", "--", "true", LOCK="never")
+    assert code == 75
+    assert "not granted within 0.05 s" in err
+
+
 def test_an_unreachable_daemon_is_4_and_named(runs: Runs) -> None:
     code, _, err = runs.run("job", "--", "true", LOCK="unreachable")
     assert code == 4
