@@ -37,7 +37,7 @@ from vsync.node_list import NodeList
 from vsync.ring import Deliver, Engine, LogEvent, Persist, Send
 from vsync.ring import checkpoint as snapshot
 from vsync.ring.engine_state import ComposePayload
-from vsync.ring.outputs import Output
+from vsync.ring.outputs import Output, Received
 from vsync.timing import Timing
 from vsync.types import ClusterConfig, Peer, QuorumConfig
 from vsync.wire.call_frame import without_padding
@@ -308,6 +308,8 @@ def digest(outputs: Iterable[Output]) -> int:
         elif type(output) is Deliver:
             numbers = output.seq + (output.origin.node << 16) + (len(output.messages) << 8) + output.installing
             code = code * 31 + numbers & 0xFFFFFFFF
+        elif type(output) is Received:
+            code = crc32(b"Received(seq=%d)" % output.seq, code)  # its ``repr``, which is slow
         elif isinstance(output, Persist):
             code = crc32(output.record, code)
         elif isinstance(output, LogEvent):

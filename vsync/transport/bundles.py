@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from vsync.errors import FrameError
-from vsync.wire.frames import DATA, RECEIPT, TOKEN, decode_messages, pack
+from vsync.wire.frames import DATA, RECEIPT, TOKEN, decode_messages, pack_plain
 
 __all__ = ["BUNDLE_MAGIC", "Outgoing", "by_receiver", "decode_bundle", "encode_bundle"]
 
@@ -49,7 +49,7 @@ def by_receiver(outgoing: Outgoing, room: int) -> dict[int, list[bytes]] | None:
 
 def encode_bundle(frames: list[bytes]) -> bytes:
     """Return a bundle of these frames."""
-    return BUNDLE_MAGIC + pack(frames)
+    return BUNDLE_MAGIC + pack_plain(frames)
 
 
 def decode_bundle(bundle: bytes) -> list[bytes]:

@@ -20,7 +20,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import IntEnum
 from functools import lru_cache
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NoReturn
 
 import msgpack
 
@@ -34,7 +34,7 @@ __all__ = [
     "FrameType", "Packet", "PacketFlag", "Receipt", "Token", "bad", "claimed_sender", "cluster_tag", "decode_data",
     "decode_header", "decode_hold_cancel", "decode_messages", "decode_packet", "decode_receipt", "decode_token",
     "encode_data", "encode_header", "encode_hold_cancel", "encode_packet", "encode_receipt", "encode_token", "pack",
-    "read_ring", "unpack",
+    "pack_plain", "read_ring", "unpack",
 ]  # fmt: skip
 
 WIRE_VERSION = 1  #: in the header of each frame; ``vsync.wire.versions`` has those that nodes negotiate
@@ -49,10 +49,13 @@ _RECEIPT = struct.Struct("!QIQQ")
 _PACKET = struct.Struct("!QIB")
 HEADER_SIZE = _HEADER.size
 _BODY_AT = HEADER_SIZE + _DATA.size
-_ONLY_INT, _ONLY_BYTES = {int}, {bytes}
+_TOKEN_LIMIT = 1 << 63  # members add to the numbers of a token
 _ring_id = lru_cache(maxsize=64)(RingId)  # frame after frame names the same ring
 
 pack: Callable[[Any], bytes] = msgpack.packb
+#: A faster ``pack`` for plain lists and tuples of numbers and bytes. Threads can share the compiled packer,
+#: because it runs no Python code for such values.
+pack_plain: Callable[[Any], bytes] = msgpack.Packer().pack if "_cmsgpack" in repr(msgpack.Packer) else pack
 
 
 class FrameType(IntEnum):
@@ -116,7 +119,8 @@ class Token:
     requests: list[int] = field(default_factory=list)
 
 
-class Receipt(NamedTuple):
+@dataclass(slots=True)
+class Receipt:
     """The sender has all packets up to ``aru``. It asks for a receipt of packet ``wanted``, unless that is 0."""
 
     ring: RingId
@@ -162,8 +166,11 @@ def claimed_sender(frame: bytes) -> int:
 def decode_messages(body: bytes) -> list[bytes]:
     """Return the messages of one packet."""
     messages = unpack(body)
-    if type(messages) is not list or not {*map(type, messages)} <= _ONLY_BYTES:
+    if type(messages) is not list:
         bad("packet body is not a list of messages")
+    for message in messages:
+        if type(message) is not bytes:
+            bad("packet body is not a list of messages")
     return messages
 
 
@@ -202,7 +209,7 @@ def decode_packet(message: bytes) -> Packet:
 def encode_token(header: bytes, token: Token) -> bytes:
     """A TOKEN frame."""
     t = token
-    return header + pack((*t.ring, t.token_seq, t.seq, t.aru, t.aru_node, t.backlog, t.fcc, t.requests))
+    return header + pack_plain((*t.ring, t.token_seq, t.seq, t.aru, t.aru_node, t.backlog, t.fcc, t.requests))
 
 
 def decode_token(frame: bytes) -> Token:
@@ -211,9 +218,9 @@ def decode_token(frame: bytes) -> Token:
     if type(fields) is not list or len(fields) != 9 or type(fields[8]) is not list:
         bad("malformed token")
     ring_seq, rep, token_seq, seq, aru, aru_node, backlog, fcc, requests = fields
-    numbers = fields[:8] + requests
-    if {*map(type, numbers)} != _ONLY_INT or min(numbers) < 0 or max(numbers) >= 1 << 63:  # members add to them
-        bad("token fields out of range")
+    for number in fields[:8] + requests:
+        if type(number) is not int or not 0 <= number < _TOKEN_LIMIT:
+            bad("token fields out of range")
     if aru > seq or (requests and len(requests) > MAX_REQUESTS):
         bad("token fields out of range")
     return Token(_ring_id(ring_seq, rep), token_seq, seq, aru, aru_node, backlog, fcc, requests)
@@ -231,7 +238,7 @@ def decode_hold_cancel(frame: bytes) -> RingId:
 
 def encode_receipt(header: bytes, receipt: Receipt) -> bytes:
     """A RECEIPT frame."""
-    return header + _RECEIPT.pack(*receipt.ring, receipt.aru, receipt.wanted)
+    return header + _RECEIPT.pack(receipt.ring.seq, receipt.ring.rep, receipt.aru, receipt.wanted)
 
 
 def decode_receipt(frame: bytes) -> Receipt:

@@ -34,14 +34,17 @@ def on_receipt(e: EngineState, sender: Member, receipt: Receipt) -> None:
     ring = e.ring
     if e.state is not OPERATIONAL or receipt.ring != ring.id or sender not in ring.member_set or sender == e.me:
         return
+    node = sender.node
     if receipt.wanted:
-        ring.receipts_owed[sender.node] = max(receipt.wanted, ring.receipts_owed.get(sender.node, 0))
+        if receipt.wanted > ring.receipts_owed.get(node, 0):
+            ring.receipts_owed[node] = receipt.wanted
         answer(e, ring)
-        may_renew_hold = sender.node == ring.last_origin and token_hold.sole_sender(ring)
+        may_renew_hold = node == ring.last_origin and token_hold.sole_sender(ring)
         if e.renews_hold and may_renew_hold and receipt.wanted > ring.last_seq:
             lost_token.seen_elsewhere(e, ring)
-    ring.receipts[sender.node] = max(receipt.aru, ring.receipts.get(sender.node, 0))
-    if len(ring.receipts) == len(ring.others):
+    if receipt.aru >= ring.receipts.get(node, 0):
+        ring.receipts[node] = receipt.aru
+    if ring.asked_up_to > ring.received_by_all and len(ring.receipts) == len(ring.others):
         least = min(ring.asked_up_to, *ring.receipts.values())
         if least > ring.received_by_all:
             ring.received_by_all = least
@@ -52,6 +55,7 @@ def on_receipt(e: EngineState, sender: Member, receipt: Receipt) -> None:
 
 def answer(e: EngineState, ring: RingWindow) -> None:
     """Send the receipts for packets that are here now."""
-    for node in [node for node, wanted in ring.receipts_owed.items() if wanted <= ring.aru]:
-        del ring.receipts_owed[node]
-        e.send(node, encode_receipt(e.headers[RECEIPT], Receipt(ring.id, ring.aru, 0)))
+    for node in [*ring.receipts_owed]:
+        if ring.receipts_owed[node] <= ring.aru:
+            del ring.receipts_owed[node]
+            e.send(node, encode_receipt(e.headers[RECEIPT], Receipt(ring.id, ring.aru, 0)))

@@ -51,7 +51,7 @@ from vsync.wire.frames import (
     Token,
     encode_data,
     encode_token,
-    pack,
+    pack_plain,
 )
 
 __all__ = ["on_data", "on_hold_cancel", "on_token", "pass_held_token", "send_new", "visit", "wake"]
@@ -352,7 +352,7 @@ def _next_body(e: EngineState) -> tuple[bytes, int]:
     if e.pieces:
         piece, flags = e.pieces.popleft()
         e.counters["messages_tx"] += int(not flags & PacketFlag.MORE)
-        return pack([piece]), flags
+        return pack_plain([piece]), flags
     level, message = queue.popleft()
     messages, count = [message], 1
     while queue and count < 1 << INDEX_BITS:
@@ -364,7 +364,7 @@ def _next_body(e: EngineState) -> tuple[bytes, int]:
         count += 1
         queue.popleft()
     e.counters["messages_tx"] += count
-    return pack(messages), level
+    return pack_plain(messages), level
 
 
 def _cut(e: EngineState) -> None:
