@@ -238,7 +238,7 @@ class Loop:
         backlog = server is not None and server.backlog
         ready = self._wait(0 if backlog or self._calls else self._patience(transport_due))
         if not self._doors.isdisjoint(ready):
-            self._receive()
+            self._receive(ready)
         if self._wake in ready:
             os.eventfd_read(self._wake)
         if self._calls:
@@ -283,8 +283,8 @@ class Loop:
         self._core_due = NEVER if due is None else due
         return self._core_due
 
-    def _receive(self) -> None:
-        frames = self._transport.receive()
+    def _receive(self, ready: dict[Any, int]) -> None:
+        frames = self._transport.receive() if self._links is None else self._links.receive_ready(ready)
         now = boot_us()
         for frame in frames:
             self._core.receive(frame, now)

@@ -11,7 +11,7 @@ from __future__ import annotations
 import secrets
 import struct
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from dataclasses import asdict
 from typing import ClassVar
 
@@ -135,6 +135,14 @@ class RedundantLinks(ABC):
             else:
                 for frame in frames:
                     self._send_to(node, frame, 1)
+
+    @abstractmethod
+    def receive(self) -> list[bytes]:
+        """See ``Transport.receive``."""
+
+    def receive_ready(self, ready: Container[object]) -> list[bytes]:
+        """Like ``receive``, for a caller that has just polled: ``ready`` has the pollables that are readable."""
+        return self.receive()
 
     def take_gone(self) -> list[tuple[int, str]]:
         if not self._gone:

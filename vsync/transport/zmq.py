@@ -22,7 +22,7 @@ import contextlib
 import itertools
 import os
 import select
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from socket import AF_INET, AF_INET6, SOCK_STREAM, if_nametoindex, socket
 from typing import Any
 
@@ -58,6 +58,8 @@ _LARGE_PROBE = 18_000  # bytes: TCP makes at least one full packet of it, also a
 _EVIDENCE = "connection reset, then refused"
 _DONTWAIT, _POLLIN = int(zmq.DONTWAIT), int(zmq.POLLIN)
 _send = zmq.backend.Socket.send  # without the wrapper that pyzmq has written in Python
+_recv: Callable[[zmq.Socket[bytes], int], bytes] = zmq.backend.Socket.recv
+_poll = zmq.backend.zmq_poll
 
 
 class ZmqTransport(SocketLinks):
@@ -100,14 +102,19 @@ class ZmqTransport(SocketLinks):
 
     def receive(self) -> list[bytes]:
         """Return a batch of frames, the oldest first for each peer and link."""
-        for fd, _ in self._epoll.poll(0):
-            if (handler := self._handlers.get(fd)) is not None:
-                handler()
+        return self.receive_ready(self.pollables)
+
+    def receive_ready(self, ready: Container[object]) -> list[bytes]:
+        """Like ``receive``, but save the system call for monitors and probes if none of them is ready."""
+        if self._epoll.fileno() in ready:
+            for fd, _ in self._epoll.poll(0):
+                if (handler := self._handlers.get(fd)) is not None:
+                    handler()
         frames: list[bytes] = []
         pull, left = self._pull, BATCH
         try:
             while left > 0:
-                frame = pull.recv(_DONTWAIT)
+                frame = _recv(pull, _DONTWAIT)
                 left -= 1
                 if (magic := frame[:2]) == BUNDLE_MAGIC:
                     frames += (bundled := self._unbundle(frame))
@@ -116,19 +123,24 @@ class ZmqTransport(SocketLinks):
                     self._link_frame(frame)
                 else:
                     frames.append(frame)
-                if not zmq.backend.zmq_poll([(pull, _POLLIN)], 0):  # costs half as much as ``Again``
+                if not _poll([(pull, _POLLIN)], 0):  # costs half as much as ``Again``
                     break
             else:
                 os.eventfd_write(self._unread, 1)
         except zmq.Again:
             pass
         self.counters["frames_received"] += len(frames)
-        self.counters["bytes_received"] += sum(map(len, frames))
+        for frame in frames:
+            self.counters["bytes_received"] += len(frame)
         return frames
 
     def next_deadline(self) -> int | None:
         """Return when a ping is due, or when to look again whether a port refuses."""
-        deadline = min(self._deadline, self._routes.deadline, self._retry)
+        deadline = self._routes.deadline  # asked in every turn, and comparisons are faster than ``min``
+        if self._deadline < deadline:
+            deadline = self._deadline
+        if self._retry < deadline:
+            deadline = self._retry
         return deadline if deadline < NEVER else None
 
     def fire(self, now: int) -> None:
