@@ -86,6 +86,15 @@ _BESIDE_TABLE = _BREAKS | {
 class LockNode:
     """One node's lock service, without its way to the ring and to clients."""
 
+    # Python is slower to access the attributes of an object that has more than 30, unless they are slots.
+    __slots__ = (
+        "_damaged", "_had_lease", "_left", "_noticed", "_retried", "after_view", "agents", "ahead", "breaks",
+        "cached", "config", "configured", "default_answer", "drain", "fencing", "graceful_stop", "host", "jobs",
+        "kept", "last_view", "lease_ends", "leaving_now", "lock_shares", "lockspaces", "losses", "operations",
+        "overtaken", "parked", "private", "purges", "questions", "recorders", "recovery", "replica", "replies",
+        "sessions", "stalled", "taken", "waiters",
+    )  # fmt: skip
+
     def __init__(self, config: ClusterConfig) -> None:
         self.config = config
         self.configured = Configured(config)

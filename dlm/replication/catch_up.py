@@ -47,6 +47,8 @@ class ReplayLog(deque[tuple[int, Member, Message]]):
     place two visits of the token later, when all members know that place.
     """
 
+    __slots__ = ("_growing", "_line", "_line_before", "_whole", "base", "stable")
+
     def __init__(self) -> None:
         super().__init__()
         self.base = self.stable = 0

@@ -92,6 +92,16 @@ class Core:
     Raises ``ValueError`` when the record is unreadable or two services share a name or tag.
     """
 
+    # Python is slower to access the attributes of an object that has more than 30, unless they are slots.
+    __slots__ = (
+        "__dict__", "__weakref__", "_announcing", "_asking", "_awaited_seq", "_by_tag", "_incarnations_left",
+        "_lag", "_last_own_seq", "_leave_by", "_on_fire", "_on_received", "_on_token", "_out", "_outdated",
+        "_override_kept", "_stored_incarnation", "_strict", "_submitted", "_timed", "_tokens", "_waiting",
+        "bad_messages", "bootstrap", "by_name", "engine", "file_settings", "groups", "hosted", "io_status", "me",
+        "node", "nodes", "now", "override", "owner", "recorder", "reload_keys", "ring_clock", "services",
+        "sessions", "under_way", "vetoed", "view",
+    )  # fmt: skip
+
     def __init__(
         self,
         config: ClusterConfig,

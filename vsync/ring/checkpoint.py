@@ -68,7 +68,7 @@ _SHARED = _PLAIN | {tuple, frozenset, frames.Packet} | {cls for cls in _CLASSES.
 
 def capture(engine: Engine) -> dict[str, Any]:
     """Return the engine's state, independent of the engine. Raises ``TypeError`` for an unknown type."""
-    return {name: _copy(value) for name, value in sorted(vars(engine).items()) if name not in GIVEN}
+    return {name: _copy(getattr(engine, name)) for name in sorted(_state_names(engine))}
 
 
 def restore(state: dict[str, Any], config: types.ClusterConfig, payload: Any, decode_payload: Any) -> Engine:
@@ -77,10 +77,11 @@ def restore(state: dict[str, Any], config: types.ClusterConfig, payload: Any, de
     Raises ``ValueError`` for the state of another release's engine.
     """
     engine = Engine(config, 0, payload, decode_payload)
-    other = state.keys() ^ vars(engine).keys() - GIVEN
+    other = state.keys() ^ _state_names(engine)
     if other:
         raise ValueError(f"a checkpoint has another engine: it differs in {', '.join(sorted(other))}")
-    vars(engine).update(state)
+    for name, value in state.items():
+        setattr(engine, name, value)
     settings = engine.node_list.settings or config.settings
     engine.config = replace(config, peers=engine.peers.known).with_settings(settings)
     engine.timing = settings.timing
@@ -93,6 +94,10 @@ def held_bytes(engine: Engine) -> int:
     rings = [engine.ring] + ([engine.forming.ring] if engine.forming else [])
     packets = sum(len(p.body) for r in rings for p in r.packets.values())
     return packets + sum(len(message) for _, message in engine.queue) + len(engine.whole[1])
+
+
+def _state_names(engine: Engine) -> set[str]:
+    return {*engine_state.EngineState.__slots__, *vars(engine)} - GIVEN
 
 
 def _copy(value: Any) -> Any:

@@ -91,6 +91,17 @@ class Forming:
 class EngineState:
     """The state of one member. ``Engine`` describes the arguments."""
 
+    # Python is slower to access the attributes of an object that has more than 30, unless they are slots.
+    __slots__ = (
+        "_complained", "_refused_at", "_self", "_tag", "agreement", "aru_held", "backoff", "budget", "change",
+        "compose_payload", "config", "counters", "decode_payload", "departed", "detects_series", "forming",
+        "gathering", "headers", "heavy_loss", "highest_ring_seq", "info", "last_change", "late_since",
+        "lease_basis", "left_out", "longest_wait", "lossy_node", "me", "not_recovered", "now", "outputs", "parting",
+        "paths", "peers", "pieces", "queue", "record", "recovered", "renews_hold", "repeated_at", "ring",
+        "ring_seq", "roll", "rotation", "series_at", "series_length", "series_until", "state", "timers", "timing",
+        "tokens", "usual_wait", "waits_since", "whole", "youngest",
+    )  # fmt: skip
+
     def __init__(
         self,
         config: ClusterConfig,

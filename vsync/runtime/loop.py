@@ -75,6 +75,14 @@ class Loop:
     loop's.
     """
 
+    # Python is slower to access the attributes of an object that has more than 30, unless they are slots.
+    __slots__ = (
+        "__dict__", "__weakref__", "_adopted", "_alarms", "_calls", "_core", "_core_due", "_doors", "_ended",
+        "_held", "_hosted", "_leases", "_levels", "_links", "_lock", "_lossy_host", "_numbers", "_plain", "_poller",
+        "_prepared_by", "_publish_all", "_recordings", "_ring", "_server", "_server_door", "_sessions", "_storage",
+        "_subprocesses", "_transport", "_unsent", "_vitals", "_wake", "counters", "failure", "releasing", "stopped",
+    )  # fmt: skip
+
     def __init__(
         self,
         core: Core,

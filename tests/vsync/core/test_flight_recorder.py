@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
+from zlib import crc32
 
 import pytest
 
@@ -32,6 +33,7 @@ from vsync.core.flight_recorder import (
 from vsync.errors import NotConnected, RecordingError
 from vsync.ring import Engine
 from vsync.ring import checkpoint as snapshot
+from vsync.ring.outputs import Received
 from vsync.runtime.recordings import Recordings
 from vsync.testing import SimCluster, draw
 from vsync.testing.local_cluster import LocalCluster
@@ -470,3 +472,7 @@ def test_the_recorder_can_be_off(tmp_path: Path, capsys: pytest.CaptureFixture[s
         cluster.wait_view(["a"])
         assert cli(["record", "dump", "--url", cluster["a"].url]) == 1
         assert "the flight recorder is off: set [daemon] recorder_mb" in capsys.readouterr().err
+
+
+def test_the_digest_of_receipts_is_that_of_existing_recordings() -> None:
+    assert digest([Received(1 << 40)]) == crc32(repr(Received(1 << 40)).encode())

@@ -159,7 +159,7 @@ class _Runner:
         self.result.checkpoints += 1
         if self.result.reworded:  # these only limit how often a refusal is logged and answered
             live = snapshot.decode_state(record[1])
-            vars(self.engine)["_complained"], self.engine.peers.sent_at = live["_complained"], live["peers"].sent_at
+            self.engine._complained, self.engine.peers.sent_at = live["_complained"], live["peers"].sent_at
         state = snapshot.encode(snapshot.capture(self.engine))
         if state != record[1] and state != (recorded := snapshot.encode(snapshot.decode_state(record[1]))):
             differing = [str(a[0]) for a, b in zip(state[1], recorded[1], strict=False) if a != b]
