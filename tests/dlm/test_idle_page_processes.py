@@ -70,3 +70,25 @@ def test_a_python_that_was_built_without_memfd_shares_memory(monkeypatch: pytest
         assert not os.get_inheritable(file.fileno())
         MappedMemory(file.fileno()).words[3] = 7
         assert MappedMemory(file.fileno()).words[3] == 7
+
+
+FINALIZER_IN_A_CYCLE = """
+import gc
+from vsync.ipc.shared_memory import MappedMemory, sealed_file
+
+class Holder:
+    def __del__(self):
+        print(self.page.write_then_read(0, 7, 0))
+
+holder = Holder()
+holder.page, holder.cycle = MappedMemory(sealed_file()), holder
+del holder
+gc.collect()
+print("memfd:" in open("/proc/self/maps").read())
+"""
+
+
+def test_the_page_is_unmapped_only_after_the_finalizers_that_use_it() -> None:
+    """The collector calls the callbacks of weak references first, so those must not unmap it."""
+    done = subprocess.run([sys.executable, "-c", FINALIZER_IN_A_CYCLE], capture_output=True, text=True)
+    assert (done.returncode, done.stdout) == (0, "7\nFalse\n")

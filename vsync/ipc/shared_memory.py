@@ -10,7 +10,6 @@ import ctypes
 import fcntl
 import mmap
 import os
-import weakref
 from _thread import RLock
 from types import MethodDescriptorType
 
@@ -24,13 +23,12 @@ _X86, _ARM = (os.uname().machine == name for name in ("x86_64", "aarch64"))
 _SIZE = 8 * SHARED_WORDS
 _CLOEXEC, _ALLOW_SEALING = 1, 2  # a Python that was built for an old C library lacks these, and memfd_create
 _ADD_SEALS, _SEAL_SEAL, _SEAL_SHRINK, _SEAL_GROW = 1033, 1, 2, 4
-_FAILED = ctypes.c_void_p(-1).value
+_MAP_FIXED = 0x10
 
 # Python's own mmap keeps a descriptor open, which would cost the daemon a third of its clients.
 _libc = ctypes.PyDLL(None, use_errno=True)
 _libc.mmap.restype = ctypes.c_void_p
 _libc.mmap.argtypes = ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long
-_libc.munmap.argtypes = ctypes.c_void_p, ctypes.c_size_t
 
 POSSIBLE = (_X86 or _ARM) and isinstance(RLock.acquire, MethodDescriptorType) and hasattr(_libc, "memfd_create")
 
@@ -53,12 +51,14 @@ class MappedMemory(SharedMemory):
     """The memory of a ``sealed_file``, whose descriptor the caller closes. Raises ``OSError``."""
 
     def __init__(self, descriptor: int) -> None:
-        address = _libc.mmap(None, _SIZE, mmap.PROT_READ | mmap.PROT_WRITE, mmap.MAP_SHARED, descriptor, 0)
-        if address == _FAILED:
+        # The file replaces an anonymous mapping of Python's, which unmaps the range after its last use.
+        # A weak reference would do that too early: its callback runs before the finalizers of a garbage cycle.
+        memory = mmap.mmap(-1, _SIZE)
+        address = ctypes.addressof(ctypes.c_char.from_buffer(memory))
+        protection, flags = mmap.PROT_READ | mmap.PROT_WRITE, mmap.MAP_SHARED | _MAP_FIXED
+        if _libc.mmap(address, _SIZE, protection, flags, descriptor, 0) != address:
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-        memory = (ctypes.c_char * _SIZE).from_address(address)
-        weakref.finalize(memory, _libc.munmap, address, _SIZE).atexit = False
-        self.words = memoryview(memory).cast("B").cast("q")
+        self.words = memoryview(memory).cast("q")
 
     def write_then_read(self, mine: int, value: int, other: int) -> int:
         barrier = RLock()  # a new one, as a signal handler may raise while it is held

@@ -6,6 +6,7 @@ After SIGTERM each client ends its round. SIGUSR1 writes the stacks of the threa
 from __future__ import annotations
 
 import ctypes
+import faulthandler
 import gc
 import random
 import signal
@@ -85,4 +86,5 @@ def _print_stacks() -> None:
 
 
 if __name__ == "__main__":
+    faulthandler.enable()
     main(Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3]), sys.argv[4:])
