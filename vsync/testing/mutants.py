@@ -260,14 +260,14 @@ MUTANTS = (
     entries = {node: replace(entry, **mark) for node, entry in c.entries.items()}
     view = replace(as_view(c), quorum=as_view(replace(c, entries=entries)).quorum)""")),
     Mutant("an attempt is not stored", "CHAIN-K7",
-        (interrupted._newest, FIRST, "return views"), seed=28, stress=ATTEMPTS),
+        (interrupted._newest, FIRST, "return views"), seed=11, stress=ATTEMPTS),
     Mutant("what was reached is not claimed", "CHAIN-K7",
-        (interrupted.recovered_views, FIRST, "return ()"), seed=6, stress=ATTEMPTS),
+        (interrupted.recovered_views, FIRST, "return ()"), seed=8, stress=ATTEMPTS),
     Mutant("who missed an attempt does not make it void", "CHAIN-K7",
         (interrupted.resolve, "for ring in entry.not_recovered", "for ring in ()"), stress=ATTEMPTS, seed=10),
     Mutant("the members of a view in doubt are the only electorate", "CHAIN-K7",
         (policy._required_majorities, "for base in voter_sets", "for base in voter_sets[:1]"),
-        seed=15, stress=LAST_MAN),
+        seed=8, stress=LAST_MAN),
     Mutant("a node without a mark votes", "CHAIN-K8",
         (policy.eligible, "[entry for entry in every if entry.cluster_id in chains]", "every and list(entries)"),
         seed=1),
@@ -276,7 +276,7 @@ MUTANTS = (
         (policy._certain_cluster_id, FIRST, "return 0"),
         (policy.eligible, " if entry.cluster_id in chains", ""), stress=FOREIGN),
     Mutant("majorities before and after a change need not meet", "CHAIN-C8",
-        (node_changes.overlap, FIRST, "return True"), seed=1, stress=NODES_CHANGE),
+        (node_changes.overlap, FIRST, "return True"), seed=5, stress=NODES_CHANGE),
     Mutant("the highest version of the nodes counts, not the newest", "CHAIN-C8",
         (counted_node_list._choose, FIRST, """
     best = max((each for names in named.values() for each in names), key=lambda n: (n.node_list.version, n[0]))
