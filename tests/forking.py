@@ -104,6 +104,8 @@ def _request(call):
         case _:
             return None
     environment = os.environ if call["env"] is None else call["env"]
+    if any(Path(path, "sitecustomize.py").exists() for path in environment.get("PYTHONPATH", "").split(":")):
+        return None
     return {
         "words": words,
         "module": module,

@@ -70,7 +70,8 @@ class ForkedCommand:
 
 def _run(words, namespaces, directory, env, streams):
     gc.freeze()  # a collection would copy all shared pages
-    os.setsid()
+    if words[0] == "vsyncd":
+        os.setsid()
     for kind in ("net", "uts", "pid_for_children", "mnt"):
         forking.libc("setns", os.open(f"{namespaces}/{kind}", os.O_RDONLY), 0)
     for number, path in enumerate(streams):
