@@ -31,11 +31,12 @@ from dlm.session.handle import H, LockHandle
 from dlm.session.held import BlockingHandle, Held
 from dlm.session.keeping.kept import Keep, checked_keep
 from dlm.session.lock_client import LockClient
-from dlm.session.replies import recipe_name
+from dlm.session.replies import recipe_name, with_holders
 from dlm.session.requests import LockRequest, first_answered
 from dlm.session.session import Session
 from dlm.types.locks import NO_FLAGS, Flag, LockInfo, Mode
 from dlm.types.names import name_text
+from vsync.ipc.reply import Reply
 
 __all__ = ["MAX_PERMITS", "Permit", "PermitBase", "Semaphore", "SemaphoreBase"]
 
@@ -135,11 +136,12 @@ class SemaphoreBase(Generic[T]):
         if not self._agree(gate) and not waits and slot is None:
             await gate._convert(Mode.EX, deadline.rest())  # refused if another client is writing the number
             self._agree(gate)
-        slot = slot or await self._find(claims, session, deadline, gate.fence)
+        replies: list[Reply] = []  # to the requests for permits; a refusal names the holder
+        slot = slot or await self._find(claims, session, deadline, gate.fence, replies)
         if slot is None and waits and not deadline.over:
-            slot = await self._next_free(claims, session, deadline)
+            slot = await self._next_free(claims, session, deadline, replies)
         if slot is None:
-            raise self._too_late(deadline)
+            raise with_holders(self._too_late(deadline), replies[-1].error)
         if gate.mode is Mode.EX:
             gate = await self._leave_gate(claims, gate, deadline.patient())
         gate._choose_keep(self._keep)
@@ -150,12 +152,16 @@ class SemaphoreBase(Generic[T]):
         number = self._last = self._slots.index(slot.name)
         return self.permit_class(self.name, number, slot, gate)
 
-    async def _next_free(self, claims: Claims, session: Session, deadline: Deadline) -> LockHandle | None:
+    async def _next_free(
+        self, claims: Claims, session: Session, deadline: Deadline, replies: list[Reply]
+    ) -> LockHandle | None:
         """Request all permits, and return the first that is granted."""
         group = next(session.serials)
         asked = [self._ask(claims, session, number, deadline, one_of=group) for number in range(self.permits)]
+        first = await first_answered(asked, deadline)
+        replies.append(first.reply)
         try:
-            return await (await first_answered(asked, deadline)).if_free(relied_on=True)
+            return await first.if_free(relied_on=True)
         except LockCancelled:
             if not deadline.over:  # else another one was granted just after it had been given up
                 raise
@@ -196,7 +202,7 @@ class SemaphoreBase(Generic[T]):
             if idle is None or idle != before or found is None or gate.reply.settled:
                 continue
             self._agree_with(found.value or b"")
-            if slot := await self._find(claims, session, deadline, idle):
+            if slot := await self._find(claims, session, deadline, idle, []):
                 return slot
         return None
 
@@ -216,21 +222,32 @@ class SemaphoreBase(Generic[T]):
             self._agree(gate)
         return gate
 
-    async def _find(self, claims: Claims, session: Session, deadline: Deadline, seed: int) -> LockHandle | None:
+    async def _find(
+        self, claims: Claims, session: Session, deadline: Deadline, seed: int, replies: list[Reply]
+    ) -> LockHandle | None:
         """Request the permits one by one, without waiting; a try also requests those that look taken.
 
         One by one: else the requests of others could be refused because of permits that are given back at once.
         """
+
+        async def first_free(numbers: Sequence[int]) -> LockHandle | None:
+            for number in numbers:
+                asked = self._ask(claims, session, number, deadline, Flag.NOQUEUE)
+                replies.append(asked.reply)
+                if slot := await asked.if_free(relied_on=True):
+                    return slot
+            return None
+
         last = self._last
-        if slot := await self._first_free(claims, session, deadline, [last]):
+        if slot := await first_free([last]):
             return slot
         passed: list[int] = []
         for numbers in self._portions(last, seed):
             taken = await self._taken(session, numbers)
-            if slot := await self._first_free(claims, session, deadline, [n for n in numbers if n not in taken]):
+            if slot := await first_free([number for number in numbers if number not in taken]):
                 return slot
             passed += [number for number in numbers if number in taken]
-        return await self._first_free(claims, session, deadline, passed) if deadline.timeout == 0 else None
+        return await first_free(passed) if deadline.timeout == 0 else None
 
     def _portions(self, last: int, seed: int) -> Iterator[list[int]]:
         """Yield all numbers but ``last`` in growing portions: its successors, then the rest in a random order.
@@ -244,14 +261,6 @@ class SemaphoreBase(Generic[T]):
         while rest:
             yield rest[:size]
             rest, size = rest[size:], 2 * size
-
-    async def _first_free(
-        self, claims: Claims, session: Session, deadline: Deadline, numbers: Sequence[int]
-    ) -> LockHandle | None:
-        for number in numbers:
-            if slot := await self._ask(claims, session, number, deadline, Flag.NOQUEUE).if_free(relied_on=True):
-                return slot
-        return None
 
     def _ask(
         self,

@@ -53,6 +53,17 @@ def test_a_lost_election_names_the_leader(three, name):
     assert [each.fence for each in error.holders] == [term.held.fence]
 
 
+@pytest.mark.parametrize("node", "ab")
+@pytest.mark.parametrize("timeout", [0, 0.2])
+def test_a_full_semaphore_names_the_holder_of_one_permit(three, name, node, timeout):
+    semaphore = three.client("a").semaphore(name, 2)
+    with semaphore as first, semaphore as second:
+        error = timeout_of(three.client(node).semaphore(name, 2).acquire, timeout)
+    (holder,) = error.holders
+    (permit,) = [each for each in (first, second) if f"/permits/{each.number}' is held by process" in str(error)]
+    assert holder.fence == permit.fence
+
+
 def test_an_older_daemon_names_nobody():
     error = replies.refusal(RequestFailed("timeout", "not granted in time"), b"x", 1)
     assert (str(error), error.holders) == ("lock 'x' was not granted within 1 s", ())
