@@ -5,6 +5,8 @@ import contextlib
 import gc
 import multiprocessing
 import os
+import subprocess
+import sys
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
@@ -387,3 +389,26 @@ def test_a_forked_child_has_its_own_sessions(locks, other, elsewhere):
     assert process.exitcode == 0
     assert held.valid
     assert other.try_lock("x") is None
+
+
+AFTER_THE_MAIN_THREAD = """
+import asyncio, sys, threading, dlm
+locks = dlm.AsyncClient(sys.argv[1])
+
+async def request():
+    async with locks.lock("late"):
+        print("served")
+
+def serve():
+    threading.main_thread().join()
+    asyncio.run(request())
+
+threading.Thread(target=serve).start()
+"""
+
+
+@pytest.mark.long
+def test_a_remote_client_connects_after_the_main_thread_has_finished(site):
+    command = [sys.executable, "-c", AFTER_THE_MAIN_THREAD, site.url("a")]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=LONG_S)
+    assert done.stdout == "served\n", done.stderr

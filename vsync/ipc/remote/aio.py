@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from typing import Any
 
 from vsync.ipc.aio import SocketLoopChannel
@@ -20,9 +21,9 @@ class RemoteLoopChannel(RemoteBase, SocketLoopChannel):
     _is_handling = False
 
     async def open(self, name: str | None) -> None:
-        pool = ThreadPoolExecutor(1, "vsync-dial")  # that of the loop may be full
-        dialing = pool.submit(dial, self.url, name)
-        pool.shutdown(wait=False)
+        # The executor of the loop may be full, and no executor accepts work after the main thread has finished.
+        dialing: Future[Line] = Future()
+        threading.Thread(target=_dial, args=(dialing, self.url, name), name="vsync-dial", daemon=True).start()
         try:
             self._use(await asyncio.wrap_future(dialing))
         except BaseException:
@@ -46,6 +47,14 @@ class RemoteLoopChannel(RemoteBase, SocketLoopChannel):
     def _let_frames_in(self) -> None:
         super()._let_frames_in()
         self._readable()
+
+
+def _dial(dialing: Future[Line], url: str, name: str | None) -> None:
+    if dialing.set_running_or_notify_cancel():
+        try:
+            dialing.set_result(dial(url, name))
+        except Exception as error:  # noqa: BLE001 - raised in the event loop
+            dialing.set_exception(error)
 
 
 def _discard(dialing: Future[Line]) -> None:
