@@ -47,6 +47,7 @@ OnState = Callable[[str, str], object]  #: with the state and the reason
 FLUSH_S = 1.0  #: how long closing waits until the daemon has read the last requests
 RETRY_S = 0.05  #: between attempts to reach a daemon that is away
 LONGEST_RETRY_S = 2.0  #: the pause grows to this for remote nodes, whose many clients all try at once
+CROWD = 10  #: callers that pause together; more than that pause longer, in proportion to their number
 LASTING = 5  #: attempts that fail for the same cause, before the log names it
 
 _log = logging.getLogger("dlm")
@@ -139,6 +140,8 @@ class Connection:
         self._cause = "", 0  #: of the last attempts, and how many of them have failed for it
         self._dialing = threading.Lock()  #: only ``_dial`` takes it, where nothing interrupts
         self.dialed = Signal()  #: an attempt to connect has ended
+        self._pausing = Signal()  #: never notified; it has a listener for each caller in ``pause``
+        self._no_longer_offline = Signal()
         self.failed_dials = 0
         self._attempts = 0
         self._failure: Exception | None = None
@@ -249,6 +252,15 @@ class Connection:
             return RETRY_S
         return min(RETRY_S * 2.0 ** min(self._setbacks, 10), LONGEST_RETRY_S) * (1 + self.jitter()) / 2
 
+    async def pause(self, deadline: Deadline, patience: Deadline) -> None:
+        """Wait before a call's next attempt. Hundreds of callers at the usual pace would use all the CPU time."""
+        driver = self.driver()
+        await driver.wait(lambda: False, deadline.patient().within(self.pause_s()), self._pausing)
+        if (others := len(self._pausing.listeners)) >= CROWD:
+            longer = deadline.within(min(RETRY_S * others / CROWD, LONGEST_RETRY_S))
+            longer = patience.within(longer) if patience.timeout else longer
+            await driver.wait(lambda: self.state()[0] != "offline", longer, self._pausing, self._no_longer_offline)
+
     def dial_soon(self) -> None:
         """Try to open a new session, beside the program."""
         if not self._dialing.locked():
@@ -300,6 +312,7 @@ class Connection:
         self._setbacks = 0 if channel.welcome.get("wanted", True) else self._setbacks + 1
         self.session = Session(self, channel)
         self.keeper.news(self.session)
+        self._no_longer_offline.notify()
         if self._unused is None and self.owns_channel and (users := self._users()) is not None:
             self._unused = _Unused(users, self.watch.driver.later)
             self._unused.connection = self
@@ -367,6 +380,7 @@ class Connection:
 
     async def _close_now(self) -> None:
         self.closed = True
+        self._no_longer_offline.notify()
         session = self.session
         if session is not None and not session.foreign:
             try:

@@ -162,7 +162,7 @@ class LockClient(Generic[H]):
                     raise
                 if deadline.timeout and deadline.over:
                     raise replies.no_daemon(name, deadline.timeout, str(error)) from error
-            await connection.driver().wait(lambda: False, deadline.patient().within(connection.pause_s()))
+            await connection.pause(deadline, patience)
 
     async def call(self, verb: str, args: Mapping[str, Any], name: bytes = b"", repeat: bool = True) -> Any:
         """Send a request, by default about this lockspace, and return its result; see ``attempt``."""
