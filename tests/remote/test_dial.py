@@ -142,6 +142,34 @@ def test_slow_refusals_do_not_reduce_the_number_of_attempts(site, monkeypatch):
     assert dialled_node(site.url("a")) == "a"
 
 
+@fails_with(reverted(dial._Attempts.first_good, "spare_is_draining and not todo", "False"))
+def test_a_slow_node_is_preferred_to_one_that_is_stopping(site, monkeypatch):
+    """Otherwise the clients of a stopping node waste their turns to move, and later all connect simultaneously."""
+    stopping, slow = ("stopping.test", 1), ("slow.test", 1)
+    waits_for_slow_node = threading.Event()
+    lines = {address: dial.dial(site.url("a"), "test")._replace(address=address) for address in (stopping, slow)}
+    lines[stopping].welcome["wanted"] = False
+    attempts = dial._Attempts(None, "test")
+    next_result = attempts._results.get
+
+    def attempt(address):
+        if address == slow:
+            waits_for_slow_node.wait(LONG_S)
+        attempts._results.put((address, lines[address]))
+
+    def wait(timeout):
+        if attempts._spare and timeout > dial.NEXT_S:
+            waits_for_slow_node.set()
+        return next_result(timeout=timeout)
+
+    monkeypatch.setattr(dial, "SLOW_S", LONG_S)
+    attempts._run, attempts._results.get = attempt, wait
+    with contextlib.closing(lines[stopping]), contextlib.closing(lines[slow]):
+        chosen = attempts.first_good([stopping, slow])
+    waits_for_slow_node.set()
+    assert chosen.address == slow
+
+
 def test_the_attempts_at_a_balancer_are_limited(site, monkeypatch):
     Balancer(site, monkeypatch, ["behind"] * dial.BALANCER_TRIES)
     with pytest.raises(NotConnected, match=r"not here \(behind\)"):

@@ -33,6 +33,7 @@ __all__ = ["BYE", "Line", "dial", "try_last"]
 
 KEY_VARIABLE = "VSYNC_CLIENT_KEY"
 NEXT_S = 0.3  #: after this time without an answer the next attempt begins, too
+SLOW_S = 2.0  #: how long slower nodes are waited for, if only a draining or stopping one has answered
 BALANCER_TRIES = 6  #: of a single address whose node gives no locks: a balancer may choose another one
 BYE = encode(["bye"])
 LASTING_REFUSALS = ("revoked", "policy", "protocol")  #: codes with which every node would answer
@@ -131,12 +132,14 @@ class _Attempts:
         """Return a session with the first node that grants locks, or else with any. Raises ``NotConnected``."""
         has_choice, troubles, running = len(order) > 1, dict[str, None](), 0
         again = [] if has_choice else order * (BALANCER_TRIES - 1)
-        pause, todo = NEXT_S, order[::-1]
+        todo = order[::-1]
         while todo or running:
             if todo:
                 threading.Thread(target=self._run, args=(todo.pop(),), name="vsync-dial", daemon=True).start()
                 running += 1
             may_overtake = bool(again) and running == 1  # a silent address gets two attempts
+            spare_is_draining = self._spare is not None and not self._spare.welcome.get("wanted")
+            pause = SLOW_S if spare_is_draining and not todo else NEXT_S
             try:
                 address, result = self._results.get(timeout=pause if todo or may_overtake or self._spare else None)
             except queue.Empty:
