@@ -267,7 +267,8 @@ def test_a_rolling_upgrade_of_a_managed_cluster_loses_no_lock(managed: Hosts, ol
 @pytest.mark.timeout(400)
 def test_a_busy_node_loses_no_lock_if_the_lease_is_raised_first(managed: Hosts, old: Package) -> None:
     """The two commands come from the manual."""
-    section = (ROOT / "docs/operating.md").read_text().partition("\n## Upgrade\n")[2].partition("\n## ")[0]
+    page = (ROOT / "docs/operating.md").read_text()
+    section = page.partition("\n## Rolling upgrade\n")[2].partition("\n## ")[0]
     raising, lowering = (line.split() for line in re.findall(r"^ +vsync (config set .*)", section, re.MULTILINE))
     before = json.loads(managed("a", "config", "show", "--json"))["settings"]
     with holding(managed, old, [("b", MAX_KEPT, "default")] * 10) as check_locks:
