@@ -15,39 +15,39 @@ from vsync.health.finding import Level
 from vsync.install.commands import Command, Option, all_commands
 
 COMMON = """\
-- `-h`, `--help`: explains a command in full; so do the man pages.
-- `-u`, `--url`: the daemon's socket or `vsync://HOST:PORT`.
-  Default: `$VSYNC_URL`, else `unix:///run/vsync/vsyncd.sock`.
-- `--version`: of a program.
-- `--json`: print JSON, with each fencing token also as a string."""
+- `-h`, `--help`: Show the full help for a command. The man pages also contain it.
+- `-u`, `--url`: The daemon to connect to: its Unix socket, or `vsync://HOST:PORT`.
+  The default is `$VSYNC_URL` if that is set, and otherwise `unix:///run/vsync/vsyncd.sock`.
+- `--version`: Show the version of the program.
+- `--json`: Print the output as JSON. Each fencing token is also included as a string."""
 EVERYWHERE = {"--help", "--version", "--url"}  #: not named at each command
 USAGE = click.UsageError.exit_code
 EXIT_CODES: dict[str, dict[int | str, str]] = {
     "`vsync`, `dlm`": {
         0: "success",
         EXIT_ERROR: "error, or nothing found",
-        USAGE: "wrong usage",
+        USAGE: "usage error",
         EXIT_NOT_PRIMARY: "no quorum",
-        EXIT_UNREACHABLE: "no daemon",
+        EXIT_UNREACHABLE: "daemon unreachable",
         128 + signal.SIGINT: "interrupted",
     },
     "`vsync check`": {
-        Level.OK.value: "fine",
+        Level.OK.value: "OK",
         Level.WARNING.value: "warning",
-        Level.CRITICAL.value: "critical, or no daemon",
-        Level.UNKNOWN.value: "unknown, or wrong usage",
+        Level.CRITICAL.value: "critical, or daemon unreachable",
+        Level.UNKNOWN.value: "unknown, or usage error",
     },
     "[`dlm run`](../run.md)": {
-        USAGE: "wrong usage",
-        locked_command.UNREACHABLE: "no daemon",
-        locked_command.NOT_ACQUIRED: "not granted",
+        USAGE: "usage error",
+        locked_command.UNREACHABLE: "daemon unreachable",
+        locked_command.NOT_ACQUIRED: "lock not granted",
         locked_command.LOCK_LOST: "lock lost",
-        job.OWN_FAILURE: "another error",
+        job.OWN_FAILURE: "any other error in `dlm run` itself",
         job.CANNOT_EXECUTE: "command not executable",
         job.NOT_FOUND: "command not found",
-        "128+n": "ended by signal n; else that of the command",
+        "128+n": "terminated by signal n. In all other cases, `dlm run` returns the exit code of the command",
     },
-    "`vsyncd`": {0: "left the cluster", EXIT_ERROR: "error", USAGE: "wrong usage"},
+    "`vsyncd`": {0: "left the cluster gracefully", EXIT_ERROR: "error", USAGE: "usage error"},
 }
 
 
@@ -56,7 +56,10 @@ def blocks() -> Iterator[str]:
     yield "# Commands"
     yield "## Common options"
     yield COMMON
-    yield "A `TIME` is seconds, or has a unit: `500ms`, `5s`, `1.5m`, `1h`. A `NODE` is a name or an id."
+    yield (
+        "`TIME` is a number of seconds, or a number with a unit, such as `500ms`, `5s`, `1.5m` or `1h`.\n"
+        "`NODE` is the name or the id of a node."
+    )
     yield "## Exit codes"
     yield "\n".join(
         f"- {who}: {'; '.join(f'**{code}** {meaning}' for code, meaning in table.items())}."

@@ -24,14 +24,15 @@ def blocks() -> Iterator[str]:
     """Give the paragraphs of the page."""
     yield "# Metrics"
     yield (
-        "`vsync metrics` serves these. Those with `_total` are counters, the others gauges. Braces hold labels.\n"
-        "All members report the same `dlm_cluster_*`: take `max`, not `sum`."
+        "The [exporter](../monitoring.md), `vsync metrics`, serves the following metrics. Names that end in\n"
+        "`_total` are counters, and all others are gauges. Labels are shown in braces. Every member reports the\n"
+        "same values for `dlm_cluster_*`, so aggregate these metrics with `max`, not `sum`."
     )
     for title, metrics in PARTS.items():
         yield f"## {title}"
         yield "\n".join(map(_line, metrics))
     yield "## Alerts"
-    yield "[The rules](../../configs/monitoring/alerts.yml) have the conditions and remedies."
+    yield "See the [alert rules](../../configs/monitoring/alerts.yml) for the condition and remedy of each alert."
     yield "\n".join(map(_alert, RULES.read_text().split("- alert: ")[1:]))
 
 

@@ -32,7 +32,7 @@ def defaults() -> dict[str, dict[str, object]]:
 def blocks() -> Iterator[str]:
     """Give the paragraphs of the page."""
     yield "# Settings"
-    yield "The keys of the [configuration file](../configuration.md), with their defaults in parentheses."
+    yield "These are the settings of the [configuration file](../configuration.md). Defaults are in parentheses."
     for section, keys in tomllib.loads(Path(__file__).with_suffix(".toml").read_text(encoding="utf-8")).items():
         yield f"## `{section}`"
         yield keys.pop("_about", "")
