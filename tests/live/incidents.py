@@ -125,7 +125,7 @@ class Stage(NetnsCluster):
         self.restart(host)
 
     def output(self, host, line):
-        """Return what a command prints on this host, with the paths of an installed node."""
+        """Return what a command prints on this host, with the paths and the port of an installed node."""
         program, *arguments = line.split()
         if program == "journalctl":
             text = "\n".join(self[host].log.read_text().splitlines()[-int(arguments[-1]) :])
@@ -140,7 +140,7 @@ class Stage(NetnsCluster):
             if arguments[0] == "check" and "--json" not in arguments:
                 assert text.startswith(f"{Level(code).name}: ")
                 assert max(map(len, text.splitlines()[1:]), default=0) <= 80, text
-        text = text.replace(str(self[host].socket), "/run/vsync/vsyncd.sock")
+        text = text.replace(str(self[host].socket), "/run/vsync/vsyncd.sock").replace(":7400", ":7410")
         return text.replace(str(self.folder), "/var/lib/vsync")
 
     def as_on_the_page(self):

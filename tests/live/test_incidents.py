@@ -61,7 +61,7 @@ def test_the_page_has_twenty_incidents_with_two_commands_at_most():
         assert not any(says("OK: a is in a view of 3 of 3 nodes", quoted) for _, _, quoted in commands)
 
 
-def test_cable(new):
+def test_unplugged_cable(new):
     with new(links=2) as stage:
         stage.well()
         stage.network.cut("c", link=0)
@@ -70,7 +70,7 @@ def test_cable(new):
         stage.well()
 
 
-def test_split(new):
+def test_network_partition(new):
     with new(nodes=5) as stage:
         stage.network.split(["abc", "de"])
         stage.as_on_the_page()
@@ -87,7 +87,7 @@ def test_one_broken_path(stage):
     stage.well()
 
 
-def test_one_direction(new):
+def test_loss_in_one_direction(new):
     with new(transport="udp") as stage:
         stage.network.deafen("a", "c")
         stage.as_on_the_page()
@@ -111,19 +111,19 @@ def test_wrong_key(stage):
     wrong_file(stage, ("cluster.key", "other.key"))
 
 
-def test_other_cluster(stage):
+def test_wrong_cluster_name(stage):
     wrong_file(stage, ('"local"', '"staging"'), ('/c"', '/staging"'))
 
 
-def test_other_timers(stage):
+def test_mismatched_timers(stage):
     wrong_file(stage, ("[timing]", "[timing]\ntoken_ms = 1500"))
 
 
-def test_other_transport(stage):
+def test_wrong_transport(stage):
     wrong_file(stage, ("[cluster]", '[cluster]\ntransport = "udp"'))
 
 
-def test_node_id_twice(stage):
+def test_duplicate_node_id(stage):
     wrong_file(stage, ('2\nname = "b"', '3\nname = "b"'), ('3\nname = "c"', '2\nname = "c"'), ('/c"', '/new"'))
 
 
@@ -173,7 +173,7 @@ def test_stopped_daemon(stage):
     until(lambda: "c stood still for" in stage.output("a", "vsync check"), "the pause is named", PATIENCE_S)
 
 
-def test_no_descriptors(stage):
+def test_out_of_file_descriptors(stage):
     c = stage["c"]
     stage.folder.chmod(0o755)
     before = resource.prlimit(c.pid, resource.RLIMIT_NOFILE)

@@ -199,7 +199,7 @@ def test_the_tables_on_the_page(tmp_path: Path) -> None:
         path.write_text(CLUSTER + lists + text)
         found.append(agents_of(load(path).cluster))
     assert [sorted(agents) for agents in found] == [[1, 2, 3], [1, 2], [2]]
-    shown = PAGE.read_text().split("What an agent is given:\n\n```\n")[1].split("```")[0]
+    shown = PAGE.read_text().split("the agent for node `b` receives:\n\n```\n")[1].split("```")[0]
     assert found[0][2].stdin.decode() == shown
     assert [agent.delay // SECOND for agent in found[1].values()] == [10, 0]
 
