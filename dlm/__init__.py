@@ -1,12 +1,13 @@
-"""A distributed lock manager over virtual synchrony: six modes, conversions, value blocks, fencing tokens.
+"""A distributed lock manager with six lock modes, conversions, value blocks and fencing tokens.
 
 >>> import dlm
 >>> with dlm.connect() as locks:                       # doctest: +SKIP
 ...     with locks.lock("reports/nightly", timeout=10) as held:
 ...         print(held.fence)
 
-The client talks to the daemon ``vsyncd`` at ``$VSYNC_URL``, by default the one on this host. A lock has no time to
-live: it lasts until it is released, or until its program or its node fails.
+The lock manager is built on virtual synchrony (the ``vsync`` package). A client connects to the ``vsyncd`` daemon
+at ``$VSYNC_URL``, or by default to the daemon on this host. A lock has no time to live: it lasts until it is
+released, or until its program or its node fails.
 
 Where to start, for example with ``help(dlm.Client.acquire)``::
 
@@ -18,7 +19,7 @@ Where to start, for example with ``help(dlm.Client.acquire)``::
     Client.election                  leader election; see also semaphore, barrier and counter
     Client.show, Client.why          who holds a lock, and who waits for it
     Held                             a granted lock: fence, valid, check(), release()
-    LockTimeout, LockLost            the usual exceptions; help(dlm.errors) lists all
+    LockTimeout, LockLost            the usual exceptions; help(dlm.errors) lists all of them
     Lockspace                        the callback interface of libdlm
 
 The manual begins at docs/tutorial.md. The rest of ``help(dlm)`` is the reference of every class.

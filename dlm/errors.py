@@ -1,4 +1,4 @@
-"""The exceptions of this package. They have attributes, so nobody has to parse texts, and can be pickled.
+"""The exceptions of this package. They can be pickled, and their details are available as attributes.
 
 ::
 
@@ -6,23 +6,23 @@
     ├── LockError
     │   ├── LockTimeout      also TimeoutError: not granted in time, or not free
     │   ├── LockLost         the lock was taken away, or may have been
-    │   │   └── LockSuspended    … the lease has run out, but nobody has taken the lock yet
-    │   ├── NotHeld          also RuntimeError: the handle was released before
+    │   │   └── LockSuspended    the lease has expired, but the lock may become valid again
+    │   ├── NotHeld          also RuntimeError: the handle was already released
     │   ├── LockBusy         also RuntimeError: another conversion of this lock is in progress
-    │   ├── Deadlock         the request would have waited for ever
+    │   ├── Deadlock         the request would have waited forever
     │   ├── LockCancelled    the request was withdrawn
     │   └── ForkedProcess    also RuntimeError: the handle belongs to the parent process
-    ├── NotConnected         also ConnectionError: there is no daemon
-    │   ├── NoQuorum         the node is not in the primary component
+    ├── NotConnected         also ConnectionError: the daemon is unavailable
+    │   ├── NoQuorum         the node is not in the primary view
     │   └── SessionLost      the daemon has restarted, and the caller still relies on a lock that is lost
-    ├── PermissionDenied     also PermissionError: a lockspace of another user
-    ├── SpaceExists          the lockspace exists already
+    ├── PermissionDenied     also PermissionError: the lockspace or lock belongs to a different user
+    ├── SpaceExists          the lockspace already exists
     ├── SpaceBusy            the lockspace has locks, or is being released
     ├── InvalidRequest       also ValueError: a name, mode, flag or value that is not valid
     │   ├── NoSuchSpace      the lockspace does not exist, or is not open
-    │   └── NotSupported     parents and ranges of locks
+    │   └── NotSupported     parent locks, range locks, or a request that needs a newer daemon
     ├── StaleFence           storage refused a fencing token: a later holder has written
-    └── ConfigError          also ValueError
+    └── ConfigError          also ValueError: an invalid URL, option or configuration value
 """
 
 from __future__ import annotations
@@ -41,9 +41,13 @@ __all__ = [
 
 
 class DLMError(Exception):
-    """The base of all exceptions of this package.
+    """The base class of all exceptions in this package.
 
-    ``str()`` is a sentence for people. ``rule`` is empty, or an id of docs/reference/exceptions.md.
+    ``str(error)`` is a message for humans. Programs should use the attributes instead of parsing the message.
+
+    Attributes:
+        rule (str): The identifier of the rule that the request violated, or an empty string.
+            :doc:`/docs/reference/exceptions` lists the rules.
     """
 
     rule = ""
@@ -66,7 +70,11 @@ def _rebuild(kind: type[DLMError], message: str) -> DLMError:
 
 
 class LockError(DLMError):
-    """The base of exceptions about one lock. ``name`` is its name in bytes, or empty."""
+    """The base class of exceptions that concern a particular lock.
+
+    Attributes:
+        name (bytes): The name of the lock. May be empty.
+    """
 
     def __init__(self, message: str = "", *, name: bytes = b"", rule: str = "") -> None:
         super().__init__(message)
@@ -75,13 +83,17 @@ class LockError(DLMError):
 
 
 class LockTimeout(LockError, TimeoutError):
-    """The lock was not granted within ``timeout`` seconds; 0: it was not free. The request is withdrawn.
+    """The lock was not granted within the timeout. The request has been withdrawn.
 
-    ``reason``: ``held`` (by others), ``no_quorum``, ``recovery`` (grants wait after a failure), ``no_daemon``.
-
-    ``holders`` has up to three locks that were held on the name when the request was refused; the message names
-    them, too. It is empty if the node did not report any, for example because it has no quorum or is overloaded,
-    and for semaphores and barriers.
+    Attributes:
+        timeout (float | None): The timeout in seconds. 0 means that the call did not wait and the lock was not
+            free.
+        reason (str): Why the lock was not granted. ``held`` means that another owner holds it, ``no_quorum`` that
+            the node has no quorum or no lease, ``recovery`` that grants are delayed after a failure, and
+            ``no_daemon`` that the daemon is unavailable.
+        holders (tuple[dlm.Holder, ...]): Up to three locks that were held on the name when the request was refused.
+            The message also names them. Empty for semaphores and barriers, and if the node reported no holders, for
+            example because it has no quorum or is overloaded.
     """
 
     holders: tuple[Holder, ...] = ()
@@ -98,9 +110,19 @@ class LockTimeout(LockError, TimeoutError):
 class LockLost(LockError):
     """The lock was taken away from its holder, or may have been.
 
-    ``reason``: ``no_quorum`` (the node left the primary component), ``evicted`` (the cluster continued without the
-    node), ``daemon_gone``, ``leaving`` (the node leaves on purpose), ``session_closed`` (``Client.close`` while the
-    lock was held), ``broken``; docs/locks.md has the others. ``fence`` is the fencing token of the lost lock.
+    Stop using the resource that the lock protects. The most important values of ``reason`` follow;
+    :doc:`/docs/locks` explains the others.
+
+    - ``no_quorum``: the node left the primary view.
+    - ``evicted``: the cluster continued without the node.
+    - ``daemon_gone``: the daemon exited, or the connection to it was lost.
+    - ``leaving``: the node is leaving the cluster gracefully.
+    - ``session_closed``: the program closed the client while it held the lock.
+    - ``broken``: the lock was revoked with :meth:`dlm.Client.break_lock` or ``dlm break``.
+
+    Attributes:
+        fence (int): The fencing token of the lost lock.
+        reason (str): Why the lock was lost.
     """
 
     def __init__(self, message: str = "", *, name: bytes = b"", fence: int = 0, reason: str = "broken") -> None:
@@ -110,27 +132,33 @@ class LockLost(LockError):
 
 
 class LockSuspended(LockLost):
-    """The lease has run out. ``reason`` is ``lease``: the node has lost contact to the others, or does not run.
+    """The lease has expired, so the lock is not valid at the moment.
 
-    Others may get the lock, so stop using what it protects. If nobody does it is valid again when the node is back.
+    This happens, for example, when the node is not running or has lost contact with the other members. ``reason``
+    is ``lease``. Another client may be granted the lock, so stop using the resource that it protects. If the node
+    returns before the lock is taken away, the lock becomes valid again; :meth:`dlm.Held.wait_valid` waits for that.
     """
 
 
 class NotHeld(LockError, RuntimeError):
-    """The handle has been released, or its lock was never granted, or there is no such lock."""
+    """The lock was already released, was never granted, or does not exist."""
 
 
 class LockBusy(LockError, RuntimeError):
-    """Another operation on this lock is in progress. A lock allows one at a time."""
+    """Another operation on this lock is in progress. A lock allows only one operation at a time."""
 
     rule = "E10"
 
 
 class Deadlock(LockError):
-    """The request was refused, as it would have waited for ever.
+    """The request was refused because it would have waited forever.
 
-    ``cycle`` has the requests that wait for each other, the refused one first. Each waits for a lock of the owner
-    of the next one, the last for the first. It can be empty.
+    The caller keeps the locks that it already holds.
+
+    Attributes:
+        cycle (tuple[dlm.Waiting, ...]): The requests that wait for each other, starting with the refused request.
+            Each waits for a lock that belongs to the owner of the next request, and the last waits for the owner of
+            the first. May be empty.
     """
 
     def __init__(self, message: str = "", *, name: bytes = b"", cycle: tuple[Waiting, ...] = ()) -> None:
@@ -143,11 +171,15 @@ class LockCancelled(LockError):
 
 
 class ForkedProcess(LockError, RuntimeError):
-    """A child process used a lock handle or an embedded node of its parent."""
+    """A forked child process used a lock handle or an embedded node that belongs to its parent."""
 
 
 class NotConnected(DLMError, ConnectionError):
-    """There is no connection to a daemon. ``url`` is the one that was tried, if it is known."""
+    """The client has no connection to a daemon.
+
+    Attributes:
+        url (str | None): The URL that the client tried, or ``None`` if it is not known.
+    """
 
     def __init__(self, message: str = "", *, url: str | None = None) -> None:
         super().__init__(message)
@@ -155,14 +187,18 @@ class NotConnected(DLMError, ConnectionError):
 
 
 class NoQuorum(NotConnected):
-    """The node is not in the primary component, and the request was not to wait for that."""
+    """The node is not in the primary view, and the call does not wait for a quorum."""
 
 
 class SessionLost(NotConnected):
-    """The daemon has restarted, and the caller has not been told that it has lost the locks of ``handles``.
+    """The caller still relies on locks that were lost with the previous session.
 
-    It gets no new lock before it has left their ``with`` blocks, or has released or checked these handles.
-    A lock whose handle the program has dropped is reported only once.
+    This happens, for example, after the daemon restarts. The caller cannot acquire new locks until it has left the
+    ``with`` blocks of the lost locks, or has released or checked their handles. If the program no longer has a
+    reference to a handle, that loss is reported only once.
+
+    Attributes:
+        handles (tuple): The handles of the lost locks. Empty in an exception that was unpickled.
     """
 
     handles: tuple[Any, ...] = ()
@@ -176,9 +212,12 @@ class SessionLost(NotConnected):
 
 
 class InvalidRequest(DLMError, ValueError):
-    """The request is not valid. ``code`` is a word for the reason that does not change between releases.
+    """The request is invalid, for example because of its name, flags or value block.
 
-    ``rule`` is empty, or an id of docs/reference/exceptions.md.
+    If the request violated one of the rules in :doc:`/docs/reference/exceptions`, ``rule`` identifies that rule.
+
+    Attributes:
+        code (str): A short identifier for the reason. Codes do not change between releases.
     """
 
     def __init__(self, message: str = "", *, code: str = "invalid", rule: str = "") -> None:
@@ -198,28 +237,43 @@ class _SpaceError(DLMError):
 
 
 class PermissionDenied(_SpaceError, PermissionError):
-    """This user has no permission, for the lockspace ``space`` or for the orphans of another user.
+    """The user lacks permission for a lockspace, or for the locks or orphans of a different user.
 
-    Opening a lockspace needs permission to read and write. Only its owner and root can release it.
+    Opening a lockspace requires both read and write permission. Only its owner and root can release it.
+
+    Attributes:
+        space (str): The name of the lockspace. May be empty.
     """
 
 
 class SpaceExists(_SpaceError):
-    """The lockspace ``space`` exists already, and was to be created with ``exclusive=True``."""
+    """A lockspace could not be created with ``exclusive=True`` because it already exists.
+
+    Attributes:
+        space (str): The name of the lockspace.
+    """
 
 
 class SpaceBusy(_SpaceError):
-    """The lockspace ``space`` has locks and cannot be released, or is being released and grants no new locks."""
+    """The lockspace is in use and cannot be released, or it is being released and grants no new locks.
+
+    Attributes:
+        space (str): The name of the lockspace.
+    """
 
 
 class NotSupported(InvalidRequest):
-    """Locks have no parents and no ranges here; or the daemon is too old for the request."""
+    """The request uses parent locks or range locks, which are not supported, or it requires a newer daemon."""
 
 
 class StaleFence(DLMError):
-    """Storage has refused a ``token``, as it is smaller than ``newest``, that of the last writer.
+    """Storage refused a fencing token because a later holder has already written with a larger token.
 
-    So the program does not hold the lock any more, even if it does not know that yet. See docs/fencing.md.
+    The program no longer holds the lock, even if it has not been notified yet. See :doc:`/docs/fencing`.
+
+    Attributes:
+        token (int): The fencing token that was refused.
+        newest (int): The fencing token of the most recent writer.
     """
 
     def __init__(self, message: str = "", *, token: int = 0, newest: int = 0) -> None:
@@ -229,4 +283,4 @@ class StaleFence(DLMError):
 
 
 class ConfigError(DLMError, ValueError):
-    """A URL, option or configuration value is not valid. The message names it."""
+    """A URL, option or configuration value is invalid. The message says which."""

@@ -13,10 +13,11 @@ __all__ = ["CancelOnLost", "raise_loss"]
 
 
 class CancelOnLost:
-    """Cancels the task in its ``async with`` block if the lock is lost or its lease runs out.
+    """An asynchronous context manager that cancels the task in its block if a lock is lost or suspended.
 
-    The ``CancelledError`` that leaves the block then becomes ``LockLost``. If somebody else has cancelled the task
-    as well it stays a ``CancelledError``. Each object is for one block.
+    Create it with :meth:`dlm.AsyncHeld.cancel_on_lost`. When the resulting ``CancelledError`` leaves the block, it
+    is replaced by :exc:`~dlm.LockLost`. If other code has also cancelled the task, the ``CancelledError``
+    propagates instead. Entering the same object twice raises ``RuntimeError``.
     """
 
     def __init__(self, held: AnyHandle) -> None:

@@ -51,10 +51,27 @@ class HasAsyncChannel(Protocol):
 
 
 class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
-    """A connection to a node, and the locks it takes, for the tasks of any number of event loops and threads.
+    """An asyncio client that acquires locks through a connection to a node.
 
-    Each loop gets its own session at its first call, and closing the loop ends that session. ``async with`` opens
-    and closes the session of the running loop, which releases the locks that it still holds.
+    It has the methods of :class:`~dlm.Client`, for use with ``await``, ``async with`` and ``async for``. Any number
+    of event loops and threads can share one client. Each loop gets its own session at its first call, and the
+    session is closed with the loop. See :doc:`/docs/asyncio`.
+
+    ``async with`` opens the session of the running loop. Leaving the loop's last such block closes the session and
+    releases the locks that it still holds.
+
+    Example::
+
+        import asyncio
+        import dlm
+
+        async def main():
+            async with dlm.AsyncClient() as locks:
+                async with locks.lock("reports/nightly", timeout=10, cancel_on_lost=True) as held:
+                    await asyncio.sleep(0.1)  # cancelled if the lock is lost
+                    print("published with fencing token", held.fence)
+
+        asyncio.run(main())
     """
 
     handle_class = AsyncHeld
@@ -72,7 +89,18 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
         dropped: Dropped = "keep",
         keep: Keep = None,
     ) -> None:
-        """The arguments are those of ``dlm.connect``; ``url`` may also be a ``vsync.Node`` in this process."""
+        """Create a client that connects on first use, so it is safe to create at import time.
+
+        See :func:`dlm.connect` for ``space``, ``create``, ``name``, ``patience``, ``reconnect``, ``dropped`` and
+        ``keep``.
+
+        Args:
+            url: The URL of the daemon, as for :func:`dlm.connect`, or a :class:`vsync.Node` that is embedded in
+                this process.
+
+        Raises:
+            ~dlm.ConfigError: ``dropped`` is invalid.
+        """
 
         async def channel() -> Channel:
             if url is None or isinstance(url, str | os.PathLike):
@@ -109,10 +137,20 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
         cache: bool | None = None,
         keep: Keep = None,
     ) -> AsyncLock:
-        """Return a lock to be taken by ``async with``, as often as you like; see ``Client.lock``.
+        """Return a reusable lock object for use in an ``async with`` statement.
 
-        With ``cancel_on_lost`` the task in the block is cancelled when the lock is lost or suspended, and the block
-        raises ``LockLost``, in the style of ``asyncio.timeout()``.
+        Entering the block acquires the lock and yields an :class:`~dlm.AsyncHeld`. See :meth:`dlm.Client.lock` for
+        the exceptions, and for ``name``, ``mode``, ``timeout``, ``no_quorum``, ``on_lost``, ``xid``, ``cache`` and
+        ``keep``.
+
+        Args:
+            cancel_on_lost: Whether to cancel the task in the block when the lock is lost or suspended. The block
+                then raises :exc:`~dlm.LockLost`, in the same way that ``asyncio.timeout()`` raises
+                ``TimeoutError``. This applies only to ``async with``, not to ``acquire()``.
+            reentrant: Whether the task that holds the lock may acquire it again.
+
+        Returns:
+            An :class:`~dlm.AsyncLock`, or an :class:`~dlm.AsyncReentrantLock` if ``reentrant`` is true.
         """
         kind = AsyncReentrantLock if reentrant else AsyncLock
         return kind(self, name, mode, timeout, no_quorum, on_lost, xid, cache, keep)._cancelling(cancel_on_lost)
@@ -120,13 +158,19 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
     def exclusive(
         self, name: str | bytes, timeout: Timeout = None, *, cancel_on_lost: bool = False, keep: Keep = None
     ) -> AsyncLock:
-        """Return ``lock(name, Mode.EX, timeout)``: nobody else can hold the name."""
+        """Return a lock object for an exclusive lock, which excludes all other readers and writers.
+
+        This is shorthand for :meth:`dlm.AsyncClient.lock` with ``mode=Mode.EX``.
+        """
         return self.lock(name, Mode.EX, timeout, cancel_on_lost=cancel_on_lost, keep=keep)
 
     def shared(
         self, name: str | bytes, timeout: Timeout = None, *, cancel_on_lost: bool = False, keep: Keep = None
     ) -> AsyncLock:
-        """Return ``lock(name, Mode.PR, timeout)``: other readers can hold the name as well."""
+        """Return a lock object for a shared lock, which several readers can hold simultaneously.
+
+        This is shorthand for :meth:`dlm.AsyncClient.lock` with ``mode=Mode.PR``.
+        """
         return self.lock(name, Mode.PR, timeout, cancel_on_lost=cancel_on_lost, keep=keep)
 
     def all(
@@ -140,7 +184,11 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
         xid: int | None = None,
         keep: Keep = None,
     ) -> AsyncLockAll:
-        """Return several locks to be acquired by ``async with`` at one moment; see ``Client.all`` and ``lock``."""
+        """Return a reusable lock object that acquires several locks atomically in an ``async with`` statement.
+
+        Entering the block yields an :class:`~dlm.AsyncHeldAll`. See :meth:`dlm.AsyncClient.lock` for
+        ``cancel_on_lost``, and :meth:`dlm.Client.all` for the other arguments and the exceptions.
+        """
         return AsyncLockAll(self, merged(names, mode), timeout, no_quorum, on_lost, xid, keep)._cancelling(
             cancel_on_lost
         )
@@ -161,19 +209,34 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
         cancel_on_lost: bool = False,
         keep: Keep = None,
     ) -> AsyncSemaphore:
-        """Return a semaphore with ``permits`` permits in the whole cluster. Waiters are served in order."""
+        """Return a cluster-wide semaphore with ``permits`` permits. Waiters are served in FIFO order.
+
+        See :meth:`dlm.AsyncClient.lock` for ``cancel_on_lost``, and :meth:`dlm.Client.semaphore` for the other
+        arguments.
+        """
         return AsyncSemaphore(self, name, permits, timeout, keep)._cancelling(cancel_on_lost)
 
     def election(self, name: str | bytes, identity: str | None = None, *, keep: Keep = None) -> AsyncElection:
-        """Return a candidate in the election ``name``; it can also just observe who leads."""
+        """Return a candidate in the leader election ``name``.
+
+        The object can also observe the leader without campaigning. See :meth:`dlm.Client.election` for the
+        arguments.
+        """
         return AsyncElection(self, name, identity, keep)
 
     def barrier(self, name: str | bytes, parties: int, timeout: Timeout = None) -> AsyncBarrier:
-        """Return a barrier at which ``parties`` parties wait for each other; ``timeout`` is in seconds."""
+        """Return a barrier at which ``parties`` participants wait for each other.
+
+        See :meth:`dlm.Client.barrier` for the arguments.
+        """
         return AsyncBarrier(self, name, parties, timeout)
 
     def counter(self, name: str | bytes, start: int = 0) -> AsyncCounter:
-        """Return a number that is common to all nodes as long as anybody has it open. It begins at ``start``."""
+        """Return a cluster-wide integer counter with the initial value ``start``.
+
+        The counter keeps its value as long as any client has it open. See :meth:`dlm.Client.counter` for the
+        arguments.
+        """
         return AsyncCounter(self, name, start)
 
     synchronized = Recipes.synchronized
@@ -226,16 +289,22 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
         self._connections.current().views[self] = session
 
     async def close(self) -> None:
-        """End the sessions of all event loops. Calls then raise ``NotConnected`` until the client is opened again.
+        """Close the sessions of all event loops and release the locks that they still hold.
 
-        Locks that are still held are released, and their handles count as lost (``session_closed``). A client that
-        ``space`` returned releases only the running loop's locks in its lockspace (``space_closed``). Closing twice
-        is not an error. A forked child closes only its own sessions.
+        The handles of those locks report a loss with the reason ``session_closed``. Later calls raise
+        :exc:`~dlm.NotConnected` until the client is reopened with :meth:`dlm.AsyncClient.open` or ``async with``.
+        Closing a client that was returned by :meth:`dlm.AsyncClient.space` releases only the running loop's locks
+        in that lockspace, with the reason ``space_closed``.
+
+        Closing a client twice is not an error. In a forked child, this method closes only the child's own sessions.
         """
         await (self._connections.close() if self._root else self._close())
 
     async def open(self) -> Self:
-        """Open a session now, if there is none, and return the client. Raises what ``dlm.connect`` raises."""
+        """Open a session for the running event loop, unless one is already open, and return the client.
+
+        This method also reopens a closed client. It raises the same exceptions as :func:`dlm.connect`.
+        """
         if self._root:
             self._connections.reopen()
         return await self._open()

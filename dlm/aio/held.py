@@ -22,7 +22,11 @@ OnBlocking = Callable[["AsyncHeld", Mode], object]  #: with the mode that anothe
 
 
 class AsyncLoss(LossBase):
-    """Is set when a lock is lost, like an ``asyncio.Event``, and has the ``reason``; see ``dlm.Loss``."""
+    """An event, similar to ``asyncio.Event``, that is set when a lock is lost or suspended.
+
+    This is the asyncio version of :class:`~dlm.Loss`. Awaiting the event itself, as in ``await held.lost``, returns
+    the reason for the loss, or ``None`` if the lock is released first.
+    """
 
     wait = LossBase._wait
 
@@ -37,23 +41,37 @@ class AsyncHandle(AnyHandle):
 
     @property
     def lost(self) -> AsyncLoss:
-        """An event that is set when it is lost. ``await held.lost`` waits for it."""
+        """An event that is set when a lock of this handle is lost or suspended. Wait with ``await held.lost``."""
         return AsyncLoss(self)
 
     wait_lost = AnyHandle._wait_lost
 
     def cancel_on_lost(self) -> CancelOnLost:
-        """Return a context manager for ``async with``, in the style of ``asyncio.timeout()``.
+        """Return an asynchronous context manager that cancels its block if the lock is lost or suspended.
 
-        When the lock is lost or suspended it cancels the task in the block, and the block raises ``LockLost``.
+        The block then raises :exc:`~dlm.LockLost`, in the same way that ``asyncio.timeout()`` raises
+        ``TimeoutError``. Leaving the block does not release the lock.
         """
         return CancelOnLost(self)
 
     def release(self, wait: bool = False, *, invalidate: bool = False) -> Flow[None]:
-        """Release it. This happens when the method is *called*, so a cancelled task cannot keep the lock.
+        """Release the lock or locks of this handle.
 
-        The arguments are those of ``Held.release``. The call raises ``NotHeld`` the second time; the coroutine
-        raises ``LockLost`` if the lock may have been lost.
+        For the term of an election, this method behaves like ``resign()`` instead, and ignores its arguments.
+
+        The release happens when the method is *called*, not when its result is awaited, so a cancelled task cannot
+        keep the lock by accident. See :meth:`dlm.Held.release` for ``wait`` and ``invalidate``.
+
+        Returns:
+            A coroutine. Await it to learn of a loss and, with ``wait=True``, to wait until the lock is free.
+
+        Raises:
+            ~dlm.NotHeld: The handle was already released.
+            ~dlm.ForkedProcess: The handle belongs to the parent process.
+            RuntimeError: The lock was acquired in a different event loop.
+            ~dlm.LockLost: Raised by the coroutine if the lock was lost or suspended.
+            ~dlm.NotConnected: Raised by the coroutine if ``wait`` is true and it is unknown whether the value block
+                was written.
         """
         self._session.check_process()
         self._session.driver.usable()
@@ -72,7 +90,11 @@ class AsyncHandle(AnyHandle):
 
 
 class AsyncHeld(LockHandle, AsyncHandle):
-    """The handle of a lock that ``AsyncClient`` acquired. After its release it cannot be used again."""
+    """The handle of a lock that was granted to an :class:`~dlm.AsyncClient`.
+
+    Any task in the event loop that acquired the lock may use the handle. It is also an asynchronous context manager
+    that releases the lock on exit. A released handle cannot be used again.
+    """
 
     wait_valid = LockHandle._wait_valid
     convert = LockHandle._convert
@@ -88,4 +110,8 @@ class AsyncHeld(LockHandle, AsyncHandle):
 
 
 class AsyncHeldAll(LockHandles[AsyncHeld], AsyncHandle):
-    """The locks of one multi-lock, in the order of their names in the request. Each is a handle of its own."""
+    """The handles of several locks that were acquired atomically, for example with :meth:`dlm.AsyncClient.all`.
+
+    This is the asyncio version of :class:`~dlm.HeldAll`. It is a sequence of :class:`~dlm.AsyncHeld` objects, in
+    the order of the names in the request, and can also be indexed by name.
+    """

@@ -96,7 +96,12 @@ class AsyncLockObject(LockObject[A], AsyncBlock[A]):
         acquire = async_call(LockObject._acquire)
 
     def release(self) -> Awaitable[None]:
-        """Undo an ``acquire``, at once: with ``await`` or without. Raises what ``Lock.release`` raises."""
+        """Undo one call of ``acquire()``. This takes effect immediately, so awaiting the result is optional.
+
+        Raises:
+            ~dlm.NotHeld: There is no matching call of ``acquire()``.
+            ~dlm.LockLost: The lock was lost or suspended.
+        """
         if (held := self._due()) is not None:
             held._session.check_process()
             held._session.driver.usable()
@@ -107,7 +112,11 @@ class AsyncLockObject(LockObject[A], AsyncBlock[A]):
         return done
 
     async def locked(self) -> bool:
-        """True if anybody in the cluster holds it."""
+        """Return whether any client in the cluster holds a name of this lock object in a mode other than NL.
+
+        Raises:
+            ~dlm.NoQuorum: The node is not in the primary view.
+        """
         return await self._locked()
 
     async def _enter(self, claims: Claims) -> A:
@@ -115,14 +124,22 @@ class AsyncLockObject(LockObject[A], AsyncBlock[A]):
 
 
 class AsyncLock(NamedLock[AsyncHeld], AsyncLockObject[AsyncHeld]):
-    """A name with a mode and a time-out."""
+    """A reusable lock object with a name, a mode and a timeout, returned by :meth:`dlm.AsyncClient.lock`.
+
+    This is the asyncio version of :class:`~dlm.Lock`. Use it with ``async with``, or call ``acquire()`` and
+    ``release()``.
+    """
 
     holders = NamedLock._holders
     contenders = NamedLock._contenders
 
 
 class AsyncReentrantLock(ReentrantBase[AsyncHeld], AsyncLock):
-    """The lock that ``client.lock(name, reentrant=True)`` returns; see ``dlm.ReentrantLock``."""
+    """A lock object that the task holding it may acquire again.
+
+    This is the asyncio version of :class:`~dlm.ReentrantLock`. To create it, pass ``reentrant=True`` to
+    :meth:`dlm.AsyncClient.lock`.
+    """
 
     async def _exit_entry(self, entry: Entry, error: BaseException | None) -> None:
         if (held := self._end_block(entry)) is not None:
@@ -130,6 +147,9 @@ class AsyncReentrantLock(ReentrantBase[AsyncHeld], AsyncLock):
 
 
 class AsyncLockAll(LockAllBase[AsyncHeldAll], AsyncLockObject[AsyncHeldAll]):
-    """A multi-lock for tasks."""
+    """A reusable lock object that acquires several locks atomically, returned by :meth:`dlm.AsyncClient.all`.
+
+    This is the asyncio version of :class:`~dlm.LockAll`.
+    """
 
     handle_class = AsyncHeldAll

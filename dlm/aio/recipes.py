@@ -22,11 +22,11 @@ __all__ = [
 
 
 class AsyncPermit(PermitBase[AsyncHeld], AsyncHandle):
-    """One permit that ``AsyncSemaphore`` acquired."""
+    """A permit that was acquired from an :class:`~dlm.AsyncSemaphore`. See :class:`~dlm.Permit`."""
 
 
 class AsyncSemaphore(SemaphoreBase[AsyncPermit], AsyncBlock[AsyncPermit]):
-    """A semaphore for tasks; see ``dlm.Semaphore``."""
+    """The asyncio version of :class:`~dlm.Semaphore`, returned by :meth:`dlm.AsyncClient.semaphore`."""
 
     permit_class = AsyncPermit
     acquire = async_call(SemaphoreBase[AsyncPermit]._acquire)
@@ -38,7 +38,7 @@ class AsyncSemaphore(SemaphoreBase[AsyncPermit], AsyncBlock[AsyncPermit]):
 
 
 class AsyncBarrier(BarrierBase, AsyncBlock[Passage]):
-    """A barrier for tasks; see ``dlm.Barrier``."""
+    """The asyncio version of :class:`~dlm.Barrier`, returned by :meth:`dlm.AsyncClient.barrier`."""
 
     wait = async_call(BarrierBase._wait)
 
@@ -50,7 +50,10 @@ class AsyncBarrier(BarrierBase, AsyncBlock[Passage]):
 
 
 class AsyncCounter(CounterBase, AsyncBlock["AsyncCounter"]):
-    """A counter for tasks; see ``dlm.Counter``. ``await counter.value`` reads it."""
+    """The asyncio version of :class:`~dlm.Counter`, returned by :meth:`dlm.AsyncClient.counter`.
+
+    Read the current value with ``await counter.value``.
+    """
 
     value = property(async_call(CounterBase._read))
     add = async_call(CounterBase._add)
@@ -63,31 +66,54 @@ class AsyncCounter(CounterBase, AsyncBlock["AsyncCounter"]):
 
 
 class AsyncTermEnd(TermEndBase, AsyncLoss):
-    """The event ``lost`` or ``ending`` of a term. It is like an ``asyncio.Event``, and has the ``reason``."""
+    """An event, similar to ``asyncio.Event``, that signals the end of a leader's term.
+
+    Get it from :attr:`dlm.AsyncTerm.lost` or :attr:`dlm.AsyncTerm.ending`. Its ``reason`` says why it is set.
+    """
 
     wait = TermEndBase._wait
 
 
 class AsyncTerm(TermBase[AsyncHeld], AsyncHandle):
-    """One term as the leader, won by ``AsyncElection``. The end of ``async with`` resigns."""
+    """One term as the leader of an :class:`~dlm.AsyncElection`.
+
+    This is the asyncio version of :class:`~dlm.Term`. The leader resigns when it leaves the term's ``async with``
+    block.
+    """
 
     @property
     def lost(self) -> AsyncTermEnd:
-        """Is set when the term is over, lost or resigned."""
+        """An event that is set when the term is over, because leadership was lost or the leader resigned."""
         return AsyncTermEnd(self)
 
     @property
     def ending(self) -> AsyncTermEnd:
-        """Is set when the leader should start no more work: like ``lost``, and also after ``stop()``."""
+        """An event that is set when the leader should not start any more work.
+
+        It is set whenever ``lost`` is set, and also after :meth:`dlm.AsyncElection.stop`.
+        """
         return AsyncTermEnd(self, self._election._stop)
 
     def resign(self) -> Flow[None]:
-        """Step down when this is *called*; the coroutine does the rest of ``Term.resign``."""
+        """Step down as the leader. This happens when the method is *called*, not when its result is awaited.
+
+        Resigning twice is not an error.
+
+        Returns:
+            A coroutine that completes when the next candidate can lead.
+
+        Raises:
+            ~dlm.LockLost: Raised by the coroutine if leadership may already have been lost.
+        """
         return self.release()
 
 
 class AsyncElection(ElectionBase[AsyncTerm]):
-    """A candidate for tasks, used with ``async for``; see ``dlm.Election``."""
+    """A candidate in a leader election, returned by :meth:`dlm.AsyncClient.election`.
+
+    This is the asyncio version of :class:`~dlm.Election`. Iterate over it with ``async for`` to campaign repeatedly
+    and receive an :class:`~dlm.AsyncTerm` each time this candidate is elected.
+    """
 
     term_class = AsyncTerm
     campaign = async_call(ElectionBase[AsyncTerm]._campaign)
@@ -96,11 +122,15 @@ class AsyncElection(ElectionBase[AsyncTerm]):
     candidates = async_call(ElectionBase._candidates)
 
     def __aiter__(self) -> AsyncIterator[AsyncTerm]:
-        """Campaign again and again, and give the terms of this candidate."""
+        """Campaign repeatedly, and yield each term that this candidate wins."""
         return _Terms(self)
 
     async def changes(self) -> AsyncIterator[Leader | None]:
-        """Give the leader now, then after every change; see ``Election.changes``."""
+        """Yield the current leader, and then the new leader after every change.
+
+        Use it with ``async for``. ``None`` means that there is no leader, or that the node is not in the primary
+        view. See :meth:`dlm.Election.changes` for the details and the exceptions.
+        """
         observer = Observer(self)
         try:
             while True:

@@ -33,9 +33,28 @@ class ClientBase(LockClient[H], Generic[H, G]):
         on_lost: Callable[[H, str], object] | None = None,
         keep: Keep = None,
     ) -> H | None:
-        """Acquire a lock without waiting for other holders: return its handle, or ``None`` if it is not free.
+        """Acquire a lock if it is free, without waiting for other holders.
 
-        Raises what ``acquire`` raises, except ``LockTimeout``.
+        See :meth:`dlm.Client.acquire` for ``name``, ``mode``, ``on_lost`` and ``keep``. This method raises the same
+        exceptions, except for :exc:`~dlm.LockTimeout`.
+
+        Returns:
+            The handle of the lock, or ``None`` if the lock is not free.
+
+        Raises:
+            ~dlm.NoQuorum: The node is not in the primary view. This method does not wait for a quorum.
+
+        Example::
+
+            import dlm
+
+            with dlm.connect() as locks:
+                held = locks.try_lock("cleanup")
+                if held is None:
+                    print("another process is cleaning up")
+                else:
+                    with held:
+                        print("cleaning up")
         """
         return await none_if_taken(self._acquire(claims, name, mode, 0, on_lost=on_lost, keep=keep))
 
@@ -50,9 +69,14 @@ class ClientBase(LockClient[H], Generic[H, G]):
         xid: int | None = None,
         keep: Keep = None,
     ) -> G:
-        """Acquire all of these locks at one moment, and return their handles. The arguments are those of ``all``.
+        """Acquire several locks atomically, without a ``with`` block.
 
-        Raises what ``acquire`` raises; the ``name`` of the exception then has all names.
+        The arguments are the same as for :meth:`dlm.Client.all`. This method raises the same exceptions as
+        :meth:`dlm.Client.acquire`. If the request fails, the ``name`` attribute of the exception contains all the
+        names.
+
+        Returns:
+            A sequence of the lock handles. Its ``release()`` method releases all of them.
         """
         return await self._multilock(self, merged(names, mode), None, no_quorum, on_lost, xid, keep)._take(
             claims, timeout
@@ -66,7 +90,14 @@ class ClientBase(LockClient[H], Generic[H, G]):
         on_lost: Callable[[G, str], object] | None = None,
         keep: Keep = None,
     ) -> G | None:
-        """Acquire all of these locks without waiting for other holders; return ``None`` if one is not free."""
+        """Acquire several locks atomically if all are free, without waiting for other holders.
+
+        See :meth:`dlm.Client.all` for ``names``, ``mode``, ``on_lost`` and ``keep``. This method raises the same
+        exceptions as :meth:`dlm.Client.try_lock`.
+
+        Returns:
+            A sequence of the lock handles, or ``None`` if any lock is not free. In that case no lock is acquired.
+        """
         return await none_if_taken(
             self._acquire_all(claims, *names, mode=mode, timeout=0, on_lost=on_lost, keep=keep)
         )

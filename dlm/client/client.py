@@ -62,24 +62,47 @@ def connect(
     dropped: Dropped = "keep",
     keep: Keep = None,
 ) -> Client:
-    """Open a session with the local daemon and return its client.
+    """Open a session with a daemon and return a client for it.
 
-    ``url`` is ``unix:///path`` or a path. The default is ``$VSYNC_URL``, else ``unix:///run/vsync/vsyncd.sock``.
-    ``name`` is the name under which others see this client; the default is that of the program.
+    To defer connecting until the first call, create a :class:`~dlm.Client` directly.
 
-    ``space`` is the lockspace whose names the client locks (docs/lockspaces.md). If it is missing it is created,
-    which waits for the primary component. With ``create=False`` a missing lockspace raises ``NoSuchSpace`` at once.
+    Args:
+        url: The address of the daemon. Use a path or ``unix:///path`` for a local daemon, or a ``vsync://`` URL for
+            remote nodes (see :doc:`/docs/remote-clients`). The default is ``$VSYNC_URL``, or
+            ``unix:///run/vsync/vsyncd.sock`` if that variable is not set.
+        space: The lockspace, a separate set of lock names, that the client uses. See :doc:`/docs/lockspaces`.
+        create: Whether to create the lockspace if it does not exist. Creating it waits for a quorum.
+        name: The program name that other clients and operators see for this client. The default is the name of the
+            running program.
+        patience: How many seconds this call and later calls wait for a daemon that is unavailable. ``None`` waits
+            forever, and 0 does not wait. Omitting the argument is not the same as passing 0. If it is omitted,
+            calls wait only during a planned restart of the daemon, for up to the cluster's keep time.
+        reconnect: Whether the next call opens a new session after the daemon has restarted, and in a forked child.
+            With ``False``, the client has only one session.
+        dropped: What happens when the program drops its last reference to the handle of a held lock. With
+            ``"keep"``, the lock stays held and a warning is logged. With ``"release"``, the lock is released.
+        keep: Whether locks outlive their session. This requires a cluster with a keep time; see
+            :doc:`/docs/restarts`. With ``None``, locks stay valid across a planned restart of the daemon, and a
+            remote client's locks also survive a daemon crash, except just after their grant. With ``True``, every
+            lock survives a daemon crash from the moment it is granted. A number of seconds works like ``True``, but
+            with a keep time shorter than the cluster's. With ``False``, no lock is kept.
 
-    After a restart of the daemon, and in a forked child, the next call opens a new session; not with
-    ``reconnect=False``. ``patience`` is how many seconds this call and later ones wait for a daemon that is away;
-    ``None``: without limit. By default they wait only for a planned restart, as long as the cluster's keep time.
-    ``dropped="release"`` releases a lock whose handle the program drops; by default it stays held, with a warning.
+    Returns:
+        The connected client. Use it in a ``with`` statement, or call :meth:`dlm.Client.close` when you are done.
 
-    In a cluster with a keep time, locks stay valid across a planned restart of the daemon, and remote ones also
-    across its crash (docs/restarts.md). ``keep=True`` makes each lock outlive a crash, from its grant on; a number
-    of seconds does that with a shorter time than the cluster's. ``keep=False`` keeps no lock.
+    Raises:
+        ~dlm.NotConnected: No daemon responds at ``url``.
+        ~dlm.NoSuchSpace: The lockspace does not exist and ``create`` is false.
+        ~dlm.PermissionDenied: The user may not open the lockspace.
+        ~dlm.ConfigError: ``url`` or ``dropped`` is invalid.
 
-    Raises ``NotConnected`` if no daemon answers there.
+    Example::
+
+        import dlm
+
+        with dlm.connect(name="reports", patience=10) as locks:
+            with locks.lock("reports/nightly", timeout=10) as held:
+                print("fencing token:", held.fence)
     """
     client = Client(
         url, space=space, create=create, name=name, patience=patience, reconnect=reconnect, dropped=dropped,
@@ -89,9 +112,13 @@ def connect(
 
 
 class Client(ClientBase[Held, HeldAll], Recipes):
-    """A connection to a node, and the locks it takes. Any thread and any signal handler may use it.
+    """A blocking client that acquires locks through a connection to a node.
 
-    ``close``, or the end of ``with``, releases all locks that are still held.
+    The client is thread-safe, and signal handlers may also use it. Calling :meth:`dlm.Client.close` or leaving the
+    client's ``with`` block releases all locks that it still holds. For asyncio, use :class:`~dlm.AsyncClient`.
+
+    Timeouts are numbers of seconds or ``datetime.timedelta`` objects. Any method that contacts the daemon can raise
+    :exc:`~dlm.NotConnected`; the ``patience`` argument of :func:`dlm.connect` controls how long it waits first.
     """
 
     handle_class = Held
@@ -110,11 +137,20 @@ class Client(ClientBase[Held, HeldAll], Recipes):
         dropped: Dropped = "keep",
         keep: Keep = None,
     ) -> None:
-        """Make a client that connects at its first use, so it may stand at the top of a module.
+        """Create a client that connects on first use, so it is safe to create at import time.
 
-        ``node`` is the daemon's URL; the arguments are those of ``connect``. With a ``vsync.Node`` of this process
-        instead, the session is opened at once; that raises ``NotConnected`` if the node does not run.
-        ``url=`` is another way to pass the URL, as in ``connect``. Passing both raises ``TypeError``.
+        See :func:`dlm.connect` for ``space``, ``create``, ``name``, ``patience``, ``reconnect``, ``dropped`` and
+        ``keep``.
+
+        Args:
+            node: The URL of the daemon, as for :func:`dlm.connect`, or a :class:`vsync.Node` that is embedded in
+                this process. With an embedded node, the session is opened immediately.
+            url: An alternative to ``node`` that matches the keyword of :func:`dlm.connect`.
+
+        Raises:
+            ~dlm.NotConnected: The embedded node is not running.
+            ~dlm.ConfigError: ``dropped`` is invalid.
+            TypeError: Both ``node`` and ``url`` were passed.
         """
         if url is not None:
             if node is not None:
@@ -170,20 +206,51 @@ class Client(ClientBase[Held, HeldAll], Recipes):
         cache: bool | None = None,
         keep: Keep = None,
     ) -> Lock | ReentrantLock:
-        """Return a lock to be taken by ``with``, as often as you like. The arguments are those of ``acquire``.
+        """Return a reusable lock object for use in a ``with`` statement.
 
-        With ``reentrant=True`` a thread that holds the lock can take it again.
+        This call does not acquire the lock. Entering the block acquires it, yields a :class:`~dlm.Held`, and can
+        raise the same exceptions as :meth:`dlm.Client.acquire`. Leaving the block releases the lock. If the lock is
+        lost or suspended by then, the block raises :exc:`~dlm.LockLost`, unless it is already raising an exception.
+
+        See :meth:`dlm.Client.acquire` for ``no_quorum``, ``on_lost``, ``xid``, ``cache`` and ``keep``.
+
+        Args:
+            name: The name to lock.
+            mode: The lock mode. The default is exclusive.
+            timeout: How many seconds each acquisition waits. ``None`` waits forever, and 0 does not wait for other
+                holders. Pass it by keyword, because the second positional argument is the mode.
+            reentrant: Whether the thread that holds the lock may acquire it again.
+
+        Returns:
+            A :class:`~dlm.Lock`, or a :class:`~dlm.ReentrantLock` if ``reentrant`` is true.
+
+        Example::
+
+            import dlm
+
+            with dlm.connect() as locks:
+                try:
+                    with locks.lock("reports/nightly", timeout=10) as held:
+                        print("writing with fencing token", held.fence)
+                except dlm.LockTimeout as error:
+                    print("not granted:", error.reason)
         """
         return (ReentrantLock if reentrant else Lock)(
             self, name, mode, timeout, no_quorum, on_lost, xid, cache, keep
         )
 
     def exclusive(self, name: str | bytes, timeout: Timeout = None, *, keep: Keep = None) -> Lock:
-        """Return ``lock(name, Mode.EX, timeout, keep=keep)``: nobody else can hold the name."""
+        """Return a lock object for an exclusive lock, which excludes all other readers and writers.
+
+        This is shorthand for ``lock(name, Mode.EX, timeout, keep=keep)``; see :meth:`dlm.Client.lock`.
+        """
         return self.lock(name, Mode.EX, timeout, keep=keep)
 
     def shared(self, name: str | bytes, timeout: Timeout = None, *, keep: Keep = None) -> Lock:
-        """Return ``lock(name, Mode.PR, timeout, keep=keep)``: other readers can hold the name as well."""
+        """Return a lock object for a shared lock, which several readers can hold simultaneously.
+
+        This is shorthand for ``lock(name, Mode.PR, timeout, keep=keep)``; see :meth:`dlm.Client.lock`.
+        """
         return self.lock(name, Mode.PR, timeout, keep=keep)
 
     def all(
@@ -196,14 +263,32 @@ class Client(ClientBase[Held, HeldAll], Recipes):
         xid: int | None = None,
         keep: Keep = None,
     ) -> LockAll:
-        """Return several locks to be acquired by ``with`` at one moment, as often as you like.
+        """Return a reusable lock object that acquires several locks atomically in a ``with`` statement.
 
-        ``names`` are names, or pairs of a name and its mode; ``mode`` is for those without one. A name that is
-        given twice is locked once, in the weakest mode that includes both. ``timeout`` is for all of them together.
-        If one of the locks is lost, ``on_lost(held, reason)`` is called once, with all of them. The other arguments
-        are those of ``acquire``.
+        Either all locks are granted or none is, so the order of the names cannot cause a deadlock. Entering the
+        block yields a :class:`~dlm.HeldAll`, and can raise the same exceptions as :meth:`dlm.Client.acquire_all`.
 
-        Raises ``InvalidRequest`` without a name. Entering the block raises what ``acquire_all`` raises.
+        See :meth:`dlm.Client.acquire` for ``no_quorum``, ``xid`` and ``keep``.
+
+        Args:
+            *names: Up to 128 names or ``(name, mode)`` tuples. A name that appears twice is locked once, in the
+                weakest mode that includes both requested modes.
+            mode: The mode for names that are passed without a mode.
+            timeout: How many seconds to wait for all locks together. ``None`` waits forever, and 0 does not wait
+                for other holders.
+            on_lost: Called once as ``on_lost(held, reason)`` if any of the locks is lost or suspended. ``held`` is
+                the handle of the whole group.
+
+        Raises:
+            ~dlm.InvalidRequest: No name was passed.
+
+        Example::
+
+            import dlm
+
+            with dlm.connect() as locks:
+                with locks.all("acct/1", "acct/2", ("rates", "PR"), timeout=10) as held:
+                    print("fencing tokens:", held["acct/1"].fence, held["acct/2"].fence)
         """
         return LockAll(self, merged(names, mode), timeout, no_quorum, on_lost, xid, keep)
 
@@ -249,7 +334,11 @@ class Client(ClientBase[Held, HeldAll], Recipes):
     close = blocking(ClientBase._close)
 
     def open(self) -> Self:
-        """Open a session now, if there is none, and return the client. Raises what ``connect`` raises."""
+        """Open a session now, unless one is already open, and return the client.
+
+        This method raises the same exceptions as :func:`dlm.connect`. It cannot reopen the client after
+        :meth:`dlm.Client.close`.
+        """
         return run(self._open())
 
     def __enter__(self) -> Self:

@@ -16,20 +16,30 @@ __all__ = ["failures", "next_recovery", "purge", "recovered", "recoveries"]
 
 
 async def failures(self: LockClient[Any]) -> list[FailureInfo]:
-    """Return the failures that grants wait for, in all lockspaces, as this node knows them."""
+    """Return the node failures that currently delay grants.
+
+    The list covers all lockspaces and reflects what this client's node knows. See :doc:`/docs/failures`.
+    """
     return [FailureInfo.from_row(row) for row in await self.call("failures", {})]
 
 
 async def recoveries(self: LockClient[Any]) -> list[Recovery]:
-    """Return what an application has to recover from in this client's lockspace, oldest failure first."""
+    """Return the node failures in this client's lockspace that await recovery by an application, oldest first."""
     return [Recovery.from_row(row) for row in await self.call("recoveries", {})]
 
 
 async def next_recovery(self: LockClient[Any], timeout: Timeout = None) -> Recovery | None:
-    """Wait for the next failure that is ready for recovery, and return it; ``None`` after ``timeout`` seconds.
+    """Wait for the next node failure that is ready for recovery.
 
-    Only failures in this client's lockspace count, and each is returned once. Every program that waits gets it,
-    at all nodes.
+    Only failures in this client's lockspace are reported, and each is returned once per session. Every waiting
+    program on every node receives the failure, so the recovery must be safe to repeat. Call
+    :meth:`dlm.Client.recovered` when the recovery is complete.
+
+    Args:
+        timeout: How many seconds to wait. ``None`` waits forever.
+
+    Returns:
+        The failure, or ``None`` if the timeout expired.
     """
     deadline = Deadline(timeout)
 
@@ -46,13 +56,21 @@ async def next_recovery(self: LockClient[Any], timeout: Timeout = None) -> Recov
 
 
 async def recovered(self: LockClient[Any], what: Recovery | int) -> None:
-    """Report that the application has recovered from a failure. Then others can get the locks of that node.
+    """Report that the application has recovered from a node failure.
 
-    ``what`` is the ``Recovery``, or the id of a node for all its failures in this client's lockspace. The
-    method returns when all members know.
+    The locks of the failed node can then be granted again. The call returns when all members have received the
+    report.
 
-    Raises ``InvalidRequest`` with the code ``no_failure`` (nothing waits for that) or ``early``, ``NoQuorum``,
-    and ``NotConnected`` if the outcome is not known: ``recoveries`` shows it later.
+    Args:
+        what: The :class:`~dlm.Recovery` that is complete, or a node ID, which stands for all failures of that node
+            in this client's lockspace.
+
+    Raises:
+        ~dlm.InvalidRequest: No such failure awaits recovery (code ``no_failure``), or the failed node may still
+            hold locks (code ``early``).
+        ~dlm.NoQuorum: The node is not in the primary view.
+        ~dlm.NotConnected: The outcome is unknown. Call :meth:`dlm.Client.recoveries` later to find out whether the
+            report arrived.
     """
     if isinstance(what, Recovery):
         args = {"space": what.space, "node": what.node, "position": what.position}
@@ -62,14 +80,24 @@ async def recovered(self: LockClient[Any], what: Recovery | int) -> None:
 
 
 async def purge(self: LockClient[Any], node: int | None = None, pid: int = 0) -> int | None:
-    """Drop the orphans that process ``pid`` of node ``node`` has left: persistent locks without a session.
+    """Release the orphans that a process has left behind.
 
-    ``pid=0`` drops those of all processes; the default node is this one. With the caller's own process id all
-    locks of this client are dropped. Returns how many were dropped, or ``None`` for another node, which drops
-    them later.
+    An orphan is a persistent lock whose session has closed. On their own node, users can purge the orphans of their
+    own processes and the orphans in lockspaces that they own. Root and the daemon's user can purge any orphan,
+    including those on other nodes.
 
-    Users can drop orphans of their own processes and those in their own lockspaces. Root and the daemon's user
-    can drop all, also those of other nodes. Raises ``PermissionDenied``.
+    Args:
+        node: The ID of the node on which the process ran. ``None`` means this client's node.
+        pid: The process ID, or 0 for all processes. Passing the caller's own process ID releases all locks of this
+            client.
+
+    Returns:
+        The number of locks released, or ``None`` if ``node`` is a different node, which releases them later.
+
+    Raises:
+        ~dlm.PermissionDenied: The user may not purge these orphans.
+        ~dlm.InvalidRequest: ``pid`` is a different process that is still connected, or a remote client passed its
+            own process ID.
     """
     where = {} if node is None else {"node": node}
 

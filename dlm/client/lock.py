@@ -25,7 +25,11 @@ G = TypeVar("G", bound=LockHandles[Any])
 
 
 class Lock(NamedLock[Held], BlockingLock[Held]):
-    """A name with a mode and a time-out. It is not reentrant: ``Client.lock(..., reentrant=True)`` is."""
+    """A reusable lock object with a name, a mode and a timeout, returned by :meth:`dlm.Client.lock`.
+
+    Use it in a ``with`` statement, or call ``acquire()`` and ``release()``. Several threads can share the object.
+    It is not reentrant; pass ``reentrant=True`` to :meth:`dlm.Client.lock` if you need that.
+    """
 
     holders = blocking(NamedLock._holders)
     contenders = blocking(NamedLock._contenders)
@@ -44,7 +48,7 @@ class LockAllBase(LockObject[G]):
     def __init__(self, client: LockClient[Any], names: dict[bytes, Mode], *how: Any) -> None:
         """``how``: the further arguments of ``LockObject``."""
         super().__init__(client, *how)
-        self.names = names  #: the mode of each
+        self.names = names  #: A dictionary that maps each name, as bytes, to its requested mode.
 
     async def _take(self, claims: Claims, timeout: Timeout) -> G:
         deadline = Deadline(timeout)
@@ -69,6 +73,9 @@ class LockAllBase(LockObject[G]):
 
 
 class LockAll(LockAllBase[HeldAll], BlockingLock[HeldAll]):
-    """Several names that are locked at one moment or not at all. For threads."""
+    """A reusable lock object that acquires several locks atomically, returned by :meth:`dlm.Client.all`.
+
+    Use it in a ``with`` statement, or call ``acquire()`` and ``release()``. Its handle is a :class:`~dlm.HeldAll`.
+    """
 
     handle_class = HeldAll

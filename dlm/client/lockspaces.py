@@ -18,12 +18,20 @@ C = TypeVar("C", bound=LockClient[Any])
 
 
 async def space(self: C, name: str, *, create: bool = True, no_quorum: WhenNoQuorum = "wait") -> C:
-    """Return a client for another lockspace that uses the same session.
+    """Return a client for a different lockspace that shares this client's session.
 
-    A missing lockspace is created with permissions 0660; with ``create=False`` it raises ``NoSuchSpace``.
-    Closing the new client releases the locks that this session has in that lockspace, and nothing else.
+    Closing the returned client releases all locks that the session holds in that lockspace. The session and its
+    other locks are not affected.
 
-    Raises ``PermissionDenied``, and ``NoQuorum`` if ``no_quorum="fail"``.
+    Args:
+        name: The name of the lockspace.
+        create: Whether to create the lockspace, with permissions ``0o660``, if it does not exist.
+        no_quorum: Whether to ``"wait"`` or ``"fail"`` if the node is not in the primary view.
+
+    Raises:
+        ~dlm.NoSuchSpace: The lockspace does not exist and ``create`` is false.
+        ~dlm.PermissionDenied: The user may not open the lockspace.
+        ~dlm.NoQuorum: The node is not in the primary view and ``no_quorum`` is ``"fail"``.
     """
     view = copy.copy(self)
     view._session = await self.attempt(lambda session: session.open_space(name, create, no_quorum))
@@ -43,14 +51,32 @@ async def create_space(
     fencing: bool | None = None,
     recovery: bool | None = None,
 ) -> SpaceInfo:
-    """Create a lockspace that belongs to the caller's user and group, and return it.
+    """Create a lockspace that is owned by the caller's user and group.
 
-    If it exists this raises ``SpaceExists``; with ``exclusive=False`` the existing one is returned.
-    ``value_limit`` is the length limit of its value blocks in bytes, at most 64 KiB. Options that are ``None``
-    come from the node's configuration; ``lock_delay`` is in seconds, and ``fencing`` makes grants wait for STONITH
-    of a failed node. docs/lockspaces.md explains them.
+    Options that are ``None`` take their values from the configuration. :doc:`/docs/lockspaces` and
+    :doc:`/docs/failures` explain the options in detail.
 
-    Raises ``PermissionDenied``, and ``InvalidRequest`` for a wrong argument or too many lockspaces.
+    Args:
+        name: The name of the lockspace, 1 to 64 bytes in UTF-8.
+        permissions: Permission bits, as for ``chmod``. The default is ``0o660``. Opening a lockspace requires both
+            read and write permission.
+        value_limit: The maximum size of a value block in bytes, up to 64 KiB.
+        exclusive: Whether it is an error if the lockspace already exists.
+        answer: When a program is told of a grant. ``"stable"`` waits until all members have the request.
+            ``"delivery"`` replies as soon as the program's own node has decided.
+        lock_delay: How many seconds to wait before the locks of a failed node are granted again, up to one hour.
+        fencing: Whether a failed node must be powered off (STONITH) before its locks are granted again.
+        recovery: Whether an application must call :meth:`dlm.Client.recovered` before the locks of a failed node
+            are granted again.
+
+    Returns:
+        A description of the new lockspace, or of the existing lockspace if ``exclusive`` is false. To acquire locks
+        in it, call :meth:`dlm.Client.space`.
+
+    Raises:
+        ~dlm.SpaceExists: The lockspace already exists and ``exclusive`` is true.
+        ~dlm.PermissionDenied: The user lacks permission for the lockspace.
+        ~dlm.InvalidRequest: An argument is invalid, or there are too many lockspaces.
     """
     args = {"permissions": permissions, "value_limit": value_limit, "exclusive": bool(exclusive)}
     args |= _options(answer, lock_delay, fencing, recovery)
@@ -66,25 +92,45 @@ async def set_space(
     fencing: bool | None = None,
     recovery: bool | None = None,
 ) -> SpaceInfo:
-    """Change options of a lockspace, and return it. Those that are ``None`` stay; ``lock_delay`` is in seconds.
+    """Change the options of the lockspace ``name``.
 
-    Owners can change their own lockspaces, root all, and the daemon's user ``default``. All nodes make the
-    change at the same position in the order. Locks that wait only for an option that is now off become free.
+    See :meth:`dlm.Client.create_space` for ``answer``, ``lock_delay``, ``fencing`` and ``recovery``. Options that
+    are ``None`` keep their current values. All nodes apply the change at the same position in the order of events.
+    Turning an option off frees the locks that were delayed only by that option.
 
-    Raises ``NoSuchSpace``, ``PermissionDenied``, and ``NoQuorum`` if the node is not in the primary component.
+    Users can change the lockspaces that they own, and root can change any lockspace. The daemon's user can also
+    change the lockspace ``default``.
+
+    Returns:
+        A description of the changed lockspace.
+
+    Raises:
+        ~dlm.NoSuchSpace: The lockspace does not exist.
+        ~dlm.PermissionDenied: The user may not change the lockspace.
+        ~dlm.InvalidRequest: An option is invalid.
+        ~dlm.NoQuorum: The node is not in the primary view.
     """
     args = _options(answer, lock_delay, fencing, recovery)
     return SpaceInfo.from_row(await self.call("space_set", {"space": name, **args}, repeat=False))
 
 
 async def release_space(self: LockClient[Any], name: str, force: int = 0) -> None:
-    """Release a lockspace. Owners can release their own, root all but ``default``.
+    """Release a lockspace, which removes it from the whole cluster.
 
-    With ``force=0`` it must have no locks, with ``force=1`` none of this node; ``force=2`` releases it in any
-    case. Locks in it count as lost (``released``), and requests that wait in it raise ``NoSuchSpace``.
+    Users can release the lockspaces that they own, and root can release any lockspace except ``default``. Locks
+    that are still held in the lockspace are lost with the reason ``released``, and waiting requests raise
+    :exc:`~dlm.NoSuchSpace`.
 
-    Raises ``SpaceBusy``, ``NoSuchSpace``, ``PermissionDenied``, and ``NoQuorum`` if the node is not in the
-    primary component.
+    Args:
+        name: The name of the lockspace.
+        force: With 0, the lockspace must contain no locks and must not be waiting for STONITH or recovery. With 1,
+            only locks on this client's node prevent the release. With 2, those locks are ignored too.
+
+    Raises:
+        ~dlm.SpaceBusy: The lockspace is in use, and ``force`` does not override that.
+        ~dlm.NoSuchSpace: The lockspace does not exist.
+        ~dlm.PermissionDenied: The user may not release the lockspace.
+        ~dlm.NoQuorum: The node is not in the primary view.
     """
     try:
         await self.call("space_release", {"space": name, "force": force}, repeat=False)
@@ -96,7 +142,7 @@ async def release_space(self: LockClient[Any], name: str, force: int = 0) -> Non
 
 
 async def spaces(self: LockClient[Any]) -> list[SpaceInfo]:
-    """Return all lockspaces, sorted by name, as this node knows them."""
+    """Return all lockspaces that this client's node knows of, sorted by name."""
     return [SpaceInfo.from_row(row) for row in await self.call("space_ls", {})]
 
 

@@ -46,23 +46,30 @@ class AnyHandle(ABC):
 
     @property
     def released(self) -> bool:
-        """True if it has been released."""
+        """True if every lock of this handle has been released."""
         return False not in [part.released for part in self._parts]
 
     @property
     def valid(self) -> bool:
-        """True if it is certainly held at this moment."""
+        """True if every lock of this handle is guaranteed to be held at this moment."""
         return False not in [part.valid for part in self._parts]
 
     @property
     def kept(self) -> bool:
-        """True if it would outlive its session now: a restart of the daemon, or the end of the connection."""
+        """True if every lock of this handle would currently survive a daemon restart or a lost connection."""
         return False not in [part.kept for part in self._parts]
 
     def check(self) -> None:
-        """Raise ``LockLost`` or ``NotHeld`` unless it is certainly held at this moment.
+        """Raise an exception unless every lock of this handle is guaranteed to be held at this moment.
 
-        It is ``LockSuspended``, a kind of ``LockLost``, if only the lease has run out.
+        The check sends no request to the daemon, and needs no ``await`` with asyncio.
+
+        Raises:
+            ~dlm.LockLost: A lock is lost.
+            ~dlm.LockSuspended: The lease has expired, but the lock may become valid again. This is a subclass of
+                :exc:`~dlm.LockLost`.
+            ~dlm.NotHeld: A lock has been released.
+            ~dlm.ForkedProcess: The handle belongs to the parent process.
         """
         self._session.check_process()
         lost = self.loss_error()
@@ -103,7 +110,14 @@ class AnyHandle(ABC):
             part._rely(self._session.identity(None, claims, (part,)))
 
     async def _wait_lost(self, timeout: Timeout) -> bool:
-        """Wait until it is lost (``True``), or until it is released or ``timeout`` seconds are over."""
+        """Wait until a lock of this handle is lost or suspended.
+
+        Args:
+            timeout: How many seconds to wait. ``None`` waits forever.
+
+        Returns:
+            ``True`` if a lock is lost or suspended, or ``False`` if the handle was released or the timeout expired.
+        """
         for part in self._parts:
             part.observed = True
         reason: str | None = None
@@ -147,17 +161,27 @@ class LossBase:
 
     @property
     def reason(self) -> str | None:
-        """Why the lock is lost, a word of ``LockLost.reason``; ``None`` while it is not."""
+        """Why the lock is lost or suspended, or ``None`` if it is neither.
+
+        See :exc:`~dlm.LockLost` for the values.
+        """
         return self._held._told(self._held.loss_now())
 
     def is_set(self) -> bool:
-        """True if the lock is lost or its lease has run out. A lock that was released before is not lost."""
+        """Return whether the event is set, which is the case whenever ``reason`` is not ``None``."""
         return self.reason is not None
 
     __bool__ = is_set
 
     async def _wait(self, timeout: Timeout = None) -> bool:
-        """Wait until it is set (``True``), or until the lock is released or ``timeout`` seconds are over."""
+        """Wait until the lock is lost or suspended.
+
+        Args:
+            timeout: How many seconds to wait. ``None`` waits forever.
+
+        Returns:
+            ``True`` if the event is set, or ``False`` if the lock was released or the timeout expired.
+        """
         return await self._held._wait_lost(timeout) or self.is_set()
 
     def __repr__(self) -> str:

@@ -18,14 +18,25 @@ TOO_OLD = "this host's daemon is too old to break locks: upgrade it"
 
 
 async def break_lock(self: LockClient[Any], name: str | bytes, *, fence: int | None = None) -> tuple[Holder, ...]:
-    """Take ``name`` away from all who hold it now, at whatever nodes. Return them when their locks are released.
+    """Revoke a lock from its current holders, on any node, and wait until it is released.
 
-    With ``fence`` only the holder with that fencing token loses it. Waiting requests and NL locks stay. A holder
-    finds its lock lost with the reason ``broken``, and keeps its other locks. If it does not react, the call takes
-    one lease, and for a kept lock the keep time, too. Its process goes on: see docs/break-and-drain.md.
+    Each holder sees its lock as lost with the reason ``broken``, and keeps its other locks. Waiting requests and NL
+    locks are not affected. If a holder does not respond, the call takes one lease period, plus the keep time for a
+    kept lock. The holder's process continues to run and may still be writing; see :doc:`/docs/break-and-drain`.
 
-    Raises ``PermissionDenied`` for a lock of another user; the other holders lose the lock all the same.
-    Raises ``NoQuorum`` and ``NotConnected``.
+    Args:
+        name: The name of the lock.
+        fence: Revoke only the lock with this fencing token. ``None`` revokes the locks of all holders.
+
+    Returns:
+        The holders that lost the lock, or an empty tuple if there were none.
+
+    Raises:
+        ~dlm.PermissionDenied: The caller may not break the lock of a different user. The remaining holders still
+            lose their locks.
+        ~dlm.NotSupported: A daemon is too old to break locks.
+        ~dlm.NoQuorum: The node is not in the primary view.
+        ~dlm.NotConnected: The daemon is unavailable.
     """
     key = name_bytes(name)
     broken: list[Holder] = []

@@ -47,12 +47,12 @@ class LockHandle(AnyHandle):
     ``name`` is in bytes, ``held_since`` is the ``time.time()`` of the grant.
     """
 
-    held_since = 0.0
+    held_since = 0.0  #: When the lock was granted, as a ``time.time()`` value.
     lost_reason: str | None = None
     generation = 0  #: of the lease under which it was granted
     blocking: int | None = None  #: a mode that another client waits for, not yet reported to ``on_blocking``
     tells = False  #: it has an ``on_blocking``
-    outcome = NO_OUTCOME  #: what the last successful operation reported
+    outcome = NO_OUTCOME  #: The :class:`~dlm.Outcome` flags that the last successful operation reported.
     fences = 1  #: how many fencing tokens came with the grant
     entry: Entry | None = None  #: in the lock cache, if the lock is cached
     user = 0  #: the number of this use of a cached lock
@@ -74,8 +74,8 @@ class LockHandle(AnyHandle):
     _kept: Kept | None = None  #: from the request to keep it on
 
     def __init__(self, session: Session, name: bytes, mode: Mode, serial: int | None = None) -> None:
-        self.name = name
-        self.space = session.space  #: the lockspace of the name
+        self.name = name  #: The name of the lock, as bytes.
+        self.space = session.space  #: The name of the lockspace that contains the lock.
         self.serial = next(session.serials) if serial is None else serial
         self._session = session
         self._mode = mode
@@ -101,20 +101,30 @@ class LockHandle(AnyHandle):
 
     @property
     def mode(self) -> Mode:
-        """The mode that is certainly held. During a conversion that is what all its possible results allow."""
+        """The mode in which the lock is guaranteed to be held.
+
+        During a conversion, this is the strongest mode that every possible result of the conversion includes.
+        """
         return self._mode
 
     @property
     def fence(self) -> int:
-        """The fencing token. It increases with each grant of the name, also across crashes."""
+        """The fencing token, which increases with each grant of the name, even across crashes.
+
+        Pass it to storage with each write, so that storage can refuse previous holders. See :doc:`/docs/fencing`.
+        """
         return self._fence
 
     @property
     def value(self) -> bytes:
-        """The value block of the name, as the last writer left it or as it was set here.
+        """The value block, a short byte string that is stored with the name.
 
-        It can be set in PW and EX, and is written when the lock is released or converted to a lower mode. In other
-        modes, or if it is too long for the lockspace, setting it raises ``InvalidRequest``.
+        This is the value that the last writer left, or the value that was assigned to this handle. A holder in mode
+        PW or EX can assign bytes or a string, which is encoded as UTF-8. The new value is written when the lock is
+        released, or converted to the same or a weaker mode.
+
+        An assignment raises :exc:`~dlm.InvalidRequest` in any other mode, and if the value exceeds the
+        ``value_limit`` of the lockspace.
         """
         return self._value
 
@@ -135,12 +145,15 @@ class LockHandle(AnyHandle):
 
     @property
     def value_valid(self) -> bool:
-        """False if a holder that may have been writing has failed since the value block was last written."""
+        """Whether the value block can be trusted.
+
+        False if, since the block was last written, a holder in mode PW or EX has failed or has invalidated it.
+        """
         return self._value_valid
 
     @property
     def released(self) -> bool:
-        """True if release has been called."""
+        """True once ``release()`` has been called, even if the node has not processed the release yet."""
         return self._released
 
     @property
@@ -150,7 +163,10 @@ class LockHandle(AnyHandle):
 
     @property
     def kept(self) -> bool:
-        """True if the lock would outlive its session now: a restart of the daemon, or the end of the connection."""
+        """True if the lock would currently survive a daemon restart or a lost connection.
+
+        See :doc:`/docs/restarts`.
+        """
         return bool(self.kept_until()) and not self._released and self.loss_now() is None
 
     def kept_until(self) -> int:
@@ -203,12 +219,15 @@ class LockHandle(AnyHandle):
 
     @property
     def valid(self) -> bool:
-        """True if the lock is certainly held at this moment."""
+        """True if the lock is guaranteed to be held at this moment.
+
+        False if it is suspended, lost or released. Reading this property sends no request to the daemon.
+        """
         return self._told(self.loss_now()) is None and self._granted and not self._released
 
     @property
     def suspended(self) -> bool:
-        """True if the lease has run out and nothing more is known.
+        """True if the lease has expired, but the lock is not known to be lost.
 
         The lock may become valid again, with the same fencing token, or turn out to be lost.
         """
@@ -238,9 +257,17 @@ class LockHandle(AnyHandle):
         return False
 
     async def _wait_valid(self, timeout: Timeout = None) -> bool:
-        """Wait while the lock is suspended. Return ``True`` when it is valid, ``False`` after ``timeout`` seconds.
+        """Wait until a suspended lock is valid again. The lock keeps its fencing token.
 
-        It keeps its fencing token. Raises ``LockLost`` if it is lost, and ``NotHeld`` after its release.
+        Args:
+            timeout: How many seconds to wait. ``None`` waits forever.
+
+        Returns:
+            ``True`` as soon as the lock is valid, or ``False`` if the timeout expired.
+
+        Raises:
+            ~dlm.LockLost: The lock is permanently lost.
+            ~dlm.NotHeld: The lock has been released.
         """
         return await self._session.wait(lambda: not self.still_suspended(), timeout, lambda: POLL_S)
 
@@ -271,18 +298,43 @@ class LockHandle(AnyHandle):
         invalidate: bool = False,
         flags: Flag = NO_FLAGS,
     ) -> None:
-        """Change the mode of the lock. If that fails the lock keeps its old mode.
+        """Change the mode of the lock without releasing it.
 
-        A change to a lower mode never waits for other holders; others may. ``timeout`` is as for
-        ``Client.acquire``. An interrupt or a cancellation withdraws the conversion, unless it was granted first.
+        A conversion to a weaker mode never waits for other holders, but other conversions may. An interrupt or a
+        cancellation withdraws the conversion, unless it has already been granted. If the conversion fails, the lock
+        keeps its previous mode, except as described for ``Flag.CONVDEADLK``.
 
-        ``value`` is written to the value block, ``invalidate=True`` marks the block as not valid. Both need a
-        change from PW or EX to the same or a lower mode. With ``Flag.CONVDEADLK`` no mode is certain until the
-        conversion has ended. Afterwards ``mode`` is the mode that was granted, and ``outcome`` has what else the
-        node reported.
+        After a successful call, the handle's ``mode`` is the mode that was granted, and its ``outcome`` contains
+        any :class:`~dlm.Outcome` flags that the node reported.
 
-        Raises ``LockTimeout``, ``LockLost``, ``NotHeld``, ``LockBusy`` (another conversion is in progress),
-        ``Deadlock``, ``InvalidRequest``, ``NoQuorum``, ``NotConnected``.
+        Args:
+            mode: The new :class:`~dlm.Mode` or its name.
+            timeout: How many seconds to wait. ``None`` waits forever, and 0 does not wait for other holders.
+            value: A value to write to the value block. This requires a conversion from PW or EX to the same or a
+                weaker mode.
+            invalidate: Whether to mark the value block as invalid. This has the same requirement as ``value``.
+            flags: A combination of :class:`~dlm.Flag` values; see :doc:`/docs/modes`. With ``Flag.CONVDEADLK``, the
+                lock may be demoted to NL, so no mode is guaranteed until the conversion has finished.
+
+        Raises:
+            ~dlm.LockTimeout: The new mode was not granted within ``timeout``.
+            ~dlm.Deadlock: The conversion would wait forever.
+            ~dlm.LockLost: The lock is lost.
+            ~dlm.NotHeld: The lock has been released.
+            ~dlm.LockBusy: Another conversion of this lock is in progress.
+            ~dlm.InvalidRequest: ``value``, ``invalidate`` or ``flags`` is invalid for this conversion.
+            ~dlm.NoQuorum: The node refused the conversion because it is not in the primary view.
+            ~dlm.NotConnected: The daemon is unavailable.
+            ~dlm.ForkedProcess: The handle belongs to the parent process.
+
+        Example::
+
+            import dlm
+
+            with dlm.connect() as locks, locks.lock("plan", "PR", timeout=10) as held:
+                held.convert("EX", timeout=10)  # waits for the other readers
+                held.convert("PR", value=b"version 42")  # writes the value block
+                print(held.mode.name, held.value)
         """
         session, deadline, new = self._session, Deadline(timeout), Mode.of(mode)
         session.check_process()

@@ -84,12 +84,12 @@ class LockHandles(AnyHandle, Sequence[H]):
 
     @property
     def names(self) -> tuple[bytes, ...]:
-        """The names."""
+        """The names of the locks as bytes, in the order of the request."""
         return tuple(part.name for part in self._parts)
 
     @property
     def fences(self) -> tuple[int, ...]:
-        """The fencing tokens; see ``Held.fence``."""
+        """The fencing tokens of the locks, in the same order as ``names``. See :attr:`dlm.Held.fence`."""
         return tuple(part.fence for part in self._parts)
 
     # -- releasing them

@@ -20,9 +20,11 @@ OnBlocking = Callable[["Held", Mode], object]  #: with the mode that another cli
 
 
 class Loss(LossBase):
-    """Is set when a lock is lost, like a ``threading.Event``, and has the ``reason``.
+    """An event, similar to ``threading.Event``, that is set when a lock is lost or suspended.
 
-    It is also set while the lease has expired (reason ``lease``). If the lease is renewed, the lock is valid again.
+    Get it from :attr:`dlm.Held.lost`. While the lock is suspended because its lease has expired, ``reason`` is
+    ``lease``. If the lease is renewed, the lock is valid again and the event is cleared. Releasing a valid lock
+    does not set the event. ``bool(event)`` is the same as ``event.is_set()``.
     """
 
     wait = blocking(LossBase._wait)
@@ -33,21 +35,30 @@ class BlockingHandle(AnyHandle, Block[Any]):
 
     @property
     def lost(self) -> Loss:
-        """An event that is set when it is lost, with the ``reason``."""
+        """An event that is set when a lock of this handle is lost or suspended. Its ``reason`` says why."""
         return Loss(self)
 
     wait_lost = blocking(AnyHandle._wait_lost)
 
     def release(self, wait: bool = False, *, invalidate: bool = False) -> None:
-        """Release it. The handle ends at once.
+        """Release the lock or locks of this handle. The handle becomes invalid immediately.
 
-        The method returns when the message is sent, with ``wait=True`` when the lock is free. ``invalidate=True``
-        marks the value block as not valid; that needs PW or EX. A cached lock stays with the client, unless
-        ``wait`` or ``invalidate`` is given or somebody waits for it.
+        For the term of an election, this method behaves like ``resign()`` instead, and ignores its arguments.
 
-        Raises ``NotHeld`` the second time. Raises ``LockLost`` if the lock may have been lost: then others may have
-        held it at the same time. With ``wait``, raises ``NotConnected`` if it is not known whether the value block
-        was written.
+        A cached lock stays in the client's cache, unless ``wait`` or ``invalidate`` is true or another request is
+        waiting for the lock.
+
+        Args:
+            wait: Whether to wait until the lock is free. By default, the call returns as soon as the request is
+                sent.
+            invalidate: Whether to mark the value block as invalid. This requires mode PW or EX.
+
+        Raises:
+            ~dlm.NotHeld: The handle was already released.
+            ~dlm.LockLost: The lock was lost or suspended, so another client may have held it at the same time. The
+                handle is released anyway.
+            ~dlm.NotConnected: ``wait`` is true, and it is unknown whether the value block was written.
+            ~dlm.ForkedProcess: The handle belongs to the parent process.
         """
         try:
             lost, unlocks = self._release(wait, invalidate)
@@ -81,11 +92,20 @@ class BlockingHandle(AnyHandle, Block[Any]):
 
 
 class Held(LockHandle, BlockingHandle):
-    """The handle of a lock that ``Client`` acquired. After its release it cannot be used again."""
+    """The handle of a lock that was granted to a :class:`~dlm.Client`.
+
+    Any thread may use the handle. It is also a context manager that releases the lock on exit. A released handle
+    cannot be used again.
+    """
 
     wait_valid = blocking(LockHandle._wait_valid)
     convert = blocking(LockHandle._convert)
 
 
 class HeldAll(LockHandles[Held], BlockingHandle):
-    """The locks of one multi-lock, in the order of their names in the request. Each is a ``Held`` of its own."""
+    """The handles of several locks that were acquired atomically, for example with :meth:`dlm.Client.all`.
+
+    This is a sequence of :class:`~dlm.Held` objects, in the order of the names in the request. It can also be
+    indexed by name, as in ``held["acct/1"]``. Each lock can be converted or released separately. Calling
+    ``release()`` on the group, or leaving its ``with`` block, releases all remaining locks.
+    """

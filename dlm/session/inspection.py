@@ -31,11 +31,20 @@ _log = logging.getLogger("dlm")
 
 
 async def show(self: LockClient[Any], name: str | bytes, *, fresh: bool = False) -> LockInfo | None:
-    """Return who holds ``name`` in the cluster and who waits for it; ``None`` if nobody does.
+    """Return the holders and waiters of a name across the cluster.
 
-    The answer may lack what has just happened at other nodes. Its queues are ``None`` if only a node knows them
-    that cannot be asked. With ``fresh=True`` it includes all that was granted before the call, and it always has
-    the queues; that raises ``NoQuorum`` outside the primary component.
+    Args:
+        name: The name of the lock.
+        fresh: Whether the result must include every grant that was made before the call. By default, the result may
+            lack very recent changes on other nodes.
+
+    Returns:
+        The state of the name, or ``None`` if nobody holds it or waits for it. The queues (``holders``,
+        ``converting`` and ``waiters``) are ``None`` if the only node that knows them cannot be queried. With
+        ``fresh=True``, the queues are always present.
+
+    Raises:
+        ~dlm.NoQuorum: ``fresh`` is true and the node is not in the primary view.
     """
     key = name_bytes(name)
     try:
@@ -50,10 +59,22 @@ async def show(self: LockClient[Any], name: str | bytes, *, fresh: bool = False)
 async def ls(
     self: LockClient[Any], prefix: str | bytes = b"", limit: int | None = LS_LIMIT, *, fresh: bool = False
 ) -> list[LockInfo]:
-    """Return what ``show`` returns for each name that has locks and begins with ``prefix``, sorted by name.
+    """List the names that have locks in this client's lockspace.
 
-    The list ends after ``limit`` names; ``None`` is no limit. If the default limit leaves names out, a warning is
-    logged. The list does not show one moment: locks may change while it is made.
+    The list is not an atomic snapshot, because locks may change while it is being built.
+
+    Args:
+        prefix: List only names that start with this prefix.
+        limit: The maximum number of names, or ``None`` for no limit. A warning is logged if the default limit
+            truncates the list.
+        fresh: See :meth:`dlm.Client.show`.
+
+    Returns:
+        The result of :meth:`dlm.Client.show` for each name, sorted by name.
+
+    Raises:
+        ~dlm.NoQuorum: ``fresh`` is true and the node is not in the primary view.
+        ~dlm.NotSupported: ``fresh`` is true and the daemon is too old to support it.
     """
     if limit != LS_LIMIT:
         return await find(self, prefix, limit, fresh, {})
@@ -160,16 +181,28 @@ async def _show_under_lock(self: LockClient[Any], name: bytes) -> LockInfo | Non
 
 
 async def holders(self: LockClient[Any], name: str | bytes, *, fresh: bool = False) -> tuple[Holder, ...] | None:
-    """Return the holders of ``name`` in the order of their grants. ``show`` explains ``fresh`` and ``None``.
+    """Return the holders of ``name``, in the order in which their locks were granted.
 
-    A holder that waits for a conversion is among the ``contenders``.
+    A holder that is waiting for a conversion is listed by :meth:`dlm.Client.contenders` instead. See
+    :meth:`dlm.Client.show` for ``fresh`` and the exceptions.
+
+    Returns:
+        The holders, or an empty tuple if there are none. ``None`` means that the only node that knows them cannot
+        be queried, which never happens with ``fresh=True``.
     """
     info = await show(self, name, fresh=fresh)
     return () if info is None else info.holders
 
 
 async def contenders(self: LockClient[Any], name: str | bytes, *, fresh: bool = False) -> tuple[Holder, ...] | None:
-    """Return who waits for ``name``, in order, conversions first. ``show`` explains ``fresh`` and ``None``."""
+    """Return the requests that are waiting for ``name``, in queue order with conversions first.
+
+    See :meth:`dlm.Client.show` for ``fresh`` and the exceptions.
+
+    Returns:
+        The waiting requests, or an empty tuple if there are none. ``None`` means that the only node that knows them
+        cannot be queried, which never happens with ``fresh=True``.
+    """
     info = await show(self, name, fresh=fresh)
     if info is None:
         return ()
@@ -183,16 +216,26 @@ async def locked(self: LockClient[Any], name: bytes) -> bool:
 
 
 async def snapshot(self: LockClient[Any], *, fresh: bool = False) -> dict[bytes, LockInfo]:
-    """Return what ``ls`` returns without a limit, in a dictionary by name."""
+    """Return a dictionary that maps each name with locks, as bytes, to its :class:`~dlm.LockInfo`.
+
+    The contents are those of ``ls(limit=None, fresh=fresh)``, so they are not read atomically. See
+    :meth:`dlm.Client.ls`.
+    """
     return {info.name: info for info in await ls(self, limit=None, fresh=fresh)}
 
 
 async def history(
     self: LockClient[Any], name: str | bytes, position: int | None = None, limit: int = 100
 ) -> NameHistory:
-    """Return the last ``limit`` events of ``name`` that this node remembers; see docs/troubleshooting.md.
+    """Return the most recent events that this client's node remembers for a name.
 
-    With ``position`` later events are left out.
+    See also :doc:`/docs/troubleshooting`.
+
+    Args:
+        name: The name of the lock.
+        position: Omit events after this position in the cluster-wide order of events. ``None`` includes the latest
+            events.
+        limit: The maximum number of events.
     """
     key = name_bytes(name)
     args = {"name": key, "limit": limit}
@@ -202,10 +245,15 @@ async def history(
 
 
 async def held_at(self: LockClient[Any], name: str | bytes, position: int) -> HeldAt:
-    """Return who held ``name`` at a position of the lock table.
+    """Return the holders of a name at an earlier point in the history of the lock table.
 
-    Raises ``InvalidRequest`` with the code ``position`` if this node does not remember that position, or has
-    not reached it.
+    Args:
+        name: The name of the lock.
+        position: A position in the cluster-wide order of events, as reported by :meth:`dlm.Client.history`.
+
+    Raises:
+        ~dlm.InvalidRequest: The node does not remember that position, or has not reached it yet (code
+            ``position``).
     """
     key = name_bytes(name)
     args = {"name": key, "position": position}
@@ -213,17 +261,21 @@ async def held_at(self: LockClient[Any], name: str | bytes, position: int) -> He
 
 
 async def waiting(self: LockClient[Any]) -> list[Withheld]:
-    """Return why the node defers replies in this lockspace, the most important reason first.
+    """Return the reasons why the node is delaying replies in this lockspace, most important first.
 
-    Other locks are not among the reasons; ``why`` explains those.
+    A missing quorum is one such reason. Conflicts with other locks are not included; :meth:`dlm.Client.why`
+    explains those.
     """
     return [Withheld.from_row(row) for row in await self.call("waiting", {})]
 
 
 async def why(self: LockClient[Any], name: str | bytes) -> Why:
-    """Return who waits for ``name``, for which locks, and what their owners wait for in turn.
+    """Explain why requests for ``name`` are waiting.
 
-    It also has the reasons why the node defers replies. ``print(locks.why(name))`` shows all of it.
+    Returns:
+        The waiting requests, the locks that block them, and what the owners of those locks are waiting for in turn.
+        The result also includes the reasons from :meth:`dlm.Client.waiting`. Pass it to ``print()`` for a readable
+        report.
     """
     key = name_bytes(name)
     return Why.from_answer(await self.call("why", {"name": key}, key))

@@ -56,7 +56,7 @@ class LockClient(Generic[H]):
 
     @property
     def space_name(self) -> str:
-        """The name of the lockspace in which this client locks names."""
+        """The name of the lockspace in which this client acquires locks."""
         return self._space
 
     @property
@@ -68,12 +68,18 @@ class LockClient(Generic[H]):
 
     @property
     def state(self) -> str:
-        """``offline`` (no session), ``open``, ``suspended`` (no lease) or ``closed`` (by the program)."""
+        """The state of the client's session.
+
+        - ``offline``: the client has no session.
+        - ``open``: the client has a session with a valid lease.
+        - ``suspended``: the client has a session, but no valid lease.
+        - ``closed``: the program has closed the client.
+        """
         return self.connection.state()[0]
 
     @property
     def closed(self) -> bool:
-        """True after ``close``, and from the end of the daemon until there is a new session."""
+        """True if the client was closed, or if it has lost its daemon and has not opened a new session yet."""
         return self.connection.state()[1] in ("session_closed", "daemon_gone")
 
     @property
@@ -82,27 +88,42 @@ class LockClient(Generic[H]):
         return self.connection.watch
 
     def fileno(self) -> int:
-        """Return the file descriptor of the connection to the daemon, or -1. Do not read from it.
+        """Return the file descriptor of the connection to the daemon, or -1 if there is none.
 
-        The session lasts as long as any process has it open.
+        Do not read from the descriptor. The session lasts as long as any process has the descriptor open.
         """
         return -1 if self.connection.session is None else self.connection.session.channel.fileno()
 
     def on_state(self, callback: OnState) -> OnState:
-        """Call ``callback(state, reason)`` whenever ``state`` has changed, after the ``on_lost`` of all locks.
+        """Register a callback for changes of the client's ``state``.
 
-        From now on the client looks for a restarted daemon even if the program makes no call.
+        Once a callback is registered, the client reconnects to a restarted daemon in the background, even if the
+        program makes no calls. A client with ``reconnect=False`` does not.
+
+        Args:
+            callback: Called as ``callback(state, reason)`` after each change. The ``on_lost`` callbacks of all
+                affected locks are called first.
+
+        Returns:
+            ``callback``, so that this method can be used as a decorator.
         """
         self.connection.on_state.append(callback)
         self.connection.notice()
         return callback
 
     def transaction(self, xid: int | None = None) -> Transaction:
-        """Return a transaction, to be entered by ``with client.transaction() as tx:``.
+        """Return a transaction, which gives several locks one owner for deadlock detection.
 
-        Locks that this thread or task asks for in the block belong to one owner, ``tx.xid``. That is a random
-        number of 63 bits, or ``xid``, so that other threads, processes and nodes can take part. Tasks that are
-        started in the block take part as well.
+        Use it as ``with client.transaction() as tx``, also with asyncio. All locks that the current thread or task
+        requests in the block belong to the owner ``tx.xid``. Tasks that are started in the block also join the
+        transaction.
+
+        Args:
+            xid: The transaction ID. Pass the same ID in other threads or processes, on any node, to join the
+                transaction. ``None`` generates a random 63-bit ID.
+
+        Raises:
+            ~dlm.InvalidRequest: ``xid`` is not an integer from 1 to ``2**63 - 1``.
         """
         return Transaction(self.connection.client_key, xid)
 
@@ -261,30 +282,64 @@ class LockClient(Generic[H]):
         cache: bool | None = None,
         keep: Keep = None,
     ) -> H:
-        """Acquire a lock on ``name`` and return its handle. Requests are served in one order for the whole cluster.
+        """Acquire a lock and return its handle.
 
-        ``timeout`` is in seconds. ``None`` waits without limit; 0 does not wait for other holders. If the call
-        fails, by a time-out or by an exception such as ``KeyboardInterrupt``, its request is withdrawn.
+        Requests are served in a single order across the whole cluster. If the call times out, is cancelled, or is
+        interrupted by an exception such as ``KeyboardInterrupt``, its request is withdrawn. Where possible, prefer
+        :meth:`dlm.Client.lock`, which releases the lock no matter when an interrupt arrives.
 
-        With ``no_quorum="fail"`` the call raises ``NoQuorum`` instead of waiting for the primary component. With
-        ``timeout=0`` it always does.
+        :class:`~dlm.Client` runs the callbacks in a background thread. :class:`~dlm.AsyncClient` runs them in the
+        event loop, and also accepts coroutine functions.
 
-        ``on_lost(held, reason)`` is called once when the lock is lost or its lease runs out. ``on_blocking(held,
-        mode)`` is called when another client asks for ``mode`` and has to wait for this lock; several such requests
-        may lead to one call. A thread of this client makes both calls, or its event loop: there they may be
-        coroutine functions.
+        Args:
+            name: The name to lock, 1 to 300 bytes. A string is encoded as UTF-8.
+            mode: A :class:`~dlm.Mode` or its name, such as ``"PR"``. The default is exclusive.
+            timeout: How long to wait, in seconds or as a ``timedelta``. ``None`` waits forever, and 0 does not wait
+                for other holders.
+            no_quorum: Whether to ``"wait"`` or ``"fail"`` if the node is not in the primary view. ``timeout=0``
+                implies ``"fail"``.
+            on_lost: Called once as ``on_lost(held, reason)`` when the lock is lost or its lease expires.
+            on_blocking: Called as ``on_blocking(held, mode)`` when another client requests ``mode`` and has to wait
+                for this lock. Several such requests may result in a single call.
+            flags: A combination of :class:`~dlm.Flag` values. See :doc:`/docs/modes`.
+            xid: The ID of the transaction that owns the lock for deadlock detection. ``None`` uses the enclosing
+                :meth:`dlm.Client.transaction`, if any, and 0 uses no transaction. Without a transaction, the owner
+                is the calling thread or task.
+            cache: Whether the client caches the lock after its release, so that the same thread or task can acquire
+                it again without contacting the daemon. ``None`` caches it only if nobody else uses the name,
+                ``True`` also if the name is used elsewhere, and ``False`` never. Caching requires mode PR, PW or EX
+                and no flags. See :doc:`/docs/locks`.
+            keep: Overrides the ``keep`` argument of :func:`dlm.connect` for this lock. ``None`` uses the client's
+                setting.
 
-        ``flags`` are explained in docs/locks.md.
+        Returns:
+            A :class:`~dlm.Held`, or an :class:`~dlm.AsyncHeld` with asyncio. Call its ``release()`` method or use
+            it as a context manager.
 
-        For deadlock detection the lock belongs to the calling thread or task, or to the transaction ``xid``. The
-        default is the ``transaction`` that the thread or task is in; 0 stands for none.
+        Raises:
+            ~dlm.LockTimeout: The lock was not granted within ``timeout``.
+            ~dlm.Deadlock: The request would wait forever, for example because its owner already holds the lock.
+            ~dlm.NoQuorum: The node is not in the primary view, and ``no_quorum`` is ``"fail"`` or ``timeout`` is 0.
+            ~dlm.NotConnected: The daemon was unavailable for longer than the client's ``patience``, or the client
+                is closed.
+            ~dlm.SessionLost: The caller still relies on a lock that was lost with the previous session.
+            ~dlm.LockLost: The lock was granted, but was lost before the call could return.
+            ~dlm.NotHeld: ``Flag.ORPHAN`` was passed, but there is no orphan to adopt.
+            ~dlm.InvalidRequest: The request is invalid, for example because of its name or flags.
+            ValueError: ``mode`` is unknown, or ``timeout`` or ``keep`` is out of range.
 
-        A lock that nobody else uses is cached: the same thread or task takes it again without a message to the
-        daemon (docs/locks.md). That needs PR, PW or EX, and no flags. ``cache=True`` also caches names that others
-        use, ``cache=False`` none. ``keep`` replaces the argument of ``dlm.connect`` for this lock.
+        Example::
 
-        Raises ``LockTimeout``, ``NoQuorum``, ``NotConnected``, ``Deadlock``, ``InvalidRequest``, ``SessionLost``,
-        and ``LockLost`` if the lock was lost before the call could return.
+            import dlm
+
+            with dlm.connect() as locks:
+                held = locks.acquire("import", timeout=10)
+                try:
+                    for batch in range(3):
+                        held.check()  # raises LockLost if the lock is no longer valid
+                        print("importing batch", batch)
+                finally:
+                    held.release()
         """
         key, wanted, deadline = name_bytes(name), Mode.of(mode), FOREVER if timeout is None else Deadline(timeout)
         choice = self.connection.keep if keep is None else checked_keep(keep)
@@ -331,10 +386,13 @@ class LockClient(Generic[H]):
             raise
 
     async def _close(self) -> None:
-        """End the session. Locks that are still held are released, and their handles count as lost.
+        """Close the session and release all locks that it still holds.
 
-        The ``reason`` of that loss is ``session_closed``. A client that ``space`` returned releases only the locks
-        of its lockspace (``space_closed``). Closing twice is not an error. A forked child closes only its own.
+        The handles of those locks report a loss with the reason ``session_closed``. Closing a client that was
+        returned by :meth:`dlm.Client.space` releases only the locks in its lockspace, with the reason
+        ``space_closed``.
+
+        Closing a client twice is not an error. In a forked child, this method closes only the child's own session.
         """
         if self._root:
             await self.connection.close()

@@ -48,14 +48,18 @@ def checked_xid(xid: int) -> int:
 
 
 class Transaction:
-    """In the block of ``with client.transaction()`` all locks that this thread or task requests belong to ``xid``.
+    """A context manager that gives the locks requested in its block one owner for deadlock detection.
 
-    Others take part with ``client.transaction(xid)``, in any process of any node. Transactions can be nested; the
-    innermost counts. Each object is for one block. Its end releases no locks.
+    Create it with :meth:`dlm.Client.transaction`. All locks that the current thread or task requests in the block
+    belong to the transaction ID ``xid``. Other threads and processes, on any node, can join with
+    ``client.transaction(xid)``. If transactions are nested, the innermost applies.
+
+    Leaving the block does not release any locks. Entering the same object twice raises ``RuntimeError``.
     """
 
     def __init__(self, connection: object, xid: int | None = None) -> None:
         self._connection = connection
+        #: The transaction ID, a positive integer of up to 63 bits.
         self.xid = checked_xid(xid) if xid is not None else secrets.randbits(XID_BITS) or 1
         if not self.xid:
             raise InvalidRequest("a transaction needs an id other than 0")
