@@ -1,6 +1,6 @@
 #!/bin/sh
 # Replaces the outdated pods of vsync.yaml by eviction, which the disruption budget allows only while the other
-# nodes are ready. Arguments go to kubectl, such as "-n locks". It may be interrupted and run again.
+# nodes are ready. Arguments, such as "-n locks", are passed to kubectl. It is safe to interrupt and rerun the script.
 set -eu
 
 fields='{.metadata.generation},{.status.observedGeneration},{.status.updateRevision},{.spec.replicas}'

@@ -1,4 +1,4 @@
-# Three nodes for Kubernetes 1.29 or later. docs/kubernetes.md has the steps and the reasons.
+# Three nodes for Kubernetes 1.29 or later. See docs/kubernetes.md for instructions.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -9,11 +9,11 @@ data:
     name = "kubernetes"
     key = "/etc/vsync-keys/cluster.key"
 
-    # A pod is the node of its name. That name may still lead to its former address, so it listens on all.
+    # Each node is named after its pod. The name may still resolve to a previous address, so listen on all addresses.
     [node]
     listen = "0.0.0.0:7410"
 
-    # Locks stay valid for so long while their programs move to another node.
+    # How long locks stay valid while their programs move to another node.
     [timing]
     keep_ms = 10000
 
@@ -69,11 +69,11 @@ metadata:
   name: vsync
 spec:
   serviceName: vsync
-  replicas: 3  # as many as [[nodes]]
+  replicas: 3  # must match the number of [[nodes]]
   podManagementPolicy: Parallel  # the first pod alone would never be ready
   updateStrategy:  # a rolling update would delete a pod while another is not ready: use rollout.sh
     type: OnDelete
-    rollingUpdate: null  # removes that default from a StatefulSet that exists
+    rollingUpdate: null  # removes the default value from an existing StatefulSet
   minReadySeconds: 10
   selector:
     matchLabels: {app.kubernetes.io/name: vsync}
@@ -81,25 +81,25 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: vsync}
     spec:
-      terminationGracePeriodSeconds: 120  # for the drain, and then for the node to leave
+      terminationGracePeriodSeconds: 120  # time to drain the node and then stop it gracefully
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
         runAsUser: 7410
         runAsGroup: 7410
-        fsGroup: 7410  # the daemon reads its key and writes its volume by this group
+        fsGroup: 7410  # this group lets the daemon read its key and write to its volume
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       affinity:
-        podAntiAffinity:  # a machine with two of the nodes would take the quorum with it
+        podAntiAffinity:  # if two nodes shared a machine, its failure would cause a loss of quorum
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: {app.kubernetes.io/name: vsync}
       initContainers:
         - name: metrics
-          restartPolicy: Always  # a sidecar: it starts before the daemon and ends after it
+          restartPolicy: Always  # a sidecar: it starts before the daemon and stops after it
           image: vsync:0.3.0.dev0
           command: [vsync, metrics, --listen, "0.0.0.0:9405"]
           ports:
@@ -108,7 +108,7 @@ spec:
             requests: {cpu: 20m, memory: 128Mi}
             limits: {memory: 128Mi}
           securityContext:
-            runAsUser: 65534  # the daemon's user could change the cluster
+            runAsUser: 65534  # not the daemon's user, which is allowed to change the cluster
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
@@ -124,7 +124,7 @@ spec:
             preStop:  # waits only for locks that cannot be kept
               exec:
                 command: [vsync, drain, --timeout, "60"]
-          livenessProbe:  # patient, as a restart costs the locks that are not kept
+          livenessProbe:  # lenient, because a restart loses the locks that are not kept
             httpGet: {path: /livez, port: 9405}
             timeoutSeconds: 3
             periodSeconds: 10
@@ -134,7 +134,7 @@ spec:
             timeoutSeconds: 3
             periodSeconds: 2
             failureThreshold: 3
-          resources:  # no limit for the processor: all nodes wait for a throttled one
+          resources:  # no CPU limit, because a throttled node delays all other nodes
             requests: {cpu: 500m, memory: 512Mi}
             limits: {memory: 512Mi}
           securityContext:

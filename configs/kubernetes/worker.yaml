@@ -1,4 +1,4 @@
-# A program in two pods, of which one works at a time. It uses the nodes of vsync.yaml (docs/kubernetes.md).
+# A program in two pods, only one of which is active at a time. It uses the nodes in vsync.yaml (docs/kubernetes.md).
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -1,22 +1,22 @@
 // A lock client for Node.js 18 or newer on Linux, written from docs/ipc.md. Copy it; example.mjs shows its use.
 //
-// It does not reconnect, cache locks or keep them over a restart of the daemon: when the connection ends, all its
-// locks are lost, and you connect again. A lock whose lease has run out counts as lost for good, too, because an
-// AbortSignal fires only once.
+// The client does not reconnect, cache locks or keep them across a daemon restart. When the connection closes, all
+// its locks are lost, and you must connect again. A lock whose lease has expired is also permanently lost, because
+// an AbortSignal fires only once.
 //
-// Others may get a lock as soon as the listeners of its signal have returned. No signal fires by itself while your
-// code blocks the event loop, so ask `valid` before each use. Even then the process may stand still right after the
-// check, so give `fence` to your storage.
+// Another program may acquire a lock as soon as the listeners of the lock's signal have returned. A signal cannot
+// fire by itself while your code blocks the event loop, so check `valid` before each use. The process may still be
+// paused right after that check, so also pass the fencing token, `fence`, to your storage.
 import { once } from "node:events";
 import { closeSync, openSync, readFileSync, readSync } from "node:fs";
 import { createConnection } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
 
 const MODES = ["NL", "CR", "CW", "PR", "PW", "EX"];
-const ANSWER_MS = 1000; // how long we wait for an answer that is due: a daemon that stands still sends none
-const CHECK_MS = 100; // timers stand still while the machine is suspended, so none of them may be long
+const ANSWER_MS = 1000; // timeout for a reply that should be immediate, in case the daemon has stalled
+const CHECK_MS = 100; // timers pause while the machine is suspended, so every timer must be short
 
-/** `code` is a code or a reason of loss from docs/ipc.md, or "expired", "unlocked", "disconnected" or "clock". */
+/** `code` is an error code or loss reason from docs/ipc.md, or "expired", "unlocked", "disconnected" or "clock". */
 export class LockError extends Error {
   constructor(code, message) {
     super(`${code}: ${message}`);
@@ -43,7 +43,7 @@ function encode(value) {
   return int;
 }
 
-// An integer is a number if that is exact, else a BigInt.
+// An integer is decoded as a number if that loses no precision, and otherwise as a BigInt.
 function decode(data) {
   let at = 0;
   const take = (size) => data.subarray(at, (at += size));
@@ -76,11 +76,11 @@ function decode(data) {
   return next();
 }
 
-// CLOCK_BOOTTIME in µs, cut to 10 ms: the true time is between earliest() and latest().
+// CLOCK_BOOTTIME in µs, truncated to 10 ms: the true time is between earliest() and latest().
 const earliest = () => BigInt(readFileSync("/proc/uptime", "latin1").split(" ")[0].replace(".", "")) * 10_000n;
 const latest = () => earliest() + 10_000n;
 
-// The lease page, or null if every read has met a write.
+// Return the lease page, or null if every read overlapped with a write.
 function readPage(file) {
   const words = new BigUint64Array(8);
   for (let tries = 0; tries < 10_000; tries++) {
@@ -121,7 +121,7 @@ class Client {
   #input = Buffer.alloc(0);
   #count = 0; // for request ids and handles, so that none is used twice
   #waiting = new Map(); // request id (0: the greeting) -> { accept, reject }
-  #locks = new Map(); // handle -> { space, loss, generation, timer }, from the request to the lock's end
+  #locks = new Map(); // handle -> { space, loss, generation, timer }, from request to release or loss
 
   constructor(path) {
     this.#socket = createConnection({ path });
@@ -130,7 +130,7 @@ class Client {
     this.#socket.on("end", () => this.close());
   }
 
-  // For connect(). The time up to the welcome is taken off every lease; false means that this would be too much.
+  // Used by connect(). The handshake's duration is subtracted from every lease. Returns false if it took too long.
   async greet(name) {
     await once(this.#socket, "connect");
     const greeted = earliest();
@@ -143,7 +143,7 @@ class Client {
   }
 
   /**
-   * Wait for a lock. `timeoutMs: 0` is one try, which may fail with "again". A lockspace must exist.
+   * Wait for a lock. `timeoutMs: 0` tries once, and may fail with "again". The lockspace must already exist.
    * The result has `fence` (a BigInt), `valid`, `signal` and `release()`. Release it even if it is lost.
    */
   async lock(name, { mode = "EX", space = "default", timeoutMs = Infinity, ...unknown } = {}) {
@@ -153,13 +153,13 @@ class Client {
     const lock = { space, loss: new AbortController() };
     const { signal } = lock.loss;
     const release = async () => {
-      this.#lose(h, new LockError("unlocked", "the lock was released")); // first stop using it, then say so
-      await within(ANSWER_MS, this.#request("unlock", { h })).catch(() => {}); // it may have ended already
+      this.#lose(h, new LockError("unlocked", "the lock was released")); // stop using it, then tell the daemon
+      await within(ANSWER_MS, this.#request("unlock", { h })).catch(() => {}); // it may already be lost
     };
     const take = async () => {
       if (space !== "default") await this.#request("space_open", { space });
       signal.throwIfAborted();
-      // All tasks of a program share the session, so one that waits for another is no deadlock: nodlckwt.
+      // All tasks share the session, so a task that waits for another task is not deadlocked. Hence nodlckwt.
       const request = { h, name, space, mode: MODES.indexOf(mode), nodlckwt: true, noqueue: timeoutMs === 0 };
       const fence = await this.#request("lock", request, (grant) => {
         lock.generation = BigInt(grant.generation);
@@ -181,7 +181,7 @@ class Client {
     }
   }
 
-  /** End the session and all its locks. */
+  /** Close the session and release all its locks. */
   close(reason = new LockError("disconnected", "the connection has ended")) {
     if (this.#ended) return;
     this.#ended = reason;
@@ -209,7 +209,7 @@ class Client {
     return left;
   }
 
-  // No frame tells of a lease that runs out, so look again by the deadline.
+  // The daemon sends nothing when a lease expires, so check again no later than the deadline.
   #watch(h) {
     const left = this.#check(h);
     if (left) this.#locks.get(h).timer = setTimeout(() => this.#watch(h), Math.min(left, CHECK_MS));
@@ -263,7 +263,7 @@ class Client {
   #push(kind, data) {
     if (kind === "lost") {
       this.#lose(data.h, new LockError(data.reason, "the lock is lost"));
-      // Without this answer, also to a handle that we do not know, our other locks would get no more lease.
+      // Always confirm, even for an unknown handle. Otherwise the lease of our other locks is no longer renewed.
       if (data.reason === "broken") this.#request("confirm_break", { h: data.h }).catch(() => {});
     } else if (kind === "space_lost") {
       for (const [h, { space, generation }] of this.#locks) {

@@ -1,4 +1,4 @@
-// Works for as long as it has the lock "report". Start it twice: VSYNC_URL=unix://PATH node example.mjs
+// Does work for as long as it holds the lock "report". Start it twice: VSYNC_URL=unix://PATH node example.mjs
 // Then take the lock away with `dlm break report`, or stop the daemon.
 import { setTimeout as sleep } from "node:timers/promises";
 import { connect } from "./dlm.mjs";
@@ -8,8 +8,8 @@ const lock = await client.lock("report");
 console.log(`got the lock with token ${lock.fence}`);
 try {
   for (let step = 1; lock.valid; step++) {
-    console.log(`step ${step}`); // a real program writes here, and gives lock.fence to its storage
-    await sleep(1000, null, { signal: lock.signal }); // fetch() and many others take a signal, too
+    console.log(`step ${step}`); // a real program writes here, and passes lock.fence to its storage
+    await sleep(1000, null, { signal: lock.signal }); // fetch() and many other APIs also accept a signal
   }
 } catch (error) {
   if (!lock.signal.aborted) throw error;

@@ -115,7 +115,7 @@ class Scheduler:
                 try:
                     step()
                 except dlm.LockTimeout:
-                    pass  # another program leads
+                    pass  # another program is the leader
                 except (TimeoutError, dlm.LockLost, dlm.NoQuorum, vsync.StateLost) as error:
                     log.warning("will retry: %s", error)
         finally:
@@ -132,7 +132,7 @@ class Scheduler:
             log.info("added %s", name)
 
     def work(self) -> None:
-        """The local list may be outdated. That is safe, because the write ``start`` decides."""
+        """Work on open jobs. The local list may be outdated, but the ``start`` write decides who gets a job."""
         for name in self.board.open_jobs():
             if self.stopping.is_set():
                 return
