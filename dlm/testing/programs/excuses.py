@@ -113,27 +113,43 @@ class Excuse:
     sentence: str
 
 
-CLOSED = Excuse("closed", Loss.was_closed, "A lock ends when its program closes its client or its lockspace.")
+CLOSED = Excuse(
+    "closed", Loss.was_closed, "A lock becomes invalid when its program closes the client or the lockspace."
+)
 EXCUSES = (
     CLOSED,
-    Excuse("taken", Loss.was_taken, "A break, a purge or a forced release takes a lock away."),
-    Excuse("table lost", Loss.table_was_lost, "All locks are lost when no node has the current lock table."),
+    Excuse(
+        "taken",
+        Loss.was_taken,
+        "A lock is lost when it is broken or purged, or when its lockspace is released by force.",
+    ),
+    Excuse(
+        "table lost",
+        Loss.table_was_lost,
+        "All locks are lost when no member of a new primary view has the current lock table.",
+    ),
     Excuse(
         "keep time over",
         Loss.keep_time_is_over,
-        "A kept lock ends or is suspended when its keep time runs out before its program can use a node that "
+        "A kept lock is lost or suspended if its keep time expires before its program can reach a node that "
         "grants locks.",
     ),
     Excuse(
         "node failed",
         Loss.node_has_failed,
-        "An ordinary lock is lost when its daemon crashes, or when the cluster goes on without its node.",
+        "An ordinary lock is lost when its daemon crashes, when the cluster continues without its node, or when a"
+        " second view change interrupts its node while that node is catching up on missed messages.",
     ),
-    Excuse("not keepable", Loss.could_not_be_kept, "A graceful stop ends the locks that cannot be kept."),
+    Excuse(
+        "not keepable",
+        Loss.could_not_be_kept,
+        "When a daemon stops gracefully, its locks that cannot be kept are lost.",
+    ),
     Excuse(
         "stop disturbed",
         Loss.stop_was_disturbed,
-        "It can also end other ordinary locks if their program stalls, or a node or link fails, during the stop.",
+        "Its other ordinary locks can also be lost if their program stalls, or a node or link fails, during the "
+        "stop.",
     ),
     Excuse(
         "remote program silent",
@@ -143,8 +159,8 @@ EXCUSES = (
     Excuse(
         "no lease",
         Loss.ring_was_disturbed,
-        "An ordinary lock is suspended, and a remote one can be lost, while a failure keeps its node from renewing "
-        "the lease, unless that node belongs to a healthy majority.",
+        "While a failure prevents a node outside a healthy majority from renewing its lease, its ordinary locks "
+        "are suspended, and those of remote programs can be lost.",
     ),
     Excuse(
         "loss not confirmed",
@@ -160,6 +176,6 @@ EXCUSES = (
     Excuse(
         "table damaged",
         Loss.table_was_damaged,
-        "A node whose lock table differs from the others' gives up its ordinary locks.",
+        "A node whose lock table differs from that of the other members loses its ordinary locks.",
     ),
 )
