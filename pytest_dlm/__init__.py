@@ -27,7 +27,12 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.fixture
 def dlm_cluster(request: pytest.FixtureRequest) -> Iterator[MemoryCluster]:
-    """Nodes a, b and c in memory, with time and faults under the test's control. ``dlm.connect()`` reaches a."""
+    """Provide an in-memory cluster whose clock and faults are controlled by the test.
+
+    Each test gets a new :class:`~dlm.testing.clusters.MemoryCluster` with the nodes ``a``, ``b`` and ``c``.
+    :func:`dlm.connect` reaches node ``a`` by default. To change the cluster, pass the arguments of
+    :class:`~dlm.testing.clusters.Cluster` as keywords to ``pytest.mark.dlm``.
+    """
     from dlm.testing.clusters import MemoryCluster
 
     yield from _running(MemoryCluster, request.node)
@@ -35,7 +40,12 @@ def dlm_cluster(request: pytest.FixtureRequest) -> Iterator[MemoryCluster]:
 
 @pytest.fixture
 def dlm_daemons(request: pytest.FixtureRequest) -> Iterator[DaemonCluster]:
-    """Real daemons a, b and c, with the faults of ``dlm_cluster`` in real time. ``dlm.connect()`` reaches a."""
+    """Provide a cluster of real daemons, which supports the faults of ``dlm_cluster`` in real time.
+
+    Each test gets a new :class:`~dlm.testing.clusters.DaemonCluster` with the nodes ``a``, ``b`` and ``c``.
+    :func:`dlm.connect` reaches node ``a`` by default. ``pytest.mark.dlm`` applies as for ``dlm_cluster``. A test
+    cannot use both fixtures.
+    """
     from dlm.testing.clusters import DaemonCluster
 
     yield from _running(DaemonCluster, request.node)

@@ -13,63 +13,76 @@ __all__ = [
 
 
 class VsyncError(Exception):
-    """Root of everything this package raises on purpose."""
+    """The base class of all exceptions that ``vsync`` defines."""
 
 
 class ConfigError(VsyncError, ValueError):
-    """A configuration file or value is wrong; the message names the key and the remedy."""
+    """A configuration file or value is invalid. The message names the key and the remedy."""
 
 
 class StateDirectoryError(VsyncError, OSError):
-    """The state directory cannot be used (unwritable, torn, another node's, in use)."""
+    """The state directory cannot be used, because it is unwritable, corrupt, in use, or belongs to another node."""
 
 
 class TransportError(VsyncError, OSError):
-    """A transport could not be set up (port in use, address not allowed)."""
+    """A transport could not be set up, for example because its port is in use or its address is not allowed."""
 
 
 class NotConnected(VsyncError, ConnectionError):
-    """There is no daemon at the other end. The message names the URL."""
+    """The daemon cannot be reached, or the session has closed. The message names the URL."""
 
 
 class ForkedProcess(NotConnected):
-    """A connection made before ``fork`` is used in the child: connect again there."""
+    """A child process used a connection that was opened before ``fork``. Open a new connection in the child."""
 
 
 class NotMember(VsyncError):
-    """The process is not a member of the group it wants to use."""
+    """The process is not a member of the group that it tried to use."""
 
 
 class NotSafe(VsyncError):
-    """A SAFE message was delivered here after this node was cut off. The other members may or may not have it."""
+    """A message sent with ``order="safe"`` was delivered locally after this node was partitioned.
+
+    The other members may or may not have received the message.
+    """
 
 
 class StateLost(VsyncError):
-    """Confirmed writes of a replicated state may be missing. A write that raises it may have been done."""
+    """Confirmed writes may be missing from a replicated state.
+
+    A write that raises this exception may have been applied. To accept the loss and continue, call
+    :meth:`vsync.Replica.resume`.
+    """
 
 
 class ResultLost(VsyncError):
-    """A write was done while this member was cut off, but what it returned has not come along with the state."""
+    """A write was applied while this member was disconnected, but its result was not transferred with the state."""
 
 
 class Diverged(VsyncError):
-    """A write raised at some members only, so this copy differs from the others. The replica has ended."""
+    """This copy of a replicated state differs from the others, because a write raised at only some members.
+
+    The replica has stopped.
+    """
 
 
 class OutdatedMember(VsyncError):
-    """A write needs a higher ``version`` than one of the members has. Nothing was written."""
+    """A write requires a higher ``version`` than one of the members supports. Nothing was written."""
 
 
 class TransferFailed(VsyncError):
-    """This member cannot get the state, because ``save`` raises at every member that has it. It keeps trying."""
+    """This member cannot fetch the state, because ``save`` raises an exception at every member that has it.
+
+    The member keeps trying.
+    """
 
 
 class MessageTooLarge(VsyncError, ValueError):
-    """A message exceeds ``MAX_MESSAGE`` bytes."""
+    """A message or a replicated write exceeds the size limit, which is 1 MiB for a message."""
 
 
 class Backpressure(VsyncError):
-    """The send queue is full; try again when the ring has carried some of it."""
+    """The send queue is full. Try again after the ring has transmitted some of the queued messages."""
 
 
 class RecordingError(VsyncError):
@@ -85,16 +98,13 @@ class ProtocolError(VsyncError):
 
 
 class RequestFailed(VsyncError):
-    """The daemon refused a request.
-
-    ``code`` is a stable word for programs, the text is for people; ``more`` has what else the service reported.
-    """
+    """The daemon refused a request."""
 
     def __init__(self, code: str, message: str = "", more: Mapping[str, Any] | None = None) -> None:
         super().__init__(code, message, *([dict(more)] if more else []))
-        self.code = code
-        self.message = message
-        self.more: dict[str, Any] = dict(more or {})
+        self.code = code  #: A stable identifier of the reason, such as ``"denied"``, for programs to test.
+        self.message = message  #: A human-readable explanation.
+        self.more: dict[str, Any] = dict(more or {})  #: Any further details that the service reported.
 
     def __str__(self) -> str:
         return f"{self.message or self.code}"

@@ -39,12 +39,12 @@ Moves = Mapping[int, tuple[str, ...]]  #: new addresses by node id, one for each
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """One configured node: id 1..2**32-1, its name for people, its addresses (``host:port``), its votes."""
+    """One configured node of a cluster."""
 
-    node: int
-    name: str
-    addresses: tuple[str, ...]
-    votes: int = 1
+    node: int  #: The ID of the node, from 1 to ``2**32 - 1``.
+    name: str  #: The human-readable name of the node.
+    addresses: tuple[str, ...]  #: One ``host:port`` address for each network link.
+    votes: int = 1  #: The number of votes that the node contributes to the quorum.
 
 
 @dataclass(frozen=True, slots=True)

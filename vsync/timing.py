@@ -14,21 +14,23 @@ def limits_ms(key: str) -> tuple[int, int]:
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """The timers of the ring, in microseconds. The relations between them are checked on construction.
+    """The timers of the ring, in microseconds.
 
-    Raises ``ValueError``, which names the relation that is broken.
+    Raises:
+        ValueError: The timers are inconsistent. The message names the constraint that is violated.
     """
 
-    token: int = 1_000_000  #: without a token for this time the ring is lost
-    token_retransmit: int = 238_000  #: resend the last token if the ring shows no progress
-    hold: int = 180_000  #: how long the representative of an idle ring keeps the token
-    join: int = 50_000  #: resend JOIN in Gather
-    consensus: int = 400_000  #: a node that has not agreed after this time is left out
-    merge: int = 200_000  #: probe configured nodes outside the ring
-    lease: int = 2_000_000  #: locks are valid for this time after the last proof that all members heard this node
-    linger: int = 4_000  #: how long the only member that has something to send keeps the token; 0: not at all
-    #: A kept lock is valid for this time beyond its lease; 0: no lock is kept.
-    #: It is not in ``repr``, as flight recordings have digests of that.
+    token: int = 1_000_000  #: The ring is considered broken if no token arrives for this long.
+    token_retransmit: int = 238_000  #: The token is resent if the ring shows no progress for this long.
+    hold: int = 180_000  #: How long the representative of an idle ring holds the token.
+    join: int = 50_000  #: The interval between JOIN messages while a new ring is forming.
+    consensus: int = 400_000  #: A node that has not agreed on the new membership within this time is excluded.
+    merge: int = 200_000  #: The interval between probes of configured nodes that are outside the ring.
+    #: How long locks remain valid after the last proof that all members heard from this node.
+    lease: int = 2_000_000
+    linger: int = 4_000  #: How long a member holds the token when it is the only sender. 0 disables this.
+    #: The keep time, for which a kept lock remains valid beyond its lease. 0 disables kept locks. The field is
+    #: omitted from ``repr``, because flight recordings contain digests of that text.
     keep: int = field(default=0, repr=False)
 
     def __post_init__(self) -> None:
@@ -48,5 +50,5 @@ class Timing:
 
     @property
     def least_lease(self) -> int:
-        """The shortest lease that fits the other timers."""
+        """The lower bound that the other timers impose on the lease, in microseconds."""
         return max(self.hold * 4, self.token + self.consensus)

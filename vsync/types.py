@@ -60,41 +60,43 @@ def position(packet_seq: int, index: int) -> int:
 
 @dataclass(frozen=True, slots=True)
 class ClusterConfig:
-    """What a node knows about its cluster. ``peers`` has every configured node, this one included."""
+    """The configuration of a cluster, as one of its nodes sees it."""
 
-    cluster: str
-    node: int
-    peers: tuple[Peer, ...]
-    timing: Timing = field(default_factory=Timing)
-    send_queue: int = 4096  #: messages waiting for the token before ``submit`` raises ``Backpressure``
-    packet_bytes: int = 60_000  #: payload of a packet; larger messages are cut in pieces
-    accelerated: int = 8  #: the most packets that a visit sends behind the token instead of before it
-    quorum: QuorumConfig = field(default_factory=QuorumConfig)
-    history: int = 10_000  #: events of the past that a service keeps for requests about them
-    #: by service: the values of its own table in the file. The service checks them.
+    cluster: str  #: The name of the cluster.
+    node: int  #: The ID of this node.
+    peers: tuple[Peer, ...]  #: All configured nodes, including this one.
+    timing: Timing = field(default_factory=Timing)  #: The timers of the ring.
+    #: How many messages may wait for the token before sending raises :exc:`~vsync.Backpressure`.
+    send_queue: int = 4096
+    packet_bytes: int = 60_000  #: The maximum payload of a packet. Larger messages are fragmented.
+    #: The maximum number of packets per token visit that are sent after the token instead of before it.
+    accelerated: int = 8
+    quorum: QuorumConfig = field(default_factory=QuorumConfig)  #: The quorum policy and its options.
+    history: int = 10_000  #: How many past events a service retains for history queries.
+    #: Each service's table from the configuration file, keyed by service name. The service validates the values.
     sections: Mapping[str, Mapping[str, Any]] = field(default_factory=dict, hash=False, repr=False)
-    uid: int = 0  #: the user that the node runs as; like root, it may administer the node
+    uid: int = 0  #: The ID of the user that runs the node. Like root, this user may administer the node.
     former_lease: int = 0  #: µs: a longer lease of a former incarnation, whose locks may still be valid
     former_keep: int = 0  #: µs: the longest keep time that a lock from before this start may have
     #: ``peers`` is from the key store, so it changes without an edit of ``sections``
     stored_peers: bool = field(default=False, repr=False)
-    answer: str = field(default="delivery", repr=False)  #: the setting ``locks.answer``
+    answer: str = field(default="delivery", repr=False)  #: The value of the setting ``locks.answer``.
 
     @property
     def settings(self) -> Settings:
-        """What must be alike at all nodes."""
+        """The settings that must be identical on all nodes, namely ``timing``, ``quorum`` and ``answer``."""
         return Settings(self.timing, self.quorum, self.answer)
 
     def with_settings(self, settings: Settings) -> ClusterConfig:
-        """Return the configuration with other ``settings``."""
+        """Return a copy of this configuration that uses the given cluster-wide ``settings``."""
         return replace(self, timing=settings.timing, quorum=settings.quorum, answer=settings.answer)
 
     def peer(self, node: int) -> Peer | None:
-        """Return the configured peer with this node id, or ``None``."""
+        """Return the configured node whose ID is ``node``, or ``None`` if there is no such node."""
         return next((p for p in self.peers if p.node == node), None)
 
     def name(self, node: int) -> str:
-        """Return the node's name for people; its id as text if it is not configured."""
+        """Return the name of the node whose ID is ``node``, or the ID as a string if there is no such node."""
         peer = self.peer(node)
         return peer.name if peer else str(node)
 

@@ -64,19 +64,28 @@ class LockOptions(TypedDict, total=False):
 
 
 class Lockspace:
-    """The locks of one lockspace, with libdlm's vocabulary. Thread-safe; a child process must open its own.
+    """An interface to one lockspace in the style of libdlm, with asynchronous operations and callbacks.
 
-    ``over`` is a ``Client``, a ``vsync.Node`` in this process, or the URL of a daemon (``None``: the default).
-    ``name`` is the lockspace; the default is that of the client, else ``default``. If it is missing it is created,
-    unless ``create=False``.
+    Each operation immediately returns an :class:`~dlm.Lksb`, a status block that later receives the outcome.
+    Mistakes by the caller raise exceptions immediately. :class:`~dlm.Client` is easier to use.
 
-    ``ast(arg)`` is called once for each operation that completes. ``bast(arg, mode)`` is called when another client
-    waits for the lock. ``arg`` is ``astarg``, or the ``Lksb`` of the operation if that is ``None``. ``on_lost(lkid,
-    reason)`` is called once when a lock is lost or its lease runs out. A thread of this lockspace makes all calls;
-    with ``poll=True`` ``dispatch`` makes them.
+    The object is thread-safe, but a child process must open its own. Leaving the ``with`` block calls
+    :meth:`~dlm.Lockspace.close`.
 
-    ``close``, or the end of ``with``, releases all locks except persistent ones, and ends the session if it was
-    opened here. No callback comes after it.
+    Args:
+        over: A :class:`~dlm.Client` whose session is to be shared, an embedded :class:`vsync.Node`, or the URL of a
+            daemon. ``None`` connects to the default daemon.
+        name: The name of the lockspace. The default is the client's lockspace, or ``"default"`` without a client.
+        create: Whether to create the lockspace if it does not exist.
+        poll: If true, callbacks run only when you call :meth:`~dlm.Lockspace.dispatch`. By default, a thread that
+            belongs to this object runs them.
+        on_lost: Called once as ``on_lost(lkid, reason)`` when a lock is lost or its lease expires.
+
+    Raises:
+        NoSuchSpace: The lockspace does not exist, and ``create`` is false.
+        PermissionDenied: This user may not open the lockspace.
+        InvalidRequest: The name is invalid.
+        NotConnected: The daemon cannot be reached.
     """
 
     def __init__(
@@ -91,7 +100,7 @@ class Lockspace:
         self._client = over if isinstance(over, Client) else Client(over, reconnect=False)
         self._own = None if self._client is over else self._client
         shared = self._client.open().session
-        self.name = shared.space if name is None else name
+        self.name = shared.space if name is None else name  #: The name of the lockspace.
         try:
             with replies.refusing():
                 arguments.space({"space": self.name})
@@ -125,14 +134,33 @@ class Lockspace:
         parent: object = None,
         range: object = None,  # noqa: A002 - the field's name for it
     ) -> Lksb:
-        """Request a lock on ``name``, or with ``Flag.CONVERT`` another mode for the lock ``lkid``.
+        """Request a lock, and return the status block of the request immediately.
 
-        Returns the status block at once. ``timeout`` is in seconds; 0 is the same as NOQUEUE. ``value`` is the
-        caller's value block; with VALBLK the operation reads or writes it. For deadlock detection the owner is this
-        session, or the transaction ``xid``.
+        With ``Flag.CONVERT``, this method calls :meth:`~dlm.Lockspace.convert` for the lock ``lkid`` instead.
 
-        Raises ``InvalidRequest``, ``NotSupported`` for ``parent`` and ``range``, ``NotConnected``,
-        ``ForkedProcess``. A conversion also raises ``NotHeld``, ``LockBusy`` and ``LockLost``.
+        Args:
+            mode: The requested :class:`~dlm.Mode`.
+            name: The name to lock, up to 64 bytes.
+            flags: A combination of :class:`~dlm.Flag` values.
+            lkid: The ID of the lock to convert. It is used only with ``Flag.CONVERT``.
+            value: The caller's copy of the value block. With ``Flag.VALBLK``, the operation reads or writes it.
+            ast: The completion callback, called as ``ast(arg)`` once for each completed operation on the lock. By
+                default, a new lock has none.
+            bast: The blocking callback, called as ``bast(arg, mode)`` when another client is waiting for the lock.
+                By default, a new lock has none.
+            astarg: The ``arg`` for both callbacks. If it is omitted or ``None``, they get the operation's
+                :class:`~dlm.Lksb`.
+            xid: The transaction that owns the lock for deadlock detection. With 0, this session is the owner.
+            timeout: How many seconds the request may wait. ``None`` waits forever, and 0 is equivalent to
+                ``Flag.NOQUEUE``.
+            parent: Not supported.
+            range: Not supported.
+
+        Raises:
+            InvalidRequest: An argument is invalid, or this object is closed.
+            NotSupported: ``parent`` or ``range`` was given.
+            NotConnected: The session is closed.
+            ForkedProcess: This object was opened in the parent process.
         """
         if flags & Flag.CONVERT:
             return self.convert(
@@ -176,9 +204,16 @@ class Lockspace:
         parent: object = None,
         range: object = None,  # noqa: A002 - the field's name for it
     ) -> Lksb:
-        """Request another mode for the lock ``lkid``. Callbacks that are given replace the old ones at once.
+        """Request a different mode for the lock ``lkid``, and return the status block immediately.
 
-        From this call on only what all results allow is certain. Arguments and exceptions are those of ``lock``.
+        From this call until the conversion completes, rely only on the access that every possible outcome allows.
+        Callbacks that you pass replace the previous ones immediately, and omitted ones are unchanged. See
+        :meth:`~dlm.Lockspace.lock` for the arguments and for further exceptions.
+
+        Raises:
+            NotHeld: There is no such lock.
+            LockBusy: Another operation on the lock is in progress.
+            LockLost: The lock has been lost.
         """
         args, given = self._arguments(mode, flags, timeout, parent, range)
         with self._guard:
@@ -209,14 +244,28 @@ class Lockspace:
     def unlock(
         self, lkid: int, flags: int = NO_FLAGS, value: bytes | None = None, *, astarg: Any = UNCHANGED
     ) -> Lksb:
-        """Release the lock ``lkid``, even if an operation is in progress. With ``Flag.CANCEL`` see ``cancel``.
+        """Release a lock, even if an operation on it is in progress.
 
-        The lock ends with this call; the status is ``EUNLOCK`` when it is free. An operation in progress ends with
-        ``EUNLOCK`` as well, and there is one callback for both. VALBLK writes ``value`` to the value block,
-        IVVALBLK marks the block as not valid; both need PW or EX.
+        The caller stops holding the lock as soon as it makes this call. An operation in progress completes with
+        ``EUNLOCK``, and a single callback reports both that operation and the release.
 
-        Raises ``InvalidRequest``, ``NotHeld`` if there is no such lock, ``LockBusy`` if it is being unlocked,
-        ``NotConnected``, ``ForkedProcess``.
+        Args:
+            lkid: The ID of the lock.
+            flags: ``Flag.VALBLK`` writes ``value`` to the value block, and ``Flag.IVVALBLK`` marks the block as
+                invalid. Both require mode PW or EX. ``Flag.CANCEL`` makes this call equivalent to
+                :meth:`~dlm.Lockspace.cancel`.
+            value: The new contents of the value block.
+            astarg: A new argument for the callback. By default, the argument is unchanged.
+
+        Returns:
+            A status block whose status becomes ``EUNLOCK`` when the lock is free.
+
+        Raises:
+            InvalidRequest: An argument is invalid, or this object is closed.
+            NotHeld: There is no such lock.
+            LockBusy: The lock is already being released.
+            NotConnected: The session is closed.
+            ForkedProcess: This object was opened in the parent process.
         """
         given = Flag(flags)
         if int(flags) & ~UNLOCK_FLAGS:
@@ -248,18 +297,26 @@ class Lockspace:
         return lksb
 
     def cancel(self, lkid: int) -> Lksb:
-        """Withdraw the request or conversion that lock ``lkid`` waits for, and return its status block.
+        """Withdraw the pending request or conversion of the lock ``lkid``.
 
-        Its status becomes ``ECANCEL``, or ``OK`` if the grant came first. After ``ECANCEL`` a new request leaves no
-        lock, and a conversion keeps the old mode. If nothing is in progress nothing happens.
+        A cancelled request leaves no lock, and a cancelled conversion keeps the previous mode. If no operation is
+        in progress, the call has no effect and returns the most recent status block.
 
-        Raises ``NotHeld`` if there is no such lock, and ``InvalidRequest`` while another cancel or an unlock is in
-        progress.
+        Returns:
+            The status block of the pending operation. Its status becomes ``ECANCEL``, or ``OK`` if the grant came
+            first.
+
+        Raises:
+            NotHeld: There is no such lock.
+            InvalidRequest: Another cancellation or an unlock is in progress.
         """
         return self._cancel(lkid, deadlocked=False)
 
     def deadlock_cancel(self, lkid: int) -> Lksb:
-        """As ``cancel``, but the operation ends with ``EDEADLK``: for programs that detect deadlocks."""
+        """Cancel like :meth:`~dlm.Lockspace.cancel`, but complete the operation with ``EDEADLK``.
+
+        This method is for programs that do their own deadlock detection.
+        """
         return self._cancel(lkid, deadlocked=True)
 
     def _cancel(self, lkid: int, deadlocked: bool) -> Lksb:
@@ -291,7 +348,10 @@ class Lockspace:
     def lock_wait(
         self, mode: int, name: str | bytes = b"", flags: int = NO_FLAGS, **more: Unpack[LockOptions]
     ) -> Lksb:
-        """Call ``lock``, wait for the outcome and return the status block."""
+        """Call :meth:`~dlm.Lockspace.lock` with the same arguments, and return the completed status block.
+
+        Check its ``status``, because a refused request does not raise an exception.
+        """
         lksb = self.lock(mode, name, flags, **more)
         try:
             lksb.wait()
@@ -302,9 +362,10 @@ class Lockspace:
         return lksb
 
     def unlock_wait(self, lkid: int, flags: int = NO_FLAGS, value: bytes | None = None) -> Lksb:
-        """Call ``unlock``, wait for the outcome and return the status block; ``EUNLOCK``: the lock is free.
+        """Call :meth:`~dlm.Lockspace.unlock` with the same arguments, and return the completed status block.
 
-        With ``Flag.CANCEL`` it is the status block of the operation that was cancelled.
+        The status ``EUNLOCK`` means that the lock is free. With ``Flag.CANCEL``, the result is the status block of
+        the cancelled operation.
         """
         lksb = self.unlock(lkid, flags, value)
         lksb.wait()
@@ -322,9 +383,16 @@ class Lockspace:
     # -- looking
 
     def query(self, lock: int | str | bytes) -> LockInfo | None:
-        """Return who holds a name and who waits for it; ``None`` or empty queues if nobody does.
+        """Return the holders and waiters of a name.
 
-        ``lock`` is the name, or the ``lkid`` of a lock on it. Raises ``NotHeld`` if there is no such lock.
+        Args:
+            lock: The name, or the ID of a lock on that name.
+
+        Returns:
+            The state of the name. If there are no holders or waiters, the result is ``None`` or has empty queues.
+
+        Raises:
+            NotHeld: There is no lock with the given ID.
         """
         key = self._name(lock) if isinstance(lock, int) else name_bytes(lock)
         try:
@@ -333,9 +401,14 @@ class Lockspace:
             return None
 
     def blockers(self, lkid: int) -> tuple[Holder, ...]:
-        """Return what lock ``lkid`` waits for: locks in an incompatible mode, then the requests ahead of it.
+        """Return the locks and requests that block the lock ``lkid``.
 
-        Empty if it does not wait. Raises what ``query`` raises.
+        Returns:
+            The locks held in an incompatible mode, followed by the requests that are ahead in the queue. The tuple
+            is empty if the lock is not waiting.
+
+        Raises:
+            NotHeld: There is no such lock.
         """
         info = self.query(lkid)
         welcome = self._session.channel.welcome
@@ -343,7 +416,13 @@ class Lockspace:
         return () if info is None else info.blockers(*me)
 
     def check(self, lkid: int) -> None:
-        """Raise ``LockLost``, ``LockSuspended`` or ``NotHeld`` unless lock ``lkid`` is certainly held now."""
+        """Raise an exception unless the lock ``lkid`` is certain to be held right now.
+
+        Raises:
+            LockLost: The lock has been lost.
+            LockSuspended: The lock is not valid at the moment, but may become valid again.
+            NotHeld: There is no such lock, or it is not held.
+        """
         with self._guard:
             lock = self._find(lkid, "E21")
         session = self._session  # the page with the lease may not be as new as the grant
@@ -351,27 +430,36 @@ class Lockspace:
         lock.check()
 
     def purge(self, node: int | None = None, pid: int = 0) -> int | None:
-        """Drop the orphans that a process has left; see ``Client.purge``."""
+        """Release the orphaned locks of a process. See :meth:`dlm.Client.purge` for the arguments and result."""
         return self._client.purge(node, pid)
 
     # -- callbacks in a thread of the program (poll=True)
 
     def fileno(self) -> int:
-        """Return a descriptor that is readable while callbacks wait; only with ``poll=True``."""
+        """Return a file descriptor that is readable while callbacks are pending.
+
+        Raises:
+            InvalidRequest: This object was not opened with ``poll=True``, or is closed.
+        """
         return self._callbacks.fileno()
 
     def dispatch(self) -> int:
-        """Run the callbacks that wait now in this thread, and return how many there were.
+        """Run the pending callbacks in the calling thread, and return how many ran.
 
-        An exception of a callback is raised here; the other callbacks still wait. Raises ``InvalidRequest`` without
-        ``poll=True``.
+        If a callback raises an exception, the exception propagates, and the remaining callbacks stay pending.
+
+        Raises:
+            InvalidRequest: This object was not opened with ``poll=True``.
         """
         return self._callbacks.dispatch()
 
     # -- the end
 
     def close(self) -> None:
-        """Release all locks except persistent ones; see the class. Closing twice is not an error."""
+        """Release all locks except persistent ones, and close the session if this object opened it.
+
+        No callbacks run afterwards. Closing twice is not an error.
+        """
         self._session.check_process()
         self._callbacks.close()
         if self._watch is not None:
@@ -391,9 +479,16 @@ class Lockspace:
             self._session.post("unlock", {"h": lock.serial})
 
     def release(self, force: int = 0) -> None:
-        """Release the lockspace for the whole cluster, as ``Client.release_space`` does, and close this object.
+        """Release the lockspace in the whole cluster, and close this object.
 
-        Raises ``SpaceBusy``, ``NoSuchSpace``, ``PermissionDenied``, ``NoQuorum``.
+        Args:
+            force: Which existing locks to ignore. See :meth:`dlm.Client.release_space`.
+
+        Raises:
+            SpaceBusy: The lockspace is still in use.
+            NoSuchSpace: The lockspace no longer exists.
+            PermissionDenied: This user may not release the lockspace.
+            NoQuorum: The node is not in the primary view.
         """
         self._require_open()
         self._client.release_space(self.name, force)

@@ -17,24 +17,27 @@ __all__ = ["Lksb", "Status", "status_of"]
 
 
 class Status(IntEnum):
-    """The state of an operation; the values are those of errno and libdlm.
+    """The status of a :class:`~dlm.Lockspace` operation. The numeric values are those of errno and libdlm.
 
-    Mistakes of the caller are exceptions, never a status.
+    Mistakes by the caller raise exceptions instead of producing a status.
     """
 
-    OK = 0  #: granted
-    EINPROGRESS = errno.EINPROGRESS  #: no outcome yet
-    EAGAIN = errno.EAGAIN  #: not free and NOQUEUE was given, or the orphan has another mode
-    EDEADLK = errno.EDEADLK  #: refused because of a deadlock; ``error.cycle`` has its requests
-    ETIMEDOUT = errno.ETIMEDOUT  #: not granted in time
-    ECANCEL = 0x10001  #: withdrawn; a conversion keeps the old mode
-    EUNLOCK = 0x10002  #: the lock has been released
-    ENOENT = errno.ENOENT  #: there is no orphan to adopt, or no such lock
-    EBUSY = errno.EBUSY  #: another operation is in progress
-    EINVAL = errno.EINVAL  #: the node refuses the request as not valid
-    ENOMEM = errno.ENOMEM  #: too many locks of this node on one name
-    EPERM = errno.EPERM  #: this user has no permission
-    ENOTCONN = errno.ENOTCONN  #: the session has ended, or its node has left the primary component
+    OK = 0  #: The lock was granted.
+    EINPROGRESS = errno.EINPROGRESS  #: The operation has not completed yet.
+    #: The lock was not free and ``NOQUEUE`` was set, or the orphan to adopt has a different mode.
+    EAGAIN = errno.EAGAIN
+    #: The request was refused because of a deadlock. The status block's ``error.cycle`` lists the requests
+    #: involved.
+    EDEADLK = errno.EDEADLK
+    ETIMEDOUT = errno.ETIMEDOUT  #: The lock was not granted in time.
+    ECANCEL = 0x10001  #: The operation was cancelled. A cancelled conversion keeps the previous mode.
+    EUNLOCK = 0x10002  #: The lock has been released.
+    ENOENT = errno.ENOENT  #: There is no orphan to adopt, or no such lock.
+    EBUSY = errno.EBUSY  #: Another operation is in progress.
+    EINVAL = errno.EINVAL  #: The node refused the request as invalid.
+    ENOMEM = errno.ENOMEM  #: This node has too many locks on one name.
+    EPERM = errno.EPERM  #: This user lacks permission.
+    ENOTCONN = errno.ENOTCONN  #: The session has closed, or its node has left the primary view.
 
 
 #: code of a refusal -> status
@@ -60,42 +63,39 @@ def status_of(failure: BaseException) -> Status:
 
 
 class Lksb:
-    """The status block of one operation on one lock. Each operation has its own.
+    """The lock status block, which reports the outcome of a :class:`~dlm.Lockspace` operation.
 
-    Its attributes do not change any more when ``status`` is not ``EINPROGRESS``:
-
-    ``lkid`` – the id of the lock in its session; it can be used at once, to cancel the request, for example;
-    ``name`` – the name of the resource;
-    ``mode`` – the mode that is certainly held, during the operation and after it; ``None``: no mode;
-    ``flags`` – a ``dlm.Outcome``;
-    ``fence`` – the fencing token, 0 before the first grant;
-    ``value`` – the caller's value block: as given, unless the operation has read another one;
-    ``error`` – the exception that ``dlm.Client`` would raise if ``status`` is neither ``OK`` nor ``EUNLOCK``.
+    Each operation has its own block. The attributes are final once ``status`` is no longer ``EINPROGRESS``.
     """
 
     def __init__(
         self, lkid: int, name: bytes, value: bytes = b"", mode: Mode | None = None, fence: int = 0
     ) -> None:
+        #: The ID of the lock within its session. You can use it immediately, for example to cancel the request.
         self.lkid = lkid
-        self.name = name
-        self.status = Status.EINPROGRESS
+        self.name = name  #: The name of the locked resource.
+        self.status = Status.EINPROGRESS  #: The :class:`~dlm.Status` of the operation.
+        #: The mode that is certain to be held, during and after the operation, or ``None`` if no mode is held.
         self.mode = mode
-        self.flags = Outcome(0)
-        self.fence = fence
+        self.flags = Outcome(0)  #: The :class:`~dlm.Outcome` flags of the operation.
+        self.fence = fence  #: The fencing token, or 0 before the first grant.
+        #: The value block that the caller passed, unless the operation has read a different one.
         self.value = value
+        #: If the operation completed with a status other than ``OK`` or ``EUNLOCK``, the exception that
+        #: :class:`~dlm.Client` would have raised. Otherwise ``None``.
         self.error: DLMError | None = None
         self._over: Future[Status] = Future()
 
     @property
     def done(self) -> bool:
-        """True if the operation has an outcome."""
+        """Whether the operation has completed."""
         return self.status is not Status.EINPROGRESS
 
     @property
     def future(self) -> Future[Status]:
-        """A new future for the outcome. Its callbacks must not block.
+        """A new future for the final status. Callbacks that you add to it must not block.
 
-        Cancelling it is not possible; ``Lockspace.cancel`` cancels the operation.
+        The future cannot be cancelled. To cancel the operation, call :meth:`dlm.Lockspace.cancel`.
         """
         mine: Future[Status] = Future()
         mine.set_running_or_notify_cancel()
@@ -103,7 +103,14 @@ class Lksb:
         return mine
 
     def wait(self, timeout: float | None = None) -> Status:
-        """Wait for the outcome and return it; return ``EINPROGRESS`` after ``timeout`` seconds."""
+        """Wait until the operation completes.
+
+        Args:
+            timeout: How many seconds to wait. ``None`` waits forever.
+
+        Returns:
+            The final status, or ``EINPROGRESS`` if the timeout expired. The operation continues in that case.
+        """
         try:
             return self._over.result(seconds_to_wait(timeout))
         except TimeoutError:

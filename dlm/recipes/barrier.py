@@ -39,17 +39,17 @@ _LAST_GENERATION = (1 << 64) - 1  #: no barrier opens so often
 
 @dataclass(frozen=True, slots=True)
 class Passage:
-    """One party in the barrier. Its ``number`` is 0 to N-1, and differs within a ``generation``."""
+    """One party's passage through a :class:`~dlm.Barrier`, as in ``with barrier as passage``."""
 
-    generation: int
-    number: int
+    generation: int  #: The round of the barrier. Parties that pass together have the same generation.
+    number: int  #: This party's number, from 0 to ``parties - 1``. It is unique within the generation.
     seat: Any  #: a lock handle
     gate: Any
     _claims: Claims = field(repr=False, compare=False)
 
     @property
     def lost(self) -> Any:
-        """Is set when this party does not count any more. That matters between entering and leaving."""
+        """An event that is set if the barrier stops counting this party. It is relevant only inside the block."""
         return self.seat.lost
 
 
@@ -58,22 +58,29 @@ class BarrierBase:
 
     def __init__(self, client: LockClient[Any], name: str | bytes, parties: int, timeout: Timeout = None) -> None:
         """``timeout``, in seconds, is the default for all waits. Raises ``InvalidRequest``."""
-        self.name = recipe_name(name)
+        self.name = recipe_name(name)  #: The name of the barrier, as bytes.
         if not 1 <= parties <= MAX_PARTIES:
             raise InvalidRequest(f"a barrier has 1..{MAX_PARTIES} parties, not {parties!r}")
-        self.parties = parties
+        self.parties = parties  #: How many parties must arrive before the barrier opens.
+        #: The default timeout of all waits, in seconds. ``None`` waits forever.
         self.timeout = checked_timeout(timeout)
         self._client = client
         self._gate = self.name + b"/barrier"
 
     async def _wait(self, claims: Claims, timeout: Timeout = None) -> int:
-        """Wait until all parties have arrived, and return the number of this one, 0 to N-1.
+        """Wait until all parties have arrived. If the call fails, this party does not count as arrived.
 
-        ``timeout`` is in seconds; the default is that of the barrier. If the call fails this party does not count
-        as arrived.
+        Args:
+            timeout: How many seconds to wait. ``None`` uses the barrier's own ``timeout``.
 
-        Raises ``LockTimeout``, ``LockLost`` if the node was cut off, ``InvalidRequest`` if others use another
-        number of parties, ``NotConnected``.
+        Returns:
+            The number of this party, from 0 to ``parties - 1``.
+
+        Raises:
+            LockTimeout: Not all parties arrived in time.
+            LockLost: The node was partitioned from the cluster during the wait.
+            InvalidRequest: The barrier is in use with a different number of parties.
+            NotConnected: The daemon is unavailable.
         """
         passage = await self._arrive(claims, self.timeout if timeout is None else timeout)
         claims.abandon()
@@ -219,12 +226,14 @@ class BarrierBase:
 
 
 class Barrier(BarrierBase, Block[Passage]):
-    """A barrier at which ``parties`` parties wait for each other. Reusable, also by several at once.
+    """A barrier at which a fixed number of parties wait for each other, returned by :meth:`dlm.Client.barrier`.
 
-    ``wait()`` returns when so many wait. ``with barrier:`` is a double barrier: all
-    enter the block together, and all survivors leave it together. If a party dies, or gives up by a time-out
-    or an exception, the others go on waiting; a ``threading.Barrier`` would break. A party that dies after the last
-    one has arrived counts as arrived.
+    :meth:`~dlm.Barrier.wait` returns when all parties are waiting. ``with barrier:`` is a double barrier: all
+    parties enter the block together, and all survivors leave it together. The object is reusable, and several
+    parties may use it simultaneously.
+
+    Unlike a ``threading.Barrier``, this barrier does not break. If a party dies, times out or raises an exception,
+    the other parties continue to wait. A party that dies after the last party has arrived still counts as arrived.
     """
 
     wait = blocking_call(BarrierBase._wait)

@@ -38,8 +38,8 @@ class CounterBase:
     """The logic that ``Counter`` and ``AsyncCounter`` share."""
 
     def __init__(self, client: LockClient[Any], name: str | bytes, start: int = 0) -> None:
-        self.name = name_bytes(name) and recipe_name(name)  # it may be empty
-        self.start = _whole(start)
+        self.name = name_bytes(name) and recipe_name(name)  #: The name of the counter, as bytes.
+        self.start = _whole(start)  #: The value at which a new or forgotten counter starts.
         self._client = client
         self._key = self.name + b"/counter"
         self._life_key = self._key + b"/life"
@@ -111,18 +111,29 @@ class CounterBase:
         self._lost, self._life = None, b""
 
     async def _read(self, claims: Claims) -> int:
-        """The number now. Raises what ``add`` raises."""
+        """The current value, read from the cluster.
+
+        Reading has no timeout. Otherwise, it raises the same exceptions as :meth:`~dlm.Counter.add`.
+        """
         held, number = await self._number(claims, Mode.NL, FOREVER)
         held.abandon()
         return number
 
     async def _add(self, claims: Claims, amount: int = 1, timeout: Timeout = None) -> int:
-        """Add ``amount`` and return the sum. ``timeout`` is in seconds.
+        """Atomically add to the counter, and return the new value.
 
-        Raises ``TypeError`` if ``amount`` is no whole number, ``LockTimeout`` if nothing was added, ``NotHeld`` if
-        the counter is not open, ``NotConnected``. Raises ``LockLost`` if it is not known whether it was added, and
-        once if the number was forgotten while this client had no daemon. Raises ``InvalidRequest`` if the value
-        block has no number.
+        Args:
+            amount: The whole number to add. It may be negative.
+            timeout: How many seconds to wait. ``None`` waits forever.
+
+        Raises:
+            LockTimeout: The timeout expired, and nothing was added.
+            LockLost: It is unknown whether ``amount`` was added. This is also raised once if the cluster forgot the
+                value while this client was disconnected.
+            NotHeld: The counter is not open.
+            InvalidRequest: The counter's value block contains something other than a number.
+            NotConnected: The daemon is unavailable.
+            TypeError: ``amount`` is not a whole number.
         """
         amount, deadline = _whole(amount), Deadline(timeout)
         held, number = await self._number(claims, Mode.EX, deadline)
@@ -191,11 +202,13 @@ class CounterBase:
 
 
 class Counter(CounterBase, Block["Counter"]):
-    """A whole number that is common to all nodes. ``with locks.counter("jobs") as counter`` opens it.
+    """An integer that is shared by all nodes, returned by :meth:`dlm.Client.counter`.
 
-    When nobody has it open any more it is forgotten, and begins at ``start`` the next time. If a process or node
-    dies during a change, the change is made completely or not at all. For numbers that must never be repeated use
-    a fencing token.
+    Open it with ``with locks.counter("jobs") as counter``. When no program has the counter open any more, its value
+    is forgotten, and it begins at ``start`` the next time. If you need numbers that never repeat, use fencing
+    tokens instead.
+
+    If a process or node dies during an update, the update is applied either completely or not at all.
     """
 
     value = property(blocking_call(CounterBase._read))

@@ -48,12 +48,12 @@ _HEAD = struct.Struct(">QIQ")  #: term, node, session; the identity follows
 
 @dataclass(frozen=True, slots=True)
 class Leader:
-    """The leader: the identity that it gave, its term, its node and its session."""
+    """The leader of an election, as reported by :meth:`dlm.Election.leader`."""
 
-    identity: str
-    term: int
-    node: int
-    session: int
+    identity: str  #: The identity under which the leader campaigned.
+    term: int  #: The number of the leader's term, which equals its :attr:`dlm.Term.fence`.
+    node: int  #: The ID of the node to which the leader is connected.
+    session: int  #: The number of the leader's session on that node.
 
 
 class TermEndBase(LossBase):
@@ -65,7 +65,10 @@ class TermEndBase(LossBase):
 
     @property
     def reason(self) -> str | None:
-        """``resigned``, ``stopped``, or a reason as in ``LockLost.reason``; ``None`` while it is not set."""
+        """Why the event is set, or ``None`` if it is not set.
+
+        The value is ``"resigned"``, ``"stopped"``, or one of the reasons of :exc:`~dlm.LockLost`.
+        """
         if lost := super().reason:
             return lost
         if self._held.released:
@@ -73,7 +76,14 @@ class TermEndBase(LossBase):
         return "stopped" if self._stop.is_set else None
 
     async def _wait(self, timeout: Timeout = None) -> bool:
-        """Wait until it is set, and return ``True``. Return ``False`` after ``timeout`` seconds."""
+        """Wait until the event is set.
+
+        Args:
+            timeout: How many seconds to wait. ``None`` waits forever.
+
+        Returns:
+            ``True`` if the event is set, or ``False`` if the timeout expired.
+        """
         term = self._held
         return await self._stop.run(term._session.driver, lambda: term._wait_lost(timeout)) or self.is_set()
 
@@ -82,10 +92,12 @@ class TermBase(AnyHandle, Generic[H]):
     """One term as the leader. ``fence`` is its number, which increases also across crashes and restarts."""
 
     def __init__(self, election: ElectionBase[Any], held: H, notifier: Notifier) -> None:
-        self.identity = election.identity
+        self.identity = election.identity  #: The identity of the candidate that won this term.
+        #: The number of the term, for use as a fencing token. It increases with each term, even across crashes and
+        #: restarts.
         self.fence = held.fence
-        self.since = held.held_since  #: ``time.time()`` of the election
-        self.held = held  #: the lock that it is
+        self.since = held.held_since  #: When the election was won, as a ``time.time()`` value.
+        self.held = held  #: The handle of the underlying lock.
         self._session = held._session
         self._election = election
         self._notifier = notifier
@@ -165,10 +177,10 @@ class ElectionBase(Generic[T]):
         self, client: LockClient[Any], name: str | bytes, identity: str | None = None, keep: Keep = None
     ) -> None:
         """``identity`` is what others learn about this candidate; the default is host and process id."""
-        self.name = recipe_name(name)
+        self.name = recipe_name(name)  #: The name of the election, as bytes.
         if identity is not None and len(identity.encode()) > MAX_IDENTITY:
             raise InvalidRequest(f"an identity is at most {MAX_IDENTITY} bytes")
-        self.identity = identity or ""
+        self.identity = identity or ""  #: The identity that observers see when this candidate leads.
         if identity is None:
             self._name_after_process()
             close_in_child(self._name_after_process)
@@ -186,13 +198,22 @@ class ElectionBase(Generic[T]):
     # -- leading
 
     async def _campaign(self, claims: Claims, timeout: Timeout = None) -> T:
-        """Wait until this candidate leads, and return the term. ``timeout`` is as for ``Client.acquire``.
+        """Wait until this candidate is the leader. If the call fails, the candidate leaves the queue.
 
-        The end of ``with election.campaign() as term:`` raises ``LockLost`` if the term was lost in the block. If
-        the call fails the candidate leaves the queue.
+        Args:
+            timeout: How many seconds to wait, as for :meth:`dlm.Client.acquire`. ``None`` waits forever.
 
-        Raises ``LockTimeout``, ``LockCancelled`` after ``resign()`` or ``stop()``, ``NotConnected``, ``Deadlock``,
-        and ``LockLost`` if the term was lost before the call could return.
+        Returns:
+            The new term. When it is used as a context manager, leaving the block resigns, and raises
+            :exc:`~dlm.LockLost` if the term was lost inside the block.
+
+        Raises:
+            LockTimeout: The election was not won in time.
+            LockCancelled: :meth:`~dlm.Election.resign` was called during the wait, or the candidate has been
+                stopped.
+            LockLost: The term was lost before the call could return.
+            Deadlock: The request was refused to resolve a deadlock.
+            NotConnected: The daemon is unavailable.
         """
         return await self._until_won(claims, Deadline(timeout), self._resigned)
 
@@ -239,26 +260,28 @@ class ElectionBase(Generic[T]):
             raise LockCancelled(f"election {name_text(self.name)!r}: resigned", name=self.name)
 
     def stop(self) -> None:
-        """End the candidacy after the current piece of work. Any thread or signal handler may call this.
+        """Withdraw from the election after the current unit of work.
 
-        It returns immediately, and is not a coroutine. A current term stays valid, and ``term.ending`` is set. When
-        the body of the loop finishes, the term and the loop end. A waiting candidate leaves the queue, even without
-        a quorum or a daemon: its loop ends, and ``campaign`` raises ``LockCancelled``.
+        Any thread or signal handler may call this method. It returns immediately, and is not a coroutine.
 
-        The effect is permanent. To campaign again, get a new candidate from ``client.election``.
+        A current term stays valid, and :attr:`dlm.Term.ending` is set. When the body of the election loop finishes,
+        the leader resigns and the loop exits. A waiting candidate leaves the queue, even without quorum or a
+        daemon: its loop exits, and :meth:`~dlm.Election.campaign` raises :exc:`~dlm.LockCancelled`.
+
+        The effect is permanent. To campaign again, get a new candidate from :meth:`dlm.Client.election`.
         """
         self._stop.set()
 
     @property
     def stopped(self) -> bool:
-        """True after ``stop()``."""
+        """Whether :meth:`~dlm.Election.stop` has been called."""
         return self._stop.is_set
 
     def _resign(self) -> Flow[None]:
-        """End this candidate's terms and its candidacy at the call, and return when the next candidate can lead.
+        """Give up this candidate's terms and candidacy immediately, and wait until the next candidate can lead.
 
-        A waiting ``campaign`` raises ``LockCancelled``, and a loop over the election ends. It can be a candidate
-        again.
+        A waiting :meth:`~dlm.Election.campaign` raises :exc:`~dlm.LockCancelled`, and a loop over the election
+        exits. The candidate may campaign again afterwards.
         """
         self._resigned += 1
         self._resigning.notify()
@@ -283,18 +306,28 @@ class ElectionBase(Generic[T]):
     # -- observing
 
     async def _leader(self, claims: Claims) -> Leader | None:
-        """Return the leader, or ``None`` if nobody leads or the new leader has not written its identity yet.
+        """Ask the cluster who the current leader is.
 
-        The cluster is asked, with one or two messages. While the node is not in the primary component this waits.
+        The query costs one or two messages. It waits while the node is not in the primary view.
+
+        Returns:
+            The leader, or ``None`` if there is no leader or a new leader has not published its identity yet.
+
+        Raises:
+            NotConnected: The daemon is unavailable.
         """
         leader = leader_in(await self._client.attempt(lambda session: self._look(claims, session)))
         claims.abandon()
         return leader
 
     async def _candidates(self, claims: Claims) -> tuple[Holder, ...]:
-        """Return who waits to be elected, in that order, without the leader.
+        """Return the waiting candidates in queue order, without the leader.
 
-        That is their programs, nodes and process ids. The identity of a candidate is known when it leads.
+        Each entry gives the candidate's program, node and process ID. A candidate's identity is published only when
+        it becomes the leader.
+
+        Raises:
+            NotConnected: The daemon is unavailable.
         """
         await self._client.attempt(lambda session: self._look(claims, session))  # now all nodes know the queue
         found = await inspection.contenders(self._client, self._key)
@@ -394,45 +427,60 @@ def _holder_of(term: int, info: LockInfo | None) -> Holder | None:
 
 
 class TermEnd(TermEndBase, Loss):
-    """The event ``Term.lost`` or ``Term.ending``. It is like a ``threading.Event``, and has the ``reason``."""
+    """The type of the events :attr:`dlm.Term.lost` and :attr:`dlm.Term.ending`.
+
+    Test it or wait for it like a ``threading.Event``. Its ``reason`` tells why it was set.
+    """
 
     wait = blocking(TermEndBase._wait)  # type: ignore[arg-type]  # mypy compares the types of self
 
 
 class Term(TermBase[Held], BlockingHandle):
-    """One term as the leader, won by ``Election``. The end of ``with`` resigns."""
+    """One period of leadership, won in an :class:`~dlm.Election`. Leaving its ``with`` block resigns."""
 
     @property
     def lost(self) -> TermEnd:
-        """Is set when the term is over, lost or resigned."""
+        """An event that is set when the term is over, because it was lost or the leader resigned."""
         return TermEnd(self)
 
     @property
     def ending(self) -> TermEnd:
-        """Is set when the leader should start no more work: like ``lost``, and also after ``Election.stop()``."""
+        """An event that is set when the leader should start no more work.
+
+        It is set whenever :attr:`~dlm.Term.lost` is set, and also after :meth:`dlm.Election.stop`.
+        """
         return TermEnd(self, self._election._stop)
 
     def resign(self) -> None:
-        """Step down, and return when the next candidate can lead. Resigning twice is not an error.
+        """Step down, and wait until the next candidate can lead. Resigning twice is not an error.
 
-        Raises ``LockLost`` if this may not have been the leader any more.
+        Raises:
+            LockLost: Leadership may already have been lost before this call.
         """
         self.release()
 
 
 class Election(ElectionBase[Term]):
-    """A candidate in a leader election. Each thread or task can have a term of its own.
+    """A candidate in a leader election, returned by :meth:`dlm.Client.election`.
 
-    ::
+    Iterating over the election yields a :class:`~dlm.Term` each time this candidate wins, so the body of the loop
+    runs only as the leader. When the body finishes, the candidate resigns and campaigns again, behind the
+    candidates that are already waiting. Threads or tasks that share this object each campaign for their own term.
 
-        for term in locks.election("scheduler", identity=host):
-            while not term.ending.wait(1):
-                tick(epoch=term.fence)
+    :meth:`~dlm.Election.resign`, ``break`` or an exception gives up both the term and the candidacy.
+    :meth:`~dlm.Election.stop` lets the body finish first. The loop raises :exc:`~dlm.NotConnected` if the daemon is
+    unavailable for longer than the client's ``patience``.
 
-    The body of the loop runs only as the leader. The term ends with the body; then the candidate campaigns again,
-    behind those who wait. ``resign()``, ``break`` and an exception end the term and the candidacy. ``stop()`` lets
-    the body finish first. If the daemon is away for longer than the client's patience, the loop raises
-    ``NotConnected``.
+    Example::
+
+        import dlm
+
+        with dlm.connect() as locks:
+            election = locks.election("scheduler", identity="host-a")
+            for term in election:
+                while not term.ending.wait(0.1):
+                    print("leading in term", term.fence)
+                    election.stop()  # a service would call this on SIGTERM
     """
 
     term_class = Term
@@ -442,7 +490,7 @@ class Election(ElectionBase[Term]):
     candidates = blocking_call(ElectionBase._candidates)
 
     def __iter__(self) -> Iterator[Term]:
-        """Campaign again and again, and give the terms of this candidate."""
+        """Campaign repeatedly, and yield each term that this candidate wins."""
         turn = _Turn(self)
         while True:
             with turn as term:
@@ -451,10 +499,13 @@ class Election(ElectionBase[Term]):
                 yield term
 
     def changes(self) -> Iterator[Leader | None]:
-        """Give the leader now, then after every change; this never ends.
+        """Yield the current leader, and then the new leader after every change, indefinitely.
 
-        ``None`` means that nobody leads, or that this node is not in the primary component. Changes that follow
-        each other fast may be given as one. Raises ``NotConnected`` when the daemon is away.
+        ``None`` means that there is no leader, or that this node is not in the primary view. Changes in quick
+        succession may be reported as one.
+
+        Raises:
+            NotConnected: The daemon is unavailable.
         """
         observer = Observer(self)
         try:

@@ -65,7 +65,7 @@ class ReentrantBase(NamedLock[H]):
 
     @property
     def count(self) -> int:
-        """How often the caller has taken it."""
+        """How many times the calling thread or task has acquired the lock without releasing it."""
         hold = self._hold_of(self._owner().acts_for())
         return len(hold.uses) if hold else 0
 
@@ -144,20 +144,27 @@ class ReentrantBase(NamedLock[H]):
 
 
 class ReentrantLock(ReentrantBase[Held], BlockingLock[Held]):
-    """The lock that ``client.lock(name, reentrant=True)`` returns.
+    """A lock that its owner can acquire repeatedly, returned by :meth:`dlm.Client.lock` with ``reentrant=True``.
 
-    Each ``acquire`` needs a ``release`` in the same thread or generator. A ``with`` may end in any thread.
-    Two requests that share a thread of a pool are two owners, if the pool runs each in its own context.
+    Each ``acquire`` must be matched by a :meth:`~dlm.ReentrantLock.release` in the same thread or generator. A
+    ``with`` block may exit in any thread. Two requests that run on the same thread of a pool count as different
+    owners, provided that the pool runs each in its own context.
 
-    All of them return the same handle; do not release that itself. To take it once more raises ``LockLost`` if it
-    has been lost, and ``InvalidRequest`` if its mode does not include this one.
+    Nested acquisitions all return the same handle. Do not release that handle directly. A nested acquisition raises
+    :exc:`~dlm.LockLost` if the lock has been lost, and :exc:`~dlm.InvalidRequest` if the held mode does not include
+    the requested mode.
     """
 
     holders = blocking(NamedLock._holders)
     contenders = blocking(NamedLock._contenders)
 
     def release(self) -> None:
-        """Undo one ``acquire``; the last one releases the lock. Raises what ``Held.release`` raises."""
+        """Undo one ``acquire``. The outermost call releases the lock, as :meth:`dlm.Held.release` does.
+
+        Raises:
+            NotHeld: The caller does not hold the lock.
+            LockLost: The lock may have been lost before it was released.
+        """
         use = self._use_to_release()
         try:
             if isinstance(held := use.end(), Held):

@@ -51,15 +51,16 @@ class PermitBase(AnyHandle, Generic[H]):
     """One permit that is held. ``number`` is 0 to N-1; no two holders have the same at once."""
 
     def __init__(self, name: bytes, number: int, slot: H, gate: LockHandle) -> None:
-        self.name = name
+        self.name = name  #: The name of the semaphore, as bytes.
+        #: The number of this permit, from 0 to ``permits - 1``. No two holders have the same number simultaneously.
         self.number = number
-        self.held = slot  #: the lock that it is
+        self.held = slot  #: The handle of the underlying lock.
         self._session = slot._session
         self._gate = gate
 
     @property
     def fence(self) -> int:
-        """The fencing token. It increases from each holder of this ``number`` to the next."""
+        """The fencing token. It increases with each successive holder of the same permit ``number``."""
         return self.held.fence
 
     @property
@@ -96,10 +97,11 @@ class SemaphoreBase(Generic[T]):
         keep: Keep = None,
     ) -> None:
         """``timeout`` is how long ``with`` waits, in seconds. Raises ``InvalidRequest``, ``ValueError``."""
-        self.name = recipe_name(name)
+        self.name = recipe_name(name)  #: The name of the semaphore, as bytes.
         if not 1 <= permits <= MAX_PERMITS:
             raise InvalidRequest(f"a semaphore has 1..{MAX_PERMITS} permits, not {permits!r}")
-        self.permits = permits
+        self.permits = permits  #: The total number of permits in the cluster.
+        #: How many seconds a ``with`` statement waits for a permit. ``None`` waits forever.
         self.timeout = checked_timeout(timeout)
         self._client = client
         self._keep = checked_keep(keep)
@@ -108,23 +110,37 @@ class SemaphoreBase(Generic[T]):
         self._last = 0  #: the last permit: it is likely to be free, and its name private to this node
 
     async def _acquire(self, claims: Claims, timeout: Timeout = None) -> T:
-        """Acquire a permit and return it. Waiters are served in one order for the whole cluster.
+        """Acquire a permit, and return it.
 
-        ``timeout`` is in seconds. ``None`` waits without limit. 0 does not wait for other holders; then it may take
-        a permit before others who wait. If the call fails its requests are withdrawn.
+        Waiters are served in FIFO order across the whole cluster. If the call fails, its requests are withdrawn.
 
-        Raises ``LockTimeout``, ``InvalidRequest`` if others use another number of permits, ``NoQuorum`` with
-        ``timeout=0``, ``NotConnected``.
+        Args:
+            timeout: How many seconds to wait. ``None`` waits forever; the semaphore's own ``timeout`` applies only
+                to ``with``. With 0, the call does not wait for other holders, and may take a permit ahead of
+                waiting clients.
+
+        Raises:
+            LockTimeout: No permit became available in time.
+            InvalidRequest: The semaphore is in use with a different number of permits.
+            NoQuorum: ``timeout`` is 0, and the node has no quorum.
+            NotConnected: The daemon is unavailable.
         """
         deadline = Deadline(timeout)
         return await self._client.attempt(lambda s: self._take(claims, s, deadline), claims, deadline, self.name)
 
     async def _try_acquire(self, claims: Claims) -> T | None:
-        """Acquire a permit if one is free, else return ``None``. Raises what ``acquire`` raises."""
+        """Acquire and return a permit if one is free. Otherwise, return ``None``.
+
+        Apart from :exc:`~dlm.LockTimeout`, it raises the same exceptions as :meth:`~dlm.Semaphore.acquire`.
+        """
         return await none_if_taken(self._acquire(claims, 0))
 
     async def _holders(self, *, fresh: bool = False) -> list[LockInfo]:
-        """Return the permits in use; see ``Client.show``. Each name ends with the number of the permit."""
+        """Return a :class:`~dlm.LockInfo` for each permit in use. Its name ends with the number of the permit.
+
+        Args:
+            fresh: See :meth:`dlm.Client.show`.
+        """
         found = {info.name: info for info in await inspection.ls(self._client, self._gate + b"/", fresh=fresh)}
         return [found[slot] for slot in self._slots if slot in found and found[slot].holders is not None]
 
@@ -328,15 +344,26 @@ class SemaphoreBase(Generic[T]):
 
 
 class Permit(PermitBase[Held], BlockingHandle):
-    """One permit that ``Semaphore`` acquired."""
+    """A permit acquired from a :class:`~dlm.Semaphore`. Leaving its ``with`` block releases it."""
 
 
 class Semaphore(SemaphoreBase[Permit], Block[Permit]):
-    """A semaphore with ``permits`` permits. Reusable, also by several threads or tasks at once.
+    """A cluster-wide counting semaphore, returned by :meth:`dlm.Client.semaphore`.
 
-    The block of ``with semaphore as permit:`` runs only with a permit. All programs must use the same number of
-    permits: while somebody has one, another number raises ``InvalidRequest``. A thread can have several permits.
-    Deadlock detection ignores those who wait for a permit, as any of N holders may end the wait.
+    ``with semaphore as permit:`` holds a :class:`~dlm.Permit` for the duration of the block. The object is
+    reusable, and several threads or tasks may use it simultaneously. One thread can hold several permits.
+
+    All programs must specify the same number of permits. While any permit is held, acquiring with a different
+    number raises :exc:`~dlm.InvalidRequest`. Deadlock detection ignores waits for a permit, because any one of the
+    holders could release one.
+
+    Example::
+
+        import dlm
+
+        with dlm.connect() as locks:
+            with locks.semaphore("downloads", permits=3, timeout=10) as permit:
+                print("downloading with permit", permit.number)
     """
 
     permit_class = Permit

@@ -16,28 +16,28 @@ __all__ = ["Waiting", "cycle_from", "cycle_text"]
 
 @dataclass(frozen=True, slots=True)
 class Waiting(Row):
-    """One request of a deadlock. It waits for a lock of the owner of the next one.
+    """One request in the cycle of a :exc:`~dlm.Deadlock`.
 
-    It asks for ``name`` in mode ``asked``. If it waits for a conversion it holds ``mode`` there.
+    Each request waits for a lock that belongs to the owner of the next request in the cycle.
     """
 
-    name: bytes
-    space: str
-    node: int
-    session: int
-    pid: int
-    program: str
-    mode: Mode | None
-    asked: Mode | None
+    name: bytes  #: The requested name.
+    space: str  #: The lockspace of the name.
+    node: int  #: The ID of the owner's node.
+    session: int  #: The number of the owner's session on that node.
+    pid: int  #: The owner's process ID.
+    program: str  #: The ``name`` with which the owner connected.
+    mode: Mode | None  #: The mode already held if the request is a conversion, otherwise ``None``.
+    asked: Mode | None  #: The requested mode.
 
     @property
     def hidden(self) -> bool:
-        """True if it waits in a lockspace that the caller may not open. Then all fields are empty."""
+        """Whether the request is in a lockspace that the caller may not open. If so, all fields are empty."""
         return not self.name
 
     @property
     def who(self) -> str:
-        """Its owner, for people."""
+        """A human-readable description of the request's owner."""
         return self.who_with(NO_NAMES)
 
     def who_with(self, nodes: Mapping[int, str]) -> str:
@@ -49,7 +49,7 @@ class Waiting(Row):
 
     @property
     def wants(self) -> str:
-        """What it waits for, for people."""
+        """A human-readable description of what the request is waiting for."""
         if self.hidden:
             return f"waits {HIDDEN}"
         asked = f" in {self.asked.name}" if self.asked is not None else ""

@@ -13,20 +13,16 @@ __all__ = ["FailureInfo", "Recovery"]
 
 @dataclass(frozen=True, slots=True)
 class FailureInfo(Row):
-    """A node that failed, and what must happen in one lockspace (``*``: in all) before others get its locks.
+    """A failed node, and the conditions that must be met before its locks are granted to other clients."""
 
-    ``needs`` has some of ``fencing`` (STONITH), ``recovery`` and ``lock_delay``. ``names`` is the number of names
-    that wait for that, ``None`` if all do. ``position`` is that of the view that removed the node. ``since_s``: for
-    how many seconds this node has known of the failure.
-    """
-
-    space: str
-    node: int
-    incarnation: int
-    position: int
+    space: str  #: The affected lockspace, or ``"*"`` for all lockspaces.
+    node: int  #: The ID of the failed node.
+    incarnation: int  #: The incarnation (run) of the node that failed.
+    position: int  #: The position, in the cluster-wide order, of the view that removed the node.
+    #: The unmet conditions, from ``"fencing"`` (STONITH), ``"recovery"`` and ``"lock_delay"``.
     needs: tuple[str, ...]
-    names: int | None
-    since_s: float
+    names: int | None  #: How many names are waiting for these conditions, or ``None`` if all names are.
+    since_s: float  #: For how many seconds the queried node has known of the failure.
 
     _keys: ClassVar[Mapping[str, str]] = {"since_s": "since_us"}
 
@@ -38,15 +34,16 @@ class FailureInfo(Row):
 
 @dataclass(frozen=True, slots=True)
 class Recovery(Row):
-    """A node that failed with locks in ``space``, from which an application has to recover: replay a journal, say.
+    """A node failure from which the application must recover, for example by replaying a journal.
 
-    Others get the locks when the application calls ``recovered``. ``ready``: the node certainly cannot act under
-    its locks any more. Until then it is too early to recover.
+    The failed node's locks are granted to other clients after the application calls :meth:`dlm.Client.recovered`.
     """
 
-    space: str
-    node: int
-    incarnation: int
-    position: int
-    names: int
+    space: str  #: The lockspace in which the failed node held locks.
+    node: int  #: The ID of the failed node.
+    incarnation: int  #: The incarnation (run) of the node that failed.
+    position: int  #: The position, in the cluster-wide order, of the view that removed the node.
+    names: int  #: How many names are waiting for the recovery.
+    #: Whether it is certain that the failed node can no longer act under its locks. Do not start the recovery
+    #: before this is true.
     ready: bool = True

@@ -19,36 +19,36 @@ _OF_NAMES = ("private", "handover", "shared", "free")
 class LockEvent(Row):
     """One event in the history of a name.
 
-    ``what`` happened to a lock: ``granted``, ``converted``, ``waiting``, ``refused``, ``cancelled``, ``released``,
-    ``lost`` (its node has left), ``orphaned`` or ``broken``. ``code`` is the reason, or who broke it.
-    A lock may be ``kept``, and become ``ordinary`` again. A kept one has ``moved`` from its place, and in the next
-    event it is ``parked`` at node 0 or ``resumed``.
+    For an event about a lock, ``what`` is ``granted``, ``converted``, ``waiting``, ``refused``, ``cancelled``,
+    ``released``, ``lost`` (the lock's node left the cluster), ``orphaned`` or ``broken``.
 
-    ``before`` and ``mode`` are the modes that it held before and after the event. Or ``what`` is the new state of
-    the name itself: ``private``, ``handover``, ``shared`` (the value for a common name) or ``free``; then
-    ``node`` is its owner, if it has one.
+    ``kept`` means that the lock became a kept lock, which outlives its session, and ``ordinary`` means that it
+    stopped being one. ``moved`` means that a kept lock left its previous place. The next event is then ``parked``
+    (at node 0) or ``resumed``.
 
-    ``position`` is that of the ordered message or view that caused the event, the same on all nodes. With ``own``
-    this node decided alone, some time after that position. ``ago_s`` is in seconds, by the clock of the node that
-    was asked.
+    For an event about the name itself, ``what`` is the name's new state: ``free``, or one of the states described
+    in :attr:`dlm.LockInfo.state`.
     """
 
+    #: The position, in the cluster-wide order, of the message or view that caused the event. It is the same on all
+    #: nodes.
     position: int
-    own: bool
-    ago_s: float
-    space: str
-    name: bytes
-    what: str
-    node: int
-    session: int
-    handle: int
-    pid: int
-    program: str
-    mode: Mode | None
-    asked: Mode | None
-    before: Mode | None
-    fence: int
-    code: str
+    own: bool  #: Whether the queried node made this decision locally, some time after ``position``.
+    ago_s: float  #: How many seconds ago the event occurred, by the clock of the queried node.
+    space: str  #: The lockspace of the name.
+    name: bytes  #: The name that the event concerns.
+    what: str  #: The kind of event. See :class:`~dlm.LockEvent` for the values.
+    node: int  #: The ID of the lock's node. For an event about the name, the node that owns the name, if any.
+    session: int  #: The number of the lock owner's session on that node.
+    handle: int  #: The ID of the lock within its session.
+    pid: int  #: The process ID of the lock's owner.
+    program: str  #: The ``name`` with which the lock's owner connected.
+    mode: Mode | None  #: The mode held after the event, or ``None``.
+    asked: Mode | None  #: The requested mode, or ``None``.
+    before: Mode | None  #: The mode held before the event, or ``None``.
+    fence: int  #: The lock's fencing token after the event, or its previous token if it no longer has one.
+    code: str  #: The reason for the event or, for a broken lock, who broke it.
+    #: For an event about the name, the holders at that time, if they are known. Otherwise ``None``.
     holders: tuple[Holder, ...] | None
 
     _keys: ClassVar[Mapping[str, str]] = {"handle": "h", "ago_s": "ago_us"}
@@ -60,12 +60,12 @@ class LockEvent(Row):
 
     @property
     def of_name(self) -> bool:
-        """True if the event is about the name itself, not about one of its locks."""
+        """Whether the event is about the name itself, rather than about one of its locks."""
         return self.what in _OF_NAMES
 
     @property
     def remark(self) -> str:
-        """What the other columns of ``dlm history`` do not say."""
+        """The additional details that ``dlm history`` prints for this event."""
         return self.remark_with(NO_NAMES)
 
     def remark_with(self, nodes: Mapping[int, str]) -> str:
@@ -81,16 +81,12 @@ class LockEvent(Row):
 
 @dataclass(frozen=True, slots=True)
 class NameHistory(Row):
-    """The events of a name that one node remembers, oldest first; iterates over them.
+    """The history of a name, as far as one node remembers it. Iterating over it yields the events."""
 
-    ``position`` is that of the lock table now. The node remembers nothing before position ``since``, and nothing
-    that it decided alone before ``own_since``.
-    """
-
-    position: int
-    since: int
-    own_since: int
-    events: tuple[LockEvent, ...]
+    position: int  #: The current position of the lock table in the cluster-wide order.
+    since: int  #: The node remembers no events before this position.
+    own_since: int  #: The node remembers none of its local decisions before this position.
+    events: tuple[LockEvent, ...]  #: The events, oldest first.
 
     @classmethod
     def from_answer(cls, answer: Mapping[str, Any]) -> NameHistory:
@@ -107,15 +103,12 @@ class NameHistory(Row):
 
 @dataclass(frozen=True, slots=True)
 class HeldAt(Row):
-    """Who held a name after the event at ``position`` and before the next one.
+    """The holders of a name at a past position in the cluster-wide order."""
 
-    ``state``: ``free``, ``private``, ``handover`` or ``shared`` (the value for a common name). ``holders`` is
-    ``None`` if only another node knew them then, or if this node does not remember them.
-    """
-
-    position: int
-    state: str
-    owner: int | None
+    position: int  #: The record describes the time between the event at this position and the next event.
+    state: str  #: ``"free"``, or one of the states described in :attr:`dlm.LockInfo.state`.
+    owner: int | None  #: The ID of the node that owned the name, if any.
+    #: The holders, or ``None`` if only a different node knew them or the queried node no longer remembers them.
     holders: tuple[Holder, ...] | None
 
     @classmethod

@@ -16,23 +16,34 @@ __all__ = ["LOW_LEVEL", "NO_FLAGS", "Flag", "Holder", "LockInfo", "Mode", "Outco
 
 
 class Mode(IntEnum):
-    """The mode of a lock says which other modes others can hold. ``EX`` allows only NL; readers share ``PR``."""
+    """A lock mode, which determines the modes that other clients can hold on the same name simultaneously.
 
-    NL = 0  #: excludes nobody, but keeps the name and its value block
-    CR = 1  #: reads, others may write
-    CW = 2  #: writes, others may write as well
-    PR = 3  #: reads, nobody writes
-    PW = 4  #: writes, nobody else writes; others may read in CR
-    EX = 5  #: writes, nobody else reads or writes
+    ``EX`` is compatible only with ``NL``. Readers share a name in ``PR``.
+    """
+
+    NL = 0  #: Null. Blocks no other lock, but preserves the name and its value block.
+    CR = 1  #: Concurrent read. The holder reads, and other holders may write.
+    CW = 2  #: Concurrent write. The holder writes, and other holders may also write.
+    PR = 3  #: Protected read. The holder reads, and no holder writes.
+    PW = 4  #: Protected write. Only this holder writes, but other holders may read in ``CR``.
+    EX = 5  #: Exclusive. No other holder reads or writes.
 
     @classmethod
     def of(cls, mode: int | str) -> Mode:
-        """Return the mode with this number or name. Raises ``ValueError``."""
+        """Return the mode that has the given number or name.
+
+        Raises:
+            ValueError: There is no such mode.
+        """
         return mode if type(mode) is cls else cls.parse(mode) if isinstance(mode, str) else cls(mode)
 
     @classmethod
     def parse(cls, text: str) -> Mode:
-        """Return the mode with this name, in any case. Raises ``ValueError`` with the names of all modes."""
+        """Return the mode whose name is ``text``, ignoring case.
+
+        Raises:
+            ValueError: There is no such mode. The message lists the valid names.
+        """
         try:
             return cls[text.upper()]
         except KeyError:
@@ -40,31 +51,32 @@ class Mode(IntEnum):
 
 
 class Flag(IntFlag):
-    """Flags of a lock request, with the values of dlmconstants.h. docs/locks.md explains each.
+    """The flags of a lock request. The numeric values are those of Linux's ``dlmconstants.h``.
 
-    CANCEL, CONVERT, VALBLK, IVVALBLK, FORCEUNLOCK and TIMEOUT are for ``dlm.Lockspace``. ``Client`` and ``Held``
-    have methods and arguments for them.
+    ``CANCEL``, ``CONVERT``, ``VALBLK``, ``IVVALBLK``, ``FORCEUNLOCK`` and ``TIMEOUT`` are only for
+    :class:`~dlm.Lockspace`. :class:`~dlm.Client` and :class:`~dlm.Held` provide methods and arguments instead.
     """
 
-    NOQUEUE = 0x1  #: refuse instead of waiting
-    CANCEL = 0x2  #: unlock only withdraws the operation in progress
-    CONVERT = 0x4  #: lock converts an existing lock
-    VALBLK = 0x8  #: read or write the value block
-    QUECVT = 0x10  #: a conversion waits behind other conversions
-    IVVALBLK = 0x20  #: mark the value block as not valid
-    CONVDEADLK = 0x40  #: a conversion may give up its old mode while it waits, instead of failing with Deadlock
-    PERSISTENT = 0x80  #: the lock outlives its session, as an orphan of its node
-    NODLCKWT = 0x100  #: deadlock detection ignores that this request waits
-    NODLCKBLK = 0x200  #: deadlock detection ignores requests that wait for this lock
-    EXPEDITE = 0x400  #: an NL lock is granted at once
-    NOQUEUEBAST = 0x800  #: the holders get a blocking callback even if NOQUEUE refuses the request
-    HEADQUE = 0x1000  #: wait at the head of the queue
-    NOORDER = 0x2000  #: may overtake others in the queue
-    ORPHAN = 0x4000  #: adopt an orphan with this name and mode
-    ALTPR = 0x8000  #: grant PR if the requested mode is not free
-    ALTCW = 0x10000  #: grant CW if the requested mode is not free
-    FORCEUNLOCK = 0x20000  #: unlock even while an operation is in progress
-    TIMEOUT = 0x40000  #: accepted, but the time-out is an argument
+    NOQUEUE = 0x1  #: Refuse the request if it would have to wait.
+    CANCEL = 0x2  #: Make ``unlock`` cancel the operation in progress instead of releasing the lock.
+    CONVERT = 0x4  #: Make ``lock`` convert an existing lock.
+    VALBLK = 0x8  #: Read or write the value block.
+    QUECVT = 0x10  #: Queue this conversion behind other waiting conversions.
+    IVVALBLK = 0x20  #: Mark the value block as invalid.
+    #: Allow a waiting conversion to give up its previous mode instead of failing with :exc:`~dlm.Deadlock`.
+    CONVDEADLK = 0x40
+    PERSISTENT = 0x80  #: Let the lock outlive its session, as an orphan on its node.
+    NODLCKWT = 0x100  #: Exclude this request's wait from deadlock detection.
+    NODLCKBLK = 0x200  #: Exclude waits for this lock from deadlock detection.
+    EXPEDITE = 0x400  #: Grant an ``NL`` lock immediately.
+    NOQUEUEBAST = 0x800  #: Send the holders a blocking callback even if ``NOQUEUE`` refuses the request.
+    HEADQUE = 0x1000  #: Wait at the head of the queue.
+    NOORDER = 0x2000  #: Allow the request to overtake other requests in the queue.
+    ORPHAN = 0x4000  #: Adopt an orphan that has this name and mode.
+    ALTPR = 0x8000  #: Grant ``PR`` if the requested mode is not available.
+    ALTCW = 0x10000  #: Grant ``CW`` if the requested mode is not available.
+    FORCEUNLOCK = 0x20000  #: Unlock even while an operation is in progress.
+    TIMEOUT = 0x40000  #: Accepted, but has no effect. Use the ``timeout`` argument.
 
     def args(self) -> dict[str, bool]:
         """Return the flags as arguments of a request."""
@@ -79,36 +91,37 @@ LOW_LEVEL = _NOT_SENT | Flag.CANCEL | Flag.VALBLK | Flag.IVVALBLK | Flag.FORCEUN
 
 
 class Outcome(IntFlag):
-    """What the last operation on a lock reported besides its success."""
+    """Flags that give additional information about the most recent operation on a lock."""
 
-    DEMOTED = 0x1  #: the conversion gave up its old mode while it waited (CONVDEADLK)
-    VALNOTVALID = 0x2  #: the value block is not valid
-    ALTMODE = 0x4  #: granted in the mode of ALTPR or ALTCW
+    DEMOTED = 0x1  #: The conversion gave up its previous mode while it waited, as ``Flag.CONVDEADLK`` allows.
+    VALNOTVALID = 0x2  #: The value block is invalid.
+    ALTMODE = 0x4  #: The lock was granted in the alternative mode of ``Flag.ALTPR`` or ``Flag.ALTCW``.
 
 
 @dataclass(frozen=True, slots=True)
 class Holder(Row):
-    """One lock on a name, held or requested, and whose it is.
+    """One held or requested lock on a name, and its owner.
 
-    A holder has ``mode``, the mode that was granted. A waiter has ``asked``, the mode that it waits for; it has
-    ``mode`` as well if it waits for a conversion. ``program`` is the ``name=`` of its client. ``since_us``: when it
-    was requested, in microseconds on the clock of the node that was asked; 0 if that is not known.
+    A holder has a ``mode``, a waiter has an ``asked`` mode, and a lock that is waiting for a conversion has both.
     """
 
-    node: int
-    session: int
-    handle: int
-    pid: int
-    program: str
-    mode: Mode | None
-    asked: Mode | None
-    fence: int
+    node: int  #: The ID of the owner's node.
+    session: int  #: The number of the owner's session on that node.
+    handle: int  #: The ID of the lock within its session.
+    pid: int  #: The owner's process ID.
+    program: str  #: The ``name`` with which the owner connected.
+    mode: Mode | None  #: The granted mode, or ``None`` if the lock has not been granted.
+    asked: Mode | None  #: The mode that the lock is waiting for, or ``None`` if it is not waiting.
+    fence: int  #: The fencing token of the grant.
+    #: When the lock was requested, in microseconds on the clock of the queried node, or 0 if that is unknown.
     since_us: int
-    orphan: bool = False  #: its session has ended; the lock can be adopted or purged
-    together: tuple[bytes, ...] = ()  #: the names of the multi-lock that it belongs to
-    cached: bool = False  #: its client may keep the lock unused until somebody else wants it
-    kept: bool = False  #: it outlives its session (docs/restarts.md)
-    parked: bool = False  #: it is kept, and waits for its program to come back; ``node`` is 0
+    #: Whether the lock is an orphan, whose session has closed. An orphan can be adopted or purged.
+    orphan: bool = False
+    together: tuple[bytes, ...] = ()  #: The names in the multi-lock to which this lock belongs, if any.
+    cached: bool = False  #: Whether the client may retain the lock, unused, until another client requests it.
+    kept: bool = False  #: Whether this is a kept lock, which outlives its session. See ``docs/restarts.md``.
+    #: Whether this is a kept lock that is waiting for its program to reconnect. If so, ``node`` is 0.
+    parked: bool = False
 
     _keys: ClassVar[Mapping[str, str]] = {"handle": "h", "program": "name"}
 
@@ -119,14 +132,18 @@ class Holder(Row):
 
     @property
     def pinned(self) -> bool:
-        """True for the NL lock that keeps the record of a periodic job. It belongs to no node and no process."""
+        """Whether this is the ``NL`` lock that preserves a periodic job's record, and has no node or process."""
         return self.node == 0 and self.mode is Mode.NL and not self.kept
 
     def __str__(self) -> str:
         return self.text()
 
     def text(self, nodes: Mapping[int, str] = NO_NAMES) -> str:
-        """For people. ``nodes`` has the names of nodes by their ids."""
+        """Return a short human-readable description of the lock.
+
+        Args:
+            nodes: Node names, keyed by node ID. Nodes that are not listed are shown by ID.
+        """
         wanted = f":{self.asked.name}" if self.asked is not None else ""
         if self.pinned:
             return "pinned"
@@ -152,23 +169,25 @@ class Holder(Row):
 
 @dataclass(frozen=True, slots=True)
 class LockInfo(Row):
-    """One name, with its holders and waiters in the order in which they are served.
+    """The state of one name, with its holders and its waiters in the order in which they are served.
 
-    ``state``: ``shared`` (a common name: all nodes have the queues), ``private`` (node ``owner`` has them) or
-    ``handover`` (the owner is about to send them to all). If the owner could not be asked the queues are ``None``.
-    ``fence`` is the highest fencing token among the locks. ``value`` is the value block as it was last written.
+    The queues (``holders``, ``converting`` and ``waiters``) are ``None`` if the node that owns the name could not
+    be queried.
     """
 
-    name: bytes
+    name: bytes  #: The lock name.
+    #: Where the queues are stored. ``"shared"`` is a replicated name, whose queues are on all nodes. ``"private"``
+    #: means that only the node ``owner`` has them. ``"handover"`` means that the owner is about to send them to all
+    #: nodes.
     state: str
-    owner: int | None
-    mode: Mode | None
-    holders: tuple[Holder, ...] | None
-    converting: tuple[Holder, ...] | None
-    waiters: tuple[Holder, ...] | None
-    fence: int | None
-    value_valid: bool | None
-    value: bytes | None = None
+    owner: int | None  #: The ID of the node that owns the name, if any.
+    mode: Mode | None  #: The highest mode that is held, or ``None`` if there is none or it is unknown.
+    holders: tuple[Holder, ...] | None  #: The granted locks that are not waiting for a conversion.
+    converting: tuple[Holder, ...] | None  #: The granted locks that are waiting for a conversion.
+    waiters: tuple[Holder, ...] | None  #: The new requests that are waiting.
+    fence: int | None  #: The highest fencing token among the locks, or ``None`` if it is unknown.
+    value_valid: bool | None  #: Whether the value block is valid, or ``None`` if that is unknown.
+    value: bytes | None = None  #: The value block as it was last written, or ``None`` if it was not reported.
 
     @classmethod
     def from_row(cls, row: Mapping[str, Any]) -> LockInfo:
@@ -180,9 +199,16 @@ class LockInfo(Row):
         return cls.read({**row, **waiting})
 
     def blockers(self, node: int, session: int, handle: int) -> tuple[Holder, ...]:
-        """Return what that lock waits for: locks in an incompatible mode, then the requests ahead of it.
+        """Return the locks and requests that block one waiting lock.
 
-        Empty if it does not wait, or if this node does not know the queues.
+        Args:
+            node: The ID of the waiting lock's node.
+            session: The number of its session.
+            handle: Its ID within that session.
+
+        Returns:
+            The locks held in an incompatible mode, followed by the requests that are ahead in the queue. The tuple
+            is empty if the lock is not waiting, or if the queues are unknown.
         """
         converting, waiting = self.converting or (), self.waiters or ()
         queue = (*converting, *waiting)

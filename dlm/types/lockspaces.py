@@ -12,26 +12,26 @@ __all__ = ["SpaceInfo"]
 
 @dataclass(frozen=True, slots=True)
 class SpaceInfo(Row):
-    """One lockspace. ``permissions`` are those of a file of ``uid`` and ``gid``: to open it takes read and write.
+    """A description of one lockspace. ``docs/lockspaces.md`` explains the options."""
 
-    ``value_limit`` is the length of its longest value block in bytes. ``created`` is the position in the order of
-    the cluster at which it was made. ``names`` is the number of names with locks, as far as this node knows; it may
-    include names whose last lock has just been released. The options are described in docs/lockspaces.md.
-    """
-
-    name: str
-    uid: int
-    gid: int
-    permissions: int
-    value_limit: int
-    created: int
-    closing: bool  #: it is being released
+    name: str  #: The name of the lockspace.
+    uid: int  #: The ID of the user that owns the lockspace.
+    gid: int  #: The ID of the group that owns the lockspace.
+    permissions: int  #: Permission bits, as for a file. Opening the lockspace requires read and write access.
+    value_limit: int  #: The maximum length of a value block, in bytes.
+    created: int  #: The position in the cluster-wide order at which the lockspace was created.
+    closing: bool  #: Whether the lockspace is being released.
+    #: How many names have locks, as far as the queried node knows. The count may include names whose last lock has
+    #: just been released.
     names: int = 0
-    answer: str = "delivery"  #: or "stable"
-    lock_delay_ms: int = 0
-    fencing: bool = False
+    #: When a program learns of a grant. ``"delivery"`` means as soon as its own node has decided, and ``"stable"``
+    #: means when all members have received the request.
+    answer: str = "delivery"
+    lock_delay_ms: int = 0  #: The delay before a failed node's locks are granted again, in milliseconds.
+    fencing: bool = False  #: Whether a failed node must be fenced (powered off) before its locks are granted again.
+    #: Whether an application must confirm recovery before a failed node's locks are granted again.
     recovery: bool = False
 
     def to_json(self) -> dict[str, Any]:
-        """Return the same as plain data, for JSON; the permissions in octal."""
+        """Return this record as a JSON-serializable dictionary, with the permissions as an octal string."""
         return {**Row.to_json(self), "permissions": f"{self.permissions:04o}"}

@@ -47,7 +47,7 @@ class Row:
         return cls.read(row)
 
     def to_json(self) -> dict[str, Any]:
-        """Return the same as plain data, for JSON."""
+        """Return this record as a JSON-serializable dictionary, with modes and names as strings."""
         found = {}
         for field, key, _, _ in self._columns():
             value = getattr(self, field)

@@ -16,31 +16,27 @@ __all__ = ["Blocker", "Party", "Wait", "Why", "Withheld"]
 
 @dataclass(frozen=True, slots=True)
 class Party(Row):
-    """One lock on ``name``, held or requested, and whose it is.
+    """One held or requested lock in a :class:`~dlm.Why` report, and its owner."""
 
-    ``mode`` is what it holds, ``asked`` what it waits for; each is ``None`` if there is none. ``held_s``: seconds
-    since it was granted, ``None`` if this node does not know. ``xid`` is its transaction, or 0.
-    """
-
-    name: bytes
-    space: str
-    node: int
-    session: int
-    handle: int
-    pid: int
-    program: str
-    xid: int
-    mode: Mode | None
-    asked: Mode | None
-    fence: int
-    held_s: float | None
-    orphan: bool
+    name: bytes  #: The lock name.
+    space: str  #: The lockspace of the name.
+    node: int  #: The ID of the owner's node.
+    session: int  #: The number of the owner's session on that node.
+    handle: int  #: The ID of the lock within its session.
+    pid: int  #: The owner's process ID.
+    program: str  #: The ``name`` with which the owner connected.
+    xid: int  #: The ID of the lock's transaction, or 0 if it has none.
+    mode: Mode | None  #: The granted mode, or ``None`` if the lock has not been granted.
+    asked: Mode | None  #: The mode that the lock is waiting for, or ``None`` if it is not waiting.
+    fence: int  #: The fencing token of the grant.
+    held_s: float | None  #: The seconds since the lock was granted, or ``None`` if the queried node does not know.
+    orphan: bool  #: Whether the lock is an orphan, whose session has closed. An orphan can be adopted or purged.
 
     _keys: ClassVar[Mapping[str, str]] = {"handle": "h", "held_s": "held_us"}
 
     @property
     def who(self) -> str:
-        """Its owner, for people."""
+        """A human-readable description of the lock's owner."""
         return self.who_with(NO_NAMES)
 
     def who_with(self, nodes: Mapping[int, str]) -> str:
@@ -57,14 +53,11 @@ class Party(Row):
 
 @dataclass(frozen=True, slots=True)
 class Blocker(Row):
-    """A lock that a request waits for: it ``holds`` an incompatible mode, or its own request is ``ahead``.
+    """A lock or an earlier request that blocks a waiting request in a :class:`~dlm.Why` report."""
 
-    ``then``: what its owner waits for in turn, empty if it can go on.
-    """
-
-    how: str
-    party: Party
-    then: tuple[Wait, ...]
+    how: str  #: ``"holds"`` if the blocker holds an incompatible mode, or ``"ahead"`` if it is ahead in the queue.
+    party: Party  #: The blocking lock and its owner.
+    then: tuple[Wait, ...]  #: What that owner is waiting for in turn. Empty if the owner is not waiting.
 
     _keys: ClassVar[Mapping[str, str]] = {"party": WHOLE_ROW}
 
@@ -75,24 +68,22 @@ class Blocker(Row):
 
 @dataclass(frozen=True, slots=True)
 class Wait(Row):
-    """A request that waits, and the locks it waits for.
+    """A waiting request in a :class:`~dlm.Why` report, with the locks that block it."""
 
-    ``others``: how many more it waits for than ``by`` has. ``again``: the tree explains it elsewhere; that is so in
-    a cycle, and where two ways lead to one request. ``together``: the names of its multi-lock.
-    """
-
-    party: Party
-    waited_s: float
-    by: tuple[Blocker, ...]
-    others: int
+    party: Party  #: The request and its owner.
+    waited_s: float  #: For how many seconds the request has been waiting.
+    by: tuple[Blocker, ...]  #: The locks and requests that block this request.
+    others: int  #: How many further blockers are omitted from ``by``.
+    #: Whether the report explains this request elsewhere. That happens in a cycle, and when two paths lead to the
+    #: same request.
     again: bool
-    together: tuple[bytes, ...]
+    together: tuple[bytes, ...]  #: The names in the multi-lock to which the request belongs, if any.
 
     _keys: ClassVar[Mapping[str, str]] = {"party": WHOLE_ROW, "waited_s": "waited_us"}
 
     @property
     def hidden(self) -> bool:
-        """True if it waits in a lockspace that the caller may not open. Then all fields are empty."""
+        """Whether the request is in a lockspace that the caller may not open. If so, all fields are empty."""
         return not self.party.name
 
     def lines(self, indent: int = 0) -> Iterator[str]:
@@ -102,27 +93,22 @@ class Wait(Row):
 
 @dataclass(frozen=True, slots=True)
 class Withheld(Row):
-    """A reason for which the node defers replies, ``since_s`` seconds ago and for ``left_s`` more (``None``:
-    unknown).
+    """A condition that makes a node defer its replies. See ``docs/troubleshooting.md``."""
 
-    ``reason``: ``quorum``, ``catch-up``, ``transfer``, ``lease``, ``leaving``, ``draining``, ``horizon``,
-    ``fencing`` (STONITH), ``recovery``, ``delay`` or ``stable``; see docs/troubleshooting.md. ``text`` says it
-    in a sentence, ``remedy`` says what to do. ``nodes`` are the nodes concerned, ``space`` the lockspace
-    (``None``: more than one).
-    """
-
+    #: One of ``quorum``, ``catch-up``, ``transfer``, ``lease``, ``leaving``, ``draining``, ``horizon``, ``fencing``
+    #: (STONITH), ``recovery``, ``delay`` and ``stable``.
     reason: str
-    text: str
-    remedy: str
-    since_s: float | None
-    left_s: float | None
-    nodes: tuple[int, ...]
-    space: str | None
+    text: str  #: A sentence that describes the condition.
+    remedy: str  #: What to do about the condition.
+    since_s: float | None  #: For how many seconds the condition has lasted, or ``None`` if that is unknown.
+    left_s: float | None  #: How many more seconds the condition will last, or ``None`` if that is unknown.
+    nodes: tuple[int, ...]  #: The IDs of the nodes involved.
+    space: str | None  #: The affected lockspace, or ``None`` if more than one is affected.
 
     _keys: ClassVar[Mapping[str, str]] = {"reason": "for", "since_s": "since_us", "left_s": "until_us"}
 
     def to_json(self) -> dict[str, Any]:
-        """Return the same as plain data, for JSON."""
+        """Return this record as a JSON-serializable dictionary, with ``reason`` under the key ``"for"``."""
         return {"for": self.reason, **{key: value for key, value in Row.to_json(self).items() if key != "reason"}}
 
     def lines(self) -> Iterator[str]:
@@ -133,24 +119,22 @@ class Withheld(Row):
 
 @dataclass(frozen=True, slots=True)
 class Why(Row):
-    """Everything that a node knows about who waits for a name, and for what. ``print`` it to read it.
+    """A node's report on who is waiting for a name and why, returned by :meth:`dlm.Client.why`.
 
-    ``known``: this node knows the queues of the name. ``held``: the locks on it. ``waits``: the first requests that
-    wait for it, ``others``: how many more do. ``withheld``: for what reasons the node defers replies; ``untold``:
-    how many replies about this name it defers.
+    Print the object to get a readable explanation.
     """
 
-    name: bytes
-    space: str
-    position: int
-    state: str
-    owner: int | None
-    known: bool
-    held: tuple[Party, ...]
-    waits: tuple[Wait, ...]
-    others: int
-    untold: int
-    withheld: tuple[Withheld, ...]
+    name: bytes  #: The lock name.
+    space: str  #: The lockspace of the name.
+    position: int  #: The position of the lock table in the cluster-wide order at the time of the report.
+    state: str  #: ``"free"``, or one of the states described in :attr:`dlm.LockInfo.state`.
+    owner: int | None  #: The ID of the node that owns the name, if any.
+    known: bool  #: Whether the queried node knows the queues of the name. If not, query the node ``owner``.
+    held: tuple[Party, ...]  #: The locks that are held on the name.
+    waits: tuple[Wait, ...]  #: The first requests that are waiting for the name.
+    others: int  #: How many further waiting requests are omitted from ``waits``.
+    untold: int  #: How many replies about this name the node is deferring.
+    withheld: tuple[Withheld, ...]  #: The reasons for which the node is deferring replies.
 
     @classmethod
     def from_answer(cls, row: Mapping[str, Any]) -> Why:
@@ -158,7 +142,11 @@ class Why(Row):
         return cls.read(row)
 
     def lines(self, nodes: Mapping[int, str] = NO_NAMES) -> Iterator[str]:
-        """For people. ``nodes`` has the names of nodes by their ids."""
+        """Yield the report as lines of human-readable text.
+
+        Args:
+            nodes: Node names, keyed by node ID. Nodes that are not listed are shown by ID.
+        """
         tree = _Tree(nodes)
         yield from (line for each in self.withheld for line in each.lines())
         if self.untold:

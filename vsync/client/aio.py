@@ -85,12 +85,18 @@ class _AsyncInbox(Inbox):
 
 
 class AsyncGroup(_AsyncInbox, Membership):
-    """As ``Group``: ``async for event in group``, and ``async with`` leaves it."""
+    """The asyncio version of :class:`~vsync.Group`, returned by :meth:`vsync.AsyncClient.join`.
+
+    Read its events with ``async for event in group``. Exiting its ``async with`` block leaves the group.
+    """
 
     async def send(
         self, data: bytes, *, order: Order = "agreed", wait: bool = False, timeout: float | None = None
     ) -> None:
-        """As ``Group.send``. If it is cancelled, the message goes whole or not at all."""
+        """Send a message to all members. See :meth:`vsync.Group.send` for the arguments and exceptions.
+
+        If the call is cancelled, the message is sent either completely or not at all.
+        """
         buffer, data, seconds = self.send_buffer, checked_message(data, order), seconds_to_wait(timeout)
         buffer.check_size(data)
         if not wait:
@@ -107,11 +113,11 @@ class AsyncGroup(_AsyncInbox, Membership):
             raise translated(reply.error)
 
     async def receive(self, timeout: float | None = None) -> View | Message:
-        """As ``Group.receive``. No event is lost if it is cancelled."""
+        """Wait for the next event, like :meth:`vsync.Group.receive`. Cancelling the call never loses an event."""
         return await self._next_event(timeout)
 
     async def leave(self) -> None:
-        """As ``Group.leave``. If it is cancelled, the group is left all the same."""
+        """Leave the group, like :meth:`vsync.Group.leave`. The member leaves even if the call is cancelled."""
         left = self.start_leaving()
         await until(left.done, None, left)
         if left.error is not None:
@@ -151,10 +157,13 @@ class AsyncGroup(_AsyncInbox, Membership):
 
 
 class AsyncGroupWatch(_AsyncInbox, Watching):
-    """As ``GroupWatch``: ``async for view in watch``, and ``async with`` closes it."""
+    """The asyncio version of :class:`~vsync.GroupWatch`, returned by :meth:`vsync.AsyncClient.watch`.
+
+    Read its views with ``async for view in watch``. Leaving its ``async with`` block closes it.
+    """
 
     async def receive(self, timeout: float | None = None) -> View:
-        """As ``GroupWatch.receive``."""
+        """Wait for the next view, like :meth:`vsync.GroupWatch.receive`."""
         return cast(View, await self._next_event(timeout))
 
     async def __anext__(self) -> View:
@@ -187,9 +196,14 @@ class _LoopRedial(Redial):
 
 
 class AsyncClient:
-    """A session for groups: ``async with vsync.AsyncClient() as client``.
+    """An asyncio session with a node, for process groups and replicated state.
 
-    ``node``: the URL of a daemon as for ``vsync.connect``, or an embedded ``Node``. ``name``: what operators see.
+    Use it as ``async with vsync.AsyncClient() as client``. The client and its groups belong to the event loop in
+    which the client was opened. Any call may be cancelled.
+
+    Args:
+        node: The URL of a daemon, or an embedded :class:`~vsync.Node`. See :func:`~vsync.connect` for the default.
+        name: The name under which operators see this session. The default is the name of the program.
     """
 
     def __init__(self, node: str | os.PathLike[str] | Embedded | None = None, name: str | None = None) -> None:
@@ -198,7 +212,12 @@ class AsyncClient:
         self._session: tuple[LoopChannel, SessionGroups] | None = None
 
     async def open(self) -> Self:
-        """Connect, as ``async with`` does. Raises ``NotConnected``."""
+        """Connect to the node, and return this client. ``async with`` calls this method for you.
+
+        Raises:
+            NotConnected: The node cannot be reached.
+            VsyncError: The client has been opened before.
+        """
         if self._session is not None:
             raise VsyncError("an AsyncClient can be opened once; make another one")
         if self._node is None or isinstance(self._node, str | os.PathLike):
@@ -217,7 +236,10 @@ class AsyncClient:
         permissions: int | None = None,
         timeout: float | None = None,
     ) -> AsyncGroup:
-        """As ``Client.join``. If it is cancelled, the program leaves the group again."""
+        """Join a process group. See :meth:`vsync.Client.join` for the arguments and exceptions.
+
+        If the call is cancelled, the join is undone.
+        """
         channel, groups = self._opened()
         rest, gone = countdown(timeout), groups.pending_leave(group)
         if gone is not None and not await until(gone.done, rest(), gone):
@@ -242,7 +264,7 @@ class AsyncClient:
         return joined
 
     async def watch(self, group: str) -> AsyncGroupWatch:
-        """As ``Client.watch``."""
+        """Follow the views of a process group without joining it, like :meth:`vsync.Client.watch`."""
         channel, groups = self._opened()
         watch, (verb, args) = groups.watch(AsyncGroupWatch, group)
         try:
@@ -256,7 +278,7 @@ class AsyncClient:
         return watch
 
     async def close(self) -> None:
-        """As ``Client.close``."""
+        """Send all buffered messages and close the session, like :meth:`vsync.Client.close`."""
         if self._session is None:
             return
         channel, groups = self._session

@@ -41,10 +41,18 @@ class _Embedded(Protocol):
 
 
 def connect(url: str | os.PathLike[str] | _Embedded | None = None, name: str | None = None) -> Client:
-    """Open a session with the daemon at ``url`` (default: $VSYNC_URL, else unix:///run/vsync/vsyncd.sock).
+    """Open a session with a node, normally the daemon on this host.
 
-    ``name`` is what operators see of this program. Raises ``NotConnected``, which names the URL and the remedy.
-    An embedded ``Node`` can stand in place of the URL.
+    Args:
+        url: The URL of the daemon, or an embedded :class:`~vsync.Node`. The default is ``$VSYNC_URL``, or
+            ``unix:///run/vsync/vsyncd.sock`` if that variable is not set.
+        name: The name under which operators see this session. The default is the name of the program.
+
+    Returns:
+        A connected client. Close it, or use it in a ``with`` statement.
+
+    Raises:
+        NotConnected: The daemon cannot be reached. The message gives the URL and the remedy.
     """
     if isinstance(url, _Embedded):
         return Client(url.channel(name or program_name()))
@@ -62,7 +70,14 @@ def _view_args(nodes: _Nodes, off: _Nodes, after: int | None, timeout: float) ->
 
 
 class Client:
-    """A session with a node. ``channel`` is the session itself, for other services' libraries."""
+    """A session with a node, for joining process groups and for inspecting and administering the cluster.
+
+    Create a client with :func:`~vsync.connect`. It is thread-safe, and leaving its ``with`` block closes it.
+
+    The client does not reconnect. After the session has closed, requests raise :exc:`~vsync.NotConnected`. Status
+    and administration calls that have no ``timeout`` argument raise ``TimeoutError`` if the daemon does not reply
+    within 30 seconds (60 seconds for :meth:`~vsync.Client.record`).
+    """
 
     def __init__(self, channel: Channel, *, owned: bool = False) -> None:
         """``owned``: the session belongs to the one group that is joined or watched with it, and ends with it."""
@@ -82,29 +97,35 @@ class Client:
 
     @property
     def node(self) -> str:
-        """The name of the node this session is with."""
+        """The name of the node to which this client is connected."""
         return str(self.channel.welcome["node"]["name"])
 
     @property
     def cluster(self) -> str:
-        """The cluster's name."""
+        """The name of the cluster."""
         return str(self.channel.welcome["cluster"])
 
     def status(self, *, brief: bool = False) -> dict[str, Any]:
-        """Return the status of the node, its ring and its services. Raises ``NotConnected``, ``TimeoutError``.
+        """Return the status of the node, its ring and its services.
 
-        It has as many groups as fit into a reply, or a few if ``brief``. ``more_groups``: some are missing.
+        Args:
+            brief: List only a few process groups, instead of as many as fit into a reply. In both cases,
+                ``more_groups`` in the result indicates that some groups were omitted.
         """
         status: dict[str, Any] = self.channel.call("node", "status", {"brief": brief}, _CALL_S)
         return status
 
     def members(self) -> list[dict[str, Any]]:
-        """Return one row for every configured node: id, name, address, votes, state, whether it is a member."""
+        """Return one dictionary for each configured node.
+
+        Each dictionary gives the node's ID, name, address, votes and state, and shows whether the node is a member
+        of the current view.
+        """
         rows: list[dict[str, Any]] = self.channel.call("node", "members", {}, _CALL_S)
         return rows
 
     def groups(self) -> dict[str, list[dict[str, Any]]]:
-        """Return every named group that this user may watch, with its processes."""
+        """Return the processes of every group that this user may watch, keyed by group name."""
         try:
             page = self.channel.call("group", "ls", {}, _CALL_S)
         except RequestFailed as error:
@@ -118,31 +139,44 @@ class Client:
         return groups
 
     def record(self) -> dict[str, Any]:
-        """Write the flight recording of the node. Return ``{"path", "bytes"}`` of the file on the node's host.
+        """Write the node's flight recording to a file on the node's host.
 
-        Raises ``RequestFailed`` with code ``off`` or ``failed``.
+        Returns:
+            A dictionary with the ``path`` of the file and its size in ``bytes``.
+
+        Raises:
+            RequestFailed: The flight recorder is disabled (code ``off``), or writing failed (code ``failed``).
         """
         written: dict[str, Any] = self.channel.call("node", "record", {}, _RECORD_S)
         return written
 
     def bootstrap(self, override: bool = False) -> bool:
-        """Decide, as the operator, that no other part of the cluster is alive. Return false if the view is primary
-        already.
+        """Declare, as the operator, that no other part of the cluster is running.
 
-        Without ``override``: nodes that have never been in this cluster may vote, so that a new cluster can begin
-        before all of its nodes are there. A majority is still needed.
+        By default, this allows nodes that have never been in the cluster to vote, so that a new cluster can start
+        before all of its nodes are present. A majority is still required.
 
-        With ``override``: the next view is primary whatever the votes. That is safe only if every node outside it
-        is off, and stays off until it can join.
+        Args:
+            override: Make the next view primary regardless of the votes. This is safe only if every node outside
+                that view is powered off, and stays off until it can join.
 
-        Raises ``RequestFailed`` if this user may not do it, the node has been in a primary view already, or it has
-        no view yet.
+        Returns:
+            ``False`` if the view was already primary, otherwise ``True``.
+
+        Raises:
+            RequestFailed: This user is not permitted to bootstrap, the node has already been in a primary view, or
+                the node has no view yet.
         """
         answer = self.channel.call("node", "bootstrap", {"override": bool(override)}, _CALL_S)
         return bool(answer["needed"])
 
     def nodes(self) -> dict[str, Any]:
-        """Return the nodes of the cluster: ``version``, ``nodes`` (id, name, addresses, votes, since, state)."""
+        """Return the cluster's node list.
+
+        Returns:
+            A dictionary with the ``version`` of the list and its ``nodes``. Each node has the keys ``id``,
+            ``name``, ``addresses``, ``votes``, ``since`` and ``state``.
+        """
         listing: dict[str, Any] = self.channel.call("nodes", "ls", {}, _CALL_S)
         return listing
 
@@ -156,79 +190,145 @@ class Client:
         votes: int | None = None,
         timeout: float = _CALL_S,
     ) -> dict[str, Any]:
-        """Change which nodes belong to the cluster (``docs/nodes.md``). Return the new node list, as ``nodes``
-        does.
+        """Add, remove, replace or modify a node of the cluster.
 
-        ``node``: id or name; a new node gets the next id. Raises ``TimeoutError`` if the change is not in force in
-        time, and ``RequestFailed`` with one of these codes:
+        If the cluster is making a change of its own, the call waits for that change first. See ``docs/nodes.md``
+        for the procedures.
 
-        * ``invalid``: the text says why, and what to do instead
-        * ``busy``, ``overtaken``, ``lost``: names or addresses of nodes have changed meanwhile, or other changes
-          took all the time. The call waits for changes that the cluster makes by itself
-        * ``no_quorum``, ``denied``
+        Args:
+            kind: The change to make. ``"replace"`` assigns the node's ID to a different machine or disk. ``"set"``
+                changes the name, addresses or votes of a node that keeps its disk.
+            node: The ID or name of the node. By default, a new node gets the next ID.
+            name: The name to assign. By default, an existing node keeps its name.
+            addresses: One ``host:port`` address for each link. By default, an existing node keeps its addresses.
+            votes: The number of votes to assign. By default, an existing node keeps its votes.
+            timeout: How many seconds to wait for the change to take effect.
+
+        Returns:
+            The new node list, in the format of :meth:`~vsync.Client.nodes`.
+
+        Raises:
+            TimeoutError: The change did not take effect in time.
+            RequestFailed: The change was refused. With the code ``invalid``, the message explains why and what to
+                do instead. The codes ``busy``, ``overtaken`` and ``lost`` mean that node names or addresses changed
+                during the call, or that other changes used up the timeout. The remaining codes are ``no_quorum``
+                and ``denied``.
         """
         args = {"node": node, "name": name, "addresses": list(addresses), "votes": votes}
         return change_list(self.channel, kind, args, timeout)
 
     def add_link(self, addresses: Mapping[str, str], timeout: float = _CALL_S) -> dict[str, Any]:
-        """Give every node one more address; ``addresses`` has them by name. Otherwise as ``change_nodes``."""
+        """Add a network link by giving every node one more address.
+
+        The result and the exceptions are those of :meth:`~vsync.Client.change_nodes`.
+
+        Args:
+            addresses: The new address of each node, keyed by node name.
+            timeout: How many seconds to wait for the change to take effect.
+        """
         return change_list(self.channel, "add_link", {"addresses": dict(addresses)}, timeout)
 
     def remove_link(self, timeout: float = _CALL_S) -> dict[str, Any]:
-        """Take the last address from every node, even if no other link works. Otherwise as ``change_nodes``."""
+        """Remove the last address of every node, even if no other link works.
+
+        See :meth:`~vsync.Client.change_nodes` for ``timeout``, the result and the exceptions.
+        """
         return change_list(self.channel, "remove_link", {}, timeout)
 
     def end_probation(self, node: str | int) -> dict[str, Any]:
-        """End the probation of a node, by name or id. It joins as soon as it answers all members in time.
+        """End a node's probation, the period for which it is excluded after repeated failures.
 
-        Return ``node``, ``symptom``, ``failures``, and the ``probation_us`` that remained. Raises ``RequestFailed``
-        with the code ``invalid`` if the node is not on probation, ``no_quorum`` outside the primary view,
-        ``denied``, or ``unknown_verb`` if the daemon is too old.
+        The node rejoins as soon as it responds to all members in time.
+
+        Args:
+            node: The name or ID of the node.
+
+        Returns:
+            A dictionary with the keys ``node``, ``symptom``, ``failures`` and ``probation_us`` (the probation time
+            that remained, in microseconds).
+
+        Raises:
+            RequestFailed: The node is not on probation (code ``invalid``), the client's node is not in the primary
+                view (``no_quorum``), this user lacks permission (``denied``), or the daemon is too old
+                (``unknown_verb``).
         """
         return dict(self.channel.call("nodes", "end_probation", {"node": node}, _CALL_S))
 
     def settings(self) -> dict[str, Any]:
-        """Return the settings that all nodes have alike.
+        """Return the cluster-wide settings.
 
-        ``settings`` has their values by key (``"timing.lease_ms"``). ``agreed`` is false until all nodes have been
-        members at once. ``differ`` lists which node's file says otherwise.
+        Returns:
+            A dictionary in which ``settings`` maps keys such as ``"timing.lease_ms"`` to their values. ``agreed``
+            is false until all nodes have been members simultaneously. ``differ`` lists the nodes whose
+            configuration files have different values.
         """
         listing: dict[str, Any] = self.channel.call("nodes", "settings", {}, _CALL_S)
         return listing
 
     def change_settings(self, values: Mapping[str, Any], *, timeout: float = _CALL_S) -> dict[str, Any]:
-        """Change settings for all nodes, by key. Return what ``settings`` does. Raises as ``change_nodes``."""
+        """Change cluster-wide settings on all nodes.
+
+        The exceptions are those of :meth:`~vsync.Client.change_nodes`.
+
+        Args:
+            values: The new values, with keys such as ``"timing.lease_ms"``.
+            timeout: How many seconds to wait for the change to take effect.
+
+        Returns:
+            The new settings, in the format of :meth:`~vsync.Client.settings`.
+        """
         return change_list(self.channel, "configure", {"settings": dict(values)}, timeout)
 
     def word(self) -> dict[str, Any]:
-        """Return who is to be a member under policy ``manual`` (``docs/manual-membership.md``).
+        """Return the manual membership list, which names the members under the quorum policy ``manual``.
 
-        ``word`` is its number. ``named``, ``away`` and ``not_named`` are names of nodes. ``primary`` and ``why``
-        are the quorum result. Raises ``RequestFailed`` under another policy, and before the first view.
+        See ``docs/manual-membership.md``.
+
+        Returns:
+            A dictionary in which ``word`` is the sequence number of the list. ``named`` has the names of the listed
+            nodes, ``away`` those of the listed nodes that are absent, and ``not_named`` those of the unlisted
+            nodes. ``primary`` tells whether the view is primary, and ``why`` gives the reason.
+
+        Raises:
+            RequestFailed: The cluster uses a different quorum policy, or the node has no view yet.
         """
         return dict(self.channel.call("nodes", "word", {}, _CALL_S))
 
     def set_view(
         self, nodes: _Nodes, *, off: _Nodes = (), after: int | None = None, timeout: float = 10.0
     ) -> dict[str, Any]:
-        """Make exactly these nodes the members, by name or id. Return what ``word`` does, when that is in force.
+        """Replace the manual membership list, and wait until the new list is in effect.
 
-        ``off``: the caller vouches that these nodes are switched off. If one runs, a lock can have two holders.
-        ``after``: refuse unless this is the number of the last word. Raises ``RequestFailed`` with the code
-        ``invalid``, ``no_quorum``, ``overtaken``, ``busy``, ``denied`` or ``timeout``.
+        Args:
+            nodes: The names or IDs of all nodes that are to be members.
+            off: Nodes that the caller guarantees to be powered off. If one of them is still running, a lock can
+                have two holders.
+            after: If given, refuse the change unless the current list has this sequence number.
+            timeout: How many seconds to wait. It must be greater than 0 and at most 3600.
+
+        Returns:
+            The new list, in the format of :meth:`~vsync.Client.word`.
+
+        Raises:
+            RequestFailed: The change failed. The code is ``invalid``, ``no_quorum``, ``overtaken``, ``busy``,
+                ``denied`` or ``timeout``.
+            TypeError: ``nodes`` or ``off`` is a single string instead of a list.
         """
         return dict(
             self.channel.call("nodes", "set_view", _view_args(nodes, off, after, timeout), timeout + _CALL_S)
         )
 
     async def word_async(self) -> dict[str, Any]:
-        """``word`` for asyncio."""
+        """Return the manual membership list. This is the asyncio version of :meth:`~vsync.Client.word`."""
         return await self._call_async("word", {}, _CALL_S)
 
     async def set_view_async(
         self, nodes: _Nodes, *, off: _Nodes = (), after: int | None = None, timeout: float = 10.0
     ) -> dict[str, Any]:
-        """``set_view`` for asyncio. A cancelled command goes on until its timeout or ``close``."""
+        """Replace the manual membership list. This is the asyncio version of :meth:`~vsync.Client.set_view`.
+
+        If the call is cancelled, the command continues until its timeout expires or the client is closed.
+        """
         return await self._call_async("set_view", _view_args(nodes, off, after, timeout), timeout + _CALL_S)
 
     async def _call_async(self, verb: str, args: Mapping[str, Any], seconds: float) -> dict[str, Any]:
@@ -237,9 +337,12 @@ class Client:
         return dict(await asyncio.wait_for(asyncio.wrap_future(self.channel.start("nodes", verb, args)), seconds))
 
     def views(self) -> Iterator[ClusterView]:
-        """Return the views of the cluster: the current one first, as soon as there is one, then every change.
+        """Return a blocking iterator over the views of the cluster.
 
-        The iterator raises ``NotConnected`` when the session ends.
+        The iterator yields the current view as soon as there is one, and then every new view.
+
+        Raises:
+            NotConnected: The session is closed. The iterator also raises this if the session closes later.
         """
         queue: SimpleQueue[ClusterView | NotConnected] = SimpleQueue()
         self._check_fork()
@@ -263,16 +366,39 @@ class Client:
         permissions: int | None = None,
         timeout: float | None = None,
     ) -> Group:
-        """Join a named group (1..128 bytes). The first event of its stream is the view that contains this program.
+        """Join a process group, creating the group if it does not exist.
 
-        All members and watchers see ``data``, up to 1024 bytes, as ``Process.data``. Text becomes UTF-8.
+        A join that times out or is interrupted is undone. A session can join each group only once, so open a second
+        session if you need a second membership.
 
-        With ``permissions`` such as ``0o660`` a new group belongs to this user, like a file. A group that exists
-        must have these already. Without them a new group is open to all users.
+        Args:
+            group: The name of the group, 1 to 128 bytes long.
+            data: Up to 1024 bytes that all members and watchers see as :attr:`vsync.Process.data`. A string is
+                encoded as UTF-8.
+            permissions: Permission bits such as ``0o660``. If they are given, a new group is owned by this user,
+                like a file, and an existing group must already have the same permissions. By default, a new group
+                is open to all users.
+            timeout: How many seconds to wait. ``None`` waits forever.
 
-        Raises ``NotConnected``, and ``RequestFailed`` with code ``exists`` if this session is a member already:
-        open another session for a second membership. Other codes are ``denied`` and ``too_many``.
-        Raises ``TimeoutError`` after ``timeout`` seconds. A join that times out or is interrupted is undone.
+        Returns:
+            The membership. Its first event is the :class:`~vsync.View` that contains this program.
+
+        Raises:
+            RequestFailed: This session is already a member (code ``exists``), access is refused (``denied``), or a
+                limit has been reached (``too_many``).
+            TimeoutError: The join did not complete in time.
+            NotConnected: The session is closed.
+
+        Example::
+
+            import vsync
+
+            with vsync.connect() as client, client.join("prices") as group:
+                group.send(b"42.10")
+                for event in group:
+                    if isinstance(event, vsync.Message):
+                        print(event.sender.name, "sent", event.data)
+                        break
         """
         groups, channel = self._groups, self.channel
         joined, reply = groups.new_group(Group, group), Reply()
@@ -298,9 +424,17 @@ class Client:
         return joined
 
     def watch(self, group: str) -> GroupWatch:
-        """Return the views of a group without joining it: the current one first, even if it has no members.
+        """Follow the views of a process group without joining it. The members are not notified.
 
-        Its members do not notice that. Raises ``NotConnected``, ``RequestFailed``.
+        Args:
+            group: The name of the group.
+
+        Returns:
+            An iterator that starts with the current view, even if the group has no members.
+
+        Raises:
+            RequestFailed: The daemon refused the request, for example because this user may not watch the group.
+            NotConnected: The session is closed.
         """
         watch, request = self._groups.watch(GroupWatch, group)
         try:
@@ -311,10 +445,14 @@ class Client:
         return watch
 
     def close(self) -> None:
-        """End the session: groups are left, replicas end, iterators raise ``NotConnected``. Idempotent.
+        """Close the session. Calling this method again has no effect.
 
-        Messages that were sent go to the node first. If that fails, and no call has raised it yet, the session ends
-        and this one raises ``NotConnected``.
+        Buffered messages are passed to the node first. Then the client leaves its groups, its replicas stop, and
+        its iterators raise :exc:`~vsync.NotConnected`.
+
+        Raises:
+            NotConnected: Buffered messages could not be passed to the node, and no earlier call has reported that
+                failure. The session is closed nevertheless.
         """
         try:
             self.finish_sending()

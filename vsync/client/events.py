@@ -15,11 +15,11 @@ __all__ = ["Claim", "ClusterView", "Message", "NodeLife", "Part", "Process", "Vi
 
 @dataclass(frozen=True, slots=True)
 class NodeLife:
-    """One incarnation of one node: a restarted node is another one."""
+    """One incarnation of a node, that is, one run of its process."""
 
-    id: int
-    name: str
-    incarnation: int
+    id: int  #: The ID of the node.
+    name: str  #: The name of the node.
+    incarnation: int  #: The number of this run. It changes whenever the node restarts.
 
     def __str__(self) -> str:
         return self.name
@@ -27,20 +27,19 @@ class NodeLife:
 
 @dataclass(frozen=True, slots=True)
 class ClusterView:
-    """One view of the cluster, in the same order at every member.
+    """An agreed list of the cluster's member nodes. All members see the views in the same order."""
 
-    ``id`` is the ring id (``representative.sequence``). A *transitional* view names the members that come from the
-    same old ring; the regular one with the same ``id`` follows it. ``primary``: its members have the quorum.
-    That may be outdated when it is read, so use a lock if only one program may act.
-    """
-
-    id: str
-    members: tuple[NodeLife, ...]
-    joined: tuple[NodeLife, ...]
-    left: tuple[NodeLife, ...]
+    id: str  #: The ring ID, in the form ``representative.sequence``.
+    members: tuple[NodeLife, ...]  #: The nodes in this view.
+    joined: tuple[NodeLife, ...]  #: The nodes that have joined since the previous regular view.
+    left: tuple[NodeLife, ...]  #: The nodes that have left since the previous regular view.
+    #: Whether the members have quorum. The value may be out of date by the time you read it, so use a lock if only
+    #: one program may act.
     primary: bool
+    #: Whether this is a transitional view, which lists only the members that come from the same previous ring. The
+    #: regular view with the same ``id`` follows it.
     transitional: bool
-    reason: str
+    reason: str  #: Why the view changed.
 
     @classmethod
     def from_dict(cls, data: Mapping[str, Any]) -> Self:
@@ -62,20 +61,17 @@ class ClusterView:
 
 @dataclass(frozen=True, slots=True)
 class Process:
-    """A member of a group: one session with one node.
+    """A member of a process group. Each member is one session with one node."""
 
-    ``reason`` says why it stands in ``joined`` (join, nodeup) or ``left`` (leave, procdown, nodedown); it is empty
-    elsewhere. Comparisons ignore it, so a process in ``left`` equals the former member. ``pid`` is 0 if the node
-    does not report it. ``data`` is what it has given to ``join``. The ``name`` of a remote client has the prefix
-    ``KEY@ADDRESS/``.
-    """
-
-    node: int
-    session: int
-    name: str
-    pid: int = 0
+    node: int  #: The ID of the node to which the member is connected.
+    session: int  #: The number of the member's session on that node.
+    name: str  #: The name of the session. The name of a remote client has the prefix ``KEY@ADDRESS/``.
+    pid: int = 0  #: The process ID, or 0 if the node does not report it.
+    #: Why the process is listed in :attr:`vsync.View.joined` (``join``, ``nodeup``) or :attr:`vsync.View.left`
+    #: (``leave``, ``procdown``, ``nodedown``). It is empty elsewhere. Comparisons ignore this field, so an entry in
+    #: ``left`` equals the corresponding member of the previous view.
     reason: str = field(default="", compare=False)
-    data: bytes | None = None
+    data: bytes | None = None  #: The data that the member passed to :meth:`vsync.Client.join`, or ``None``.
 
     @classmethod
     def from_dict(cls, data: Mapping[str, Any]) -> Self:
@@ -86,39 +82,38 @@ class Process:
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """Members that come into a view together: they have had the same views and messages.
+    """Members that enter a view together, having received the same views and messages."""
 
-    ``ring`` and ``primary`` are those of their last view.
-    """
-
-    members: tuple[Process, ...]
-    ring: str
-    primary: bool
+    members: tuple[Process, ...]  #: The processes in this part.
+    ring: str  #: The ring ID of their previous view.
+    primary: bool  #: Whether their previous view was primary.
 
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """The members of a group from here on in its stream.
+    """The membership of a process group from this point in its event stream onward.
 
-    ``joined`` and ``left`` are the difference to the view before it in this stream. All else is equal at all who
-    get a view with this ``id``. ``ring`` is the id of the cluster's view. ``primary``: this part of the cluster has
-    the quorum. That may be outdated when it is read, so use a lock if only one program may act.
+    All recipients of a view with the same ``id`` see the same fields, except for ``joined`` and ``left``.
 
-    Each change of the cluster gives two views. The ``transitional`` one has the members that stay together; last
-    messages of the others may follow it. The next regular one names the ``parts`` that its members come from.
-    If a member's first view is transitional, its ``left`` names the processes whose last messages may follow.
-    A daemon that runs the first build of 0.2.0 gives no ``id``, no transitional view and no ``parts``.
+    Each change of the cluster's membership produces two views. The *transitional* view lists the members that stay
+    together, and may be followed by the last messages of the departing members. The *regular* view comes next, and
+    lists the ``parts`` from which its members come. If a member's first view is transitional, its ``left`` lists
+    the processes whose last messages may follow.
+
+    A daemon that is too old to support transitional views sends none, and leaves ``id`` and ``parts`` empty.
     """
 
-    group: str
-    members: tuple[Process, ...]
-    joined: tuple[Process, ...]
-    left: tuple[Process, ...]
+    group: str  #: The name of the group.
+    members: tuple[Process, ...]  #: The processes in this view.
+    joined: tuple[Process, ...]  #: The processes that have joined since the previous view in this stream.
+    left: tuple[Process, ...]  #: The processes that have left since the previous view in this stream.
+    #: Whether this part of the cluster has quorum. The value may be out of date by the time you read it, so use a
+    #: lock if only one program may act.
     primary: bool
-    ring: str
-    id: str = ""
-    transitional: bool = False
-    parts: tuple[Part, ...] = ()
+    ring: str  #: The ID of the cluster's view, as in :attr:`vsync.ClusterView.id`.
+    id: str = ""  #: The ID of this view of the group.
+    transitional: bool = False  #: Whether this is a transitional view.
+    parts: tuple[Part, ...] = ()  #: In the regular view after a cluster change, the members grouped by origin.
 
     @classmethod
     def from_dict(cls, data: Mapping[str, Any], members: tuple[Process, ...] | None = None) -> Self:
@@ -150,16 +145,14 @@ def _parts(rows: Iterable[Mapping[str, Any]], members: tuple[Process, ...]) -> I
 
 
 class Message(NamedTuple):
-    """A message of a group.
+    """A message that was delivered in a process group."""
 
-    ``seq`` names its place, the same at every member: ``ring:position``, with ``.number`` if several were sent
-    together.
-    """
-
-    group: str
-    sender: Process
+    group: str  #: The name of the group.
+    sender: Process  #: The member that sent the message.
+    #: The place of the message in the delivery order, which is the same at every member. The format is
+    #: ``ring:position``, followed by ``.number`` if several messages were sent in one batch.
     seq: str
-    data: bytes
+    data: bytes  #: The contents of the message.
 
     @classmethod
     def from_dict(cls, data: Mapping[str, Any]) -> Message:

@@ -18,28 +18,45 @@ __all__ = ["Group"]
 
 
 class Group(Membership):
-    """Membership in a named group, and its ordered stream. ``me`` is this member, ``view`` the last view read.
+    """A membership in a process group, with the group's ordered stream of events.
 
-    Iterate over it in one thread: ``for event in group`` returns ``View`` and ``Message``. The loop ends after
-    ``leave``, and raises ``NotConnected`` when the session ends. It raises ``RequestFailed`` with code ``denied``
-    if the group has got permissions that exclude this user. Events are kept without a limit until they are read.
+    :meth:`vsync.Client.join` returns this object. Exiting its ``with`` block leaves the group.
+
+    ``for event in group`` yields :class:`~vsync.View` and :class:`~vsync.Message` objects. Read the events from one
+    thread only. Unread events are buffered without limit.
+
+    The loop finishes after :meth:`~vsync.Group.leave`. It raises :exc:`~vsync.NotConnected` if the session closes,
+    and :exc:`~vsync.RequestFailed` with the code ``denied`` if the group acquires permissions that exclude this
+    user.
     """
 
     def send(
         self, data: bytes, *, order: Order = "agreed", wait: bool = False, timeout: float | None = None
     ) -> None:
-        """Multicast ``data`` to all members, this one included, in agreed order.
+        """Send a message to all members, including this one. All members receive messages in the same order.
 
-        ``order="safe"``: a member delivers it only when all members of its view will. That takes about one more
-        turn of the ring. ``timeout`` in seconds.
+        By default, the call returns as soon as the message is queued for the node, and blocks only while the send
+        buffer is full. A queued message can still be lost if this program or its node fails, and an exception may
+        have been caused by an earlier message. If a signal handler raises an exception during the call, the message
+        is sent either completely or not at all.
 
-        The call returns when the message is on its way to the node, and waits if very much is. With ``wait`` it
-        returns when the message has been delivered here. A message on its way may still be lost with this program
-        or the node. If a signal handler raises an exception in the call, the message goes whole or not at all.
+        Args:
+            data: The message, up to 1 MiB.
+            order: ``"agreed"`` or ``"safe"``. A member delivers a safe message only when it is certain that all
+                members of its view will deliver it. This takes about one more rotation of the ring's token.
+            wait: Return only after the message has been delivered locally.
+            timeout: How many seconds to wait. ``None`` waits forever.
 
-        Raises ``MessageTooLarge``, ``Backpressure`` (no room within ``timeout`` seconds, or, with ``wait``, at the
-        node: try again), ``NotMember``, ``NotConnected``, ``TimeoutError``. The cause may be an earlier message.
-        A safe send with ``wait`` raises ``NotSafe`` if this node was cut off meanwhile.
+        Raises:
+            MessageTooLarge: The message exceeds the size limit.
+            Backpressure: The send buffer stayed full for ``timeout`` seconds or, with ``wait=True``, the node's
+                queue is full. Try again later.
+            NotSafe: The node was partitioned during a send with ``order="safe"`` and ``wait=True``.
+            NotMember: This session is no longer a member of the group.
+            NotConnected: The session is closed.
+            TimeoutError: With ``wait=True``, the delivery was not confirmed in time.
+            RequestFailed: ``order`` has an unknown value (code ``invalid``).
+            TypeError: ``data`` is not bytes-like. Encode strings first.
         """
         if type(data) is not bytes or order != "agreed":  # a busy sender notices the cost of a call
             data = checked_message(data, order)
@@ -56,16 +73,27 @@ class Group(Membership):
             raise translated(error) from None
 
     def receive(self, timeout: float | None = None) -> View | Message:
-        """Return the next event. Raises ``TimeoutError`` after ``timeout`` seconds, and loses nothing by that.
+        """Wait for the next view or message, and return it.
 
-        Raises ``NotMember`` behind the last event of a group that was left; otherwise as the iteration does.
+        Args:
+            timeout: How many seconds to wait. ``None`` waits forever.
+
+        Raises:
+            TimeoutError: No event arrived in time. A timeout never loses an event.
+            NotMember: This member has left the group, and all remaining events have been read.
+            NotConnected: The session is closed.
+            RequestFailed: The group's permissions now exclude this user (code ``denied``).
         """
         return self._receive(timeout)
 
     def leave(self) -> None:
-        """Leave the group, after all that was sent. The stream ends with the view without this member. Idempotent.
+        """Send all buffered messages, then leave the group. Calling this method again has no effect.
 
-        Raises the error that has kept messages from the node, unless another call has raised it.
+        The last event in the stream is the view that no longer contains this member.
+
+        Raises:
+            VsyncError: An error prevented buffered messages from reaching the node, and no earlier call has raised
+                that error. See :meth:`~vsync.Group.send` for the subclasses.
         """
         try:
             self.send_buffer.finish(None)

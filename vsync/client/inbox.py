@@ -26,8 +26,8 @@ class Inbox:
     """Keeps events without a limit. One thread or task reads them."""
 
     def __init__(self, name: str) -> None:
-        self.name = name
-        self.view: View | None = None  #: the last one that was read
+        self.name = name  #: The name of the group.
+        self.view: View | None = None  #: The view that was read most recently, or ``None`` before the first.
         self.arrived = Signal()
         #: For replicas: replaces each event before it is queued, or drops it by returning ``None``.
         self.admit: Callable[[Queued], Queued] | None = None

@@ -23,7 +23,7 @@ class Membership(Inbox):
 
     permissions: int | None = None  #: that a replica carries, as the reply to its join has named them
     gone: Reply | None = None  #: if its join was interrupted: comes when it has left again
-    me: Process  #: this member, as it stands in ``View.members`` and ``Message.sender``
+    me: Process  #: This member, as it appears in :attr:`vsync.View.members` and :attr:`vsync.Message.sender`.
     confirms = False  #: a replica tells of each write itself, so the end of the session need not
     _reconnects = False
 

@@ -20,20 +20,33 @@ class Watching(Inbox):
         self._closed = closed
 
     def close(self) -> None:
-        """Stop watching. Idempotent."""
+        """Stop watching the group. Calling this method again has no effect."""
         self._put(Ended(f"the watch of {self.name!r} is closed"))
         self._closed()
 
 
 class GroupWatch(Watching):
-    """Iterates over the views of a group. Use it in one thread: it gives the current ``View``, then every change.
+    """An iterator over the views of a process group, for a program that is not a member.
 
-    The loop ends after ``close``, and raises ``NotConnected`` when the session ends. It raises ``RequestFailed``
-    with code ``denied`` if the group has got permissions that exclude this user.
+    :meth:`vsync.Client.watch` returns this object. It yields the current :class:`~vsync.View` and then every new
+    view. Read it from one thread only. Leaving its ``with`` block closes it.
+
+    The loop finishes after :meth:`~vsync.GroupWatch.close`. It raises :exc:`~vsync.NotConnected` if the session
+    closes, and :exc:`~vsync.RequestFailed` with the code ``denied`` if the group acquires permissions that exclude
+    this user.
     """
 
     def receive(self, timeout: float | None = None) -> View:
-        """Return the next view. Raises ``TimeoutError`` after ``timeout`` seconds, ``NotMember`` after ``close``.
+        """Wait for the next view, and return it.
+
+        Args:
+            timeout: How many seconds to wait. ``None`` waits forever.
+
+        Raises:
+            TimeoutError: No view arrived in time.
+            NotMember: The watch is closed, and all remaining views have been read.
+            NotConnected: The session is closed.
+            RequestFailed: The group's permissions now exclude this user (code ``denied``).
         """
         return cast(View, self._receive(timeout))
 

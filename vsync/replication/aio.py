@@ -43,10 +43,14 @@ class _Answer(asyncio.Future[Any]):
 
 
 class AsyncReplica:
-    """As ``Replica``, in ``async with``. A task calls the three functions, which are no coroutines.
+    """The asyncio version of :class:`~vsync.Replica`. Open it with ``async with``.
 
-    ``client`` is an ``AsyncClient`` or an embedded ``Node``. A cancelled write is withdrawn; if it has left this
-    program already, it may still be done, once. ``StopIteration`` in ``apply`` becomes ``RuntimeError``.
+    ``client`` is an :class:`~vsync.AsyncClient` or an embedded :class:`~vsync.Node`. The other arguments are those
+    of :class:`~vsync.Replica`. A task calls ``apply``, ``save`` and ``load``, which must be plain functions, not
+    coroutine functions. If ``apply`` raises ``StopIteration``, the writer gets a ``RuntimeError``.
+
+    Cancelling a write withdraws it. However, a write that has already left this program may still be applied, at
+    most once.
     """
 
     def __init__(
@@ -63,14 +67,18 @@ class AsyncReplica:
     ) -> None:
         plain(apply=apply, save=save, load=load)
         check_version(version)
-        self.name = name
+        self.name = name  #: The name of the process group.
         self._client = client
         self._permissions, self._reconnect, self._version = permissions, reconnect, version
         self._machine = Machine(apply, save, load)
         self._running: tuple[Calls[AsyncGroup], asyncio.Task[None]] | None = None
 
     async def open(self) -> Self:
-        """Join the group, as ``async with`` does. Raises as ``AsyncClient.join``."""
+        """Join the group, and return this replica. ``async with`` calls this method for you.
+
+        It raises the exceptions of :meth:`vsync.AsyncClient.join`, and :exc:`~vsync.VsyncError` if the replica has
+        been opened before.
+        """
         if self._running is not None:
             raise VsyncError("a replica can be opened once; make another one")
         async with contextlib.AsyncExitStack() as owned:
@@ -92,43 +100,43 @@ class AsyncReplica:
 
     @property
     def generation(self) -> str:
-        """As ``Replica.generation``."""
+        """The identifier of the state's generation. See :attr:`vsync.Replica.generation`."""
         return self._running[0].member.copy.generation if self._running else ""
 
     @property
     def handed_over(self) -> bool | None:
-        """As ``Replica.handed_over``."""
+        """Whether closing left the state with another member. See :attr:`vsync.Replica.handed_over`."""
         return self._calls.handed_over if self._running else None
 
     @property
     def current(self) -> bool:
-        """As ``Replica.current``."""
+        """Whether this copy is following the writes. See :attr:`vsync.Replica.current`."""
         return self._running is not None and self._calls.current
 
     @property
     def common_version(self) -> int:
-        """As ``Replica.common_version``."""
+        """The lowest ``version`` among the connected members, or 0 before the replica is opened."""
         return self._calls.member.common_version if self._running else 0
 
     def check(self) -> None:
-        """As ``Replica.check``."""
+        """Raise :exc:`~vsync.Diverged` if this copy is known to differ from the others."""
         if self._running is not None and self._calls.diverged:
             raise Diverged(self._calls.diverged)
 
     async def write(self, data: bytes, timeout: float | None = None, *, version: int = 0) -> Any:
-        """As ``Replica.write``."""
+        """Apply a write at all members and return its result, like :meth:`vsync.Replica.write`."""
         return await self._call(Calls.checked(data), timeout, version)
 
     def submit(self, data: bytes, *, version: int = 0) -> asyncio.Future[Any]:
-        """As ``Replica.submit``. Cancelling the future withdraws the write."""
+        """Start a write, like :meth:`vsync.Replica.submit`. Cancelling the returned future withdraws the write."""
         return self._start(Calls.checked(data), version, has_timeout=False)
 
     async def sync(self, timeout: float | None = None) -> None:
-        """As ``Replica.sync``."""
+        """Wait until this copy contains every confirmed write, like :meth:`vsync.Replica.sync`."""
         await self._call(None, timeout)
 
     async def resume(self, timeout: float | None = None) -> None:
-        """As ``Replica.resume``."""
+        """Continue from the best available copy after a loss, like :meth:`vsync.Replica.resume`."""
         member = self._calls.member
         member.resuming = not member.active
         try:
@@ -137,7 +145,7 @@ class AsyncReplica:
             member.resuming = False
 
     async def close(self, *, timeout: float | None = FINISH_S) -> None:
-        """As ``Replica.close``."""
+        """Hand over the state and leave the group, like :meth:`vsync.Replica.close`."""
         seconds = seconds_to_wait(timeout)
         if self._running is None:
             return

@@ -17,9 +17,18 @@ __all__ = ["AsyncReplicatedDict"]
 
 
 class AsyncReplicatedDict:
-    """As ``ReplicatedDict``, in ``async with``; the two can be members of one group. ``on_change`` is no coroutine.
+    """The asyncio version of :class:`~vsync.ReplicatedDict`. Open it with ``async with``.
 
-    ``client`` is an ``AsyncClient`` or an embedded ``Node``. It offers ``await d[key]`` and ``async for key in d``.
+    Both classes can be members of the same group, and their methods have the same timeouts and exceptions. This
+    class supports ``await d[key]`` and ``async for key in d``. Use its methods in place of the other operators.
+
+    Args:
+        client: An :class:`~vsync.AsyncClient` or an embedded :class:`~vsync.Node`.
+        name: The name of the dictionary's process group.
+        on_change: Called as ``on_change(key, old, new)`` when an entry changes. It must be a plain function, not a
+            coroutine function.
+        permissions: The permissions of the group. See :meth:`vsync.Client.join`.
+        reconnect: Whether to reconnect after losing the connection to the daemon. See :class:`~vsync.Replica`.
     """
 
     def __init__(
@@ -45,40 +54,37 @@ class AsyncReplicatedDict:
         )
 
     async def open(self) -> Self:
-        """Join the group, as ``async with`` does."""
+        """Join the group, and return this dictionary. See :meth:`vsync.AsyncReplica.open`."""
         await self._replica.open()
         return self
 
     @property
     def generation(self) -> str:
-        """As ``Replica.generation``."""
+        """The identifier of the state's generation. See :attr:`vsync.Replica.generation`."""
         return self._replica.generation
 
     @property
     def handed_over(self) -> bool | None:
-        """As ``Replica.handed_over``."""
+        """Whether closing left the state with another member. See :attr:`vsync.Replica.handed_over`."""
         return self._replica.handed_over
 
     @property
     def current(self) -> bool:
-        """As ``Replica.current``."""
+        """Whether this copy is following the writes. See :attr:`vsync.Replica.current`."""
         return self._replica.current
 
     async def get(self, key: Key, default: Any = None, *, timeout: float | None = None) -> Any:
-        """Return the newest value."""
+        """Return the latest value of ``key``, or ``default`` if the key is absent."""
         await self._replica.sync(timeout)
         return self._entries.get(key, default)
 
     def peek(self, key: Key, default: Any = None) -> Any:
-        """Return the value in this copy without waiting. It may be outdated, or not here yet.
-
-        Raises ``Diverged`` once this copy is known to differ from the others.
-        """
+        """Return a possibly outdated value from the local copy, like :meth:`vsync.ReplicatedDict.peek`."""
         self._replica.check()
         return self._entries.get(key, default)
 
     async def copy(self, *, timeout: float | None = None) -> dict[Key, Any]:
-        """Return all keys with their newest values."""
+        """Return a snapshot of all keys and their latest values as a plain ``dict``."""
         await self._replica.sync(timeout)
         return self._entries.copy()
 
@@ -93,37 +99,38 @@ class AsyncReplicatedDict:
         return snapshot.values()
 
     async def items(self, *, timeout: float | None = None) -> ItemsView[Key, Any]:
-        """Return a snapshot of the keys with their values."""
+        """Return a snapshot of the ``(key, value)`` pairs."""
         snapshot = await self.copy(timeout=timeout)
         return snapshot.items()
 
     async def contains(self, key: Key, *, timeout: float | None = None) -> bool:
-        """Return whether the key is there, as ``in`` does for a ``ReplicatedDict``."""
+        """Return whether ``key`` exists. Use this method in place of the ``in`` operator."""
         await self._replica.sync(timeout)
         return key in self._entries
 
     async def size(self, *, timeout: float | None = None) -> int:
-        """Return the number of keys, as ``len`` does for a ``ReplicatedDict``."""
+        """Return the number of keys. Use this method in place of ``len``."""
         await self._replica.sync(timeout)
         return len(self._entries)
 
     async def set(self, key: Key, value: Any, *, timeout: float | None = None) -> None:
-        """Give a key a value."""
+        """Set ``key`` to ``value``, and wait until the write is confirmed."""
         await self._replica.write(change(key, value), timeout)
 
     def submit(self, key: Key, value: Any) -> asyncio.Future[bool]:
-        """As ``set``, without waiting. The result says whether the key was there."""
+        """Set ``key`` to ``value`` without waiting for the confirmation.
+
+        Returns:
+            A future whose result tells whether the key already existed.
+        """
         return self._replica.submit(change(key, value))
 
     async def delete(self, key: Key, *, timeout: float | None = None) -> bool:
-        """Remove a key. Return whether it was there."""
+        """Remove ``key``, and return whether it existed."""
         return bool(await self._replica.write(change(key, MISSING), timeout))
 
     async def compare_and_set(self, key: Key, expected: Any, value: Any, *, timeout: float | None = None) -> bool:
-        """Give a key a value if it has the ``expected`` one, and return whether it had. Both may be ``MISSING``.
-
-        If the two exceed 1 MiB together, it raises ``OutdatedMember`` while a member's library is too old for that.
-        """
+        """Atomically set a key if it has the expected value, like :meth:`vsync.ReplicatedDict.compare_and_set`."""
         if len(write := change_if(key, expected, value)) <= MAX_WRITE:
             return bool(await self._replica.write(write, timeout))
         Calls.checked(change(key, value))
@@ -135,11 +142,11 @@ class AsyncReplicatedDict:
         return False
 
     async def resume(self, *, timeout: float | None = None) -> None:
-        """After ``StateLost``: go on from the best copy that is present, in a new generation."""
+        """After :exc:`~vsync.StateLost`, continue from the best available copy, in a new generation."""
         await self._replica.resume(timeout)
 
     async def close(self, *, timeout: float | None = FINISH_S) -> None:
-        """Leave the group as ``Replica.close`` does."""
+        """Hand over the state and leave the group. See :meth:`vsync.Replica.close` for ``timeout``."""
         await self._replica.close(timeout=timeout)
 
     async def __getitem__(self, key: Key) -> Any:

@@ -16,15 +16,35 @@ __all__ = ["ReplicatedDict"]
 
 
 class ReplicatedDict:
-    """A dictionary in the memory of its members.
+    """A dictionary that is replicated in the memory of all programs that have it open.
 
-    Calls are linearizable, and wait and raise as those of ``Replica``.
+    Keys are strings, bytes or integers, and values are anything that msgpack can encode. Other types raise
+    ``TypeError``. The contents are not stored on disk. Leaving the ``with`` block closes the dictionary.
 
-    ``node`` is a ``Client`` or a ``Node``. Keys are text, bytes or integers; values are what msgpack can express.
-    ``on_change(key, old, new)`` is called in the replica's thread, with ``MISSING`` for an absent key.
+    All reads and writes except :meth:`~vsync.ReplicatedDict.peek` are linearizable. Their ``timeout`` is in
+    seconds, and ``None`` sets no limit. Reads wait and raise exceptions like :meth:`vsync.Replica.sync`, and writes
+    like :meth:`vsync.Replica.write`.
 
-    ``d[key]``, assignment, ``del``, ``in``, ``len`` and iteration are calls without a timeout. ``dict(d)`` makes
-    one call for each key; ``copy`` takes a snapshot in one. The object is always true, and equal only to itself.
+    ``d[key]``, assignment, ``del``, ``in``, ``len`` and iteration are supported, and have no timeout. ``dict(d)``
+    makes one request for each key, whereas :meth:`~vsync.ReplicatedDict.copy` takes a snapshot with a single
+    request. Unlike a ``dict``, the object is true even when it is empty, and is equal only to itself.
+
+    Args:
+        node: A :class:`~vsync.Client` or an embedded :class:`~vsync.Node`.
+        name: The name of the dictionary's process group.
+        on_change: Called as ``on_change(key, old, new)`` in the replica's thread when an entry changes.
+            :data:`~vsync.MISSING` represents an absent key.
+        permissions: The permissions of the group. See :meth:`vsync.Client.join`.
+        reconnect: Whether to reconnect after losing the connection to the daemon. See :class:`~vsync.Replica`.
+
+    Example::
+
+        import vsync
+
+        with vsync.connect() as client, vsync.ReplicatedDict(client, "settings") as settings:
+            settings["limit"] = 10
+            if settings.compare_and_set("limit", 10, 20, timeout=10):
+                print("the limit is now", settings["limit"])
     """
 
     def __init__(
@@ -51,34 +71,37 @@ class ReplicatedDict:
 
     @property
     def generation(self) -> str:
-        """As ``Replica.generation``."""
+        """The identifier of the state's generation. See :attr:`vsync.Replica.generation`."""
         return self._replica.generation
 
     @property
     def handed_over(self) -> bool | None:
-        """As ``Replica.handed_over``."""
+        """Whether closing left the state with another member. See :attr:`vsync.Replica.handed_over`."""
         return self._replica.handed_over
 
     @property
     def current(self) -> bool:
-        """As ``Replica.current``."""
+        """Whether this copy is following the writes. See :attr:`vsync.Replica.current`."""
         return self._replica.current
 
     def get(self, key: Key, default: Any = None, *, timeout: float | None = None) -> Any:
-        """Return the newest value."""
+        """Return the latest value of ``key``, or ``default`` if the key is absent."""
         self._replica.sync(timeout)
         return self._entries.get(key, default)
 
     def peek(self, key: Key, default: Any = None) -> Any:
-        """Return the value in this copy without waiting. It may be outdated, or not here yet.
+        """Return the value of ``key`` in the local copy without waiting, or ``default`` if the key is absent.
 
-        Raises ``Diverged`` once this copy is known to differ from the others.
+        The local copy may be out of date, or may not have been loaded yet.
+
+        Raises:
+            Diverged: This copy is known to differ from the others.
         """
         self._replica.check()
         return self._entries.get(key, default)
 
     def copy(self, *, timeout: float | None = None) -> dict[Key, Any]:
-        """Return all keys with their newest values."""
+        """Return a snapshot of all keys and their latest values as a plain ``dict``."""
         self._replica.sync(timeout)
         return self._entries.copy()
 
@@ -93,26 +116,41 @@ class ReplicatedDict:
         return snapshot.values()
 
     def items(self, *, timeout: float | None = None) -> ItemsView[Key, Any]:
-        """Return a snapshot of the keys with their values."""
+        """Return a snapshot of the ``(key, value)`` pairs."""
         snapshot = self.copy(timeout=timeout)
         return snapshot.items()
 
     def set(self, key: Key, value: Any, *, timeout: float | None = None) -> None:
-        """Give a key a value."""
+        """Set ``key`` to ``value``, and wait until the write is confirmed."""
         self._replica.write(change(key, value), timeout)
 
     def submit(self, key: Key, value: Any) -> Future[bool]:
-        """As ``set``, without waiting. The result says whether the key was there."""
+        """Set ``key`` to ``value`` without waiting for the confirmation.
+
+        Returns:
+            A future whose result tells whether the key already existed.
+        """
         return self._replica.submit(change(key, value))
 
     def delete(self, key: Key, *, timeout: float | None = None) -> bool:
-        """Remove a key. Return whether it was there."""
+        """Remove ``key``, and return whether it existed."""
         return bool(self._replica.write(change(key, MISSING), timeout))
 
     def compare_and_set(self, key: Key, expected: Any, value: Any, *, timeout: float | None = None) -> bool:
-        """Give a key a value if it has the ``expected`` one, and return whether it had. Both may be ``MISSING``.
+        """Atomically set a key if it currently has the expected value.
 
-        If the two exceed 1 MiB together, it raises ``OutdatedMember`` while a member's library is too old for that.
+        Args:
+            key: The key to update.
+            expected: The value that the key must have, or :data:`~vsync.MISSING` if the key must be absent.
+            value: The new value, or :data:`~vsync.MISSING` to delete the key.
+            timeout: How many seconds to wait. ``None`` sets no limit.
+
+        Returns:
+            ``True`` if the key had the expected value and was updated, otherwise ``False``.
+
+        Raises:
+            OutdatedMember: The two values together exceed 1 MiB, and a member's library is too old to support a
+                comparison of that size.
         """
         if len(write := change_if(key, expected, value)) <= MAX_WRITE:
             return bool(self._replica.write(write, timeout))
@@ -125,11 +163,11 @@ class ReplicatedDict:
         return False
 
     def resume(self, *, timeout: float | None = None) -> None:
-        """After ``StateLost``: go on from the best copy that is present, in a new generation."""
+        """After :exc:`~vsync.StateLost`, continue from the best available copy, in a new generation."""
         self._replica.resume(timeout)
 
     def close(self, *, timeout: float | None = FINISH_S) -> None:
-        """Leave the group as ``Replica.close`` does."""
+        """Hand over the state and leave the group. See :meth:`vsync.Replica.close` for ``timeout``."""
         self._replica.close(timeout=timeout)
 
     def __getitem__(self, key: Key) -> Any:

@@ -16,7 +16,7 @@ __all__ = ["DIGEST_VERSION", "MISSING", "Entries", "Key", "OnChange", "change", 
 
 
 class _Missing(enum.Enum):
-    """Stands in place of a value: the key is absent."""
+    """A marker that is used in place of a value when a key is absent from a replicated dictionary."""
 
     MISSING = "MISSING"
 
@@ -26,7 +26,7 @@ class _Missing(enum.Enum):
     __str__ = __repr__
 
 
-MISSING = _Missing.MISSING  #: in place of a value: the key is absent
+MISSING = _Missing.MISSING  #: Used in place of a value when a key is absent from a replicated dictionary.
 
 DIGEST_VERSION = 1  #: the version of a dictionary's replica that knows ``Entries.change_if_unchanged``
 

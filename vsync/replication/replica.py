@@ -41,25 +41,34 @@ class _Write(Future[Any]):
 
 
 class Replica:
-    """A member of the group ``name`` that keeps a state of the program equal to those of the other members.
+    """A member of a process group that keeps a copy of your program's state identical to the other copies.
 
-    * ``apply(data)`` changes the state by one write, alike at every member. Its writer gets what it returns or
-      raises.
-    * ``save()`` returns the state as bytes. An iterable of bytes is read later, so it must not show later writes.
-    * ``load(data)`` replaces the state.
+    The constructor joins the group, and raises the same exceptions as :meth:`vsync.Client.join`. The state arrives
+    later; call :meth:`~vsync.Replica.sync` to wait for it. Leaving the ``with`` block closes the replica.
 
-    One thread of the replica calls all three. Its methods are for any other thread. Calls wait while this member
-    has no state or its node no quorum. They raise ``TimeoutError`` after ``timeout`` seconds, ``StateLost``,
-    ``NotConnected``, and ``NotMember`` after ``close``. A write that raises one of these may still be done, once,
-    if it has left this program; it is never sent afterwards. ``TransferFailed`` means that no member can save the
-    state. ``Diverged`` ends the replica.
+    The replica's own thread calls ``apply``, ``save`` and ``load``. Call the replica's methods from any other
+    thread. Calls wait while this member has no state or its node has no quorum.
 
-    When its daemon goes away, the replica connects again and rejoins with its copy, unless ``reconnect=False``.
-    Meanwhile a call raises ``NotConnected`` after its ``timeout``. Without one it does so when the daemon has been
-    away for 10 seconds, or for the keep time in a planned restart of a local daemon. The replica keeps trying
-    until it or its client is closed, or until the program opens another one in its place.
+    If the connection to the daemon is lost, the replica reconnects and rejoins with its copy. While it is
+    disconnected, a call raises :exc:`~vsync.NotConnected` when its ``timeout`` expires. A call without a timeout
+    does so after the daemon has been unavailable for 10 seconds, or for the keep time during a planned restart of a
+    local daemon. The replica keeps trying until you close it or its client, or open a new replica in its place.
 
-    ``version`` is the highest version of writes that ``apply`` knows.
+    Args:
+        node: A :class:`~vsync.Client` or an embedded :class:`~vsync.Node`.
+        name: The name of the process group.
+        apply: Called as ``apply(data)`` to apply one write to the state. It must have the same effect at every
+            member. Its return value or exception is passed to the writer.
+        save: Called as ``save()`` to return the state as bytes, or as an iterable of bytes. An iterable is consumed
+            later, so it must be a snapshot that later writes do not affect.
+        load: Called as ``load(data)`` to replace the state with one that ``save`` produced.
+        permissions: The permissions of the group. See :meth:`vsync.Client.join`.
+        reconnect: If false, the replica stops when it loses its connection.
+        version: The highest version of writes that ``apply`` understands.
+
+    Raises:
+        TypeError: ``apply``, ``save`` or ``load`` is a coroutine function, or ``version`` is not an integer.
+        ValueError: ``version`` is out of range.
     """
 
     def __init__(
@@ -74,10 +83,9 @@ class Replica:
         reconnect: bool = True,
         version: int = 0,
     ) -> None:
-        """Join the group; raises as ``Client.join``. The state comes later: ``sync`` waits for it."""
         plain(apply=apply, save=save, load=load)
         check_version(version)
-        self.name = name
+        self.name = name  #: The name of the process group.
         group = node.join(name, REPLICA_DATA, permissions=permissions)
         machine, redial = Machine(apply, save, load), getattr(node, "redial", None)
         self._calls = Calls(group, machine, redial, permissions=permissions, reconnect=reconnect, version=version)
@@ -88,53 +96,103 @@ class Replica:
 
     @property
     def generation(self) -> str:
-        """Changes when the state begins empty or by ``resume``; equal at all members. Empty before the state is
-        here.
+        """An identifier that changes when the state starts empty or is resumed after a loss.
+
+        It is the same at all members. It is an empty string until this member has the state.
         """
         return self._calls.member.copy.generation
 
     @property
     def handed_over(self) -> bool | None:
-        """After ``close``: whether a member that stays has the state, or this one never had it. ``None`` before.
+        """Whether closing the replica left the state with another member, or ``None`` before it is closed.
 
-        It is ``False`` if this was the last member, could reach no other, or has ended with an error.
+        The value is ``True`` if a remaining member has the state, or if this member never had it. It is ``False``
+        if this was the last member, if no other member could be reached, or if the replica stopped with an error.
         """
         return self._calls.handed_over
 
     @property
     def current(self) -> bool:
-        """True while this copy has the state and follows the writes, as far as it knows. Only ``sync`` is sure."""
+        """Whether this copy has the state and is following the writes, as far as the replica knows.
+
+        Only :meth:`~vsync.Replica.sync` guarantees that the copy is up to date.
+        """
         return self._calls.current
 
     @property
     def common_version(self) -> int:
-        """The lowest ``version`` among the members that are present."""
+        """The lowest ``version`` among the members that are currently connected."""
         return self._calls.member.common_version
 
     def check(self) -> None:
-        """Raise ``Diverged`` if this copy is known to differ from the others. For reads that do not ``sync``."""
+        """Check for known divergence without waiting. Use this before a read that does not call ``sync``.
+
+        Raises:
+            Diverged: This copy is known to differ from the others.
+        """
         if self._calls.diverged:
             raise Diverged(self._calls.diverged)
 
     def write(self, data: bytes, timeout: float | None = None, *, version: int = 0) -> Any:
-        """Have ``data`` applied at all members. Return the result of ``apply`` when the write is confirmed.
+        """Apply a write at all members, and wait until the write is confirmed.
 
-        Raises ``OutdatedMember``, and writes nothing, while a member with a lower ``version`` is present.
+        This method raises any exception that ``apply`` raises, and the exceptions of :meth:`~vsync.Replica.sync`.
+        After an exception of the second kind, a write that has already left this program may still be applied, at
+        most once. A write that has not been sent by then is never sent.
+
+        Args:
+            data: The bytes to pass to ``apply``. The limit is 1 MiB minus 128 bytes.
+            timeout: How many seconds to wait. ``None`` sets no limit.
+            version: The version that a member needs in order to understand this write.
+
+        Returns:
+            The value that ``apply`` returned.
+
+        Raises:
+            OutdatedMember: A member with a lower version is present. Nothing was written.
+            ResultLost: The write was applied while this member was disconnected, and its result is unavailable.
+            MessageTooLarge: ``data`` exceeds the limit.
+            TypeError: ``data`` is not bytes-like.
+            ValueError: ``version`` is negative, or higher than this replica's own version.
         """
         return self._call(Calls.checked(data), timeout, version)
 
     def submit(self, data: bytes, *, version: int = 0) -> Future[Any]:
-        """As ``write``, without waiting. The writes of one thread are applied in their order."""
+        """Start a write without waiting for it. See :meth:`~vsync.Replica.write` for the arguments.
+
+        The writes of one thread are applied in the order in which they were submitted. Unlike ``write``, this
+        method may be called from the replica's callbacks.
+
+        Returns:
+            A future for the result or the exception of the write. It cannot be cancelled.
+        """
         future = _Write()
         self._calls.start(Calls.checked(data), future.settle, version)
         return future
 
     def sync(self, timeout: float | None = None) -> None:
-        """Return when this copy has every write that was confirmed anywhere before the call."""
+        """Wait until this copy contains every write that was confirmed at any member before the call.
+
+        Args:
+            timeout: How many seconds to wait. ``None`` sets no limit.
+
+        Raises:
+            TimeoutError: The call did not complete in time.
+            NotConnected: The daemon is unavailable. See :class:`~vsync.Replica` for how long the call waits first.
+            StateLost: Confirmed writes may be missing. See :meth:`~vsync.Replica.resume`.
+            TransferFailed: This member needs the state, but no member can save it.
+            Diverged: This copy differs from the others, and the replica has stopped.
+            NotMember: The replica is closed.
+            RuntimeError: The call was made from a callback in the replica's own thread.
+        """
         self._call(None, timeout)
 
     def resume(self, timeout: float | None = None) -> None:
-        """As ``sync``, but if the newest state is lost, all members go on from their best copy."""
+        """Accept the loss of the newest state, so that all members continue from the best available copy.
+
+        Call this after :exc:`~vsync.StateLost`. In all other respects, including ``timeout``, it behaves like
+        :meth:`~vsync.Replica.sync`.
+        """
         member = self._calls.member
         member.resuming = not member.active
         try:
@@ -143,10 +201,14 @@ class Replica:
             member.resuming = False
 
     def close(self, *, timeout: float | None = FINISH_S) -> None:
-        """Leave the group, after the submitted writes. If these fail, it raises their error then. Idempotent.
+        """Finish the submitted writes, hand over the state, and leave the group.
 
-        It first waits until a member that stays has the state, unless that makes no progress for ``timeout``
-        seconds (``None``: no limit). In a callback it cannot wait. ``handed_over`` tells the result.
+        The call waits until a remaining member has the state; :attr:`~vsync.Replica.handed_over` reports the
+        outcome. When called from a callback, it leaves without waiting. If the submitted writes fail, the replica
+        leaves the group and then raises their error. Calling this method again has no effect.
+
+        Args:
+            timeout: Abandon the handover after this many seconds without progress. ``None`` waits forever.
         """
         seconds = seconds_to_wait(timeout)
         own_thread = threading.get_ident() == self._thread.ident

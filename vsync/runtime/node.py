@@ -36,23 +36,35 @@ RECORDER_BYTES = 16 << 20
 
 
 class Node:
-    """A node inside this program. Its ring runs on a thread of its own; no user code runs there.
+    """A cluster node that is embedded in this program, in place of a separate daemon.
 
-    * ``config``: a ``ClusterConfig`` or the path of a configuration file
-    * ``name``: which of its nodes this is; default: the one that the configuration names
-    * ``transport``: a ``TransportConfig`` (kind, key), or an open transport, which the node closes; default: what
-      the file says, for a ``ClusterConfig`` ZeroMQ without a key
-    * ``state_dir``: where ring ids and incarnations are kept. Without it they are lost at the end, which is for
-      tests and for nodes that hold nothing
-    * ``services``: default: those that are installed (``vsync.services`` entry points)
-    * ``socket``: a path at which to serve other processes
-    * ``recorder_bytes``: memory of the flight recorder, which needs a state directory to write to; 0 turns it off
+    The constructor does not start the node. Use it as a context manager, as in
+    ``with vsync.Node(config="cluster.toml", name="a") as node``, or call :meth:`~vsync.Node.start`. A node can be
+    started only once. Its methods are thread-safe.
 
-    Threads of this program that compute keep the interpreter busy. The ring has to wait for it, and all nodes with
-    it. With ``process=True`` the ring is in a child process (docs/embedding.md), which ends when this one does.
-    Then ``transport`` cannot be an open one, and ``services`` cannot be given.
+    The ring runs in a dedicated thread, which never runs user code. CPU-bound threads of this program compete with
+    that thread for the GIL, and so delay all nodes of the cluster. ``process=True`` avoids this; see
+    ``docs/embedding.md``.
 
-    Thread-safe. Usable once, as a context manager: ``with vsync.Node(config="cluster.toml", name="a") as node``.
+    Args:
+        name: Which of the configured nodes this is. The default is the node that the configuration specifies.
+        config: A :class:`~vsync.ClusterConfig`, or the path of a configuration file. This argument is required.
+        transport: A :class:`~vsync.TransportConfig`, or an open transport, which the node will close. The default
+            comes from the configuration file. With a ``ClusterConfig``, the default is ZeroMQ without a key.
+        state_dir: The directory in which ring IDs and incarnation numbers are stored. A node of a managed cluster
+            defaults to the state directory of its configuration file. Any other node stores nothing by default,
+            which is suitable only for tests and for nodes that hold nothing.
+        services: The services to run. The default is all services installed as ``vsync.services`` entry points.
+        socket: The path of a Unix socket on which to serve other processes, if any.
+        runtime_dir: The directory for the files through which those processes read their lease. The default is the
+            directory of ``socket``, or a temporary directory with ``process=True``.
+        recorder_bytes: The memory for the flight recorder, 16 MiB by default. 0 disables the recorder. Writing a
+            recording requires a state directory.
+        process: Run the ring in a child process, which exits when this process does. In that case, you cannot pass
+            ``services`` or an open transport.
+
+    Raises:
+        ConfigError: The configuration is missing or invalid.
     """
 
     def __init__(
@@ -68,11 +80,11 @@ class Node:
         recorder_bytes: int = RECORDER_BYTES,
         process: bool = False,
     ) -> None:
-        """Raises ``ConfigError``; opens nothing yet."""
         require_linux("a node")
         if config is None:
             raise ConfigError("a node needs a configuration: config=ClusterConfig(...) or the path of a file")
         if isinstance(config, ClusterConfig):
+            #: The cluster configuration that this node uses.
             self.config, chosen = _named(config, name), TransportConfig()
         else:
             settings = load(config, name, state_dir=state_dir)
@@ -101,18 +113,27 @@ class Node:
 
     @property
     def pid(self) -> int:
-        """Of the process that its ring is in; 0 before the start."""
+        """The ID of the process in which the ring runs, or 0 before the node is started."""
         return self._running.pid if self._running else 0
 
     @property
     def failure(self) -> Exception | None:
-        """Why the node died, if it did."""
+        """The exception that made the node fail, or ``None`` if it has not failed."""
         return self._own.failure if self._own else None
 
     def start(self) -> Self:
-        """Open state directory, transport and socket, and begin to look for the other nodes. Returns at once.
+        """Open the state directory, the transport and the socket, and start looking for the other nodes.
 
-        Raises ``ConfigError``, ``StateDirectoryError``, ``TransportError``; nothing is left open then.
+        The call does not wait for a view. If it fails, nothing is left open.
+
+        Returns:
+            This node.
+
+        Raises:
+            ConfigError: The configuration is invalid.
+            StateDirectoryError: The state directory cannot be used.
+            TransportError: The transport or the socket cannot be opened.
+            VsyncError: The node has been started before.
         """
         if self._running is not None:
             raise VsyncError("a Node can be started once; make another one")
@@ -122,16 +143,23 @@ class Node:
         return self
 
     def leave(self) -> None:
-        """Begin to leave the ring, and return; ``stop`` waits for the end. Idempotent."""
+        """Start leaving the ring, and return immediately. Calling this method again has no effect.
+
+        Call :meth:`~vsync.Node.stop` to wait until the node has left.
+        """
         if self._own is not None:
             self._own.leave()
 
     def stop(self, graceful: bool = True) -> None:
-        """Leave the ring and end all sessions. Idempotent.
+        """Leave the ring and close all sessions. Calling this method again has no effect.
 
-        ``graceful``: tell the other nodes first, which takes milliseconds, or a lease if a holder of a lock is
-        stopped. After two leases and 5 s the node ends without that. Messages that were sent to groups go to the
-        other nodes first; if that fails, the node ends and this raises ``NotConnected``.
+        Args:
+            graceful: First pass pending group messages to the other nodes, and tell them that this node is leaving.
+                This takes milliseconds, or one lease if a lock holder is paused. After two leases plus 5 seconds,
+                the node stops regardless.
+
+        Raises:
+            NotConnected: Pending messages could not be passed to the other nodes. The node stops nevertheless.
         """
         if (running := self._own) is None:
             return
@@ -154,12 +182,23 @@ class Node:
             pass  # another thread has left that group, or stopped the node
 
     def record(self, reason: str) -> None:
-        """Write what the flight recorder has into the state directory. The log names the file."""
+        """Write the flight recording to the state directory. The name of the file is logged.
+
+        Args:
+            reason: Why the recording is being written.
+        """
         if self._own is not None:
             self._own.record(reason)
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Wait until the node has ended, for whatever reason. Return false after ``timeout`` seconds."""
+        """Wait until the node has stopped, for any reason.
+
+        Args:
+            timeout: How many seconds to wait. ``None`` waits forever.
+
+        Returns:
+            ``True`` if the node is not running, or ``False`` if the timeout expired.
+        """
         return self._own is None or self._own.wait(seconds_to_wait(timeout))
 
     def channel(self, name: str = "embedded") -> Channel:
@@ -171,20 +210,31 @@ class Node:
         return await self._started().async_channel(name)
 
     def status(self) -> dict[str, Any]:
-        """Return the status, as ``vsync status --json`` shows it. Raises ``NotConnected``."""
+        """Return the node's status, in the format of ``vsync status --json``.
+
+        Raises:
+            NotConnected: The node is not running.
+        """
         return self._own_client().status()
 
     def reload_keys(self, force: bool = False) -> None:
-        """Use the cluster keys that the configuration file names now, as ``vsync keys reload`` does.
+        """Load the cluster keys that the configuration file currently names, like ``vsync keys reload``.
 
-        Raises ``RequestFailed`` if they stay as they were, ``NotConnected``.
+        Args:
+            force: Reload even if this node would lose contact with other nodes, and possibly lose its locks.
+
+        Raises:
+            RequestFailed: The reload was refused, and the node keeps its previous keys.
+            NotConnected: The node is not running.
         """
         with Client(self.channel("node")) as client:
             client.channel.call("node", "reload_keys", {"force": bool(force)})
 
     def views(self) -> Iterator[ClusterView]:
-        """Return the views of the cluster: the current one first, then every change. The end raises
-        ``NotConnected``.
+        """Return a blocking iterator that yields the current view of the cluster, and then every new view.
+
+        Raises:
+            NotConnected: The node is not running. The iterator also raises this when the node stops.
         """
         return self._own_client().views()
 
@@ -196,14 +246,14 @@ class Node:
         permissions: int | None = None,
         timeout: float | None = None,
     ) -> Group:
-        """Join a named group as ``Client.join`` does, in a session of its own. Raises ``NotConnected``."""
+        """Join a process group in a new session. See :meth:`vsync.Client.join` for the arguments and exceptions."""
         client = Client(self.channel(program_name()), owned=True)
         self._joined[client] = None
         client.channel.on_close(lambda _: self._forget(client))
         return client.join(group, data, permissions=permissions, timeout=timeout)
 
     def watch(self, group: str) -> GroupWatch:
-        """Watch a named group as ``Client.watch`` does, in a session of its own. Raises ``NotConnected``."""
+        """Watch a process group in a new session. See :meth:`vsync.Client.watch` for the result and exceptions."""
         return Client(self.channel(), owned=True).watch(group)
 
     def _forget(self, client: Client) -> None:

@@ -33,24 +33,30 @@ _MAX_FILE = 4096
 
 
 class ClusterKey:
-    """The secret of a cluster. It appears neither in logs nor in a traceback."""
+    """The secret that the nodes of a cluster share. The secret never appears in logs or tracebacks.
+
+    Args:
+        secret: Exactly 32 bytes.
+
+    Raises:
+        ConfigError: ``secret`` has the wrong length.
+    """
 
     __slots__ = ("_secret",)
 
     def __init__(self, secret: bytes) -> None:
-        """Raises ``ConfigError`` unless ``secret`` has 32 bytes."""
         if len(secret) != KEY_BYTES:
             raise ConfigError(f"a cluster key has {KEY_BYTES} bytes, not {len(secret)}")
         self._secret = bytes(secret)
 
     @classmethod
     def generate(cls) -> ClusterKey:
-        """Return a new key, from the system's randomness."""
+        """Return a new key from the operating system's random number generator."""
         return cls(secrets.token_bytes(KEY_BYTES))
 
     @property
     def fingerprint(self) -> str:
-        """Eight hexadecimal digits by which people compare two keys. They reveal nothing about the secret."""
+        """Eight hexadecimal digits for comparing keys. They reveal nothing about the secret."""
         return self.derive("fingerprint")[:4].hex()
 
     @property
@@ -63,7 +69,7 @@ class ClusterKey:
         return hashlib.blake2b(context, key=self._secret, person=purpose.encode("ascii"), digest_size=32).digest()
 
     def text(self) -> str:
-        """Return the contents of a key file, which show the secret."""
+        """Return the contents of a key file for this key. The text contains the secret."""
         return f"{_COMMENT}{_TAG} {base64.b64encode(self._secret).decode('ascii')}\n"
 
     def __eq__(self, other: object) -> bool:
@@ -97,11 +103,18 @@ def create_key_file(path: str | os.PathLike[str]) -> ClusterKey:
 
 
 def load_key(path: str | os.PathLike[str], *, any_owner: bool = False) -> ClusterKey:
-    """Read a key file.
+    """Read a cluster key from a key file.
 
-    Raises ``ConfigError``, with what to do, if the file is missing, is not a key file, can be read by other users,
-    or belongs to another user, who could have put any key there. A file of root may be read by its group.
-    ``any_owner``: the key is only looked at, so it may be that of another user's node.
+    The file must not be accessible to other users, except that a file owned by root may be readable by its group.
+    It must be owned by root or the current user, because any other owner could have substituted the key.
+
+    Args:
+        path: The path of the key file.
+        any_owner: Skip the ownership check. Use this only to inspect the key of another user's node.
+
+    Raises:
+        ConfigError: The file is missing, unreadable or not a valid key file, or has the wrong owner or permissions.
+            The message gives the remedy.
     """
     if is_pasted_key(os.fspath(path)):
         raise ConfigError(f"the name of the key file {PASTED_KEY}")

@@ -21,19 +21,24 @@ NEEDS_KEY = "engine corosync needs a key, as corosync may not protect messages: 
 
 @dataclass(frozen=True, slots=True)
 class TransportConfig:
-    """How nodes reach each other. ``kind`` and ``key`` are the same on all nodes, the rest is this node's own."""
+    """The settings with which a node communicates with the other nodes.
 
-    kind: str = "zmq"  #: zmq, udp or corosync
-    key: ClusterKey | None = None  #: without one only loopback addresses are accepted
-    listen: tuple[str, ...] = ()  #: listen here instead of at the node's own addresses, one for each of them
-    mtu: int = 0  #: udp: the largest packet to send, even if the path allows more; 0: no such limit
-    next_key: ClusterKey | None = None  #: accepted beside ``key`` before the nodes use it
-    previous_key: ClusterKey | None = None  #: accepted beside ``key`` until no node uses it
-    file: str = field(default="", compare=False)  #: the configuration file that names the keys, if there is one
+    ``kind`` and ``key`` must be the same on all nodes. The other fields apply only to this node.
+    """
+
+    kind: str = "zmq"  #: The transport, one of ``"zmq"``, ``"udp"`` and ``"corosync"``.
+    key: ClusterKey | None = None  #: The cluster key. Without a key, only loopback addresses are accepted.
+    listen: tuple[str, ...] = ()  #: Addresses to listen on instead of the node's own, one for each link.
+    mtu: int = 0  #: The largest UDP packet to send, in bytes, even if the path allows more. 0 sets no such limit.
+    #: A new key that is accepted in addition to ``key`` before the nodes start to use it.
+    next_key: ClusterKey | None = None
+    #: An old key that is accepted in addition to ``key`` until no node uses it any more.
+    previous_key: ClusterKey | None = None
+    file: str = field(default="", compare=False)  #: The configuration file that names the keys, if there is one.
 
     @property
     def keys(self) -> Keys:
-        """Those with which the node starts."""
+        """The current, next and previous keys with which the node starts."""
         return Keys(self.key, self.next_key, self.previous_key) if self.key else Keys()
 
     def with_keys(self, keys: Keys) -> TransportConfig:

@@ -53,12 +53,24 @@ class ClientOptions(TypedDict, total=False):
 
 
 class Cluster(ABC):
-    """``nodes`` nodes named a, b, c, …. ``config`` is TOML that is added to the configuration file of each.
+    """The base class of the test clusters, with methods for connecting clients and injecting faults.
 
-    ``init_settings``: use the settings of ``vsync init`` where ``config`` has none. They include a keep time.
+    Entering the ``with`` block starts the nodes and points ``$VSYNC_URL`` at node ``a``. Methods that inject a
+    fault do not wait for its consequences; call :meth:`settle` for that. Only one thread at a time may inject
+    faults, but any thread may use the clients.
 
-    ``with`` starts them, and points ``$VSYNC_URL`` at node a. A fault returns at once; ``settle`` waits for its
-    consequences. One thread at a time may cause faults; any may use the clients.
+    A ``node`` argument is the name of a node, and an unknown name raises ``ValueError``. Using the cluster outside
+    its ``with`` block raises ``ClusterError``.
+
+    Args:
+        nodes: The number of nodes, from 1 to 16. They are named ``a``, ``b``, ``c`` and so on.
+        config: TOML text to append to the configuration file of each node.
+        init_settings: Use the settings of ``vsync init``, except where ``config`` overrides them. They include a
+            keep time, which lets locks survive a restart.
+
+    Raises:
+        ValueError: ``nodes`` is not an integer from 1 to 16.
+        TypeError: ``config`` is not a string.
     """
 
     def __init__(self, nodes: int = 3, *, config: str = "", init_settings: bool = False) -> None:
@@ -66,7 +78,7 @@ class Cluster(ABC):
             raise ValueError(f"nodes is a number from 1 to {MAX_NODES}, not {nodes!r}")
         if not isinstance(config, str):
             raise TypeError(f"config is the text of TOML tables, not {type(config).__name__}")
-        self.nodes = tuple(chr(ord("a") + index) for index in range(nodes))  #: their names
+        self.nodes = tuple(chr(ord("a") + index) for index in range(nodes))  #: The names of the nodes.
         self._config = _with_init_settings(config) if init_settings else config
         self._sides = [set(self.nodes)]
         self._paused: set[str] = set()
@@ -95,23 +107,29 @@ class Cluster(ABC):
     # -- clients
 
     def url(self, node: str = "a") -> str:
-        """Return the address of a node, for any client or command on this host."""
+        """Return the URL of ``node``, which any client or command on this host can use."""
         self._check(node)
         return self._local[node].url
 
     def connect(self, node: str = "a", **options: Unpack[ClientOptions]) -> dlm.Client:
-        """As ``dlm.connect``, at this node. The client is closed with the cluster."""
+        """Return a client that is connected to ``node``, and is closed when the cluster stops.
+
+        ``options`` are the keyword arguments of :func:`dlm.connect`.
+        """
         client = dlm.connect(self.url(node), **options)
         self._clients.append((node, client))
         return client
 
     def async_client(self, node: str = "a", **options: Unpack[ClientOptions]) -> dlm.AsyncClient:
-        """As ``dlm.AsyncClient``, at this node. Use it with ``async with``."""
+        """Return an asyncio client for ``node``. Open it with ``async with``.
+
+        ``options`` are the keyword arguments of :class:`dlm.AsyncClient`.
+        """
         return dlm.AsyncClient(self.url(node), **options)
 
     @contextlib.contextmanager
     def on(self, node: str) -> Iterator[None]:
-        """In the block ``$VSYNC_URL`` names this node, for all threads and for new processes."""
+        """Point ``$VSYNC_URL`` at ``node`` during a ``with`` block, for all threads and for new processes."""
         before = os.environ.get("VSYNC_URL")
         os.environ["VSYNC_URL"] = self.url(node)
         try:
@@ -124,9 +142,13 @@ class Cluster(ABC):
     # -- faults
 
     def partition(self, *sides: str | Iterable[str]) -> None:
-        """Cut the network between these sides, each a name or several. The nodes that are left are one more side.
+        """Partition the network, replacing any previous partition. Clients can still reach their own nodes.
 
-        It replaces the former partition. Clients still reach their own nodes.
+        Args:
+            *sides: Each side is a node name or a collection of names. Any remaining nodes form one more side.
+
+        Raises:
+            ValueError: A node is on more than one side, or all nodes are on the same side.
         """
         groups = [{side} if isinstance(side, str) else set(side) for side in sides]
         named = [node for group in groups for node in group]
@@ -141,23 +163,31 @@ class Cluster(ABC):
         self._cut()
 
     def heal(self) -> None:
-        """End the partition."""
+        """Remove the network partition."""
         self._note("heal")
         self._sides = [set(self.nodes)]
         self._cut()
 
     def kill(self, node: str) -> None:
-        """End a node as ``kill -9`` does. Its disk stays."""
+        """Kill ``node``, as ``kill -9`` does. The contents of its disk are preserved.
+
+        Raises:
+            ClusterError: The node is already down.
+        """
         self._begin("kill", node, "running", "paused")
         self._end(node, self._kill)
 
     def stop(self, node: str) -> None:
-        """Let a node leave the cluster in order, as ``systemctl stop`` does."""
+        """Stop ``node`` gracefully, as ``systemctl stop`` does.
+
+        Raises:
+            ClusterError: The node is down or paused.
+        """
         self._begin("stop", node, "running")
         self._end(node, self._stop)
 
     def restart(self, node: str) -> None:
-        """Start a node again, after a ``kill`` if it is not down. Return when clients can connect."""
+        """Restart ``node``, killing it first unless it is down, and wait until clients can connect."""
         self._check(node)
         if self._up(node):
             self.kill(node)
@@ -165,19 +195,38 @@ class Cluster(ABC):
         self._restart(node)
 
     def pause(self, node: str) -> None:
-        """Let a node stand still, as SIGSTOP does: it answers neither nodes nor clients."""
+        """Pause ``node``, as SIGSTOP does, so that it responds to neither nodes nor clients.
+
+        Raises:
+            ClusterError: The node is down or already paused.
+        """
         self._begin("pause", node, "running")
         self._paused.add(node)
         self._pause(node)
 
     def resume(self, node: str) -> None:
-        """Let a paused node go on."""
+        """Let a paused ``node`` continue, as SIGCONT does.
+
+        Raises:
+            ClusterError: The node is not paused.
+        """
         self._begin("resume", node, "paused")
         self._paused.discard(node)
         self._resume(node)
 
     def break_lock(self, name: str | bytes, *, space: str = "default") -> tuple[dlm.Holder, ...]:
-        """Take a lock from its holders and return them, after a ``settle``. Raises ``ClusterError`` without one."""
+        """Let the cluster settle, and then take a lock away from its holders.
+
+        Args:
+            name: The name of the lock.
+            space: The lockspace of the lock.
+
+        Returns:
+            The holders that lost the lock.
+
+        Raises:
+            ClusterError: The lock is not held, or no node has quorum.
+        """
         self.settle()
         self._note(f"break_lock {name!r}")
         with ThreadPoolExecutor(1) as thread, self._observer(space) as locks:
@@ -194,17 +243,28 @@ class Cluster(ABC):
     @property
     @abstractmethod
     def now(self) -> float:
-        """The seconds since the start, by the cluster's clock."""
+        """The number of seconds since the cluster started, by the cluster's clock."""
 
     def advance(self, seconds: float) -> None:
-        """Let so much time pass for the nodes."""
+        """Let ``seconds`` pass on the cluster's clock. With real daemons, this call sleeps.
+
+        Raises:
+            ValueError: ``seconds`` is negative or not finite.
+        """
         if not 0 <= seconds < math.inf:
             raise ValueError(f"seconds is a finite number of at least 0, not {seconds!r}")
         self._note(f"advance {seconds:g} s")
         self._advance(seconds)
 
     def settle(self) -> None:
-        """Let time pass until each side has one view, a quorum grants locks, and all other leases have run out."""
+        """Let time pass until the cluster has reacted to all faults.
+
+        Afterwards, each side of the network has agreed on one view, a side with quorum grants locks, and the leases
+        of all other nodes have expired. The call does not wait for a lock delay, recovery or STONITH.
+
+        Raises:
+            ClusterError: The cluster did not settle within 90 seconds plus four leases, by its own clock.
+        """
         self._check()
         self._advance(0)
         limit = self.now + SETTLE_S + 4 * self._configs["a"].timing.lease / 1e6
@@ -214,13 +274,31 @@ class Cluster(ABC):
             self._advance(STEP_S)
 
     def wait_until(self, condition: Callable[[], _T], timeout: float = WAIT_S) -> _T:
-        """Return ``condition()`` as soon as it is true. Raises ``ClusterError`` after ``timeout`` real seconds."""
+        """Poll a function until it returns a true value, and return that value.
+
+        Args:
+            condition: The function, which is called without arguments.
+            timeout: How many seconds of real time to wait.
+
+        Raises:
+            ClusterError: The timeout expired.
+        """
         return self._wait(condition, timeout, "the condition has not become true")
 
     def wait_for_waiters(
         self, name: str | bytes, count: int = 1, *, space: str = "default", timeout: float = WAIT_S
     ) -> None:
-        """Wait until at least ``count`` requests or conversions wait for a lock, as the quorum sees it."""
+        """Wait until requests are queued for a lock, as seen by a node that has quorum.
+
+        Args:
+            name: The name of the lock.
+            count: The minimum number of waiting requests and conversions.
+            space: The lockspace of the lock.
+            timeout: How many seconds of real time to wait.
+
+        Raises:
+            ClusterError: The timeout expired, or no node has quorum.
+        """
         with self._observer(space) as locks:
 
             def enough() -> bool:
@@ -230,7 +308,7 @@ class Cluster(ABC):
             self._wait(enough, timeout, f"the waiters of lock {name!r} have not reached {count}")
 
     def report(self) -> str:
-        """Return the last faults, and the end of each node's log."""
+        """Return a text that lists the most recent faults and the last lines of each node's log."""
         lines = self._faults[-5 * LOG_LINES :]
         for node in self.nodes:
             lines += [f"node {node} is {self._state(node)}:", *(f"  {line}" for line in self._log(node))]

@@ -21,11 +21,14 @@ __all__ = ["DaemonCluster"]
 
 
 class DaemonCluster(Cluster):
-    """A ``Cluster`` of ``vsyncd`` processes on the loopback, in real time. They never outlive this process."""
+    """A test cluster of real ``vsyncd`` processes, which run on the loopback interface in real time.
+
+    The daemons never outlive this process. See :class:`~dlm.testing.clusters.Cluster` for the arguments.
+    """
 
     @property
     def now(self) -> float:
-        """The seconds since the start."""
+        """The number of real seconds since the cluster started."""
         return time.monotonic() - self._began
 
     def _files(self, folder: Path) -> LocalCluster:

@@ -43,19 +43,26 @@ SECOND = 1_000_000
 
 
 class MemoryCluster(Cluster):
-    """A ``Cluster`` of production cores in this process, with a simulated network, disk and clock."""
+    """A test cluster that runs the production code in this process, with a simulated network, disk and clock.
+
+    See :class:`~dlm.testing.clusters.Cluster` for the arguments.
+    """
 
     _failure: Exception | None = None
     _resume_until = 0.0
 
     @property
     def now(self) -> float:
-        """The seconds since the start, by the simulated clock."""
+        """The number of simulated seconds since the cluster started."""
         return self._sim.now
 
     @contextlib.contextmanager
     def frozen(self) -> Iterator[None]:
-        """In the block only the verbs let time pass. Requests are still answered, unless they wait for a timer."""
+        """Stop the cluster's clock during a ``with`` block.
+
+        Inside the block, time passes only in cluster methods such as ``advance`` and ``settle``. The nodes still
+        reply to requests that do not depend on a timer.
+        """
         with self._control():
             self._frozen += 1
         try:
