@@ -37,27 +37,59 @@ class Recipes:
     def semaphore(
         self: Any, name: str | bytes, permits: int, timeout: Timeout = None, *, keep: Keep = None
     ) -> Semaphore:
-        """Return a semaphore with ``permits`` permits in the whole cluster. Waiters are served in order.
+        """Return a cluster-wide semaphore, whose waiters are served in FIFO order.
 
-        ``timeout`` is how long ``with`` waits, in seconds; ``None`` waits without limit, 0 does not wait.
-        ``keep`` is as for ``acquire``.
+        Args:
+            name: The name of the semaphore, up to 255 bytes.
+            permits: The number of permits, from 1 to 1024. All programs must use the same number.
+            timeout: How many seconds a ``with`` statement waits. ``None`` waits forever, and 0 does not wait.
+            keep: See :meth:`dlm.Client.acquire`.
+
+        Raises:
+            InvalidRequest: ``name`` or ``permits`` is invalid.
+            ValueError: ``timeout`` is out of range.
         """
         return Semaphore(self, name, permits, timeout, keep)
 
     def election(self: Any, name: str | bytes, identity: str | None = None, *, keep: Keep = None) -> Election:
-        """Return a candidate in the election ``name``; it can also just observe who leads.
+        """Return a candidate for a leader election. You can also use it just to observe who leads.
 
-        ``identity`` is what others learn about this candidate; the default is host and process id.
-        ``keep`` is as for ``acquire``.
+        Args:
+            name: The name of the election, up to 255 bytes.
+            identity: What observers see when this candidate leads, up to 1000 bytes. The default is
+                ``HOSTNAME/PID``.
+            keep: See :meth:`dlm.Client.acquire`.
+
+        Raises:
+            InvalidRequest: ``name`` is invalid, or ``identity`` is too long.
         """
         return Election(self, name, identity, keep)
 
     def barrier(self: Any, name: str | bytes, parties: int, timeout: Timeout = None) -> Barrier:
-        """Return a barrier at which ``parties`` parties wait for each other; ``timeout`` is in seconds."""
+        """Return a barrier at which a fixed number of parties wait for each other.
+
+        Args:
+            name: The name of the barrier, up to 255 bytes.
+            parties: The number of parties, from 1 to 256. All programs must use the same number.
+            timeout: The default timeout of all waits, in seconds. ``None`` waits forever.
+
+        Raises:
+            InvalidRequest: ``name`` or ``parties`` is invalid.
+            ValueError: ``timeout`` is out of range.
+        """
         return Barrier(self, name, parties, timeout)
 
     def counter(self: Any, name: str | bytes, start: int = 0) -> Counter:
-        """Return a number that is common to all nodes as long as anybody has it open. It begins at ``start``."""
+        """Return a cluster-wide counter, which keeps its value for as long as any program has it open.
+
+        Args:
+            name: The name of the counter, up to 255 bytes.
+            start: The initial value.
+
+        Raises:
+            InvalidRequest: ``name`` is too long.
+            TypeError: ``start`` is not a whole number.
+        """
         return Counter(self, name, start)
 
     @overload
@@ -83,9 +115,26 @@ class Recipes:
         reentrant: bool = False,
         held_as: str | None = None,
     ) -> Callable[[Callable[P, R]], Callable[P, R]]:
-        """Return a decorator: calls of the function hold a lock that is named after their arguments.
+        """Return a decorator that holds a lock during each call of a function.
 
-        See ``dlm.recipes.synchronized`` for ``template`` and ``held_as``.
+        The name of the lock is built from the arguments of the call. If a name contains the memory address of an
+        object, a warning is logged once for the function. A call raises the same exceptions as a ``with`` block of
+        :meth:`dlm.Client.lock`, including :exc:`~dlm.LockLost` when it finishes.
+
+        Args:
+            template: A ``str.format`` template whose fields refer to the function's parameters, such as
+                ``"volume/{vol.id}"``, ``"{self.name}"`` or ``"{0}"``.
+            mode: See :meth:`dlm.Client.lock`.
+            timeout: How many seconds each call waits for the lock. ``None`` waits forever.
+            reentrant: See :meth:`dlm.Client.lock`.
+            held_as: The name of a keyword parameter that receives the :class:`~dlm.Held` handle, so that the
+                function can use the fencing token.
+
+        Raises:
+            ConfigError: A template field or ``held_as`` is not a parameter of the decorated function.
+            TypeError: The function is a generator, whose body would run after the release, or does not match the
+                client. Use :class:`~dlm.AsyncClient` for coroutine functions, and :class:`~dlm.Client` for plain
+                functions.
         """
         return synchronized(self, template, mode, timeout, reentrant=reentrant, held_as=held_as)
 

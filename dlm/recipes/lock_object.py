@@ -99,6 +99,7 @@ class LockObject(ABC, Generic[T]):
         xid: int | None = None,
         keep: Keep = None,
     ) -> None:
+        #: The default timeout for acquiring the lock, in seconds. ``None`` waits forever.
         self.timeout = None if timeout is None else checked_timeout(timeout)
         self._client = client
         self._no_quorum: WhenNoQuorum = no_quorum
@@ -113,13 +114,25 @@ class LockObject(ABC, Generic[T]):
 
     @abstractmethod
     async def _locked(self) -> bool:
-        """True if anybody in the cluster holds it."""
+        """Return whether any client in the cluster holds the lock."""
 
     async def _acquire(self, claims: Claims, blocking: bool = True, timeout: Timeout | EllipsisType = ...) -> Any:
-        """Acquire it without ``with`` and return the handle. Release this object or the handle later.
+        """Acquire the lock without a ``with`` block. Release it later through this object or through the handle.
 
-        ``timeout`` replaces that of the object; -1 waits without limit, as ``None`` does. At its end this raises
-        ``LockTimeout``. With ``blocking=False`` it returns ``None`` at once if others have the lock.
+        The call can also raise the other exceptions of :meth:`dlm.Client.acquire`.
+
+        Args:
+            blocking: If false, do not wait for other holders.
+            timeout: How many seconds to wait. The default is this object's ``timeout``. Both ``None`` and -1 wait
+                forever.
+
+        Returns:
+            The handle, or ``None`` if ``blocking`` is false and the lock is not free.
+
+        Raises:
+            LockTimeout: The lock was not granted in time.
+            TypeError: ``blocking`` is not a boolean.
+            ValueError: A timeout was combined with ``blocking=False``.
         """
         if not isinstance(blocking, bool):
             raise TypeError(f"the first argument is blocking=True or False: write timeout={blocking!r}")
@@ -185,8 +198,8 @@ class NamedLock(LockObject[T]):
         keep: Keep = None,
     ) -> None:
         LockObject.__init__(self, client, timeout, no_quorum, on_lost, xid, keep)
-        self.name = name_bytes(name)
-        self.mode = mode if type(mode) is Mode else Mode.of(mode)
+        self.name = name_bytes(name)  #: The name of the lock, as bytes.
+        self.mode = mode if type(mode) is Mode else Mode.of(mode)  #: The mode in which the lock is requested.
         self._cache = cache
 
     async def _take(self, claims: Claims, timeout: Timeout) -> T:
@@ -200,11 +213,11 @@ class NamedLock(LockObject[T]):
         return await inspection.locked(self._client, self.name)
 
     async def _holders(self, *, fresh: bool = False) -> tuple[Holder, ...] | None:
-        """Return who holds the name; see ``Client.holders``."""
+        """Return the lock's holders. See :meth:`dlm.Client.holders` for ``fresh`` and the result."""
         return await inspection.holders(self._client, self.name, fresh=fresh)
 
     async def _contenders(self, *, fresh: bool = False) -> tuple[Holder, ...] | None:
-        """Return who waits for the name; see ``Client.contenders``."""
+        """Return the lock's waiters. See :meth:`dlm.Client.contenders` for ``fresh`` and the result."""
         return await inspection.contenders(self._client, self.name, fresh=fresh)
 
     def __repr__(self) -> str:
@@ -226,11 +239,16 @@ class BlockingLock(LockObject[T], Block[T]):
         acquire = blocking_call(LockObject._acquire)
 
     def release(self) -> None:
-        """Undo an ``acquire``. Raises ``NotHeld`` if there is none, and ``LockLost`` if it may have been lost."""
+        """Release a lock that was acquired with this object's ``acquire`` method.
+
+        Raises:
+            NotHeld: There is no matching ``acquire``.
+            LockLost: The lock may have been lost before it was released.
+        """
         self._due().release()
 
     def locked(self) -> bool:
-        """True if anybody in the cluster holds it."""
+        """Return whether any client in the cluster holds the lock."""
         return run(self._locked())
 
     def _enter(self, claims: Claims) -> T:

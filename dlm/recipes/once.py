@@ -119,9 +119,10 @@ async def once_per(
     keep: Keep = None,
     clock: Callable[[], float] | None = None,
 ) -> bool:
-    """Await ``job(held)`` under the lock ``name``, unless it has already succeeded in the current period.
+    """Await ``job(held)`` under the lock ``name``, unless the job has already succeeded in the current period.
 
-    The arguments, the result and the exceptions are those of ``Client.once_per``. A cancelled job is not recorded.
+    See :meth:`dlm.Client.once_per` for the arguments, the result and the exceptions. A cancelled job is not
+    recorded.
     """
     if not callable(job):
         raise TypeError(f"job must be a function that takes the lock's handle, not {job!r}")
@@ -161,18 +162,32 @@ async def once_per_in_thread(
     keep: Keep = None,
     clock: Callable[[], float] | None = None,
 ) -> bool:
-    """Call ``job(held)`` under the lock ``name``, unless it has already succeeded in the current period.
+    """Run a job under an exclusive lock, unless the job has already succeeded in the current period.
 
-    ``period`` and ``offset`` are seconds or a ``timedelta``. Periods are counted from 1970-01-01 00:00 UTC plus
-    ``offset``. While another client runs the job, the call waits for up to ``timeout`` seconds, by default one
-    period, and takes over if that run fails. ``keep`` is as for ``acquire``. ``clock`` replaces ``time.time``.
+    If another client is running the job, the call waits, and takes over if that run fails. An exception from the
+    job propagates, and the job remains due. The call also raises the exceptions of :meth:`dlm.Client.acquire`,
+    except for a :exc:`~dlm.LockTimeout` that is caused by another holder.
 
-    Returns ``True`` if this call ran the job, and ``False`` if the job was done or is still running elsewhere.
+    Args:
+        name: The name of the job and of its lock.
+        period: The length of a period, in seconds or as a ``timedelta``.
+        job: Called as ``job(held)`` with the handle of the lock.
+        offset: Periods are counted from 1970-01-01 00:00 UTC plus this offset, in seconds or as a ``timedelta``.
+        timeout: How many seconds to wait for the lock. ``None`` waits for one period.
+        keep: See :meth:`dlm.Client.acquire`.
+        clock: A function to use in place of ``time.time``.
 
-    An exception of the job is passed on, and the period stays open. Raises what ``acquire`` raises, except a
-    ``LockTimeout`` that is due to another holder. ``LockLost`` or ``NotConnected`` after the job means that the run
-    may not have been recorded. Raises ``InvalidRequest`` with the code ``clock`` if the last run lies in the
-    future, or ``mismatch`` if the value block holds other data, and ``NotSupported`` if a node is too old.
+    Returns:
+        ``True`` if this call ran the job. ``False`` if the job had already succeeded, or is still running
+        elsewhere.
+
+    Raises:
+        LockLost: The lock was lost. If the job has run, the run may not have been recorded.
+        NotConnected: The daemon is unavailable. If the job has run, the run may not have been recorded.
+        InvalidRequest: The last recorded run is in the future (code ``clock``), the value block contains other data
+            (code ``mismatch``), or the lockspace's ``value_limit`` is too small for the record.
+        NotSupported: A node is too old to record periodic jobs.
+        TypeError: ``job`` is not callable, or is a coroutine function.
     """
     if not callable(job):
         raise TypeError(f"job must be a function that takes the lock's handle, not {job!r}")
@@ -195,10 +210,20 @@ async def _has_foreign_value(client: LockClient[Any], held: LockHandle) -> bool:
 
 
 async def reset_once(self: Any, claims: Claims, name: str | bytes, timeout: Timeout = None) -> bool:
-    """Remove the record of the periodic job ``name``, so that its next start runs it. Return whether there was one.
+    """Remove the record of a periodic job's last run, so that the next attempt runs the job.
 
-    Waits for up to ``timeout`` seconds while the job is running. A name that no periodic job has used is left
-    unchanged. Raises what ``acquire`` raises, and ``NotSupported`` if a node is too old.
+    A name that no periodic job has used is left unchanged. The call can raise the exceptions of
+    :meth:`dlm.Client.acquire`.
+
+    Args:
+        name: The name of the job.
+        timeout: How many seconds to wait if the job is running. ``None`` waits forever.
+
+    Returns:
+        Whether there was a record.
+
+    Raises:
+        NotSupported: A node is too old to record periodic jobs.
     """
     held = await self._acquire(claims, name, Mode.EX, timeout, cache=False)
     if await _has_foreign_value(self, held):

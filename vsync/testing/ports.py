@@ -23,7 +23,10 @@ _reserved: deque[int] = deque()
 
 
 class ClusterError(VsyncError):
-    """The cluster did not do what was waited for; the text has the end of the logs."""
+    """A test cluster did not reach the expected state, or cannot carry out the requested action.
+
+    If the cluster failed to settle, the message includes the last lines of the nodes' logs.
+    """
 
 
 def free_ports(count: int) -> list[int]:

@@ -56,7 +56,7 @@ class Cluster(ABC):
     """The base class of the test clusters, with methods for connecting clients and injecting faults.
 
     Entering the ``with`` block starts the nodes and points ``$VSYNC_URL`` at node ``a``. Methods that inject a
-    fault do not wait for its consequences; call :meth:`settle` for that. Only one thread at a time may inject
+    fault do not wait for its consequences; call ``settle`` for that. Only one thread at a time may inject
     faults, but any thread may use the clients.
 
     A ``node`` argument is the name of a node, and an unknown name raises ``ValueError``. Using the cluster outside
