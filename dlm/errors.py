@@ -92,8 +92,8 @@ class LockTimeout(LockError, TimeoutError):
             the node has no quorum or no lease, ``recovery`` that grants are delayed after a failure, and
             ``no_daemon`` that the daemon is unavailable.
         holders (tuple[dlm.Holder, ...]): Up to three locks that were held on the name when the request was refused.
-            The message also names them. Empty for semaphores and barriers, and if the node reported no holders, for
-            example because it has no quorum or is overloaded.
+            The message also names them. For a semaphore, this is the holder of one of its permits. Empty for
+            barriers, and if the node reported no holders, for example because it has no quorum or is overloaded.
     """
 
     holders: tuple[Holder, ...] = ()
@@ -113,7 +113,7 @@ class LockLost(LockError):
     Stop using the resource that the lock protects. The most important values of ``reason`` follow;
     :doc:`/docs/locks` explains the others.
 
-    - ``no_quorum``: the node left the primary view.
+    - ``lease``: the lease has expired, for example because the node has no quorum. See :class:`LockSuspended`.
     - ``evicted``: the cluster continued without the node.
     - ``daemon_gone``: the daemon exited, or the connection to it was lost.
     - ``leaving``: the node is leaving the cluster gracefully.

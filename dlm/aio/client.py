@@ -6,7 +6,7 @@
         async with locks.lock("reports/nightly", timeout=10, cancel_on_lost=True) as held:
             await publish(fence=held.fence)
 
-It has the methods of ``dlm.Client``, as coroutines. No thread is used.
+It has the methods of ``dlm.Client``, as coroutines. Only a remote client starts threads, for its TLS connection.
 """
 
 from __future__ import annotations
