@@ -91,29 +91,38 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="vsyncd",
         description="Run one node of a vsync cluster in the foreground.",
-        epilog="SIGTERM and SIGINT leave the cluster in order, and so does the end of the terminal. Without a "
-        "terminal SIGHUP reads log_level and the keys again. Exit codes: 0 left the cluster, 1 error, 2 usage.",
+        epilog="The daemon leaves the cluster gracefully on SIGTERM or SIGINT, or when its terminal closes. If "
+        "it has no terminal, SIGHUP reloads log_level and the keys. Exit codes: 0 left the cluster "
+        "gracefully, 1 error, 2 usage error.",
     )
     parser.add_argument(
-        "-c", "--config", metavar="FILE", default=os.environ.get("VSYNC_CONFIG", str(DEFAULT_CONFIG)),
-        help=f"configuration (default: $VSYNC_CONFIG, else {DEFAULT_CONFIG})",
-    )  # fmt: skip
+        "-c",
+        "--config",
+        metavar="FILE",
+        default=os.environ.get("VSYNC_CONFIG", str(DEFAULT_CONFIG)),
+        help=f"The configuration file. Default: $VSYNC_CONFIG if set, otherwise {DEFAULT_CONFIG}.",
+    )
     parser.add_argument(
         "-n",
         "--node",
         metavar="NAME",
-        help="which of the file's nodes this is, by name or id (default: [node] in the file, else the host's name)",
+        help="Which of the configured nodes to run, by name or id. Default: [node] in the configuration file "
+        "if set, otherwise the host name.",
     )
-    parser.add_argument("--socket", metavar="PATH", help="serve clients here instead of [daemon] socket")
-    parser.add_argument("--state-dir", metavar="PATH", help="use this instead of [daemon] state_dir")
+    parser.add_argument("--socket", metavar="PATH", help="The Unix socket for clients. Overrides [daemon] socket.")
+    parser.add_argument("--state-dir", metavar="PATH", help="The state directory. Overrides [daemon] state_dir.")
     parser.add_argument(
-        "--log-level", choices=("debug", "info", "warning", "error"), help="use this instead of [daemon] log_level"
+        "--log-level",
+        choices=("debug", "info", "warning", "error"),
+        help="The log level. Overrides [daemon] log_level.",
     )
-    parser.add_argument("--check-config", action="store_true", help="check the configuration and exit")
+    parser.add_argument("--check-config", action="store_true", help="Check the configuration and exit.")
     parser.add_argument(
-        "--user", metavar="NAME",
-        help="--check-config as root: the service's user (default: the owner of the state directory or the key)",
-    )  # fmt: skip
+        "--user",
+        metavar="NAME",
+        help="The service user whose access is checked when root runs --check-config. Default: the owner of "
+        "the state directory or the key.",
+    )
     parser.add_argument("--version", action="version", version=f"vsyncd {vsync.__version__}")
     return parser
 

@@ -77,13 +77,19 @@ def main(arguments: Sequence[str]) -> int:
 
 def command_line() -> argparse.ArgumentParser:
     """Return the parser of the arguments."""
-    text = "Run a three-node cluster on this machine and kill a node of it."
+    text = "Run a three-node cluster on this machine, and kill one node to show failover."
     parser = argparse.ArgumentParser(prog="vsync demo", description=text)
-    parser.add_argument("--keep", action="store_true", help="leave a cluster running until Ctrl-C")
+    parser.add_argument("--keep", action="store_true", help="Keep a cluster running until Ctrl-C.")
     parser.add_argument(
-        "--nodes", type=whole(1, MAX_NODES), default=3, metavar="N", help=f"2 to {MAX_NODES}; default 3"
+        "--nodes",
+        type=whole(1, MAX_NODES),
+        default=3,
+        metavar="N",
+        help=f"The number of nodes, from 3 to {MAX_NODES}. With --keep, 1 and 2 are also allowed. Default: 3.",
     )
-    parser.add_argument("--json", action="store_true", help="with --keep: one line when it is ready")
+    parser.add_argument(
+        "--json", action="store_true", help="With --keep, print one line of JSON when the cluster is ready."
+    )
     return parser
 
 

@@ -14,19 +14,46 @@ __all__ = ["bench"]
 
 
 @click.command()
-@click.option("--only", multiple=True, metavar="WHAT", help="Only this row (lock-shared, ...); repeatable.")
-@click.option("-t", "--transport", "transports", multiple=True, help="Only this transport; repeatable.")
-@click.option("-n", "--rounds", type=click.IntRange(1, 1000), default=5, show_default=True, help="Rounds.")
-@click.option("--peers", is_flag=True, help="Also Redis, Redlock, etcd, ZooKeeper and PostgreSQL, if installed.")
-@click.option("--full", is_flag=True, help="All rows, with more sizes; takes longer.")
-@click.option("--plot", type=click.Path(dir_okay=False, path_type=Path), metavar="FILE.svg", help="Ratios as bars.")
-@click.option("--json", "as_json", is_flag=True, help="JSON instead of a table.")
+@click.option(
+    "--only", multiple=True, metavar="WHAT", help="Run only this benchmark, such as lock-shared. Can be repeated."
+)
+@click.option(
+    "-t", "--transport", "transports", multiple=True, help="Measure only this transport. Can be repeated."
+)
+@click.option(
+    "-n",
+    "--rounds",
+    type=click.IntRange(1, 1000),
+    default=5,
+    show_default=True,
+    help="How many times to repeat each measurement.",
+)
+@click.option(
+    "--peers",
+    is_flag=True,
+    help="Also measure Redis, Redlock, etcd, ZooKeeper and PostgreSQL, if they are installed.",
+)
+@click.option(
+    "--full",
+    is_flag=True,
+    help="Measure more sizes, and run all benchmarks unless --only is given. This takes longer.",
+)
+@click.option(
+    "--plot",
+    type=click.Path(dir_okay=False, path_type=Path),
+    metavar="FILE.svg",
+    help="Write a bar chart of the ratios to this file.",
+)
+@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a table.")
 def bench(as_json: bool, plot: Path | None, **options: Any) -> int:
-    """Measure locks on this machine.
+    """Benchmark locks on this machine.
 
-    The clusters for it are started and stopped. The default is an overview; "--only all" measures all rows.
-    "--only contended", "bystander", "loss" and "simulated" measure waiters, failures and bad networks.
-    "--only load" prints another table: how long heavy work takes, and how long it keeps other clients waiting.
+    The command starts and stops its own clusters. By default it runs a selection of benchmarks as an overview. Use
+    "--only all" to run all of them.
+
+    The benchmarks "contended", "bystander", "loss" and "simulated" measure the effects of contention, failures and
+    unreliable networks. "--only load" prints a different table, which shows how long heavy operations take and how
+    long they delay other clients.
     """
     from dlm.bench import command
     from vsync.bench.report.options import Options

@@ -22,17 +22,24 @@ REFUSED = re.compile(r"( stays with process \d+ of node )(\d{1,10})(?=: )")  #: 
 @click.argument("name")
 @in_space
 @click.option(
-    "--fence", type=click.IntRange(1, (1 << 63) - 1), metavar="N", help="Only the holder with this fencing token."
+    "--fence",
+    type=click.IntRange(1, (1 << 63) - 1),
+    metavar="N",
+    help="Break only the lock of the holder with this fencing token.",
 )
 @json_option
 @url_option
 def break_lock(url: str | None, name: str, space_name: str, fence: int | None, as_json: bool) -> int:
-    """Take NAME away from its holders, on whatever hosts.
+    """Take the lock NAME away from its holders on all hosts.
 
-    They are told, and keep their other locks. A holder that does not react delays this by one lease. Its process
-    goes on, so end it instead if your storage checks no fencing tokens.
+    The holders are notified, and keep their other locks. A holder that does not respond delays the break by one
+    lease period, plus the keep time if it has a kept lock.
 
-    Users break their own locks, root all. The log and dlm history say who did. Exit code 1 if nothing was broken.
+    Breaking a lock does not stop the holder's process. If your storage does not check fencing tokens, kill the
+    process instead.
+
+    Users can break their own locks and any lock in a lockspace that they own. Root can break any lock. The log and
+    "dlm history" record who broke the lock. The exit code is 1 if no lock was broken.
     """
     with dlm.connect(url, space=space_name, create=False, name="dlm") as locks:
         nodes = node_names(locks.session.channel)

@@ -73,10 +73,10 @@ def _fail(text: str, code: int) -> int:
     return code
 
 
-@click.group(epilog="dlm run NAME -- CMD runs a command under a lock; see dlm run --help.")
+@click.group(epilog='To run a command under a lock, use "dlm run NAME -- CMD". See "dlm run --help".')
 @click.version_option(__version__, prog_name="dlm")
 def program() -> None:
-    """Show and manage the locks of the cluster, through this host's node."""
+    """Inspect and manage the cluster's distributed locks through this host's node."""
 
 
 for _command in (
@@ -89,12 +89,15 @@ for _command in (
 @program.command("show")
 @click.argument("name")
 @in_space
-@click.option("--why", "explain", is_flag=True, help="Explain what each waiter waits for, step by step.")
+@click.option("--why", "explain", is_flag=True, help="Explain step by step what blocks each waiting request.")
 @fresh_option
 @json_option
 @url_option
 def show(url: str | None, name: str, space_name: str, explain: bool, fresh: bool, as_json: bool) -> int:
-    """Show who holds NAME and who waits for it, in order. Exit code 1 if nobody does."""
+    """Show the holders of the lock NAME and its queue of waiting requests.
+
+    The exit code is 1 if the lock has neither holders nor waiting requests.
+    """
     with dlm.connect(url, space=space_name, create=False) as locks:
         info = locks.show(name, fresh=fresh)
         why = locks.why(name) if explain else None

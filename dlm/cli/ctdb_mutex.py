@@ -46,18 +46,21 @@ def main(arguments: Sequence[str]) -> int:
 
 @click.command("ctdb-mutex")
 @click.argument("name")
-@click.option("--space", default="default", metavar="SPACE", help="The lockspace; created if it is missing.")
+@click.option(
+    "--space", default="default", metavar="SPACE", help="The lockspace to use. It is created if it does not exist."
+)
 @url_option
 def ctdb_mutex(url: str | None, name: str, space: str) -> int:
-    """Hold NAME as the cluster lock of CTDB.
+    """Hold the lock NAME as CTDB's cluster lock.
 
-    CTDB starts this itself. Write "cluster lock = !/opt/vsync/bin/dlm ctdb-mutex NAME" under [cluster] in the
-    ctdb.conf of every node.
+    CTDB runs this command itself. To configure it, add "cluster lock = !/opt/vsync/bin/dlm ctdb-mutex NAME" to the
+    [cluster] section of ctdb.conf on every node.
 
-    It prints 0 if it holds the lock, 3 after an error, and 1 if the lock is taken or this node has no daemon or no
-    quorum. A holder runs until it gets SIGTERM, its parent ends, or the lock is lost or suspended.
+    The command prints 0 if it has acquired the lock, 1 if the lock is already held or this node has no daemon or no
+    quorum, and 3 after an error. Once it holds the lock, it runs until it receives SIGTERM, its parent exits, or
+    the lock is lost or suspended.
 
-    CTDB ignores the exit code. It is 1 if the lock was not granted, or is lost.
+    The exit code, which CTDB ignores, is 1 if the lock was not granted or was lost.
     """
     keep_off_stderr()
     parent = os.getppid()

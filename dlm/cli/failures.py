@@ -35,9 +35,10 @@ First make sure that it is powered off, or was restarted since it failed, or can
 @json_option
 @url_option
 def failures(url: str | None, as_json: bool) -> None:
-    """List failed nodes whose locks others cannot get yet.
+    """List failed nodes whose locks cannot be granted again yet.
 
-    NEEDS is what must happen before that, named as the lockspace's options: --fencing is STONITH.
+    The NEEDS column shows what must happen first, using the names of the lockspace options. For example, "fencing"
+    means that the node must be powered off (STONITH).
     """
     with dlm.connect(url) as locks:
         found = locks.failures()
@@ -53,9 +54,9 @@ def failures(url: str | None, as_json: bool) -> None:
 @click.argument("node")
 @url_option
 def recovered(url: str | None, space: str, node: str) -> None:
-    """Report that SPACE is recovered from the failure of NODE.
+    """Report that lockspace SPACE has been recovered after the failure of NODE.
 
-    NODE is a name or an id. Others can then get the locks that it had in lockspace SPACE.
+    The locks that NODE held in SPACE can then be granted again. NODE is a node name or id.
     """
     # An id is not looked up: the failed node may have been taken out of the cluster since.
     node_id = for_click(whole(1, MAX_NODE, "the id of a node"), "id")(node) if node.isdecimal() else 0
@@ -67,9 +68,9 @@ def recovered(url: str | None, space: str, node: str) -> None:
 @json_option
 @url_option
 def fences(url: str | None, as_json: bool) -> None:
-    """List failed nodes that wait for STONITH.
+    """List failed nodes that have yet to be fenced (STONITH).
 
-    Others do not get the locks of such a node until it is switched off.
+    The locks of such a node are not granted again until the node has been powered off.
     """
     with connection(url, "dlm fence") as channel:
         rows = channel.call("dlm", "fences", {})
@@ -86,11 +87,11 @@ def fences(url: str | None, as_json: bool) -> None:
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @url_option
 def fence_ack(url: str | None, node: str, yes: bool) -> int:
-    """Confirm that NODE, which failed, is down.
+    """Confirm that the failed node NODE is powered off.
 
-    NODE is a name or an id. Others can then get the locks that waited for STONITH of that node.
+    Locks that were blocked until NODE is fenced (STONITH) can then be granted again. NODE is a node name or id.
 
-    Only root and the daemon's user may do this. The log records who did.
+    Only root and the daemon's user may run this command. The log records who ran it.
     """
     found = [row for row in _call(url, "fences", {}) if node in (row["name"], str(row["node"]))]
     if not found:
@@ -112,11 +113,12 @@ def fence_ack(url: str | None, node: str, yes: bool) -> int:
 @click.argument("node")
 @url_option
 def fence_check(url: str | None, node: str) -> int:
-    """Ask the STONITH agent whether NODE is on.
+    """Ask the fence agent whether NODE is powered on.
 
-    NODE is a name or an id. The agent runs on this host and switches nothing.
+    The agent runs on this host, and does not power anything on or off. NODE is a node name or id.
 
-    Only root and the daemon's user may do this. Exit code 1 if the agent does not know.
+    Only root and the daemon's user may run this command. The exit code is 1 if the agent cannot determine the power
+    state.
     """
     with connection(url, "dlm fence") as channel:
         node_id, name = find_node(channel, node)

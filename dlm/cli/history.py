@@ -23,17 +23,29 @@ WORDS = {"shared": "common"}  #: for people, who take "shared" for the lock mode
 @click.argument("name")
 @in_space
 @click.option(
-    "--at", "position", type=click.IntRange(0, MAX_COUNT), metavar="N", help="Show who held it at position N."
+    "--at",
+    "position",
+    type=click.IntRange(0, MAX_COUNT),
+    metavar="N",
+    help="Show who held the lock at position N in the event order.",
 )
-@click.option("--limit", "-n", type=click.IntRange(1, 1000), default=100, show_default=True, help="Most events.")
+@click.option(
+    "--limit",
+    "-n",
+    type=click.IntRange(1, 1000),
+    default=100,
+    show_default=True,
+    help="The maximum number of events to show.",
+)
 @json_option
 @url_option
 def history(url: str | None, name: str, space_name: str, position: int | None, limit: int, as_json: bool) -> int:
-    """Show what happened to NAME, oldest event first.
+    """Show the history of the lock NAME, oldest event first.
 
-    These are the events that this host's node remembers.
+    The history contains only the events that this host's node still remembers. The exit code is 1 if it has none.
 
-    A + after a position: the node decided alone, some time after that position. Exit code 1 if nothing is known.
+    A position is a sequence number in the event order that all nodes agree on. A + after a position means that the
+    node made the decision locally, at some time after that position.
     """
     with dlm.connect(url, space=space_name, create=False) as locks:
         nodes = {} if as_json else node_names(locks.session.channel)

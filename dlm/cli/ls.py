@@ -29,10 +29,17 @@ Row = Mapping[str, Any]
 
 @click.command("ls")
 @click.argument("prefix", default="")
-@click.option("--waiting", is_flag=True, help="List the requests that wait instead, the longest wait first.")
-@click.option("--node", metavar="NODE", help="Only what this node holds or waits for; a name or an id.")
-@click.option("--pid", type=click.IntRange(1, MAX_COUNT), metavar="PID", help="The same for a process.")
-@click.option("--limit", type=click.IntRange(1, 10**9), metavar="N", help="Only the first N lines; default: all.")
+@click.option("--waiting", is_flag=True, help="List waiting requests instead, longest wait first.")
+@click.option("--node", metavar="NODE", help="List only locks that this node (name or id) holds or waits for.")
+@click.option(
+    "--pid",
+    type=click.IntRange(1, MAX_COUNT),
+    metavar="PID",
+    help="List only locks that this process holds or waits for.",
+)
+@click.option(
+    "--limit", type=click.IntRange(1, 10**9), metavar="N", help="Print only the first N rows. Default: all rows."
+)
 @in_space
 @fresh_option
 @json_option
@@ -42,9 +49,10 @@ def ls(
     context: click.Context, prefix: str, waiting: bool, node: str | None, pid: int | None, limit: int | None,
     space_name: str, fresh: bool, as_json: bool, url: str | None,
 ) -> None:  # fmt: skip
-    """List the names that have locks and begin with PREFIX.
+    """List the lock names in use, or only those that begin with PREFIX.
 
-    Every node lists the whole cluster. Without --space, --waiting looks into all lockspaces that you may open.
+    The list covers the whole cluster, whichever node you ask. Unless you pass --space, --waiting covers all
+    lockspaces that you have permission to open.
     """
     if gc.isenabled():
         gc.disable()  # it would look at all rows again and again

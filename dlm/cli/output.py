@@ -24,10 +24,16 @@ LOCK_COLUMNS = ("RESOURCE", "MODE", "HOLDERS", "WAITERS", "FENCE", "VALUE", "PRO
 
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 fresh_option = click.option(
-    "--fresh", is_flag=True, help="Include all that was granted before; exit code 3 without a majority."
+    "--fresh",
+    is_flag=True,
+    help="Include even the most recent grants. This requires quorum; without it, the exit code is 3.",
 )
 in_space = click.option(
-    "--space", "space_name", default="default", metavar="SPACE", help="The lockspace; see dlm space ls."
+    "--space",
+    "space_name",
+    default="default",
+    metavar="SPACE",
+    help='The lockspace to use. "dlm space ls" lists the lockspaces.',
 )
 
 

@@ -38,13 +38,17 @@ STOP = "stop"  #: in the queue of rows: this program has to stop
 
 @click.command("record")
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
-@click.option("--seconds", type=time_type(), help="Stop after this time, such as 30s, instead of at Ctrl-C.")
+@click.option(
+    "--seconds", type=time_type(), help="Stop after this time, such as 30s. Default: record until Ctrl-C."
+)
 @url_option
 def record(url: str | None, file: Path, seconds: float | None) -> None:
-    """Record the lock table of this host's node in FILE.
+    """Record this node's lock table and its changes in FILE.
 
-    It records until Ctrl-C, for dlm replay. The file has the names, value blocks and programs of all users, not
-    encrypted. Only root and the daemon's user may do this.
+    Recording continues until you press Ctrl-C. Use "dlm replay" to read the file. It is not encrypted, and contains
+    the lock names, value blocks and program names of all users.
+
+    Only root and the daemon's user may run this command.
     """
     rows: queue.SimpleQueue[Any] = queue.SimpleQueue()
     with connection(url, "dlm record") as channel:
@@ -112,12 +116,23 @@ def _follow(rows: queue.SimpleQueue[Any], out: IO[bytes], limit: float | None) -
 
 @click.command("replay")
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
-@click.option("--until", type=click.IntRange(0, MAX_COUNT), metavar="N", help="Stop after position N.")
-@click.option("--name", help="Print only the events of this name.")
-@click.option("--space", "space_name", default="default", metavar="SPACE", help="Lockspace of --name and --state.")
-@click.option("--state", is_flag=True, help="Print the lock table at the end instead of the events.")
+@click.option(
+    "--until", type=click.IntRange(0, MAX_COUNT), metavar="N", help="Stop after position N in the event order."
+)
+@click.option("--name", help="Print only the events for this lock name.")
+@click.option(
+    "--space",
+    "space_name",
+    default="default",
+    metavar="SPACE",
+    help="The lockspace that --name and --state refer to.",
+)
+@click.option("--state", is_flag=True, help="Print the final lock table instead of the events.")
 def replay(file: Path, until: int | None, name: str | None, space_name: str, state: bool) -> int:
-    """Run a recorded lock table again. Exit code 1 if the result differs from the recording, or breaks a rule."""
+    """Replay a recording made by "dlm record".
+
+    The exit code is 1 if the result differs from the recording or violates a locking rule.
+    """
     try:
         rows, torn = read(read_file(file, MAX_RECORDING_MIB), str(file))
         run = Replay(rows, str(file))

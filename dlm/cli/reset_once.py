@@ -19,11 +19,11 @@ WAIT_S = 2.0  #: long enough for hosts that only look at the record
 @in_space
 @url_option
 def reset_once(url: str | None, name: str, space_name: str) -> int:
-    """Forget when the periodic job NAME last ran.
+    """Clear the record of when the periodic job NAME last ran.
 
-    The next dlm run --once-per then runs the job. dlm show NAME prints the record.
+    The next "dlm run --once-per" then runs the job. To see the record, run "dlm show NAME".
 
-    Exit code 1 if there was no record, or if the job is running.
+    The exit code is 1 if there was no record, or if the job is running.
     """
     with dlm.connect(url, space=space_name, create=False, name="dlm") as locks:
         if not locks.reset_once(name, WAIT_S):

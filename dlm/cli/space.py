@@ -24,14 +24,19 @@ COLUMNS = ("SPACE", "OWNER", "GROUP", "PERMISSIONS", "VALUE", "NAMES", "STATE", 
 
 def _options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the options of a lockspace to a command; those that are not given are ``None``."""
-    fencing = "After a failure: wait for STONITH of the node."
-    recovery = "After a failure: wait for dlm recovered."
-    delay = "After a failure: wait this long, such as 5s."
+    fencing = "Whether a failed node's locks stay blocked until the node has been fenced (STONITH)."
+    recovery = "Whether a failed node's locks stay blocked until recovery is reported with dlm recovered."
+    delay = "How long to wait before granting a failed node's locks again, such as 5s."
     for option in (
         click.option("--recovery/--no-recovery", default=None, help=recovery),
         click.option("--fencing/--no-fencing", default=None, help=fencing),
         click.option("--lock-delay", type=time_type(high=MAX_DELAY_MS // 1000), help=delay),
-        click.option("--answer", type=click.Choice(ANSWERS), help="When grants are answered."),
+        click.option(
+            "--answer",
+            type=click.Choice(ANSWERS),
+            help="When a program gets its lock: as soon as its own node has decided (delivery), or when all "
+            "members have received the request (stable).",
+        ),
     ):
         command = option(command)
     return command
@@ -41,7 +46,7 @@ def _options(command: Callable[..., Any]) -> Callable[..., Any]:
 def space() -> None:
     """Manage lockspaces.
 
-    They are separate sets of names, with owners and permissions like files.
+    A lockspace is a separate namespace for locks. Like a file, it has an owner and permissions.
     """
 
 
@@ -49,7 +54,10 @@ def space() -> None:
 @json_option
 @url_option
 def ls(url: str | None, as_json: bool) -> None:
-    """List the lockspaces. VALUE: length limit of value blocks. NAMES: how many names have locks."""
+    """List the lockspaces.
+
+    The VALUE column shows the maximum size of a value block, and NAMES shows how many lock names are in use.
+    """
     with dlm.connect(url) as locks:
         found = locks.spaces()
     if as_json:
@@ -60,21 +68,32 @@ def ls(url: str | None, as_json: bool) -> None:
 
 @space.command("create")
 @click.argument("name")
-@click.option("--mode", "permissions", default=f"{PERMISSIONS:o}", show_default=True, help="Permissions, in octal.")
 @click.option(
-    "--value-limit", type=click.IntRange(1, MAX_VALUE_LIMIT), default=VALUE_LIMIT, show_default=True,
-    metavar="BYTES", help="Length limit of value blocks.",
-)  # fmt: skip
-@click.option("--exist-ok", is_flag=True, help="Succeed if it exists, and leave it as it is.")
+    "--mode",
+    "permissions",
+    default=f"{PERMISSIONS:o}",
+    show_default=True,
+    help="The permissions of the lockspace, in octal.",
+)
+@click.option(
+    "--value-limit",
+    type=click.IntRange(1, MAX_VALUE_LIMIT),
+    default=VALUE_LIMIT,
+    show_default=True,
+    metavar="BYTES",
+    help="The maximum size of a value block.",
+)
+@click.option("--exist-ok", is_flag=True, help="If the lockspace already exists, succeed without changing it.")
 @_options
 @json_option
 @url_option
 def create(
     url: str | None, name: str, permissions: str, value_limit: int, exist_ok: bool, as_json: bool, **options: Any
 ) -> None:
-    """Create lockspace NAME, owned by the caller. Opening it needs permission to read and write.
+    """Create lockspace NAME, owned by the calling user.
 
-    Options that are not given come from the daemon's configuration.
+    Opening a lockspace requires both read and write permission. Options that you omit are taken from the daemon's
+    configuration.
     """
     with dlm.connect(url) as locks:
         made = locks.create_space(
@@ -90,7 +109,10 @@ def create(
 @json_option
 @url_option
 def set_options(url: str | None, name: str, as_json: bool, **options: Any) -> None:
-    """Change options of lockspace NAME, which may be default. Others stay as they are."""
+    """Change the options of lockspace NAME.
+
+    Options that you omit are unchanged. You can also change the lockspace "default".
+    """
     if all(value is None for value in options.values()):
         raise click.UsageError("nothing to change: give --answer, --lock-delay, --fencing or --recovery")
     with dlm.connect(url) as locks:
@@ -101,10 +123,19 @@ def set_options(url: str | None, name: str, as_json: bool, **options: Any) -> No
 
 @space.command("release")
 @click.argument("name")
-@click.option("--force", "-f", count=True, help="End the locks of other nodes, if this one has none. -ff ends all.")
+@click.option(
+    "--force",
+    "-f",
+    count=True,
+    help="Release the lockspace even if other nodes hold locks in it. -ff also ignores locks on this node. "
+    "The holders lose their locks.",
+)
 @url_option
 def release(url: str | None, name: str, force: int) -> None:
-    """Release lockspace NAME. Only its owner and root may, and without --force it must have no locks."""
+    """Release (remove) lockspace NAME.
+
+    Only its owner and root may release a lockspace. Without --force, it must contain no locks.
+    """
     with dlm.connect(url) as locks:
         locks.release_space(name, min(force, 2))
 

@@ -47,21 +47,29 @@ class _Plugin(click.Command):
 @click.command(cls=_Plugin)
 @daemon_options
 @click.option(
-    "--dir", "folder", metavar="DIR",
-    help="The directory with all files of the node. Default: that of the socket, or the systemd service.",
-)  # fmt: skip
+    "--dir",
+    "folder",
+    metavar="DIR",
+    help="The directory that contains the node's files. Default: the directory of the socket, or the files "
+    "of the systemd service.",
+)
 @click.option(
-    "--max-wait", type=time_type(0.001, 1_000_000_000),
-    help="Warn if a request has waited longer for a lock, such as 2m.",
-)  # fmt: skip
+    "--max-wait",
+    type=time_type(0.001, 1_000_000_000),
+    help="Warn if a lock request has waited longer than this, such as 2m.",
+)
 @click.option(
-    "-t", "--timeout", type=time_type(0.001, 3600), default="3s", show_default=True,
-    help="A daemon that does not answer in this time is critical.",
-)  # fmt: skip
+    "-t",
+    "--timeout",
+    type=time_type(0.001, 3600),
+    default="3s",
+    show_default=True,
+    help="Report a critical problem if the daemon does not respond within this time.",
+)
 def check(url: str | None, as_json: bool, folder: str | None, max_wait: float | None, timeout: float) -> int:
-    """Say what is wrong with the cluster, and what to do.
+    """Check the cluster for problems, and suggest how to fix them.
 
-    Exit codes: 0 fine, 1 warning, 2 critical (also: no daemon), 3 unknown (also: wrong usage).
+    Exit codes: 0 OK, 1 warning, 2 critical or daemon unreachable, 3 unknown or usage error.
     """
     try:
         summary, found = _examine(url, folder, max_wait, timeout)

@@ -22,26 +22,42 @@ __all__ = ["clients"]
 
 _USUAL_CONFIG = "/etc/vsync/vsyncd.toml"
 _config = click.option(
-    "-c", "--config", "file", metavar="FILE", envvar="VSYNC_CONFIG", default=_USUAL_CONFIG,
-    help="The daemon's configuration. Default: $VSYNC_CONFIG, else /etc/vsync/vsyncd.toml.",
-)  # fmt: skip
+    "-c",
+    "--config",
+    "file",
+    metavar="FILE",
+    envvar="VSYNC_CONFIG",
+    default=_USUAL_CONFIG,
+    help="The daemon's configuration file. Default: $VSYNC_CONFIG if set, otherwise /etc/vsync/vsyncd.toml.",
+)
 
 
 @click.group()
 def clients() -> None:
-    """Make, list and revoke the keys of programs on other hosts.
+    """Create, list and revoke keys for remote clients.
 
-    In a managed cluster these commands act on all nodes. Otherwise they work on the key list of this host: copy it
-    to all other nodes after each change.
+    In a managed cluster, these commands apply to all nodes. With static configuration, they use only this host's
+    key list, which you must copy to all other nodes after each change.
     """
 
 
 @clients.command()
 @click.argument("name")
-@click.option("--user", required=True, metavar="USER", help="Whose rights and quotas it has: a name or a number.")
-@click.option("--group", metavar="GROUP", help="Its group. Default: that of the user, else the user's number.")
 @click.option(
-    "--operator", is_flag=True, help="Let the key change the cluster. Root and the daemon's user need it."
+    "--user",
+    required=True,
+    metavar="USER",
+    help="The user (name or id) whose permissions and quotas apply to the key.",
+)
+@click.option(
+    "--group",
+    metavar="GROUP",
+    help="The group of the key. Default: the user's group if known, otherwise the user's numeric id.",
+)
+@click.option(
+    "--operator",
+    is_flag=True,
+    help="Allow the key to change the cluster. Required if USER is root or the daemon's user.",
 )
 @click.option("-o", "--output", metavar="FILE", help="Where to write the key. Default: NAME.key.")
 @_config
@@ -49,7 +65,7 @@ def clients() -> None:
 def add(
     name: str, user: str, group: str | None, operator: bool, output: str | None, file: str, url: str | None
 ) -> int:
-    """Make a client key."""
+    """Create a key for a remote client."""
     from vsync.config.file import key_files
     from vsync.ipc.remote.key_changes import add_key
 
@@ -76,7 +92,7 @@ def add(
 
 
 @clients.command()
-@click.option("--json", "as_json", is_flag=True, help="JSON instead of a table.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a table.")
 @_config
 @url_option
 def ls(as_json: bool, file: str, url: str | None) -> int:
@@ -106,7 +122,10 @@ def ls(as_json: bool, file: str, url: str | None) -> int:
 @_config
 @url_option
 def revoke(name: str, file: str, url: str | None) -> int:
-    """Revoke a client key. Each node ends its sessions when it has the new list."""
+    """Revoke a client key.
+
+    Each node closes the sessions that use the key as soon as it has the updated key list.
+    """
     from vsync.ipc.remote.key_changes import revoke_key
 
     if (client := _manager(url, file)) is not None:

@@ -44,9 +44,9 @@ __all__ = ["cli"]
 @click.group(context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(vsync.__version__, message="vsync %(version)s")
 def cli() -> None:
-    """Make, change and look at a vsync cluster from one of its hosts.
+    """Create, manage and inspect a vsync cluster from one of its hosts.
 
-    Exit codes: 0 fine, 1 error, 2 usage, 3 reachable but not primary, 4 daemon unreachable.
+    Exit codes: 0 success, 1 error, 2 usage error, 3 daemon reachable but without quorum, 4 daemon unreachable.
     """
 
 
@@ -68,7 +68,7 @@ cli.add_command(web)
 @cli.command()
 @daemon_options
 def members(url: str | None, as_json: bool) -> int:
-    """List the configured nodes and which of them are members."""
+    """List the configured nodes, and show which are currently members."""
     with connect(url, "vsync") as client:
         answer = client.status(brief=True)
     if as_json:
@@ -83,7 +83,10 @@ def members(url: str | None, as_json: bool) -> int:
 @cli.command()
 @daemon_options
 def groups(url: str | None, as_json: bool) -> int:
-    """List the named groups and their processes, and which replicas have the state or lag."""
+    """List the process groups and their members.
+
+    For replicated state, the list also shows which replicas have the state and which are lagging.
+    """
     with connect(url, "vsync") as client:
         answer, cluster = client.groups(), client.cluster
         names = {row["id"]: row["name"] for row in client.members()}
@@ -99,9 +102,12 @@ def groups(url: str | None, as_json: bool) -> int:
 
 @cli.command()
 @daemon_options
-@click.option("-n", "--count", type=click.IntRange(1, MAX_COUNT), help="Stop after so many views.")
+@click.option("-n", "--count", type=click.IntRange(1, MAX_COUNT), help="Exit after printing this many views.")
 def watch(url: str | None, as_json: bool, count: int | None) -> int:
-    """Print the present view and then every change, until interrupted. With --json: one object a line."""
+    """Print the current view and every view change until interrupted.
+
+    A view is the list of members that the nodes have agreed on. With --json, each line is one JSON object.
+    """
     with connect(url, "vsync") as client:
         for number, view in enumerate(client.views(), 1):
             now = datetime.now(UTC).isoformat(timespec="milliseconds")
@@ -116,14 +122,19 @@ def watch(url: str | None, as_json: bool, count: int | None) -> int:
 
 @cli.command()
 @daemon_options
-@click.option("--override", is_flag=True, help="Primary whatever the votes. All absent nodes must be off.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option(
+    "--override",
+    is_flag=True,
+    help="Make the current view primary even without a quorum. All absent nodes must be powered off, or a "
+    "lock can have two holders.",
+)
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def bootstrap(url: str | None, as_json: bool, override: bool, yes: bool) -> int:
-    """Let a new cluster begin before all of its nodes are there.
+    """Let a new cluster start before all its nodes are present.
 
-    A node that was never in a primary view has no vote, as it may have lost one with its disk; so a new cluster
-    begins when all configured nodes are there. With this, a majority of them may begin without the others. It
-    goes to the log of all nodes.
+    A node that has no record of being in a primary view (a view with quorum) cannot vote, because it may have lost
+    that record with its disk. A new cluster therefore normally waits for all configured nodes. This command lets a
+    majority of them start without the rest. All nodes log its use.
     """
     if override and not yes:
         click.confirm("Is every node outside this view off? If not, data will be lost", abort=True, err=True)
@@ -149,18 +160,46 @@ cli.add_command(drain)
 
 
 @cli.group(invoke_without_command=True)
-@click.option("--only", multiple=True, metavar="WHAT", help="Only this row; may be repeated.")
-@click.option("-t", "--transport", "transports", multiple=True, help="Only this transport; may be repeated.")
-@click.option("-N", "--nodes", type=click.IntRange(1, 16), default=3, show_default=True, help="Of a ring.")
-@click.option("-n", "--rounds", type=click.IntRange(1, 1000), default=5, show_default=True, help="How often each.")
-@click.option("--size", type=click.IntRange(64, 64_000), metavar="BYTES", help="Only messages of this size.")
-@click.option("--peers", is_flag=True, help="Beside corosync, in the same run; needs root and a C compiler.")
-@click.option("--full", is_flag=True, help="More rows: takes longer.")
-@click.option("--plot", type=click.Path(dir_okay=False, path_type=Path), metavar="FILE.svg", help="Ratios as bars.")
-@click.option("--json", "as_json", is_flag=True, help="JSON instead of a table.")
+@click.option("--only", multiple=True, metavar="WHAT", help="Run only this benchmark. Can be repeated.")
+@click.option(
+    "-t", "--transport", "transports", multiple=True, help="Measure only this transport. Can be repeated."
+)
+@click.option(
+    "-N",
+    "--nodes",
+    type=click.IntRange(1, 16),
+    default=3,
+    show_default=True,
+    help="The number of nodes in the ring.",
+)
+@click.option(
+    "-n",
+    "--rounds",
+    type=click.IntRange(1, 1000),
+    default=5,
+    show_default=True,
+    help="How many times to repeat each measurement.",
+)
+@click.option(
+    "--size", type=click.IntRange(64, 64_000), metavar="BYTES", help="Measure only messages of this size."
+)
+@click.option(
+    "--peers", is_flag=True, help="Also measure corosync in the same run. Requires root and a C compiler."
+)
+@click.option("--full", is_flag=True, help="Run more benchmarks. This takes longer.")
+@click.option(
+    "--plot",
+    type=click.Path(dir_okay=False, path_type=Path),
+    metavar="FILE.svg",
+    help="Write a bar chart of the ratios to this file.",
+)
+@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a table.")
 @click.pass_context
 def bench(ctx: click.Context, /, as_json: bool, plot: Path | None, **options: Any) -> int | None:
-    """Measure on this machine, with clusters of their own: what ordering costs, and how fast failures are seen."""
+    """Benchmark message ordering and failure detection on this machine.
+
+    The benchmarks start their own clusters.
+    """
     if ctx.invoked_subcommand is not None:
         return None
     from vsync.bench import command
@@ -170,25 +209,49 @@ def bench(ctx: click.Context, /, as_json: bool, plot: Path | None, **options: An
 
 
 @bench.command("view-change")
-@click.option("-n", "--rounds", type=click.IntRange(1, 1000), default=5, show_default=True, help="How often each.")
-@click.option("-t", "--transport", "transports", multiple=True, help="Only this transport; may be repeated.")
+@click.option(
+    "-n",
+    "--rounds",
+    type=click.IntRange(1, 1000),
+    default=5,
+    show_default=True,
+    help="How many times to repeat each measurement.",
+)
+@click.option(
+    "-t", "--transport", "transports", multiple=True, help="Measure only this transport. Can be repeated."
+)
 @click.option("--no-peers", is_flag=True, help="Do not measure corosync, even if it is installed.")
-@click.option("--json", "as_json", is_flag=True, help="JSON instead of a table.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a table.")
 def view_change(rounds: int, transports: tuple[str, ...], no_peers: bool, as_json: bool) -> int:
-    """How long failures take to become views, and what messages notice of a cut link; beside corosync."""
+    """Measure the time from a failure to the new view.
+
+    The benchmark also measures how a failed link affects messages, and compares the results with corosync.
+    """
     from vsync.bench import command
 
     return command.view_change(rounds, transports, not no_peers, as_json, _tell)
 
 
 @bench.command("replication")
-@click.option("--only", multiple=True, metavar="WHAT", help="Only this row; may be repeated.")
-@click.option("-t", "--transport", "transports", multiple=True, help="Only this transport; may be repeated.")
-@click.option("-n", "--rounds", type=click.IntRange(1, 1000), default=3, show_default=True, help="How often each.")
-@click.option("--peers", is_flag=True, help="Beside PySyncObj, in the same run.")
-@click.option("--json", "as_json", is_flag=True, help="JSON instead of a table.")
+@click.option("--only", multiple=True, metavar="WHAT", help="Run only this benchmark. Can be repeated.")
+@click.option(
+    "-t", "--transport", "transports", multiple=True, help="Measure only this transport. Can be repeated."
+)
+@click.option(
+    "-n",
+    "--rounds",
+    type=click.IntRange(1, 1000),
+    default=3,
+    show_default=True,
+    help="How many times to repeat each measurement.",
+)
+@click.option("--peers", is_flag=True, help="Also measure PySyncObj in the same run.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a table.")
 def replication(as_json: bool, **options: Any) -> int:
-    """Confirmed writes of a replicated dictionary, and how a large one reaches a member that joins."""
+    """Benchmark a replicated dictionary.
+
+    The benchmark measures confirmed writes, and the transfer of a large dictionary to a joining member.
+    """
     from vsync.bench import command
     from vsync.bench.replication.rows import WHATS, run
     from vsync.bench.report.options import Options
@@ -198,16 +261,18 @@ def replication(as_json: bool, **options: Any) -> int:
 
 @cli.group()
 def record() -> None:
-    """The flight recorder: what the node's engine was given of late."""
+    """Access the flight recorder, which holds the recent inputs of the node's protocol engine."""
 
 
 @record.command()
 @daemon_options
 @click.argument("file", required=False, type=click.Path(dir_okay=False, path_type=Path))
 def dump(url: str | None, as_json: bool, file: Path | None) -> int:
-    """Have the daemon write its recording into its state directory; copy it to FILE, if given.
+    """Make the daemon write its flight recording to its state directory.
 
-    Run it again with: python -m vsync.testing --replay FILE. It holds the cluster's messages in the clear.
+    If FILE is given, the recording is also copied there. It contains the cluster's messages unencrypted.
+
+    To replay it, run "python -m vsync.testing --replay FILE".
     """
     with connect(url, "vsync") as client:
         written = client.record()
@@ -225,7 +290,7 @@ def dump(url: str | None, as_json: bool, file: Path | None) -> int:
 
 
 @cli.command()
-@click.option("--json", "as_json", is_flag=True, help="JSON instead of text.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
 def version(as_json: bool) -> int:
     """Show the version of this program."""
     if as_json:
@@ -236,14 +301,16 @@ def version(as_json: bool) -> int:
 
 
 @cli.command()
-@click.option("-o", "--output", default="vsync.key", show_default=True, metavar="FILE", help="Where to write it.")
-@click.option("--show", metavar="FILE", help="Make nothing; show the fingerprint of that key.")
-@click.option("--json", "as_json", is_flag=True, help="JSON instead of text.")
+@click.option(
+    "-o", "--output", default="vsync.key", show_default=True, metavar="FILE", help="Where to write the key."
+)
+@click.option("--show", metavar="FILE", help="Show the fingerprint of this key file instead of generating a key.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
 def keygen(output: str, show: str | None, as_json: bool) -> int:
-    """Make the cluster's key.
+    """Generate a cluster key.
 
-    Copy the file to every node, and set [cluster] key. On an installed node it is /etc/vsync/cluster.key, owned by
-    root:vsync, with permissions 0640.
+    Copy the key file to every node, and set [cluster] key to its path. On an installed node, the file is
+    /etc/vsync/cluster.key, owned by root:vsync, with permissions 0640.
     """
     from vsync.transport.cluster_key import create_key_file, load_key
 
@@ -263,7 +330,7 @@ def keygen(output: str, show: str | None, as_json: bool) -> int:
 )
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def demo(arguments: tuple[str, ...]) -> int:
-    """Run a three-node cluster on this machine and kill a node of it."""
+    """Run a three-node cluster on this machine, and kill one node to show failover."""
     from vsync.demo import main
 
     return main(list(arguments))

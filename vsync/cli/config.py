@@ -22,17 +22,17 @@ __all__ = ["config"]
 
 @click.group()
 def config() -> None:
-    """Show and change the settings that all nodes share: [timing], [quorum] and [locks].
+    """Show and change the cluster-wide settings: [timing], [quorum] and [locks].
 
-    The cluster agrees on them when all nodes have come together. From then on they count, whatever a single file
-    says.
+    The cluster agrees on these settings once all nodes have joined. From then on, the agreed settings take
+    precedence over each node's configuration file.
     """
 
 
 @config.command("show")
 @daemon_options
 def show_(url: str | None, as_json: bool) -> int:
-    """List the settings that are in force, the transport and the number of links."""
+    """List the settings in effect, the transport and the number of links."""
     with connect(url, "vsync") as client:
         answer = client.settings()
         transport = client.status()["transport"]["name"]
@@ -49,7 +49,10 @@ def show_(url: str | None, as_json: bool) -> int:
 @config.command()
 @daemon_options
 def diff(url: str | None, as_json: bool) -> int:
-    """List what the members' configuration files say otherwise. Exit code 1 if there is anything."""
+    """Show where the members' configuration files differ from the settings in effect.
+
+    The exit code is 1 if there are differences.
+    """
     with connect(url, "vsync") as client:
         answer = client.settings()
     if as_json:
@@ -66,10 +69,12 @@ def diff(url: str | None, as_json: bool) -> int:
 @daemon_options
 @click.argument("settings", nargs=-1, required=True, metavar="KEY=VALUE…")
 def set_(url: str | None, as_json: bool, settings: tuple[str, ...]) -> int:
-    """Change settings on all nodes, as in: vsync config set timing.lease_ms=3000
+    """Change settings on all nodes.
 
-    They are in force when the command returns. Correct the configuration files as well. A key that ends in _ms
-    also takes a time such as 3s.
+    Example: vsync config set timing.lease_ms=3000
+
+    The new settings are in effect when the command returns. Update the configuration files to match. A setting
+    whose name ends in _ms also accepts a time with a unit, such as 3s.
     """
     values = dict(map(_pair, settings))
     with connect(url, "vsync") as client:

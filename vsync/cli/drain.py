@@ -26,16 +26,22 @@ Report = dict[str, Any]
 
 @click.command()
 @daemon_options
-@click.option("--timeout", type=seconds, default="60s", show_default=True, help="Give up after this time.")
-@click.option("--undo", is_flag=True, help="Give locks again.")
+@click.option(
+    "--timeout",
+    type=seconds,
+    default="60s",
+    show_default=True,
+    help="How long to wait for the locks to be released.",
+)
+@click.option("--undo", is_flag=True, help="Stop draining, and grant locks again.")
 def drain(url: str | None, as_json: bool, timeout: float, undo: bool) -> int:
-    """Prepare this node for a restart: give no new locks, and wait for the holders.
+    """Stop granting locks on this node, and wait for its holders to release theirs.
 
-    Cached locks are given back, and waiting requests are withdrawn. The node stays a member. It drains until it is
-    restarted, or until --undo. With [timing] keep_ms, locks that can be kept are not waited for: they outlive the
-    restart.
+    Use this command to prepare for a restart. Cached locks are returned to the node, and waiting requests are
+    withdrawn. The node remains a member, and keeps draining until you restart it or pass --undo. If [timing]
+    keep_ms is set, the command does not wait for locks that can be kept, because they survive the restart.
 
-    Exit code 0 when a restart would cost no lock, 1 if it still would after the time-out.
+    The exit code is 0 once a restart would lose no locks, or 1 if the timeout expires first.
     """
     with connect(url, "vsync") as client:
         report, node = _ask(client, not undo), as_word(client.node)

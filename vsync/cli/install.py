@@ -22,25 +22,32 @@ def _plain_path(context: click.Context, parameter: click.Parameter, text: str | 
 
 
 @click.command()
-@click.option("--root", metavar="DIR", help="Write below this folder and run nothing, as for a package.")
+@click.option(
+    "--root",
+    metavar="DIR",
+    help="Write the files under this directory and run no commands, for example to build a package.",
+)
 @click.option(
     "--prefix",
     default=str(system.PREFIX),
     show_default=True,
     metavar="DIR",
     callback=_plain_path,
-    help="A package has /usr.",
+    help="The installation prefix. Use /usr for a package.",
 )
 @click.option(
-    "--bin-dir", default=lambda: str(system.own_folder()), metavar="DIR", callback=_plain_path,
-    help="Where vsyncd is on the host. Default: beside this program.",
-)  # fmt: skip
-@click.option("--list", "only_list", is_flag=True, help="Write nothing; print the paths.")
+    "--bin-dir",
+    default=lambda: str(system.own_folder()),
+    metavar="DIR",
+    callback=_plain_path,
+    help="The directory that contains vsyncd on the target host. Default: the directory of this program.",
+)
+@click.option("--list", "only_list", is_flag=True, help="Print the paths without writing any files.")
 def install(root: str | None, prefix: Path, bin_dir: Path, only_list: bool) -> int:
     """Install the systemd service, man pages and shell completion.
 
-    It also makes the user vsync, links to the programs, a file for logrotate and an example configuration. It
-    starts nothing, and replaces no file in /etc. Run it again after an upgrade.
+    The command also creates the user "vsync", links to the programs, a logrotate file and an example configuration.
+    It does not start the service or overwrite any file in /etc. Run it again after an upgrade.
     """
     from vsync.install.layout import layout, temporary_environment
 

@@ -18,11 +18,24 @@ __all__ = ["invite"]
 
 @click.command()
 @daemon_options
-@click.option("--replace", metavar="NODE", help="The host takes the place of this node, which must be off.")
-@click.option("--no-vote", is_flag=True, help="The new node has no vote, so its failure never counts.")
-@click.option("--expires", type=time_type(0.1, MAX_VALID_S), default="1h", show_default=True, help="After so long.")
-@click.option("--list", "only_list", is_flag=True, help="Make none; list the invitations.")
-@click.option("--revoke", metavar="ID", help="Make none; revoke this one. A node that it has made stays.")
+@click.option("--replace", metavar="NODE", help="Let the invited host replace this node, which must be down.")
+@click.option(
+    "--no-vote", is_flag=True, help="Give the new node no vote, so that its failure never affects quorum."
+)
+@click.option(
+    "--expires",
+    type=time_type(0.1, MAX_VALID_S),
+    default="1h",
+    show_default=True,
+    help="How long the invitation remains valid.",
+)
+@click.option("--list", "only_list", is_flag=True, help="List the invitations instead of creating one.")
+@click.option(
+    "--revoke",
+    metavar="ID",
+    help="Revoke this invitation instead of creating one. A node that has already joined with it stays in "
+    "the cluster.",
+)
 def invite(
     url: str | None,
     as_json: bool,
@@ -32,9 +45,9 @@ def invite(
     only_list: bool,
     revoke: str | None,
 ) -> int:
-    """Print the line that makes a further host a node.
+    """Create an invitation, and print the command that a new host runs to join.
 
-    The invitation in it belongs to the first host that uses it. Keep it secret until then.
+    The invitation is valid only for the first host that uses it. Keep it secret until then.
     """
     if sum((replace is not None, no_vote, only_list, revoke is not None)) > 1:
         raise click.UsageError("give only one of --replace, --no-vote, --list and --revoke")

@@ -19,10 +19,10 @@ _RELOAD_S = 30.0
 
 @click.group()
 def keys() -> None:
-    """Show and change the cluster key without a stop.
+    """Inspect and rotate the cluster key without downtime.
 
-    A managed cluster needs only vsync keys rotate. With key files, take each of these steps in the configuration
-    of every node, each followed by vsync keys reload.
+    In a managed cluster, run "vsync keys rotate". With static configuration, make the following changes one at a
+    time. Make each change in the configuration file of every node, and run "vsync keys reload" there.
 
     \b
     1. key = OLD, next_key = NEW
@@ -34,7 +34,7 @@ def keys() -> None:
 @keys.command("show")
 @daemon_options
 def show_(url: str | None, as_json: bool) -> int:
-    """List the fingerprints of each node's keys, and the step of a change that it has taken."""
+    """List each node's key fingerprints, and the key rotation step that it has reached."""
     with connect(url, "vsync") as client:
         _show(client, as_json)
     return 0
@@ -42,9 +42,13 @@ def show_(url: str | None, as_json: bool) -> int:
 
 @keys.command()
 @daemon_options
-@click.option("--force", is_flag=True, help="Even if this node then loses other nodes, and perhaps its locks.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Reload even if this node would lose contact with other nodes, and possibly lose its locks.",
+)
 def reload(url: str | None, as_json: bool, force: bool) -> int:
-    """Let this host's node use the keys that its configuration file names now."""
+    """Make this host's node reload the keys named in its configuration file."""
     with connect(url, "vsync") as client:
         client.channel.call("node", "reload_keys", {"force": force}, _RELOAD_S)
         _show(client, as_json)
@@ -53,12 +57,16 @@ def reload(url: str | None, as_json: bool, force: bool) -> int:
 
 @keys.command()
 @daemon_options
-@click.option("--force", is_flag=True, help="Even if nodes are absent. They must join anew then.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Rotate the key even if nodes are absent. Those nodes must then join the cluster again.",
+)
 def rotate(url: str | None, as_json: bool, force: bool) -> int:
-    """Give all nodes of a managed cluster a new key. No lock is lost.
+    """Replace the cluster key on all nodes of a managed cluster.
 
-    Run again, at any member, it finishes a change that was cut off, and then makes another key. Open invitations
-    become invalid.
+    No locks are lost, but unused invitations become invalid. If a rotation is interrupted, run the command again on
+    any member. It completes the interrupted rotation, and then rotates the key once more.
     """
     with connect(url, "vsync") as client:
         answer = manage(client, "rotate_key", force=force)

@@ -18,19 +18,24 @@ __all__ = ["metrics"]
 
 
 @click.command()
-@click.option("-u", "--url", metavar="URL", help="The daemon's socket. Default: $VSYNC_URL, else the system's.")
+@click.option(
+    "-u",
+    "--url",
+    metavar="URL",
+    help="The daemon's socket. Default: $VSYNC_URL if set, otherwise unix:///run/vsync/vsyncd.sock.",
+)
 @click.option(
     "--listen",
     metavar="[HOST:]PORT",
     default="127.0.0.1:9405",
     show_default=True,
-    help="Where to serve. Whoever reaches it can read the metrics.",
+    help="The address to listen on. Anyone who can reach it can read the metrics.",
 )
 def metrics(url: str | None, listen: str) -> int:
-    """Serve /metrics for Prometheus, /livez and /readyz.
+    """Serve Prometheus metrics at /metrics, and health probes at /livez and /readyz.
 
-    Runs beside the daemon until it is interrupted. /livez fails if the daemon has ended or hangs. /readyz also
-    fails if the node grants no locks, as without quorum or after vsync drain.
+    The exporter runs alongside the daemon until it is interrupted. /livez fails if the daemon has exited or hangs.
+    /readyz also fails if the node is not granting locks, for example without quorum or after "vsync drain".
     """
     host, port = listen_address(listen)
     path = parse(url_of(url)).path or url_of(url)

@@ -32,15 +32,20 @@ class _Group(click.Group):
 
 @click.group(cls=_Group)
 def nodes() -> None:
-    """List, add, remove and replace nodes; add and remove links. Without a command: list them.
+    """Manage the cluster's nodes and network links.
 
-    A change is made in a primary view, one at a time, and is in force when the command returns. The [[nodes]]
-    tables of configuration files are the cluster's beginning only; `vsync nodes export` prints what to paste there.
+    Without a subcommand, this lists the nodes. Changes require quorum, are made one at a time, and are in effect
+    when the command returns.
+
+    The [[nodes]] tables in the configuration files define only the initial node list. To update them, paste in the
+    output of "vsync nodes export".
     """
 
 
 def _votes(default: str) -> Callable[..., Any]:
-    return click.option("--votes", type=click.IntRange(0, MAX_VOTES), help=f"Its votes. Default: {default}.")
+    return click.option(
+        "--votes", type=click.IntRange(0, MAX_VOTES), help=f"The node's number of votes. Default: {default}."
+    )
 
 
 @nodes.command()
@@ -56,13 +61,21 @@ def ls(url: str | None, as_json: bool) -> int:
 @daemon_options
 @click.argument("name")
 @click.argument("addresses", nargs=-1, required=True)
-@click.option("--id", "node", type=click.IntRange(1, MAX_NODE), help="Default: one more than the highest so far.")
+@click.option(
+    "--id",
+    "node",
+    type=click.IntRange(1, MAX_NODE),
+    help="The id of the new node. Default: one more than the highest id so far.",
+)
 @_votes("1")
 def add(url: str | None, as_json: bool, node: int | None, **what: Any) -> int:
-    """Take in a new node: NAME at ADDRESS (host:port; one for each link, in the order of the others').
+    """Add the node NAME to the cluster.
 
-    Its own file must list it and at least one of the others. It has no vote before it has been in a primary view.
-    In a managed cluster use vsync invite instead.
+    Give one address (host:port) for each link, in the same order as for the other nodes. The new node's
+    configuration file must list the node itself and at least one existing node. The node cannot vote until it has
+    been in a primary view (a view with quorum).
+
+    In a managed cluster, use "vsync invite" instead.
     """
 
     def command(client: Client) -> Mapping[str, Any]:
@@ -82,12 +95,12 @@ def add(url: str | None, as_json: bool, node: int | None, **what: Any) -> int:
 @nodes.command()
 @daemon_options
 @click.argument("node")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def remove(url: str | None, as_json: bool, node: str, yes: bool) -> int:
-    """Take NODE (name or id) out of the cluster.
+    """Remove NODE (name or id) from the cluster.
 
-    If its host still works, run vsync leave there instead. With hand-written files, set its votes to 0 and stop its
-    vsyncd first.
+    If the node's host still works, run "vsync leave" there instead. With static configuration, first set the node's
+    votes to 0 and stop its daemon.
     """
     if not yes:
         click.confirm(f"Take {as_word(node)} out of the cluster?", abort=True, err=True)
@@ -98,13 +111,15 @@ def remove(url: str | None, as_json: bool, node: str, yes: bool) -> int:
 @daemon_options
 @click.argument("node")
 @click.argument("addresses", nargs=-1)
-@click.option("--name", default="", help="Its name. Default: as it was.")
-@_votes("as they were")
+@click.option("--name", default="", help="The new name of the node. Default: unchanged.")
+@_votes("unchanged")
 def replace(url: str | None, as_json: bool, node: str, **what: Any) -> int:
-    """Give NODE's id and votes to another machine, or to the same one with a new disk; at ADDRESS, if given.
+    """Transfer NODE's id and votes to a different machine, or to the same machine with a new disk.
 
-    What the former machine has stored does not count any more. Its vsyncd must be off. In a managed cluster use
-    vsync invite --replace instead.
+    If ADDRESSES are given, they replace the node's addresses. The daemon on the previous machine must be stopped,
+    and the state that it stored is no longer valid.
+
+    In a managed cluster, use "vsync invite --replace" instead.
     """
     return _change(url, as_json, "replace", node, **what)
 
@@ -112,11 +127,14 @@ def replace(url: str | None, as_json: bool, node: str, **what: Any) -> int:
 @nodes.command("set")
 @daemon_options
 @click.argument("node")
-@click.option("--address", "addresses", multiple=True, help="Where it is from now on; again for each link.")
-@click.option("--name", default="", help="Its name.")
-@_votes("as they were")
+@click.option("--address", "addresses", multiple=True, help="The new address of the node. Repeat for each link.")
+@click.option("--name", default="", help="The new name of the node. Default: unchanged.")
+@_votes("unchanged")
 def set_(url: str | None, as_json: bool, node: str, **what: Any) -> int:
-    """Change NODE's votes, addresses or name; it keeps its disk."""
+    """Change the votes, addresses or name of NODE.
+
+    The node keeps its stored state.
+    """
     return _change(url, as_json, "set", node, **what)
 
 
@@ -124,7 +142,10 @@ def set_(url: str | None, as_json: bool, node: str, **what: Any) -> int:
 @daemon_options
 @click.argument("pairs", nargs=-1, required=True, metavar="NODE=ADDRESS...")
 def add_link(url: str | None, as_json: bool, pairs: tuple[str, ...]) -> int:
-    """Add a network: one more ADDRESS (host:port) for every NODE (name or id). No node has to restart."""
+    """Add a network link to all nodes.
+
+    Give one additional ADDRESS (host:port) for every NODE (name or id). No node has to restart.
+    """
     addresses = {node: address for node, _, address in (pair.partition("=") for pair in pairs)}
     if len(addresses) < len(pairs) or not all(addresses.values()):
         raise click.UsageError("name each node once, as in a=10.1.0.1:7410 b=10.1.0.2:7410")
@@ -134,7 +155,11 @@ def add_link(url: str | None, as_json: bool, pairs: tuple[str, ...]) -> int:
 @nodes.command("remove-link")
 @daemon_options
 def remove_link(url: str | None, as_json: bool) -> int:
-    """Take the last address from every node. It is refused if this node reaches another by that link alone."""
+    """Remove the last network link from all nodes.
+
+    The last address of each node is removed. The command fails if that link is this node's only working connection
+    to some other node.
+    """
 
     def command(client: Client) -> Mapping[str, Any]:
         if names := _need_last_link(client.status()["transport"].get("links", [])):
@@ -155,9 +180,10 @@ def _need_last_link(links: list[dict[str, Any]]) -> list[str]:
 @daemon_options
 @click.argument("node")
 def end_probation(url: str | None, as_json: bool, node: str) -> int:
-    """End the probation of NODE (name or id) after its host was repaired.
+    """Lift the probation of NODE (name or id) after its host has been repaired.
 
-    Run it on any member. The node joins as soon as it answers all members in time.
+    Probation keeps a node out of the ring after repeated failures. You can run this command on any member. The node
+    rejoins as soon as it responds to all members in time.
     """
     with connect(url, "vsync") as client:
         try:

@@ -35,7 +35,7 @@ seconds = time_type()  #: the type of an option for any time
 
 def daemon_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add ``--url`` and ``--json`` to a command."""
-    command = click.option("--json", "as_json", is_flag=True, help="JSON instead of a table.")(command)
+    command = click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a table.")(command)
     return url_option(command)
 
 

@@ -19,12 +19,28 @@ __all__ = ["report"]
 
 
 @click.command()
-@click.option("-o", "--output", metavar="FILE", help="Default: vsync-report-HOST-TIME.tar.gz.")
-@click.option("-c", "--config", metavar="FILE", help="Default: $VSYNC_CONFIG, else /etc/vsync/vsyncd.toml.")
-@click.option("-n", "--node", metavar="NAME", help="As for vsyncd.")
-@click.option("-u", "--url", metavar="URL", help="The daemon. Default: $VSYNC_URL, else [daemon] socket.")
-@click.option("--state-dir", metavar="DIR", help="As for vsyncd.")
-@click.option("--log", metavar="FILE", help="The daemon's log, if it is neither in the journal nor in log_file.")
+@click.option(
+    "-o", "--output", metavar="FILE", help="Where to write the archive. Default: vsync-report-HOST-TIME.tar.gz."
+)
+@click.option(
+    "-c",
+    "--config",
+    metavar="FILE",
+    help="The daemon's configuration file. Default: $VSYNC_CONFIG if set, otherwise /etc/vsync/vsyncd.toml.",
+)
+@click.option("-n", "--node", metavar="NAME", help="The name of this node, if vsyncd is started with --node.")
+@click.option(
+    "-u",
+    "--url",
+    metavar="URL",
+    help="The daemon to connect to. Default: $VSYNC_URL if set, otherwise the setting [daemon] socket.",
+)
+@click.option("--state-dir", metavar="DIR", help="The state directory, if vsyncd is started with --state-dir.")
+@click.option(
+    "--log",
+    metavar="FILE",
+    help="The daemon's log file, if the log is in neither the journal nor [daemon] log_file.",
+)
 def report(
     output: str | None,
     config: str | None,
@@ -33,13 +49,13 @@ def report(
     state_dir: str | None,
     log: str | None,
 ) -> int:
-    """Pack all that a bug report needs, without secrets.
+    """Collect diagnostics for a bug report in an archive, without secrets.
 
-    Run it as root on each host, also if the daemon is dead. The archive has versions, configuration, status, locks,
-    the log, and the protocol events of flight recordings, all as text.
+    Run this command as root on each host, even if the daemon is not running. The archive contains versions,
+    configuration, status, locks, the log, and the protocol events from flight recordings, all as text.
 
-    It has no cluster keys, options of STONITH agents, value blocks or messages. It does have addresses, and names
-    of hosts, users, programs, groups and locks.
+    It contains no cluster keys, fence agent options, value blocks or messages. It does contain addresses, and the
+    names of hosts, users, programs, groups and locks.
     """
     if gc.isenabled():
         gc.disable()  # it would look at all records again and again

@@ -21,10 +21,15 @@ AGAIN_S = 0.1
 
 @click.command()
 @daemon_options
-@click.option("--wait", type=seconds, help="Wait so long for the daemon and a primary view, such as 5s.")
-@click.option("-v", "--verbose", is_flag=True, help="Also addresses, links, all past views and raw counters.")
+@click.option(
+    "--wait", type=seconds, help="Wait up to this long, such as 5s, for the daemon to respond and have quorum."
+)
+@click.option("-v", "--verbose", is_flag=True, help="Also show addresses, links, all past views and raw counters.")
 def status(url: str | None, as_json: bool, wait: float | None, verbose: bool) -> int:
-    """Show the cluster: its view, its nodes, who hears whom, and who is absent and why."""
+    """Show the status of the cluster.
+
+    The output shows the current view, the nodes, which nodes can reach each other, and which are absent and why.
+    """
     if wait is None:
         found = probe(url, brief=not as_json, patience=BUSY_S, on_busy=_say_busy)
     else:

@@ -14,20 +14,22 @@ __all__ = ["top"]
 
 @click.command()
 @url_option
-@click.option("--once", is_flag=True, help="Print one frame and end, as in a pipe.")
+@click.option(
+    "--once", is_flag=True, help="Print the display once and exit. This is the default if the output is a pipe."
+)
 @click.option(
     "-d",
     "--interval",
     type=time_type(0.1, 3600),
     default="1s",
     show_default=True,
-    help="Between two frames.",
+    help="The time between updates.",
 )
 def top(url: str | None, once: bool, interval: float) -> int:
-    """Show findings, waiting requests, nodes and views, live.
+    """Show a live display of health findings, waiting requests, nodes and views.
 
-    The keys f, w, n and v show one of these alone, a shows all, q ends. Arrows, j, k, PgUp, PgDn, Home and End
-    scroll.
+    Press f, w, n or v to show only one of these sections, a to show all of them, and q to quit. Scroll with the
+    arrow keys, j, k, PgUp, PgDn, Home and End.
     """
     from vsync.web import screen
     from vsync.web.monitor import Monitor

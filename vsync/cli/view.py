@@ -19,7 +19,11 @@ __all__ = ["view"]
 @daemon_options
 @click.pass_context
 def view(context: click.Context, url: str | None, as_json: bool) -> int:
-    """Show the word: the nodes that an operator has named as the members. Needs [quorum] policy = "manual"."""
+    """Show the manual membership list.
+
+    The list contains the nodes that an operator has named as members. This command requires [quorum] policy =
+    "manual".
+    """
     context.obj = url, as_json
     if context.invoked_subcommand is not None:
         return 0
@@ -34,9 +38,15 @@ def view(context: click.Context, url: str | None, as_json: bool) -> int:
     "--off",
     multiple=True,
     metavar="NODE",
-    help="You vouch that this node is switched off. If it is not, a lock can have two holders. Once for each node.",
+    help="Declare that this node is powered off. If it is still running, a lock can have two holders. "
+    "Repeat for each node.",
 )
-@click.option("--after", type=click.IntRange(1, MAX_COUNT), metavar="N", help="Refuse unless word N is the last.")
+@click.option(
+    "--after",
+    type=click.IntRange(1, MAX_COUNT),
+    metavar="N",
+    help="Refuse the change unless membership list N is the latest.",
+)
 @click.option("--timeout", type=seconds, default="10s", show_default=True, help="How long to wait for the nodes.")
 @click.pass_obj
 def set_(
@@ -48,10 +58,10 @@ def set_(
     after: int | None,
     timeout: float,
 ) -> int:
-    """Make exactly these nodes the members. The word is in force when the command returns.
+    """Set the manual membership list to exactly these nodes.
 
-    All of them must run. A majority of the nodes that were named until now must be there, too; otherwise every
-    absent node needs --off.
+    The new list is in effect when the command returns. All nodes on it must be running. A majority of the previous
+    list must also be present. Otherwise, you must power off every absent node and declare it with --off.
     """
     with connect(url or outer[0], "vsync") as client:
         return _show(client.set_view(nodes, off=off, after=after, timeout=timeout), as_json or outer[1])

@@ -21,16 +21,28 @@ SECRET_VARIABLE = "VSYNC_WEB_SECRET"
 
 @click.command()
 @url_option
-@click.option("--listen", default="127.0.0.1:7480", show_default=True, metavar="[HOST:]PORT", help="Port 0: any.")
-@click.option("--public", is_flag=True, help="No secret; show only lockspaces that are open to all.")
 @click.option(
-    "--allow-host", "hosts", multiple=True, metavar="NAME", help="One more name of this host, or a proxy's."
+    "--listen",
+    default="127.0.0.1:7480",
+    show_default=True,
+    metavar="[HOST:]PORT",
+    help="The address to listen on. Port 0 selects any free port.",
+)
+@click.option(
+    "--public", is_flag=True, help="Require no secret, and show only lockspaces that are open to all users."
+)
+@click.option(
+    "--allow-host",
+    "hosts",
+    multiple=True,
+    metavar="NAME",
+    help="Also accept requests for this host name, such as an alias or the name of a proxy.",
 )
 def web(url: str | None, listen: str, public: bool, hosts: tuple[str, ...]) -> int:
-    """Serve a live, read-only page of the cluster and its locks.
+    """Serve a live, read-only web page that shows the cluster and its locks.
 
-    It prints the address of the page, which ends in a secret. Whoever knows that sees all that you may see.
-    $VSYNC_WEB_SECRET sets a secret that stays the same.
+    The command prints the URL of the page, which ends in a secret. Anyone who knows the URL can see everything that
+    you have permission to see. To use the same secret on every start, set $VSYNC_WEB_SECRET.
     """
     from vsync.web.monitor import Monitor
     from vsync.web.server import PageServer

@@ -17,7 +17,10 @@ from vsync.helpers.option_types import for_click, whole
 
 __all__ = ["url_option", "with_habits"]
 
-URL_HELP = "The daemon: a path or vsync://HOST:PORT. Default: $VSYNC_URL, else unix:///run/vsync/vsyncd.sock."
+URL_HELP = (
+    "The daemon to connect to: a socket path or vsync://HOST:PORT. Default: $VSYNC_URL if set, otherwise "
+    "unix:///run/vsync/vsyncd.sock."
+)
 LARGEST_STATED = 65_536  #: a higher limit is technical, and only a refusal states it
 
 _URL = "vsync.url"  #: in ``Context.meta``, which a command shares with its groups

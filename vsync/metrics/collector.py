@@ -29,16 +29,16 @@ def _count(found: Sequence[Finding]) -> dict[tuple[str, str], int]:
 
 # fmt: off
 DAEMON: tuple[Metric[Probe], ...] = (
-    Metric("vsync_up", "1 if the daemon gave its status.",
+    Metric("vsync_up", "1 if the daemon returned its status to the exporter.",
            lambda seen: seen.status is not None),
-    Metric("vsync_unreachable", "1 for the reason why the daemon gave no status.",
+    Metric("vsync_unreachable", "1 if the exporter could not get the daemon's status for this reason.",
            lambda seen: one_of(TROUBLES, seen.trouble.kind if seen.trouble else None), ("reason",)),
-    Metric("vsync_ready", "1 if /readyz succeeds.",
+    Metric("vsync_ready", "1 if the node is ready to grant locks, which means that /readyz succeeds.",
            lambda seen: why_not_ready(seen) is None),
 )
 CHECK: tuple[Metric[Sequence[Finding]], ...] = (
-    Metric("vsync_check_level", "Exit code of vsync check: 0 fine, 1 warning, 2 critical, 3 unknown.", level),
-    Metric("vsync_check_findings", "Findings of vsync check.", _count, ("check", "level")),
+    Metric("vsync_check_level", "Exit code of vsync check: 0 OK, 1 warning, 2 critical, 3 unknown.", level),
+    Metric("vsync_check_findings", "Number of problems that vsync check reports.", _count, ("check", "level")),
 )
 # fmt: on
 

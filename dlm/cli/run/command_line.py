@@ -22,32 +22,44 @@ from vsync.ipc.socket_channel import url_of
 __all__ = ["command_line", "main", "parse"]
 
 EPILOG = """
-Options stand before NAME, also -h and --url. All that follows NAME belongs to the command.
+Put all options before NAME, including -h and --url. Everything after NAME
+belongs to the command.
 
-The command runs in a process group of its own. Its environment has DLM_LOCK, DLM_SPACE, DLM_MODE and DLM_FENCE (the
-fencing token). Signals are passed on to it. A signal that comes before the lock is granted ends dlm run.
+The command runs in its own process group, with the environment variables
+DLM_LOCK, DLM_SPACE, DLM_MODE and DLM_FENCE (the fencing token). Signals are
+forwarded to the command. A signal that arrives before the lock is granted
+terminates dlm run.
 
-With --once-per the command is skipped, silently and with exit code 0, if it has already succeeded in the current
-period on any host. Periods follow the clock in UTC. While another host runs the command, dlm run waits for up to
-one period, and takes over if that run fails. dlm show NAME prints the last run; dlm reset-once NAME forgets it.
+With --once-per, the command is skipped, silently and with exit code 0, if it
+has already succeeded on any host in the current period. Periods are aligned to
+the clock in UTC. While another host is running the command, dlm run waits for
+up to one period, and takes over if that run fails. "dlm show NAME" prints the
+record of the last run, and "dlm reset-once NAME" clears it.
 
-A dlm run inside another one inherits DLM_XIDS. It is refused at once if it would wait for ever: for the lock of
-the outer one, or in a deadlock with other scripts.
+A nested dlm run identifies its outer runs through the inherited variable
+DLM_XIDS. It fails immediately if it would wait forever, either for the lock of
+an outer run or in a deadlock with other scripts.
 
-If dlm run itself is killed (kill -9, out of memory), a second process, "job-guard", kills the command's process
-group. The lock is free when all processes of the group have ended. Processes that have left the group (setsid, or
-timeout in a script) go on. So do those that are still in the background when the command ends by itself.
+If dlm run itself is killed (kill -9, out of memory), a second process,
+"job-guard", kills the command and all its descendants, including those that
+have left its process group (setsid, or timeout in a script). The lock is
+released once they have all exited. If the command exits by itself, its
+background processes continue to run without the lock.
 
-If the lock is lost the command is killed at once, as others may get the lock. With --kill-after 5s it has 5 s
-to clean up, or to pass the signal on (docker run, ssh). Then give the lockspace --lock-delay 5s, too (dlm space
-set): after a failure of this node others wait so long.
+If the lock is lost, the command and its descendants are killed immediately by
+default, because another program may get the lock. With --kill-after 5s, the
+command has 5 s to clean up or to forward the signal (docker run, ssh). In that
+case, also run "dlm space set SPACE --lock-delay 5s", so that the next holder
+waits equally long after this node fails.
 
-dlm run cannot end processes of other users, and says so. Use "sudo dlm run NAME -- CMD", not "dlm run NAME -- sudo
-CMD".
+dlm run cannot kill another user's processes, and reports this when it happens.
+Use "sudo dlm run NAME -- CMD" rather than "dlm run NAME -- sudo CMD".
 
-exit code: that of the command, 128+n if signal n ended it; 75 lock not acquired (-E), 76 lock lost and command
-killed, or it could not be killed (--lost-exit-code), 4 no daemon, 2 usage, 125 error of dlm run, 126 command cannot
-be executed, 127 command not found
+The exit code is that of the command, or 128+n if signal n terminated it. dlm
+run also has its own exit codes: 2 usage error, 4 daemon unreachable, 75 lock
+not granted (see -E), 76 lock lost, whether or not the attempt to kill the
+command succeeded (see --lost-exit-code), 125 other error in dlm run, 126
+command not executable, 127 command not found.
 """
 
 
@@ -147,38 +159,112 @@ def command_line() -> argparse.ArgumentParser:
         allow_abbrev=False,
     )
     add = parser.add_argument
-    add("name", metavar="NAME", help="the name of the lock")
-    add("command", nargs=argparse.REMAINDER, metavar="CMD", help="the command, not given to a shell")
-    add("--command", "-c", dest="script", metavar="STRING", help="run STRING with $SHELL -c, else /bin/sh -c")
-    add("--url", "-u", help="the daemon; default $VSYNC_URL, else unix:///run/vsync/vsyncd.sock")
-    add("--space", type=_text, default="default", metavar="SPACE", help="the lockspace; created if it is missing")
+    add("name", metavar="NAME", help="The name of the lock.")
+    add(
+        "command",
+        nargs=argparse.REMAINDER,
+        metavar="CMD",
+        help="The command to run. It is executed without a shell.",
+    )
+    add(
+        "--command",
+        "-c",
+        dest="script",
+        metavar="STRING",
+        help="Run STRING as a shell command, using $SHELL if it is set, otherwise /bin/sh.",
+    )
+    add(
+        "--url",
+        "-u",
+        help="The daemon to connect to. Default: $VSYNC_URL if set, otherwise unix:///run/vsync/vsyncd.sock.",
+    )
+    add(
+        "--space",
+        type=_text,
+        default="default",
+        metavar="SPACE",
+        help="The lockspace to use. It is created if it does not exist.",
+    )
     mode = parser.add_mutually_exclusive_group()
-    mode.add_argument("--mode", type=str.upper, choices=NAMES, default="EX", help="default EX: exclusive")
-    mode.add_argument("--shared", "-s", action="store_const", const="PR", dest="mode", help="the same as --mode PR")
-    mode.add_argument("--exclusive", "-x", "-e", action="store_const", const="EX", dest="mode", help="the default")
+    mode.add_argument(
+        "--mode", type=str.upper, choices=NAMES, default="EX", help="The lock mode. Default: EX (exclusive)."
+    )
+    mode.add_argument(
+        "--shared", "-s", action="store_const", const="PR", dest="mode", help="Acquire a shared lock (mode PR)."
+    )
+    mode.add_argument(
+        "--exclusive",
+        "-x",
+        "-e",
+        action="store_const",
+        const="EX",
+        dest="mode",
+        help="Acquire an exclusive lock (mode EX). This is the default.",
+    )
     wait = partial(parser.add_mutually_exclusive_group().add_argument, dest="wait_s")
-    limit = "give up after TIME (5s, 2m); wait so long for a daemon that is away; default: no limit for the lock"
+    limit = (
+        "Give up if the lock is not granted within TIME, such as 5s or 2m. Also wait this long for a daemon that "
+        "is unavailable. Default: wait for the lock forever."
+    )
     wait("--wait", "--timeout", "-w", type=duration(), metavar="TIME", help=limit)
-    wait("--no-wait", "--nonblock", "--nb", "-n", action="store_const", const=0, help="give up at once")
+    wait(
+        "--no-wait",
+        "--nonblock",
+        "--nb",
+        "-n",
+        action="store_const",
+        const=0,
+        help="Fail if the lock cannot be granted immediately.",
+    )
     fork = partial(parser.add_mutually_exclusive_group().add_argument, action="store_true")
-    fork("--close", "-o", help="the default: processes that the command leaves behind do not keep the lock")
-    fork("--no-fork", "-F", help="the command replaces this process; it and its children keep the lock")
+    fork(
+        "--close",
+        "-o",
+        help="Release the lock when the command exits, even if it leaves processes running. This is the default.",
+    )
+    fork(
+        "--no-fork",
+        "-F",
+        help="Replace this process with the command. The command and its children then hold the lock.",
+    )
     code = partial(add, type=whole(0, 255, "an exit code"), metavar="N")
-    code("--conflict-exit-code", "-E", dest="not_acquired_code", help="code if not granted; 75")
-    code("--lost-exit-code", dest="lost_code", default=LOCK_LOST, help="code if the lock is lost; 76")
-    add("--on-lost", choices=("kill", "warn", "ignore"), default="kill", help="when the lock is lost; default kill")
-    kill = "lock lost: send SIGKILL so long after SIGTERM; default 0"
+    code(
+        "--conflict-exit-code",
+        "-E",
+        dest="not_acquired_code",
+        help="The exit code if the lock is not granted. Default: 75.",
+    )
+    code(
+        "--lost-exit-code",
+        dest="lost_code",
+        default=LOCK_LOST,
+        help="The exit code if the lock is lost. Default: 76.",
+    )
+    add(
+        "--on-lost",
+        choices=("kill", "warn", "ignore"),
+        default="kill",
+        help="Whether to kill the command, print a warning or do nothing if the lock is lost. Default: kill.",
+    )
+    kill = "If the lock is lost, how long to wait between SIGTERM and SIGKILL. Default: 0."
     add("--kill-after", dest="kill_after_s", type=duration(), default=0.0, metavar="TIME", help=kill)
-    keep = "keep the lock even if the daemon crashes; or never keep it. Default: across a planned restart"
+    keep = (
+        "With --keep, the lock survives even a daemon crash. With --no-keep, it survives no daemon restart. By "
+        "default, it survives a planned restart. Keeping a lock requires [timing] keep_ms."
+    )
     add("--keep", action=argparse.BooleanOptionalAction, help=keep)
     time = partial(add, type=duration(), metavar="TIME")
-    time("--once-per", help="skip the command if it has succeeded on any host in this period (15m, 1h, 1d)")
-    time("--period-offset", help="periods begin this much later than midnight UTC; default 0")
+    time(
+        "--once-per",
+        help="Skip the command if it has already succeeded on any host in the current period of this length, "
+        "such as 15m, 1h or 1d.",
+    )
+    time("--period-offset", help="Shift the start of the periods by this time from midnight UTC. Default: 0.")
     add(
         "--verbose",
         "-v",
         action="store_true",
-        help="print how long the lock was waited for, and why CMD is skipped",
+        help="Print how long it took to acquire the lock, and the reason if the command is skipped.",
     )
     return parser
 

@@ -24,13 +24,13 @@ __all__ = ["backup", "restore"]
 
 @click.command()
 @click.argument("file")
-@click.option("--dir", "folder", metavar="DIR", help="Ask the node that has its files there.")
+@click.option("--dir", "folder", metavar="DIR", help="Connect to the node whose files are in this directory.")
 @daemon_options
 def backup(file: str, folder: str | None, url: str | None, as_json: bool) -> int:
     """Save the client keys and settings of a managed cluster in FILE.
 
-    Keep the file secret, and away from the nodes. Repeat the command after each change of client keys, settings or
-    nodes. It replaces an earlier backup of the same cluster, but no other file.
+    Keep the file secret, and store it somewhere other than on the nodes. Make a new backup after each change to
+    client keys, settings or nodes. The command overwrites an earlier backup of the same cluster, but no other file.
     """
     from vsync.keystore.backup import Backup
     from vsync.setup.place import Place, writing
@@ -56,7 +56,7 @@ def backup(file: str, folder: str | None, url: str | None, as_json: bool) -> int
 @click.argument("file")
 @node_options
 @listen_option
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def restore(
     file: str,
     folder: str | None,
@@ -67,10 +67,12 @@ def restore(
     as_json: bool,
     yes: bool,
 ) -> int:
-    """Begin a cluster from a backup, after all disks were lost.
+    """Recreate a cluster from a backup after all disks have been lost.
 
-    Like vsync init, it starts one node and prints invitations. Programs connect with their old client keys. All
-    nodes of the old cluster must stay off. Run again, it finishes what is left.
+    Like "vsync init", this command starts one node and prints invitations for more hosts. Programs can connect with
+    their existing client keys. All nodes of the old cluster must stay powered off.
+
+    If the command is interrupted, run it again to complete the remaining steps.
     """
     from vsync.keystore.backup import read_backup
     from vsync.setup.restore import restore

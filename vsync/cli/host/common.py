@@ -31,28 +31,44 @@ __all__ = [
 ]
 
 directory_option = click.option(
-    "--dir", "folder", metavar="DIR", help="The directory with all files of the node. Default: the systemd service."
+    "--dir",
+    "folder",
+    metavar="DIR",
+    help="The directory that contains the node's files. Default: use the systemd service.",
 )
 listen_option = click.option(
-    "--listen", multiple=True, metavar="HOST[:PORT]",
-    help="The host's own address, if --address is translated to it; one for each --address.",
-)  # fmt: skip
-wait_option = click.option("--wait", type=seconds, default="60s", show_default=True, help="For the other nodes.")
-json_option = click.option("--json", "as_json", is_flag=True, help="JSON instead of sentences.")
+    "--listen",
+    multiple=True,
+    metavar="HOST[:PORT]",
+    help="The local address to listen on, if --address is translated to it (NAT). Pass one for each --address.",
+)
+wait_option = click.option(
+    "--wait", type=seconds, default="60s", show_default=True, help="How long to wait for the other nodes."
+)
+json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
 
 
 def node_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the options of a command that creates a node."""
     options = (
-        click.option("--dir", "folder", metavar="DIR", help="Keep all files there; needs no root and no systemd."),
-        click.option("--name", default="", help="Of the node. Default: that of the host."),
         click.option(
-            "--address", "addresses", multiple=True, metavar="HOST[:PORT]",
-            help="Where other nodes reach it; again for each network. Default: by the routes, with port 7410.",
+            "--dir",
+            "folder",
+            metavar="DIR",
+            help="Store all of the node's files in this directory. This requires neither root nor systemd.",
+        ),
+        click.option("--name", default="", help="The name of the node. Default: the host name."),
+        click.option(
+            "--address",
+            "addresses",
+            multiple=True,
+            metavar="HOST[:PORT]",
+            help="The address at which other nodes reach this node. Repeat for each network. Default: chosen from "
+            "the routing table, with port 7410.",
         ),
         wait_option,
         json_option,
-    )  # fmt: skip
+    )
     for option in reversed(options):
         command = option(command)
     return command

@@ -17,19 +17,26 @@ QUORUM_S = 5.0  #: without ``--wait``; the other hosts may be moved only after t
 @click.command()
 @click.argument("pairs", nargs=-1, metavar="[NODE=ADDRESS]...")
 @click.option(
-    "--address", "addresses", multiple=True, metavar="HOST[:PORT]",
-    help="The new address of this node; again for each network. Default port: the present one.",
-)  # fmt: skip
+    "--address",
+    "addresses",
+    multiple=True,
+    metavar="HOST[:PORT]",
+    help="The new address of this node. Repeat for each network. The port defaults to the current port.",
+)
 @directory_option
-@click.option("--wait", type=seconds, help="Wait so long for the quorum, and exit with 3 if it does not come.")
+@click.option(
+    "--wait", type=seconds, help="Wait up to this long for quorum, and exit with code 3 if it is not reached."
+)
 @json_option
 def move(
     pairs: tuple[str, ...], addresses: tuple[str, ...], folder: str | None, wait: float | None, as_json: bool
 ) -> int:
-    """Change the addresses of nodes. They keep their disks, keys and votes.
+    """Change the addresses of nodes.
 
-    For one node, give --address on its host. For several, run the same line of NODE=ADDRESS on each host; commas
-    separate the addresses of several networks. The command restarts this host's daemon if necessary.
+    The nodes keep their stored state, keys and votes. The command restarts this host's daemon if necessary.
+
+    To move one node, run the command on its host with --address. To move several, run it on every host with the
+    same NODE=ADDRESS arguments. If a node is on several networks, separate its addresses with commas.
     """
     from vsync.setup import readiness
     from vsync.setup.move import THIS_NODE, move

@@ -25,10 +25,15 @@ _OUTCOMES = {
 
 @click.command()
 @directory_option
-@click.option("--wait", type=seconds, help="Wait so long for the quorum, and exit with 3 if it does not come.")
+@click.option(
+    "--wait", type=seconds, help="Wait up to this long for quorum, and exit with code 3 if it is not reached."
+)
 @json_option
 def start(folder: str | None, wait: float | None, as_json: bool) -> int:
-    """Start the node of this host, unless it runs. This never creates a cluster."""
+    """Start this host's node if it is not already running.
+
+    This command never creates a cluster.
+    """
     from vsync.setup import readiness
     from vsync.setup.place import Place
     from vsync.setup.service import Daemon, NotReady
@@ -57,7 +62,10 @@ def start(folder: str | None, wait: float | None, as_json: bool) -> int:
 @directory_option
 @json_option
 def stop(folder: str | None, as_json: bool) -> int:
-    """Stop the node of this host, and wait until it has ended. It stays in the cluster, and keeps its vote."""
+    """Stop this host's node, and wait until its daemon has exited.
+
+    The node still belongs to the cluster, and keeps its vote.
+    """
     from vsync.setup.place import Displaced, Place
     from vsync.setup.service import Daemon
 
@@ -78,15 +86,17 @@ def stop(folder: str | None, as_json: bool) -> int:
 
 @click.command()
 @directory_option
-@click.option("--yes", is_flag=True, help="Do not ask.")
-@click.option("--force", is_flag=True, help="Only stop the node and delete its files; do not tell the cluster.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option(
+    "--force", is_flag=True, help="Only stop the node and delete its files, without notifying the cluster."
+)
 @wait_option
 @json_option
 def leave(folder: str | None, yes: bool, force: bool, wait: float, as_json: bool) -> int:
-    """Take this host out of its cluster, and leave it ready to join again.
+    """Remove this host from its cluster, leaving it ready to join again.
 
-    The other nodes keep their quorum and their locks. The keys and the state of this node are deleted, and its
-    configuration is renamed to vsyncd.toml.old. If it is the only node, the cluster ends.
+    The other nodes keep their quorum and their locks. This node's keys and state are deleted, and its configuration
+    file is renamed to vsyncd.toml.old. If this is the only node, the cluster ceases to exist.
     """
     from vsync.setup.leave import leave
     from vsync.setup.place import Place

@@ -24,14 +24,19 @@ _MOST_INPUT = 1 << 16
 @click.command()
 @node_options
 @listen_option
-@click.option("--cluster", default="", metavar="NAME", help="Of the cluster. Default: vsync.")
-@click.option("--transport", type=click.Choice(["zmq", "udp"]), help="Default: zmq.")
-@click.option("--force", is_flag=True, help="Do not listen for a cluster that expects a node on this host.")
+@click.option("--cluster", default="", metavar="NAME", help="The name of the cluster. Default: vsync.")
+@click.option("--transport", type=click.Choice(["zmq", "udp"]), help="The transport between nodes. Default: zmq.")
+@click.option(
+    "--force", is_flag=True, help="Skip the check for an existing cluster that expects a node on this host."
+)
 def init(folder: str | None, wait: float, as_json: bool, transport: str | None, **wishes: Any) -> int:
-    """Begin a cluster on this host, and print a line for each of two further hosts.
+    """Create a cluster on this host, and print join commands for two more hosts.
 
-    It makes key and configuration, and installs and starts the service. Run again, it finishes what is left.
-    It refuses to create a cluster while members of another one are calling at its port.
+    The command generates the cluster key and the configuration, and installs and starts the service. If it is
+    interrupted, run it again to complete the remaining steps.
+
+    It refuses to create a cluster while members of an existing cluster are trying to reach a node at this host's
+    port.
     """
     require_linux("a node")
     from vsync.setup.init import Wishes, init
@@ -57,10 +62,10 @@ def join(
     wait: float,
     as_json: bool,
 ) -> int:
-    """Make this host a node of the cluster that gave the invitation.
+    """Add this host to the cluster that issued the invitation.
 
-    Without INVITATION, or with -, it is read from standard input, where other users cannot see it. Run again, the
-    command finishes what is left.
+    If INVITATION is omitted or is "-", the invitation is read from standard input, where other users cannot see it.
+    If the command is interrupted, run it again to complete the remaining steps.
     """
     require_linux("a node")
     from vsync.keystore.invitation import Invitation
@@ -75,12 +80,17 @@ def join(
 
 @click.command()
 @daemon_options
-@click.option("--force", is_flag=True, help="No member has the present keys any more: go on with this node's.")
+@click.option(
+    "--force", is_flag=True, help="Continue with this node's keys if no member has the current keys any more."
+)
 def adopt(url: str | None, as_json: bool, force: bool) -> int:
-    """Let a cluster with hand-written files manage its nodes and keys.
+    """Convert a cluster with static configuration into a managed cluster.
 
-    All nodes must be members. From then on their key files and key lists do not count, and vsync invite, keys
-    rotate and clients act on all nodes. Open the third TCP port after each node's own between the hosts first.
+    A managed cluster stores and distributes its own node list and keys. After the conversion, the nodes ignore
+    their key files and key lists, and "vsync invite", "vsync keys rotate" and "vsync clients" apply to all nodes.
+
+    All nodes must be members. Before you run the command, allow TCP connections between the hosts to each node's
+    port plus 3 (7413 for port 7410).
     """
     with connect(url, "vsync") as client:
         answer = manage(client, "adopt", anew=force)
