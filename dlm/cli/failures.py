@@ -37,8 +37,9 @@ First make sure that it is powered off, or was restarted since it failed, or can
 def failures(url: str | None, as_json: bool) -> None:
     """List failed nodes whose locks cannot be granted again yet.
 
-    The NEEDS column shows what must happen first, using the names of the lockspace options. For example, "fencing"
-    means that the node must be powered off (STONITH).
+    The NEEDS column shows what must happen first, using the names of the lockspace options.
+
+    --fencing is the lockspace option that requires a failed node to be powered off (STONITH).
     """
     with dlm.connect(url) as locks:
         found = locks.failures()
