@@ -1,77 +1,64 @@
-"""The page of exceptions."""
+"""The page of exceptions: their hierarchy, their descriptions and the rule ids."""
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Iterator
-from types import ModuleType
 
 import dlm
 import vsync
-from docs.tools.text import codes, sentence, with_fields
+from docs.tools.api import PUBLIC
+from docs.tools.text import codes
 
 #: The values of ``error.rule``. tests/repo/test_reference.py compares them with the source.
 RULES = {
-    "E1": "no such mode",
-    "E2": "a name that is empty or too long",
-    "E3": "`CANCEL` outside `unlock`",
-    "E4": "`QUECVT` or `CONVDEADLK` without a conversion; `CONVDEADLK` with `NOQUEUE`",
-    "E5": "`EXPEDITE` with a conversion, `NOQUEUE`, or another mode than NL",
-    "E7": "a value block that is too long, or missing where `VALBLK` writes",
-    "E8": "conversion of an unknown, released or lost lock",
-    "E9": "`QUECVT` neither upwards nor between PR and CW",
-    "E10": "the lock is waiting or converting",
-    "E11": "no such lockspace or session, or it is closed",
-    "E13": "locks have no parents and no ranges",
-    "E20": "flags that `unlock` does not take",
-    "E21": "unlock, cancel or check of an unknown or released lock",
-    "E22": "a second unlock",
-    "E23": "a second `CANCEL` or `FORCEUNLOCK`; `CANCEL` during an unlock",
-    "L2": "a value for a conversion that writes none",
-    "P3": "`ORPHAN` with a conversion",
-    "P4": "purge of another process that is still connected",
+    "E1": "The lock mode does not exist",
+    "E2": "The lock name is empty or too long",
+    "E3": "`CANCEL` was passed to a call other than `unlock`",
+    "E4": "`QUECVT` or `CONVDEADLK` was used outside a conversion, or `CONVDEADLK` was combined with `NOQUEUE`",
+    "E5": "`EXPEDITE` was used in a conversion, with `NOQUEUE`, or with a mode other than NL",
+    "E7": "The value block is too long, or it is missing although `VALBLK` would write it",
+    "E8": "The lock to convert is unknown, released or lost",
+    "E9": "`QUECVT` was used in a conversion that is neither to a stronger mode nor between PR and CW",
+    "E10": "The lock is still waiting to be granted or converted",
+    "E11": "The lockspace or session does not exist or is closed, or the lockspace name is invalid",
+    "E13": "The request has a parent lock or a range; neither is supported",
+    "E20": "`unlock` does not accept these flags",
+    "E21": "The lock to unlock, cancel or check is unknown or already released",
+    "E22": "The lock is already being unlocked",
+    "E23": "`CANCEL` or `FORCEUNLOCK` was repeated, or `CANCEL` was used while an unlock was in progress",
+    "L2": "A value was passed to a conversion that does not write the value block",
+    "P3": "`ORPHAN` was used in a conversion, or the user is not permitted to adopt the orphan",
+    "P4": "The process to purge is a different one that is still connected, or the user may not purge its locks",
 }
 
 
-def is_exception(thing: object) -> bool:
-    """True for a class of exceptions."""
-    return isinstance(thing, type) and issubclass(thing, BaseException)
-
-
 def blocks() -> Iterator[str]:
-    """Give the paragraphs of the page."""
+    """Yield the paragraphs of the page."""
     yield "# Exceptions"
-    yield "An indented exception is a subclass. Python's own bases stand in parentheses."
-    for package, root in ((dlm, dlm.DLMError), (vsync, vsync.VsyncError)):
-        yield f"## `{package.__name__}`"
-        yield "\n".join(_tree(package, root, 0))
+    yield "Each list shows subclasses indented below their base class, and built-in base classes in parentheses."
+    for package, root in (("dlm", dlm.DLMError), ("vsync", vsync.VsyncError)):
+        tree = list(_tree(package, root))
+        yield f"## `{package}`"
+        yield "\n".join(f"{'  ' * depth}- `{name}`{_built_in_bases(PUBLIC[name])}" for name, depth in tree)
+        yield "\n".join(["```{api}", *(name for name, _ in tree), "```"])
     yield "## Rules"
-    yield "`error.rule` of a `DLMError` is empty, or names the mistake ([modes and flags](../modes.md)):"
-    yield "\n".join(f"- `{rule}`: {meaning}." for rule, meaning in RULES.items())
-
-
-def _tree(package: ModuleType, kind: type, depth: int) -> Iterator[str]:
-    public = [each for name in sorted(package.__all__) if is_exception(each := getattr(package, name))]
-    bases = [base.__name__ for base in kind.__bases__ if base.__module__ == "builtins"]
-    inherited = _attributes(_parent(kind, public)) if depth else []
-    own = [name for name in _attributes(kind) if name not in inherited]
     yield (
-        f"{'  ' * depth}- **`{kind.__name__}`**{f' ({codes(bases)})' if bases else ''}: "
-        f"{with_fields(sentence(kind.__doc__, kind.__name__), own)}"
+        "The attribute `rule` of a `dlm.DLMError` is either empty or the id of the rule that the call violated.\n"
+        "[Modes and flags](../modes.md) explains the terms."
     )
-    for child in public:
-        if _parent(child, public) is kind:
-            yield from _tree(package, child, depth + 1)
+    yield "\n".join(["| Rule | Meaning |", "|---|---|", *(f"| `{id_}` | {text}. |" for id_, text in RULES.items())])
 
 
-def _parent(kind: type, public: list[type]) -> type:
-    return next((base for base in kind.__mro__[1:] if base in public), Exception)
+def _tree(package: str, kind: type, depth: int = 0) -> Iterator[tuple[str, int]]:
+    """Yield the name and depth of an exception and of its subclasses, if the package exports them."""
+    if PUBLIC.get(name := f"{package}.{kind.__name__}") is kind:
+        yield name, depth
+        depth += 1
+    children: list[type] = kind.__subclasses__()
+    for child in sorted(children, key=lambda each: each.__name__):
+        yield from _tree(package, child, depth)
 
 
-def _attributes(kind: type) -> list[str]:
-    """Return the attributes of an exception and of its bases."""
-    if not issubclass(kind, dlm.DLMError | vsync.VsyncError):
-        return []
-    of_class = [name for name, value in vars(kind).items() if not inspect.isroutine(value)]
-    names = [*_attributes(kind.__mro__[1]), *of_class, *vars(kind(""))]
-    return [name for name in dict.fromkeys(names) if not name.startswith("_")]
+def _built_in_bases(kind: type) -> str:
+    bases = [base.__name__ for base in kind.__bases__ if base.__module__ == "builtins"]
+    return f" ({codes(bases)})" if bases else ""

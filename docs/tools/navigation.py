@@ -11,6 +11,8 @@ from sphinx.util import logging
 
 HOME, CONTENTS = "README", "docs/README"
 PARTS = ["Start", "Program", "Operate", "Reference", "Develop"]
+#: The pages of these directories are nested below a parent page, in the order in which it links to them.
+NESTED = {"docs/frameworks": "docs/frameworks/README", "docs/reference/api": "docs/reference/api"}
 
 _log = logging.getLogger(__name__)
 
@@ -25,6 +27,8 @@ def _prepare(app: Sphinx, name: str, source: list[str]) -> None:
     text = re.sub(r"\[([^\[\]]+)\]\(([^):#\s]+)\)", lambda link: _to_folder(link, folder), source[0])
     if name == HOME:
         text += _trees(Path(app.srcdir, f"{CONTENTS}.md").read_text(encoding="utf-8"))
+    elif name in NESTED.values():
+        text += _tree([page for page in _linked(text, name) if _parent(page) == name])
     elif name == CONTENTS or not name.startswith("docs/"):
         app.env.metadata[name]["orphan"] = True  # Sphinx warns of any other page that is in no part
     source[0] = text
@@ -45,10 +49,21 @@ def _trees(contents: str) -> str:
     seen, trees = {HOME, CONTENTS}, ""
     for title, text in zip(pieces[::2], pieces[1::2], strict=True):
         lists = "\n".join(re.findall(r"^(?:[-*|]|\d+\.).*(?:\n(?!\n).*)*", text, re.MULTILINE))
-        pages = []
-        for path in re.findall(r"\]\(([^):#\s]+)\.md[#)]", lists):
-            if (page := posixpath.normpath(f"docs/{path}")) not in seen:
-                seen.add(page)
-                pages.append(page)
-        trees += "\n".join(["\n\n```{toctree}", ":hidden:", f":caption: {title}", "", *pages, "```\n"])
+        pages = [page for page in _linked(lists, CONTENTS) if page not in seen and not _parent(page)]
+        seen.update(pages)
+        trees += _tree(pages, f":caption: {title}")
     return trees
+
+
+def _linked(text: str, name: str) -> list[str]:
+    """Return the pages to which a text on the page ``name`` links, each once."""
+    paths = re.findall(r"\]\(([^):#\s]+)\.md[#)]", text)
+    return list(dict.fromkeys(posixpath.normpath(f"{name}/../{path}") for path in paths))
+
+
+def _parent(page: str) -> str | None:
+    return None if page in NESTED.values() else NESTED.get(posixpath.dirname(page))
+
+
+def _tree(pages: list[str], *options: str) -> str:
+    return "\n".join(["\n\n```{toctree}", ":hidden:", *options, "", *(f"/{page}" for page in pages), "```\n"])

@@ -1,16 +1,15 @@
-"""Write the pages of docs/reference from the code: ``python -m docs.tools.reference``."""
+"""Write the generated pages of docs/reference from the code: ``python -m docs.tools.reference``."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from docs.tools import api, commands, exceptions, metrics, settings
+from docs.tools import commands, exceptions, metrics, settings
 from docs.tools.text import ROOT
 
 COMMAND = "python -m docs.tools.reference"
 FOLDER = ROOT / "docs/reference"
 PAGES: dict[str, Callable[[], Iterator[str]]] = {
-    "api.md": api.blocks,
     "exceptions.md": exceptions.blocks,
     "commands.md": commands.blocks,
     "settings.md": settings.blocks,

@@ -32,9 +32,3 @@ def sentence(text: str | None, of: str) -> str:
 def codes(names: list[str]) -> str:
     """Return names as code, with commas."""
     return ", ".join(f"`{name}`" for name in names)
-
-
-def with_fields(text: str, fields: list[str]) -> str:
-    """Return a sentence about a class, and after it those fields that it does not name."""
-    others = [field for field in fields if f"`{field}`" not in text]
-    return f"{text} Has {codes(others)}." if others else text

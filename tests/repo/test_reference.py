@@ -1,16 +1,33 @@
-"""The pages of docs/reference are what their generator makes of today's code."""
+"""The pages of docs/reference match the code, and the examples in the docstrings run."""
 
 import ast
+import inspect
 import re
+import sys
+import textwrap
 
 import pytest
 
-import dlm
-import vsync
+import dlm.aio
 from docs.tools import api, reference
-from docs.tools.exceptions import RULES, is_exception
+from docs.tools.exceptions import RULES
 from docs.tools.text import ROOT, sentence
+from tests.repo.test_examples import kept_demo, running
 from vsync.install.commands import all_commands
+
+
+def examples():
+    """Yield the program of each ``Example::`` block in a public docstring, and the name that it belongs to."""
+    for name, thing in api.PUBLIC.items():
+        keys = [key for key in dir(thing) if key == "__init__" or not key.startswith("_")]
+        for label, each in [(name, thing), *((f"{name}.{key}", getattr(thing, key, None)) for key in keys)]:
+            for block in re.findall(
+                r"^Example::\n((?: +.*|\n)+)", inspect.cleandoc(each.__doc__ or ""), re.MULTILINE
+            ):
+                yield textwrap.dedent(block), label
+
+
+EXAMPLES = dict(examples())
 
 
 @pytest.mark.parametrize("name", reference.PAGES)
@@ -19,12 +36,10 @@ def test_the_page_is_up_to_date(name):
     assert current, f"docs/reference/{name} is outdated; run: {reference.COMMAND}"
 
 
-@pytest.mark.parametrize("package", [dlm, vsync], ids=lambda package: package.__name__)
-def test_every_public_name_is_there(package):
-    for name in package.__all__:
-        page = "exceptions.md" if is_exception(getattr(package, name)) else "api.md"
-        part = (reference.FOLDER / page).read_text().split(f"\n## `{package.__name__}`\n")[1].split("\n## ")[0]
-        assert re.search(rf"^( *- \**`|### `\w+\.){name}[`(]", part, re.MULTILINE), name
+def test_every_public_name_is_listed_once():
+    pages = "".join(page.read_text() for page in reference.FOLDER.rglob("*.md"))
+    assert sorted("".join(re.findall(r"^```\{api\}\n([^`]*)", pages, re.MULTILINE)).split()) == sorted(api.PUBLIC)
+    assert set(dlm.aio.__all__) <= set(dlm.__all__)
 
 
 def test_every_command_is_there():
@@ -44,9 +59,9 @@ def test_what_is_left_out_as_internal_exists(monkeypatch):
     internal = api.INTERNAL
     monkeypatch.setattr(api, "INTERNAL", set())
     found = set()
-    for package in (dlm, vsync):
+    for package in api.PACKAGES:
         for name in package.__all__:
-            if isinstance(kind := getattr(package, name), type) and not is_exception(kind):
+            if isinstance(getattr(package, name), type):
                 for key in api.members(package, name):
                     found |= {key, f"{package.__name__}.{name}.{key}"}
     assert internal - found == set()
@@ -57,8 +72,20 @@ def test_a_name_without_a_docstring_is_refused():
         sentence(None, "lock")
 
 
-def test_the_api_page_shows_no_false_default_and_the_arguments_of_asyncio():
-    page = "\n".join(api.blocks())
-    assert "patience=..., " in page
-    assert "patience=0, " not in page
-    assert "`lock` also takes `cancel_on_lost=False`" in page
+def test_the_most_used_calls_have_examples():
+    assert len(EXAMPLES) >= 10
+
+
+@pytest.fixture(scope="module")
+def env():
+    with kept_demo() as (_, env):
+        yield env
+
+
+@pytest.mark.live
+@pytest.mark.long
+@pytest.mark.parametrize("program", EXAMPLES, ids=EXAMPLES.get)
+def test_the_example_of_a_docstring_runs(program, env, tmp_path):
+    with running(sys.executable, "-c", program, env=env, cwd=tmp_path) as process:
+        _, errors = process.communicate(timeout=90)
+        assert (process.returncode, errors) == (0, b"")

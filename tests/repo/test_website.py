@@ -1,15 +1,21 @@
 """The site is built without a warning, and its search knows the manual (extra ``docs``)."""
 
+import html
 import json
 import re
 import subprocess
 import sys
 from pathlib import Path
+from urllib.parse import quote
 
 import pytest
 
+from docs.tools import api
+from tests.web.browser import MISSING, chromium
+
 ROOT = Path(__file__).parents[2]
 PARTS = ["Start", "Program", "Operate", "Reference", "Develop"]
+SEARCHES = {}
 
 pytestmark = pytest.mark.long
 
@@ -20,22 +26,87 @@ def build(source: Path, target: Path) -> subprocess.CompletedProcess:
     return subprocess.run([sys.executable, "-c", program, source, target], cwd=ROOT, capture_output=True, text=True)
 
 
-def test_the_search_finds_terms_and_nothing_comes_from_the_network(tmp_path):
-    done = build(ROOT, tmp_path)
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    done = build(ROOT, directory := tmp_path_factory.mktemp("site"))
     assert done.returncode == 0, done.stderr
-    index = json.loads((tmp_path / "searchindex.js").read_text().removeprefix("Search.setIndex(").removesuffix(")"))
+    return directory
+
+
+@pytest.fixture(scope="module")
+def entries(site):
+    """The signature and the start of the description of each Python name, as plain text."""
+    pages = "".join(page.read_text() for page in (site / "docs/reference").rglob("*.html"))
+    entry = r'<dt class="sig sig-object py" id="([\w.]+)">(.*?)<a class="headerlink".*?<dd>(.*?)(?:</dd>|<dl)'
+    return {
+        name: [" ".join(html.unescape(re.sub(r"<.*?>", "", part)).split()) for part in parts]
+        for name, *parts in re.findall(entry, pages, re.DOTALL)
+    }
+
+
+@pytest.fixture(scope="module")
+def browser():
+    with chromium() as browser:
+        yield browser
+
+
+def test_exactly_the_public_names_and_members_are_described(entries):
+    public = set(api.PUBLIC)
+    for full, thing in api.PUBLIC.items():
+        if isinstance(thing, type):
+            package, _, name = full.rpartition(".")
+            public |= {f"{full}.{key}" for key in api.members(sys.modules[package], name)}
+    assert set(entries) == public
+    assert {"dlm.Held.check", "dlm.LockSuspended.reason", "dlm.testing.clusters.MemoryCluster.heal"} <= public
+    assert [name for name, (_, description) in entries.items() if not description] == []
+
+
+def test_signatures_are_those_that_a_caller_sees(entries):
+    for name, pattern in {
+        "dlm.connect": r".* patience: float \| timedelta \| None = \.\.\., .* → Client",
+        "dlm.Client.acquire": r"acquire\( name: str \| bytes, mode: Mode \| str = Mode\.EX, .* → Held",
+        "dlm.Client.create_space": r".* permissions: int = 0o660, .*",
+        "dlm.AsyncClient.acquire": r"async acquire\(.* → AsyncHeld",
+        "dlm.AsyncClient.lock": r"lock\(.* cancel_on_lost: bool = False, .* → AsyncLock",
+        "dlm.Lock.acquire": r"acquire\(.* → Held \| None",
+        "dlm.Election.resign": r"resign\(\) → None",
+        "dlm.Held": r"class dlm\.Held",
+        "dlm.Held.fence": r"property fence: int",
+        "dlm.AsyncTerm.held": r"held: AsyncHeld",
+    }.items():
+        assert re.fullmatch(pattern, entries[name][0]), name
+    awaited = [name for name, (signature, _) in entries.items() if re.search(r"^async |→ Coroutine", signature)]
+    assert [name for name in awaited if "async" not in name.lower()] == []
+
+
+@pytest.mark.skipif(bool(MISSING), reason=f"needs {MISSING}")
+@pytest.mark.parametrize(("words", "page"), SEARCHES.items())
+def test_the_search_ranks_the_right_page_among_the_first_three(site, browser, words, page):
+    browser.open(f"{site.as_uri()}/search.html?q={quote(words)}")
+    browser.wait("#search-results h2", "Search Results")
+    found = [link.partition(".html")[0] for link in browser.each("ul.search > li > a", "getAttribute('href')")]
+    assert page in found[:3]
+
+
+def test_framework_and_api_pages_are_nested_in_the_sidebar(site):
+    nested = re.findall(r'class="toctree-l2"><a [^>]*href="(.*?)\.html"', (site / "index.html").read_text())
+    assert {"docs/frameworks/django", "docs/reference/api/locks"} <= set(nested)
+
+
+def test_the_search_finds_terms_and_nothing_comes_from_the_network(site):
+    index = json.loads((site / "searchindex.js").read_text().removeprefix("Search.setIndex(").removesuffix(")"))
     for term, page in [
         ("locktimeout", "docs/reference/exceptions"),
-        ("try_lock", "docs/reference/api"),
+        ("try_lock", "docs/reference/api/locks"),
         ("keygen", "docs/reference/commands"),
         ("wait_for_al", "docs/reference/settings"),  # the index has the stems of words
         ("vsync_up", "docs/reference/metrics"),
     ]:
         found = index["terms"][term]
         assert index["docnames"].index(page) in (found if isinstance(found, list) else [found]), term
-    home = (tmp_path / "index.html").read_text()
+    home = (site / "index.html").read_text()
     assert re.findall(r'class="caption-text">(.*?)<', home) == PARTS
-    for page in tmp_path.rglob("*.html"):
+    for page in site.rglob("*.html"):
         assert not re.search(r'<(script|link|img)\b[^>]*(src|href)="(https?:)?//', page.read_text()), page
 
 
@@ -45,6 +116,7 @@ def test_the_search_finds_terms_and_nothing_comes_from_the_network(tmp_path):
         ("b.md", "# B\n", "isn't included in any toctree"),
         ("a.md", "# A\n\n[b](b.md)\n", "not found"),
         ("a.md", "# A\n\n[b](../README.md#nowhere)\n", "not found"),
+        ("a.md", "# A\n\n{py:class}`dlm.Nothing`\n", "not found: dlm.Nothing"),
         ("README.md", "# Contents\n\n## Other\n\n- [a](a.md)\n", "the headings must be"),
         ("a.md", "# A\n\n[a](../README.md#the-dlm-run-command) [b](../a.toml) [c](../docs/)\n", ""),
     ],
