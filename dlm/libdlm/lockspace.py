@@ -100,7 +100,7 @@ class Lockspace:
         self._client = over if isinstance(over, Client) else Client(over, reconnect=False)
         self._own = None if self._client is over else self._client
         shared = self._client.open().session
-        self.name = shared.space if name is None else name  #: The name of the lockspace.
+        self.name: str = shared.space if name is None else name  #: The name of the lockspace.
         try:
             with replies.refusing():
                 arguments.space({"space": self.name})

@@ -74,10 +74,10 @@ class Lksb:
         #: The ID of the lock within its session. You can use it immediately, for example to cancel the request.
         self.lkid = lkid
         self.name = name  #: The name of the locked resource.
-        self.status = Status.EINPROGRESS  #: The :class:`~dlm.Status` of the operation.
+        self.status: Status = Status.EINPROGRESS  #: The :class:`~dlm.Status` of the operation.
         #: The mode that is certain to be held, during and after the operation, or ``None`` if no mode is held.
         self.mode = mode
-        self.flags = Outcome(0)  #: The :class:`~dlm.Outcome` flags of the operation.
+        self.flags: Outcome = Outcome(0)  #: The :class:`~dlm.Outcome` flags of the operation.
         self.fence = fence  #: The fencing token, or 0 before the first grant.
         #: The value block that the caller passed, unless the operation has read a different one.
         self.value = value

@@ -58,12 +58,12 @@ class BarrierBase:
 
     def __init__(self, client: LockClient[Any], name: str | bytes, parties: int, timeout: Timeout = None) -> None:
         """``timeout``, in seconds, is the default for all waits. Raises ``InvalidRequest``."""
-        self.name = recipe_name(name)  #: The name of the barrier, as bytes.
+        self.name: bytes = recipe_name(name)  #: The name of the barrier, as bytes.
         if not 1 <= parties <= MAX_PARTIES:
             raise InvalidRequest(f"a barrier has 1..{MAX_PARTIES} parties, not {parties!r}")
         self.parties = parties  #: How many parties must arrive before the barrier opens.
         #: The default timeout of all waits, in seconds. ``None`` waits forever.
-        self.timeout = checked_timeout(timeout)
+        self.timeout: float | None = checked_timeout(timeout)
         self._client = client
         self._gate = self.name + b"/barrier"
 

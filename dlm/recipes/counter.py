@@ -38,8 +38,8 @@ class CounterBase:
     """The logic that ``Counter`` and ``AsyncCounter`` share."""
 
     def __init__(self, client: LockClient[Any], name: str | bytes, start: int = 0) -> None:
-        self.name = name_bytes(name) and recipe_name(name)  #: The name of the counter, as bytes.
-        self.start = _whole(start)  #: The value at which a new or forgotten counter starts.
+        self.name: bytes = name_bytes(name) and recipe_name(name)  #: The name of the counter, as bytes.
+        self.start: int = _whole(start)  #: The value at which a new or forgotten counter starts.
         self._client = client
         self._key = self.name + b"/counter"
         self._life_key = self._key + b"/life"

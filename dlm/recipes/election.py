@@ -92,11 +92,11 @@ class TermBase(AnyHandle, Generic[H]):
     """One term as the leader. ``fence`` is its number, which increases also across crashes and restarts."""
 
     def __init__(self, election: ElectionBase[Any], held: H, notifier: Notifier) -> None:
-        self.identity = election.identity  #: The identity of the candidate that won this term.
+        self.identity: str = election.identity  #: The identity of the candidate that won this term.
         #: The number of the term, for use as a fencing token. It increases with each term, even across crashes and
         #: restarts.
-        self.fence = held.fence
-        self.since = held.held_since  #: When the election was won, as a ``time.time()`` value.
+        self.fence: int = held.fence
+        self.since: float = held.held_since  #: When the election was won, as a ``time.time()`` value.
         self.held = held  #: The handle of the underlying lock.
         self._session = held._session
         self._election = election
@@ -177,10 +177,10 @@ class ElectionBase(Generic[T]):
         self, client: LockClient[Any], name: str | bytes, identity: str | None = None, keep: Keep = None
     ) -> None:
         """``identity`` is what others learn about this candidate; the default is host and process id."""
-        self.name = recipe_name(name)  #: The name of the election, as bytes.
+        self.name: bytes = recipe_name(name)  #: The name of the election, as bytes.
         if identity is not None and len(identity.encode()) > MAX_IDENTITY:
             raise InvalidRequest(f"an identity is at most {MAX_IDENTITY} bytes")
-        self.identity = identity or ""  #: The identity that observers see when this candidate leads.
+        self.identity: str = identity or ""  #: The identity that observers see when this candidate leads.
         if identity is None:
             self._name_after_process()
             close_in_child(self._name_after_process)

@@ -100,7 +100,7 @@ class LockObject(ABC, Generic[T]):
         keep: Keep = None,
     ) -> None:
         #: The default timeout for acquiring the lock, in seconds. ``None`` waits forever.
-        self.timeout = None if timeout is None else checked_timeout(timeout)
+        self.timeout: float | None = None if timeout is None else checked_timeout(timeout)
         self._client = client
         self._no_quorum: WhenNoQuorum = no_quorum
         self._on_lost = on_lost
@@ -198,8 +198,8 @@ class NamedLock(LockObject[T]):
         keep: Keep = None,
     ) -> None:
         LockObject.__init__(self, client, timeout, no_quorum, on_lost, xid, keep)
-        self.name = name_bytes(name)  #: The name of the lock, as bytes.
-        self.mode = mode if type(mode) is Mode else Mode.of(mode)  #: The mode in which the lock is requested.
+        self.name: bytes = name_bytes(name)  #: The name of the lock, as bytes.
+        self.mode: Mode = mode if type(mode) is Mode else Mode.of(mode)  #: The mode in which the lock is requested.
         self._cache = cache
 
     async def _take(self, claims: Claims, timeout: Timeout) -> T:

@@ -97,12 +97,12 @@ class SemaphoreBase(Generic[T]):
         keep: Keep = None,
     ) -> None:
         """``timeout`` is how long ``with`` waits, in seconds. Raises ``InvalidRequest``, ``ValueError``."""
-        self.name = recipe_name(name)  #: The name of the semaphore, as bytes.
+        self.name: bytes = recipe_name(name)  #: The name of the semaphore, as bytes.
         if not 1 <= permits <= MAX_PERMITS:
             raise InvalidRequest(f"a semaphore has 1..{MAX_PERMITS} permits, not {permits!r}")
         self.permits = permits  #: The total number of permits in the cluster.
         #: How many seconds a ``with`` statement waits for a permit. ``None`` waits forever.
-        self.timeout = checked_timeout(timeout)
+        self.timeout: float | None = checked_timeout(timeout)
         self._client = client
         self._keep = checked_keep(keep)
         self._gate = self.name + b"/permits"

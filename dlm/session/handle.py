@@ -75,7 +75,7 @@ class LockHandle(AnyHandle):
 
     def __init__(self, session: Session, name: bytes, mode: Mode, serial: int | None = None) -> None:
         self.name = name  #: The name of the lock, as bytes.
-        self.space = session.space  #: The name of the lockspace that contains the lock.
+        self.space: str = session.space  #: The name of the lockspace that contains the lock.
         self.serial = next(session.serials) if serial is None else serial
         self._session = session
         self._mode = mode

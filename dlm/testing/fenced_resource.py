@@ -31,9 +31,15 @@ Kind = Literal["write", "claim", "read"]
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """One use of the resource with a token: to ``write``, to ``claim`` or to ``read``.
+    """The record of one access to a :class:`~dlm.FencedResource`.
 
-    ``data``: the data to write; ``pid``: the process; ``newest``: the token of the last writer before.
+    Attributes:
+        kind: The method that was called.
+        token: The fencing token that the caller presented.
+        accepted: Whether the resource accepted the token.
+        newest: The fencing token of the last writer before this access.
+        data: The data to write. It is empty for a claim or a read.
+        pid: The ID of the calling process.
     """
 
     kind: Kind
@@ -45,15 +51,21 @@ class Access:
 
 
 class FencedResource:
-    """One thing that is protected by one lock: some bytes, the fence of the last writer, and who came when.
+    """Storage for tests that is protected by one lock and rejects stale fencing tokens.
 
-    Without ``path`` for the threads of a process; with one, a file that any number of processes of the host use:
-    it is made if it is missing, and may be removed when nobody uses it. Thread-safe; may be passed to other
-    processes if it has a path.
+    It stores a byte string, the fencing token of the last writer, and a record of all accesses. It is thread-safe.
+
+    Args:
+        path: A file through which any number of processes on this host share the resource. The file is created
+            if it is missing, and may be removed when it is no longer in use. With a path, the object can be passed
+            to other processes. Without one, only the threads of this process can use it.
+
+    Attributes:
+        path: The file that stores the resource, or ``None`` if it is stored in memory.
     """
 
     def __init__(self, path: str | os.PathLike[str] | None = None) -> None:
-        self.path = None if path is None else Path(path)
+        self.path: Path | None = None if path is None else Path(path)
         self._guard = threading.Lock()
         self._accesses: list[Access] = []
         self._read_to = 0  #: how far the file is known
@@ -63,22 +75,28 @@ class FencedResource:
     # -- for holders of the lock
 
     def write(self, token: int, data: bytes) -> None:
-        """Replace the data. Raises ``StaleFence``, and changes nothing, if ``token`` is smaller than the last
-        writer's. What depends on data that were read before needs ``claim`` first.
+        """Replace the data. If the new data depends on the current data, read that with :meth:`claim` first.
+
+        Raises:
+            StaleFence: ``token`` is smaller than the last writer's token. The data is unchanged.
         """
         self._access("write", token, bytes(data))
 
     def claim(self, token: int) -> bytes:
-        """Begin to write: from now on smaller fencing tokens are refused; the data as they are now.
+        """Return the current data, and reject smaller fencing tokens from now on.
 
-        Without this, a former holder could still write between the read and the write of its successor. Raises
-        ``StaleFence``.
+        Without a claim, a previous holder could still write between its successor's read and write.
+
+        Raises:
+            StaleFence: ``token`` is smaller than the last writer's token.
         """
         return self._access("claim", token, b"")
 
     def read(self, token: int) -> bytes:
-        """The data, for a holder of any mode. Raises ``StaleFence``: then a writer came later, and whoever has this
-        fencing token does not hold the lock any more.
+        """Return the data. The caller may hold the lock in any mode.
+
+        Raises:
+            StaleFence: A writer has used a larger token, so the caller no longer holds the lock.
         """
         return self._access("read", token, b"")
 
@@ -98,7 +116,7 @@ class FencedResource:
 
     @property
     def accesses(self) -> tuple[Access, ...]:
-        """All accesses in order."""
+        """All accesses, oldest first."""
         with self._locked():
             return tuple(self._accesses)
 

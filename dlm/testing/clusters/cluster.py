@@ -78,7 +78,8 @@ class Cluster(ABC):
             raise ValueError(f"nodes is a number from 1 to {MAX_NODES}, not {nodes!r}")
         if not isinstance(config, str):
             raise TypeError(f"config is the text of TOML tables, not {type(config).__name__}")
-        self.nodes = tuple(chr(ord("a") + index) for index in range(nodes))  #: The names of the nodes.
+        #: The names of the nodes.
+        self.nodes: tuple[str, ...] = tuple(chr(ord("a") + index) for index in range(nodes))
         self._config = _with_init_settings(config) if init_settings else config
         self._sides = [set(self.nodes)]
         self._paused: set[str] = set()
