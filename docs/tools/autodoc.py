@@ -113,7 +113,9 @@ def _attribute_type(kind: type, key: str) -> str:
         if annotation:
             return type_text(annotation, vars(sys.modules[base.__module__]), kind)
     constant = type(getattr(kind, key, None))
-    return constant.__name__ if constant in (bool, float, int, str) else ""
+    return (
+        constant.__name__ if constant in (bool, float, int, str, *PUBLIC.values()) and constant is not kind else ""
+    )
 
 
 def _hide_constructor(app: Sphinx, what: str, name: str, *rest: Any) -> tuple[str, str] | None:

@@ -1,5 +1,7 @@
 """The settings of Sphinx, for ``python -m docs.tools.website``. Its source folder is the repository."""
 
+from pathlib import Path
+
 import vsync
 
 project = "vsync and dlm"
@@ -30,4 +32,5 @@ html_theme = "furo"
 html_title = f"{project} {release}"
 html_static_path = ["theme"]
 html_css_files = ["site.css"]
+html_search_scorer = str(Path(__file__).with_name("scorer.js"))
 html_copy_source = html_show_copyright = html_use_index = False

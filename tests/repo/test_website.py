@@ -15,7 +15,17 @@ from tests.web.browser import MISSING, chromium
 
 ROOT = Path(__file__).parents[2]
 PARTS = ["Start", "Program", "Operate", "Reference", "Develop"]
-SEARCHES = {}
+SEARCHES = {
+    "network partition": "docs/guarantees",
+    "split brain": "docs/guarantees",
+    "leader election": "docs/recipes",
+    "rolling upgrade": "docs/operating",
+    "high availability": "docs/concepts",
+    "thread-safe": "docs/sessions",
+    "GIL": "docs/sessions",
+    "Django": "docs/frameworks/django",
+    "backup": "docs/backup",
+}
 
 pytestmark = pytest.mark.long
 
