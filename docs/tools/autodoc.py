@@ -38,6 +38,7 @@ def setup(app: Sphinx) -> None:
     app.connect("autodoc-process-signature", _hide_constructor)
     app.connect("autodoc-process-docstring", _drop_attributes, priority=400)  # before napoleon
     app.connect("doctree-read", _link_names)
+    app.connect("doctree-read", _replace_dashes)
     app.connect("missing-reference", _leave_unlinked)
 
 
@@ -119,7 +120,7 @@ def _attribute_type(kind: type, key: str) -> str:
 
 
 def _hide_constructor(app: Sphinx, what: str, name: str, *rest: Any) -> tuple[str, str] | None:
-    *_, parameters, _ = rest
+    parameters = rest[-2]
     return ("", "") if what in ("class", "exception") and parameters and not _is_constructed(name) else None
 
 
@@ -134,6 +135,14 @@ def _link_names(app: Sphinx, tree: nodes.document) -> None:
         name = code.astext().removesuffix("()")
         if name in PUBLIC and isinstance(code.parent, nodes.paragraph):
             code.replace_self(pending_xref("", code.deepcopy(), refdomain="py", reftype="obj", reftarget=name))
+
+
+def _replace_dashes(app: Sphinx, tree: nodes.document) -> None:
+    """Sphinx writes ``--`` after the name of a parameter and relies on smartquotes, which are disabled."""
+    for field in tree.findall(nodes.field_body):
+        for text in list(field.findall(nodes.Text)):
+            if text == " -- ":
+                text.parent.replace(text, nodes.Text(": "))
 
 
 def _leave_unlinked(app: Sphinx, env: object, link: pending_xref, text: nodes.Element) -> nodes.Element | None:

@@ -1,6 +1,10 @@
-// Ranks search results. The weights are Sphinx's defaults; score() puts the manual before the pages for developers.
+// Ranks search results. The weights below score() are Sphinx's defaults.
 var Scorer = {
-  score: ([page, , , , score]) => (/^(docs\/design|tests)\//.test(page) ? score / 2 : score),
+  // A heading that contains the whole query comes first. The changelog and the design and test pages come later.
+  score([page, , , , score, , kind]) {
+    if (/^(CHANGELOG|docs\/design\/|docs\/testing|tests\/)/.test(page)) return score / 2;
+    return kind === "title" ? score + 5 : score;
+  },
   objNameMatch: 11,
   objPartialMatch: 6,
   objPrio: { 0: 15, 1: 5, 2: -5 },

@@ -8,7 +8,7 @@ from __future__ import annotations
 import enum
 import inspect
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, TypeVar, get_args
 
 from sphinx.util.typing import stringify_annotation
@@ -16,7 +16,7 @@ from sphinx.util.typing import stringify_annotation
 import dlm
 from dlm.recipes.lock_object import LockObject
 from dlm.session.connection import USUAL_PATIENCE
-from docs.tools.api import PUBLIC, own_bases
+from docs.tools.api import INTERNAL, PUBLIC, own_bases
 
 _PUBLIC_NAMES = {f"{it.__module__}.{it.__name__}": name for name, it in PUBLIC.items() if isinstance(it, type)}
 #: What a program passes for each protocol.
@@ -44,7 +44,7 @@ def signature(function: Any, owner: type = object) -> str:
         for each in list(found.parameters.values())[owner is not object and not inspect.ismethod(function) :]
     ]
     if inner.__name__ == "__init__":
-        return str(inspect.Signature(parameters))
+        return str(inspect.Signature(list(_without_internal(parameters, owner))))
     # Only type checkers see the overloads of Lock.acquire.
     result = "T | None" if inner is LockObject._acquire else found.return_annotation
     if inner is not function:  # blocking() runs a flow, and contextmanager() wraps a generator
@@ -72,6 +72,16 @@ def type_text(annotation: Any, namespace: Mapping[str, Any], owner: type) -> str
     text = re.sub(r" \| (\S+\.Unchanged|types\.EllipsisType|ellipsis)\b", "", text)  # types of the default "..."
     text = text.replace("[[~P],", "[P,").replace("[[P],", "[P,")  # Sphinx puts a ParamSpec in a list
     return re.sub(r"\w+(?:\.\w+)+", lambda name: _link(name[0]), text)
+
+
+def _without_internal(parameters: list[inspect.Parameter], owner: type) -> Iterator[inspect.Parameter]:
+    """Omit the internal fields of a dataclass. A caller must then pass the later ones by keyword."""
+    name, omitted = _PUBLIC_NAMES[f"{owner.__module__}.{owner.__name__}"], False
+    for each in parameters:
+        if f"{name}.{each.name}" in INTERNAL:
+            omitted = True
+        else:
+            yield each.replace(kind=inspect.Parameter.KEYWORD_ONLY) if omitted else each
 
 
 def _link(name: str) -> str:
