@@ -1,6 +1,7 @@
 """The examples of the manual run as they are printed, each by itself, beside ``vsync demo --keep``."""
 
 import contextlib
+import inspect
 import json
 import os
 import re
@@ -8,10 +9,12 @@ import select
 import signal
 import subprocess
 import sys
+import textwrap
 from pathlib import Path
 
 import pytest
 
+from docs.tools import api
 from tests.repo.pages import MANUAL, ROOT, blocks
 from tests.waiting import until
 
@@ -128,3 +131,30 @@ def test_the_leader_survives_an_upgrade_and_not_its_own_end():
                 assert not select.select([leader.stdout, second.stdout], [], [], 0)[0]
                 leader.kill()
                 assert int(second.line().split()[-1]) > int(term)
+
+
+def docstring_examples():
+    """Yield the program of each ``Example::`` block in a public docstring, and the name that it belongs to."""
+    for name, thing in api.PUBLIC.items():
+        keys = [key for key in dir(thing) if key == "__init__" or not key.startswith("_")]
+        for label, each in [(name, thing), *((f"{name}.{key}", getattr(thing, key, None)) for key in keys)]:
+            for block in re.findall(
+                r"^Example::\n((?: +.*|\n)+)", inspect.cleandoc(each.__doc__ or ""), re.MULTILINE
+            ):
+                yield textwrap.dedent(block), label
+
+
+DOCSTRING_EXAMPLES = dict(docstring_examples())
+
+
+def test_the_most_used_calls_have_examples():
+    assert len(DOCSTRING_EXAMPLES) >= 10
+
+
+@pytest.mark.live
+@pytest.mark.long
+@pytest.mark.parametrize("program", DOCSTRING_EXAMPLES, ids=DOCSTRING_EXAMPLES.get)
+def test_the_example_of_a_docstring_runs(program, env, tmp_path):
+    with running(sys.executable, "-c", program, env=env, cwd=tmp_path) as process:
+        _, errors = process.communicate(timeout=90)
+        assert (process.returncode, errors) == (0, b"")

@@ -1,10 +1,7 @@
-"""The pages of docs/reference match the code, and the examples in the docstrings run."""
+"""The pages of docs/reference match the code."""
 
 import ast
-import inspect
 import re
-import sys
-import textwrap
 
 import pytest
 
@@ -12,22 +9,7 @@ import dlm.aio
 from docs.tools import api, reference
 from docs.tools.exceptions import RULES
 from docs.tools.text import ROOT, sentence
-from tests.repo.test_examples import kept_demo, running
 from vsync.install.commands import all_commands
-
-
-def examples():
-    """Yield the program of each ``Example::`` block in a public docstring, and the name that it belongs to."""
-    for name, thing in api.PUBLIC.items():
-        keys = [key for key in dir(thing) if key == "__init__" or not key.startswith("_")]
-        for label, each in [(name, thing), *((f"{name}.{key}", getattr(thing, key, None)) for key in keys)]:
-            for block in re.findall(
-                r"^Example::\n((?: +.*|\n)+)", inspect.cleandoc(each.__doc__ or ""), re.MULTILINE
-            ):
-                yield textwrap.dedent(block), label
-
-
-EXAMPLES = dict(examples())
 
 
 @pytest.mark.parametrize("name", reference.PAGES)
@@ -70,22 +52,3 @@ def test_what_is_left_out_as_internal_exists(monkeypatch):
 def test_a_name_without_a_docstring_is_refused():
     with pytest.raises(ValueError, match="lock needs a docstring"):
         sentence(None, "lock")
-
-
-def test_the_most_used_calls_have_examples():
-    assert len(EXAMPLES) >= 10
-
-
-@pytest.fixture(scope="module")
-def env():
-    with kept_demo() as (_, env):
-        yield env
-
-
-@pytest.mark.live
-@pytest.mark.long
-@pytest.mark.parametrize("program", EXAMPLES, ids=EXAMPLES.get)
-def test_the_example_of_a_docstring_runs(program, env, tmp_path):
-    with running(sys.executable, "-c", program, env=env, cwd=tmp_path) as process:
-        _, errors = process.communicate(timeout=90)
-        assert (process.returncode, errors) == (0, b"")
