@@ -54,9 +54,9 @@ def print_check(file: str, settings: Settings, user: str | None) -> int:
         f"socket {daemon.socket}, state {daemon.state_dir}, services: {names}"
     )
     if reader is not None:
-        print(one_line(f"{file}: it and its key files were read as user {reader}"))
+        print(one_line(f"{file}: this file and its key files were read as user {reader}"))
     for obstacle in found:
-        print(one_line(f"{file}: a start on this host may fail: {obstacle.text}"))
+        print(one_line(f"{file}: vsyncd may fail to start on this host: {obstacle.text}"))
     of_services = [text for service in services for text in service.advice()]
     for advice in name_warnings(cluster, settings.transport) + of_services:
         print(one_line(f"{file}: {advice}"))
@@ -116,7 +116,7 @@ def _folder(key: str, path: Path, *files: Path) -> Iterator[_Obstacle]:
 
 
 def _denied(key: str, path: Path) -> Iterator[_Obstacle]:
-    text = f"{path} cannot be written; make it for the daemon's user, or correct [daemon] {key}"
+    text = f"{path} cannot be written; create it for the daemon's user, or correct [daemon] {key}"
     if not any(map(path.is_relative_to, _OF_SYSTEMD)):
         yield _Obstacle(text)
     elif not any(path.is_relative_to(folder / "vsync") for folder in _OF_SYSTEMD):

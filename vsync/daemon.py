@@ -61,7 +61,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser = _parser()
     args = parser.parse_args(argv)
     if args.user is not None and not args.check_config:
-        parser.error("--user belongs to --check-config: start the daemon itself as that user")
+        parser.error("--user requires --check-config; to run the daemon as a different user, start it as that user")
     systemd = Systemd()
     try:
         require_linux("the daemon")
@@ -198,7 +198,7 @@ def _open_log(path: Path | None) -> None:
     try:
         fd = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK | os.O_NOCTTY, 0o640)
     except OSError as e:
-        remedy = "make its folder for the daemon's user, or correct [daemon] log_file"
+        remedy = "create its directory for the daemon's user, or correct [daemon] log_file"
         raise ConfigError(f"the log file {path} cannot be opened: {e.strerror}; {remedy}") from e
     os.set_blocking(fd, True)
     os.dup2(fd, STDERR)
@@ -273,7 +273,7 @@ def _on_second_signal(events: _Events) -> None:
         # Ctrl-C and `timeout` send their signal twice: to the process and to its group.
         while events.get() in (ENDED, RECORD) or time.monotonic() - first < SAME_SIGNAL_S:
             pass
-        _log.warning("stopped_at_once", reason="a second signal came while leaving")
+        _log.warning("stopped_at_once", reason="a second signal arrived during the graceful stop")
         sys.stderr.close()  # which writes what is left
         os._exit(1)
 

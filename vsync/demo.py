@@ -97,9 +97,11 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser = command_line()
     options = parser.parse_args(list(arguments))
     if options.json and not options.keep:
-        parser.error("--json goes with --keep")
+        parser.error("--json requires --keep")
     if not (1 if options.keep else 3) <= options.nodes <= MAX_NODES:
-        parser.error(f"--nodes is 3 to {MAX_NODES} (with --keep also 1 and 2: two of three must go on)")
+        parser.error(
+            f"--nodes must be from 3 to {MAX_NODES}, so that a majority survives (--keep also allows 1 and 2)"
+        )
     return options
 
 
@@ -108,7 +110,9 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
 
 def _show(cluster: LocalCluster) -> None:
     stage = Stage(cluster)
-    stage.say("demo", f"starting {len(cluster.nodes)} vsyncd on the loopback, in {cluster.folder}")
+    stage.say(
+        "demo", f"starting {len(cluster.nodes)} vsyncd daemons on the loopback interface, in {cluster.folder}"
+    )
     with contextlib.closing(_Views(stage)):
         cluster.start()
         for name, act in _acts():
@@ -128,7 +132,9 @@ def _acts() -> list[tuple[str, Act]]:
 def _members_act(stage: Stage) -> None:
     """Without any service: a node is killed, the others go on, it comes back."""
     cluster = stage.cluster
-    stage.say("demo", "no installed package brings an act (entry point group vsync.demo): membership alone")
+    stage.say(
+        "demo", "no installed package provides a demo (entry point group vsync.demo); showing only membership"
+    )
     last = cluster.names[-1]
     stage.say("demo", f"kill -9 node {last} (pid {cluster[last].pid})")
     cluster.kill(last)
@@ -199,8 +205,8 @@ def _invite(cluster: LocalCluster) -> None:
     print("\nIn another terminal:\n")
     print(f"  export VSYNC_URL={cluster.nodes[0].url}")
     print("  vsync status")
-    print("\nRestart a node that you have killed with: vsyncd --config FOLDER/NAME.toml")
-    print("Ctrl-C ends all of them.", flush=True)
+    print("\nRestart a node that you have killed with: vsyncd --config DIRECTORY/NAME.toml")
+    print("Press Ctrl-C to stop all nodes.", flush=True)
 
 
 # -- signals

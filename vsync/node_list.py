@@ -219,11 +219,11 @@ def parse_address(text: str) -> tuple[str, int]:
     if found is not None and 1 <= int(found[3]) <= 65535:
         return found[1] or found[2], int(found[3])
     if scheme := re.match(r"\w+://", text):
-        remedy = f": leave out {scheme[0]}"
+        remedy = f": omit {scheme[0]}"
     elif "," in text:
-        remedy = ": give each address by itself"
+        remedy = ": specify each address separately"
     elif re.search(r"\s", text):
-        remedy = ": remove its blanks"
+        remedy = ": remove the whitespace"
     elif found is not None:
         remedy = ": a port is a number from 1 to 65535"
     elif text.count(":") > 1 and "[" not in text and "." not in text.partition(":")[0]:

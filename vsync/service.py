@@ -67,7 +67,7 @@ class Credentials:
         """Return the text that refuses an operator's action to this session."""
         if self.operator_key is None:
             return f"only root and the user that the daemon runs as may {action}"
-        return f"only an operator's client key may {action}; make one with vsync clients add --operator"
+        return f"only an operator's client key may {action}; create one with vsync clients add --operator"
 
     def account(self, owner: int) -> int:
         """Return the number under which quotas count the session."""

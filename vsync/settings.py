@@ -51,7 +51,7 @@ class QuorumConfig:
 
     def __post_init__(self) -> None:
         if self.policy not in POLICIES:
-            raise ValueError(f"{self.policy!r} is no policy: it must be one of {', '.join(POLICIES)}")
+            raise ValueError(f"{self.policy!r} is not a quorum policy: it must be one of {', '.join(POLICIES)}")
         if self.auto_tie_breaker and self.policy in ("two_node", "none"):
             raise ValueError(f"auto_tie_breaker has no meaning with policy {self.policy}")
         if self.policy == "manual" and (self.auto_tie_breaker or self.wait_for_all):
@@ -156,7 +156,7 @@ def _milliseconds(us: int) -> int | float:
 def _kind(key: str, value: Any) -> tuple[tuple[type, ...], str]:
     if key.endswith("_ms"):
         return (int, float), "a number of milliseconds"
-    return ((bool,), "true or false") if type(value) is bool else ((str,), "a word")
+    return ((bool,), "true or false") if type(value) is bool else ((str,), "a string")
 
 
 #: What ``vsync init`` gives a new cluster. Test rigs, benchmarks and the demo use them too.

@@ -39,7 +39,7 @@ class Invitations(Target):
     """A case is a text. If it begins as an array, it is what is behind the letters, and gets a right checksum."""
 
     inputs, errors = 100_000, (ConfigError,)
-    SEVERAL = "these are several invitations; give each host one of them"
+    SEVERAL = "the input contains several invitations; use one for each host"
 
     def prepare(self):
         row = b"1234", bytes(16), bytes(32), ("10.0.0.1:7410", "[::1]:7410")

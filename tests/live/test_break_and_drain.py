@@ -106,7 +106,7 @@ def test_drain(cluster, holder, capsys):
     with holder.lock("busy"):
         assert cli.run(["drain", *url, "--timeout", "0"]) == 1
         said = capsys.readouterr().err
-        assert all(words in said for words in ("(holder) holds 'busy' in EX", "--undo", "costs the quorum"))
+        assert all(words in said for words in ("(holder) holds 'busy' in EX", "--undo", "loses its quorum"))
         with pytest.raises(dlm.NotConnected, match="draining"):
             holder.acquire("new")
         cli.run(["status", *url])

@@ -41,7 +41,7 @@ def test_who_left_and_why(cluster, capsys):
     assert holder_of(f"{c.socket}.lock") in (c.pid, None)  # some file systems have other numbers in /proc/locks
     at("a", "Absent  c, not heard for ", "c  ?  ?  .")
     cluster.cont("c")
-    at("a", "Pause   c stood still for ", no_more=["Absent"])
+    at("a", "Pause   c stalled for ", no_more=["Absent"])
     cluster.wait_view("abc")
     cluster.leave("c")
     at("a", "Absent  c, said goodbye ", no_more=["Pause   c"])

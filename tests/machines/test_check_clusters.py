@@ -181,5 +181,5 @@ def test_first_host_rebuilt_as_another_cluster(rig, transport):
 def test_init_on_two_hosts_and_files_deleted_under_the_daemon(rig):
     (a,), (b,) = rig.cluster("a"), rig.cluster("b")
     b.must("rm -r DIR/vsyncd.toml DIR/state")
-    follow(b, diagnosed(b, "files_deleted", "critical", "still runs"), "new")
+    follow(b, diagnosed(b, "files_deleted", "critical", "still running"), "new")
     healthy([a, b])

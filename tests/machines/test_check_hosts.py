@@ -64,7 +64,7 @@ def test_host_off_after_a_power_loss(hosts):
         hands={"power_on": Machine.power_on},
         strict=False,
     )
-    follow(c, diagnosed(c, "stopped", "critical", "without a goodbye"))
+    follow(c, diagnosed(c, "stopped", "critical", "without a graceful stop"))
     healthy(hosts)
 
 
@@ -108,7 +108,7 @@ def test_damaged_disk(hosts, file):
     stop(c)
     path = c.dir / "state" / file
     path.write_bytes(b"x" * path.stat().st_size)
-    follow(c, diagnosed(c, "disk_damaged", "critical", "damaged"))
+    follow(c, diagnosed(c, "disk_damaged", "critical", "corrupt"))
     healthy(hosts)
 
 
@@ -146,7 +146,7 @@ def test_socket_changed_in_the_file(hosts):
     move_socket = "sed -i s/{}.sock/{}.sock/ DIR/vsyncd.toml"
     for names in (("vsyncd", "other"), ("other", "vsyncd")):
         c.must(move_socket.format(*names))
-        follow(c, diagnosed(c, "socket_missing", "critical", "another socket"))
+        follow(c, diagnosed(c, "socket_missing", "critical", "a different socket"))
     healthy(hosts)
 
 

@@ -144,5 +144,5 @@ def test_an_unknown_key_is_written_to_the_file_of_a_running_daemon(rig):
 def test_the_state_directory_of_a_running_daemon_is_emptied(rig):
     a, b, c = rig.cluster()
     c.must("rm -rf DIR/state/*")
-    follow(c, diagnosed(c, "files_deleted", "critical", "still runs"))
+    follow(c, diagnosed(c, "files_deleted", "critical", "still running"))
     healthy([a, b, c])

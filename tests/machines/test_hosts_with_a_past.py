@@ -181,7 +181,7 @@ def test_start_leaves_a_daemon_with_another_state_directory_alone(rig):
     a.must("vsync stop --dir DIR && cp -a DIR/state real")
     daemon = a.spawn("exec vsyncd --state-dir real --config DIR/vsyncd.toml")
     rig.together([a])
-    assert "another state directory" in a.run("vsync start --dir DIR").said
+    assert "a different state directory" in a.run("vsync start --dir DIR").said
     assert daemon.poll() is None
 
 

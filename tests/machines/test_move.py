@@ -87,15 +87,15 @@ def test_a_refused_or_repeated_move_leaves_the_daemon_running(rig):
     a, _ = rig.cluster("ab", "--transport udp")
     process = (a.dir / "state/lock").read_text()
     for words, refusal in {
-        "": "give --address",
+        "": "specify --address",
         "10.0.0.7": "is not NODE=ADDRESS",
-        "--address 10.0.0.7": "is no address of this host",
+        "--address 10.0.0.7": "is not an address of this host",
         "--address 10.0.0.2": "would be the address of both a and b",
-        "b=0.0.0.0": "write it in full",
-        "b=10.0.0.2:65535": "choose a lower one",
+        "b=0.0.0.0": "must be a full address",
+        "b=10.0.0.2:65535": "choose a port below",
         "b=::1": "must be of one kind",
         "b=10.0.0.2,127.0.0.1": "one address for each network",
-        "x=10.0.0.2": "knows no node 'x'",
+        "x=10.0.0.2": "node 'x' is not in this host's node list",
         "b=10.0.0.2 2=10.0.0.2": "named twice",
     }.items():
         done = a.run(f"vsync move {words} --dir DIR")

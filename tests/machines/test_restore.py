@@ -55,7 +55,7 @@ def test_a_restore_withdraws_if_another_host_has_restored_meanwhile(rig, course)
             assert course == "repeated" or a.boot()
             said = a.run(RESTORE).said
     assert not a.has_daemon()
-    assert "answers at 10.0.0.2:7410" in said
+    assert "responds at 10.0.0.2:7410" in said
     assert a.run("vsync start --dir DIR").code == 1
     assert (a.dir / "vsyncd.toml").exists()
     a.must(f"{invitation} --dir DIR")
@@ -68,7 +68,7 @@ def test_a_finished_restore_is_neither_restarted_nor_deleted_beside_a_second_one
     a.must(RESTORE)
     a.must("vsync stop --dir DIR")
     b.must(RESTORE)
-    assert "answers at 10.0.0.2:7410" in a.run(RESTORE).said
+    assert "responds at 10.0.0.2:7410" in a.run(RESTORE).said
     assert not a.has_daemon()
     b.power_off()
     a.must("vsync start --dir DIR")

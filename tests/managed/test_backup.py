@@ -65,7 +65,7 @@ def test_old_client_keys_work_after_all_disks_are_lost_and_no_lock_has_two_holde
         with dlm.connect(remote_url(hosts, "b")) as client, client.lock("x", timeout=90) as lock:
             assert not held.valid
             assert lock.fence > held.fence
-    assert "not of the cluster" in hosts.refusal("d", "join", old_invitation)
+    assert "not for the cluster" in hosts.refusal("d", "join", old_invitation)
     hosts("c", "join", invitations[1]["text"])
     assert hosts.votes("c") == {"a": 1, "b": 1, "c": 1}
     assert settings(hosts, "c") == old_settings
@@ -93,11 +93,11 @@ def test_restore_is_refused_while_an_old_node_answers(hosts):
     hosts.init()
     hosts("a", "backup", "saved")
     hosts("a", "keys", "rotate")
-    assert f"still answers at {hosts.address('a')}" in hosts.refusal("b", "restore", "saved", "--yes")
+    assert f"still responds at {hosts.address('a')}" in hosts.refusal("b", "restore", "saved", "--yes")
     assert "leave" in hosts.refusal("a", "restore", "saved", "--yes")
     assert not (hosts.folder / "b/state").exists()
     os.kill(hosts.pid("a"), signal.SIGSTOP)
-    assert "still answers" in hosts.refusal("b", "restore", "saved", "--yes")
+    assert "still responds" in hosts.refusal("b", "restore", "saved", "--yes")
     hosts.stop("a", signal.SIGKILL)
     shutil.rmtree(hosts.folder / "a")
     hosts.init()  # an unrelated cluster at the old address is no obstacle
@@ -183,7 +183,7 @@ def test_backup_does_not_replace_that_of_another_cluster_with_the_same_name(host
     hosts("a", "backup", "saved")
     before = (hosts.folder / "saved").read_text()
     hosts.init("b")
-    assert "backup of another cluster" in hosts.refusal("b", "backup", "saved")
+    assert "backup of a different cluster" in hosts.refusal("b", "backup", "saved")
     assert (hosts.folder / "saved").read_text() == before
     hosts("a", "keys", "rotate")
     hosts("a", "backup", "saved")

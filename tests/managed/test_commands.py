@@ -87,8 +87,8 @@ def test_each_command_can_be_run_twice(hosts):
     hosts("b", "join", invitations[0])
     assert [Invitation.parse(each).secret for each in hosts.init()] == [Invitation.parse(invitations[1]).secret]
     assert (hosts.pid("a"), hosts.pid("b")) == pids
-    assert "has become node b at" in hosts.refusal("b", "join", invitations[0], "--name", "x")
-    assert "is node b already" in hosts.refusal("b", "join", invitations[1])
+    assert "is already node b at" in hosts.refusal("b", "join", invitations[0], "--name", "x")
+    assert "is already node b;" in hosts.refusal("b", "join", invitations[1])
     hosts("c", "join", invitations[1])
     assert hosts.votes("a") == {"a": 1, "b": 1, "c": 1}
     hosts.stop("c")
@@ -106,15 +106,15 @@ def test_a_wrong_invitation_gets_one_sentence_and_changes_nothing(hosts):
     parsed, foreign = Invitation.parse(good), Invitation.parse(hosts.init("f")[0])
     until(lambda: "expired" in hosts("a", "invite", "--list"), "the end of an invitation")
     cases = {
-        used: "belongs to another host",
-        expiring: "has expired",
+        used: "already been used by another host",
+        expiring: "invitation expired at",
         revoked: "has been revoked",
         good[:-9]: "altered or incomplete",
         good[:20] + ("a" if good[20] != "a" else "b") + good[21:]: "altered or incomplete",
         replace(parsed, secret=bytes(16)).text(): "is not valid",
-        replace(foreign, addresses=parsed.addresses).text(): "is not of the cluster at",
-        replace(parsed, addresses=(f"{hosts.address('z')}:7410",)).text(): "no member is reached",
-        "hello": "is no invitation",
+        replace(foreign, addresses=parsed.addresses).text(): "is not for the cluster at",
+        replace(parsed, addresses=(f"{hosts.address('z')}:7410",)).text(): "cannot reach any member",
+        "hello": "is not an invitation",
     }
     for invitation, words in cases.items():
         assert words in hosts.refusal("c", "join", invitation, "--wait", "1s")

@@ -60,4 +60,4 @@ def test_an_operator_leads_three_daemons_through_failures(capsys):
         cluster.restart("a")
         shows("view", "vsync view set a --off b --off c")
         assert command("view set a")[0] == 1
-        assert "Word       4  PRIMARY" in command("view set a --off b --off c --timeout 60")[1]
+        assert "List       4  PRIMARY" in command("view set a --off b --off c --timeout 60")[1]

@@ -111,7 +111,7 @@ def test_a_stored_invitation_admits_a_host_unless_revoked_or_expired(release: Pa
     expiry = KNOWN[release.name].expiry
     assert "has been revoked" in stored.refusal("s", "join", stored.invitation("revoked"))
     stored.set_date(expiry + timedelta(days=1))
-    assert "has expired at" in stored.refusal("s", "join", stored.invitation("open"))
+    assert "invitation expired at" in stored.refusal("s", "join", stored.invitation("open"))
     stored.set_date(expiry - timedelta(days=1))
     stored("s", "join", stored.invitation("open"))
     stored.together(NODES + "s")

@@ -50,7 +50,7 @@ def test_a_crash_costs_only_an_ordinary_local_lock(site):
         until(lambda: site.locks("c")["parked"] == 2)
         assert site.local("c").show("local", fresh=True).holders[0].parked
         status = site.start("vsync", "status", url=site.cluster["c"].url).communicate(timeout=LONG_S)[0]
-        assert "by 60 s; kept now: 5, 2 of them parked until their programs are back" in status
+        assert "by 60 s; kept now: 5, 2 of them parked until their programs reconnect" in status
         site.heal()
     for name, waiter in waiters.items():
         assert waiter.is_alive()
@@ -167,8 +167,8 @@ def test_a_drain_warns_of_a_table_that_is_too_large(site, monkeypatch):
     with site.local("a").lock("large", keep=True):
         assert "warning" not in said()
         monkeypatch.setattr(drain, "NAMES_PER_S", 0.001)
-        assert "a restart may outlast the kept locks; run vsync drain --undo" in said()
-        assert "gives locks again" in said("--undo")
+        assert "kept locks may expire during a restart; run vsync drain --undo" in said()
+        assert "grants locks again" in said("--undo")
 
 
 def test_a_remote_program_that_ends_is_not_waited_for(site):

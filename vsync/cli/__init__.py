@@ -53,7 +53,7 @@ def run(argv: Sequence[str] | None = None) -> int:
         say(f"vsync: {e}", err=True)
         return EXIT_UNREACHABLE
     except TimeoutError:
-        click.echo("vsync: the daemon does not answer; is it stopped or overloaded?", err=True)
+        click.echo("vsync: the daemon does not respond; it may be paused or overloaded", err=True)
         return EXIT_UNREACHABLE
     except VsyncError as e:
         say(f"vsync: {e}", err=True)

@@ -76,7 +76,11 @@ def check(url: str | None, as_json: bool, folder: str | None, max_wait: float | 
     except (VsyncError, UnicodeError) as error:
         return _unknown(str(error), "see vsync check --help", as_json)
     except Exception as error:  # noqa: BLE001 - a traceback ends with 1, which would mean WARNING
-        return _unknown(repr(error), "use the vsync of the daemon's release; if this is it, report a bug", as_json)
+        return _unknown(
+            repr(error),
+            "use the vsync command from the same release as the daemon; if you already do, report a bug",
+            as_json,
+        )
     return _report(summary, found, as_json)
 
 
@@ -91,7 +95,7 @@ def _examine(
     if status is None:
         assert answer.trouble is not None
         finding = host.why_not_running(timeout) if answer.trouble.kind == "not_running" else None
-        return "the daemon gives no status", [finding or unreachable(answer.trouble, host.site(Site()))]
+        return "cannot get the daemon's status", [finding or unreachable(answer.trouble, host.site(Site()))]
     site = host.site(Site.of(status))
     found = findings(status, site, host.beside_daemon(status, timeout))
     if is_primary(status):

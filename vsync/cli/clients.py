@@ -77,14 +77,16 @@ def add(
         hosts = [client_address(address) for address in answer["addresses"]]
         say(f"Wrote {target} for user {uid}, group {gid}. Give it to the program, and keep it secret.")
         if listen and parse_address(listen)[1] in (parse_address(host)[1] for host in hosts):
-            say(f"Its URL is vsync://{','.join(hosts)}?key={quote(os.fsencode(target.absolute()))}")
+            say(f"The program's URL is vsync://{','.join(hosts)}?key={quote(os.fsencode(target.absolute()))}")
         else:  # the file of an adopted node has another port, or none
-            say("Its URL needs the addresses of [remote] listen in the nodes' configurations.")
+            say("In the program's URL, use the [remote] listen addresses from the nodes' configuration files.")
         return 0
     path = _key_list(file)
     like = next((each for each in (path, *key_files(file)) if os.path.exists(each)), None)
     if _may_be_operator(user, like) and not operator:
-        raise ConfigError(f"user {user} may change the whole cluster; choose another user, or add --operator")
+        raise ConfigError(
+            f"user {user} has operator rights over the whole cluster; choose a different user, or add --operator"
+        )
     keys = add_key(path, name, uid, gid, target, like, operator)
     say(f"Wrote {target} for user {uid}, group {gid}. Give it to the program, and keep it secret.")
     say(f"Copy {path} to all other nodes. Its fingerprint is {keys.fingerprint}.")
@@ -131,8 +133,11 @@ def revoke(name: str, file: str, url: str | None) -> int:
     if (client := _manager(url, file)) is not None:
         with client:
             absent = manage(client, "revoke_client", name=name)["absent"]
-        later = f" {', '.join(absent)} will serve no remote client before it has the new list." * bool(absent)
-        say(f"Revoked {name} at all members.{later}")
+        later = (
+            f" Absent nodes ({', '.join(absent)}) will not serve remote clients until they have the new key list."
+            * bool(absent)
+        )
+        say(f"Revoked {name} on all members.{later}")
         return 0
     path = _key_list(file)
     keys = revoke_key(path, name)
@@ -178,7 +183,9 @@ def _add_to_cluster(client: Client, name: str, target: Path, **rights: Any) -> d
     try:
         certificate = write_key(target, name, node_certificate, rights["operator"])
     except OSError as e:
-        raise ConfigError(f"{target} cannot be written: {e.strerror}; name another file with --output") from None
+        raise ConfigError(
+            f"{target} cannot be written: {e.strerror}; choose a different file with --output"
+        ) from None
     try:
         return manage(client, "add_client", name=name, certificate=certificate, **rights)
     except BaseException:
@@ -207,7 +214,9 @@ def _ids(user: str, group: str | None) -> tuple[int, int]:
     try:
         uid = int(user) if _is_id(user) else pwd.getpwnam(user).pw_uid
     except (KeyError, ValueError):
-        raise ConfigError(f"there is no user {user!r} on this host; give a number below 2**31") from None
+        raise ConfigError(
+            f"there is no user {user!r} on this host; specify an existing user, or a numeric id below 2**31"
+        ) from None
     try:
         if group is None:
             return uid, pwd.getpwuid(uid).pw_gid
@@ -215,7 +224,9 @@ def _ids(user: str, group: str | None) -> tuple[int, int]:
     except (KeyError, ValueError):
         if group is None:
             return uid, uid
-        raise ConfigError(f"there is no group {group!r} on this host; give a number below 2**31") from None
+        raise ConfigError(
+            f"there is no group {group!r} on this host; specify an existing group, or a numeric id below 2**31"
+        ) from None
 
 
 def _is_id(text: str) -> bool:

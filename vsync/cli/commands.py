@@ -137,13 +137,21 @@ def bootstrap(url: str | None, as_json: bool, override: bool, yes: bool) -> int:
     majority of them start without the rest. All nodes log its use.
     """
     if override and not yes:
-        click.confirm("Is every node outside this view off? If not, data will be lost", abort=True, err=True)
+        click.confirm(
+            "Is every node outside this view stopped or powered off? If not, data will be lost",
+            abort=True,
+            err=True,
+        )
     with connect(url, "vsync") as client:
         needed = client.bootstrap(override)
     if as_json:
         print_json({"needed": needed})
     else:
-        click.echo("The next view may be primary" if needed else "Nothing to do: the view is primary")
+        click.echo(
+            "Bootstrap accepted: the next view may become primary"
+            if needed
+            else "Nothing to do: the view is primary"
+        )
     return 0
 
 

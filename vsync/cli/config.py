@@ -61,7 +61,7 @@ def diff(url: str | None, as_json: bool) -> int:
         rows = [(r["name"], r["key"], setting(r["file"]), setting(r["in_force"])) for r in answer["differ"]]
         show(("NODE", "KEY", "FILE", "IN FORCE"), rows)
     else:
-        say("The files of all members say what is in force" if answer["agreed"] else _NOT_YET)
+        say("The configuration files of all members match the settings in effect" if answer["agreed"] else _NOT_YET)
     return EXIT_ERROR if answer["differ"] else 0
 
 
@@ -81,13 +81,15 @@ def set_(url: str | None, as_json: bool, settings: tuple[str, ...]) -> int:
         try:
             answer = client.change_settings(values)
         except TimeoutError:
-            click.echo("vsync: not in force yet, and may still come or not: look at vsync config show", err=True)
+            click.echo(
+                "vsync: timed out, but the change may still take effect; check with vsync config show", err=True
+            )
             return EXIT_ERROR
     _show(answer, as_json)
     return 0
 
 
-_NOT_YET = "The nodes have not agreed on settings yet: each goes by its own file until all are members at once"
+_NOT_YET = "The nodes have not agreed on settings yet: each uses its own file until all are members simultaneously"
 
 
 def _pair(text: str) -> tuple[str, Any]:
@@ -115,5 +117,5 @@ def _show(answer: Mapping[str, Any], as_json: bool) -> None:
     if not answer["agreed"]:
         say(f"vsync: {_NOT_YET}", err=True)
     for row in answer["differ"]:
-        said = f"{row['key']} = {setting(row['file'])}, not {setting(row['in_force'])}"
+        said = f"{row['key']} = {setting(row['file'])}, but the cluster uses {setting(row['in_force'])}"
         say(f"vsync: {row['name']}'s file says {said}", err=True)

@@ -19,7 +19,7 @@ __all__ = ["drain"]
 POLL_S = 0.1
 CALL_S = 10.0
 NAMES_PER_S = 7000  #: of keep time: so many a restart has time for (docs/restarts.md)
-WAY_BACK = "The node is still draining; vsync drain --undo ends that."
+WAY_BACK = "The node is still draining; run vsync drain --undo to cancel the drain."
 
 Report = dict[str, Any]
 
@@ -54,18 +54,18 @@ def drain(url: str | None, as_json: bool, timeout: float, undo: bool) -> int:
     if as_json:
         print_json({"drained": drained, **report})
     elif undo:
-        say(f"node {node} gives locks again")
+        say(f"node {node} grants locks again")
     elif drained and (kept := report.get("kept")):
         locks, keep_s = f"{kept} kept lock{'s' * (kept > 1)}", report["keep_us"] / 1e6
-        say(f"node {node} is drained but for {locks}: restart it so that it is back within {keep_s:g} s")
+        say(f"node {node} is drained except for {locks}: restart it so that it is back within {keep_s:g} s")
     elif drained:
-        say(f"node {node} is drained: it holds no lock and gives none")
+        say(f"node {node} is drained: it holds no locks and grants no new ones")
     elif report["held"]:
         _name_holders(f"vsync: node {node} still has locks after {timeout:g} s:", report)
-        say("Wait again, end these processes, or use dlm break NAME.", err=True)
+        say("Repeat the command to wait longer, stop these processes, or use dlm break NAME.", err=True)
         say(WAY_BACK, err=True)
     else:
-        say("vsync: somebody has undone the drain", err=True)
+        say("vsync: the drain was cancelled by another command", err=True)
     return 0 if undo or drained else EXIT_ERROR
 
 
@@ -76,7 +76,9 @@ def _ask(client: Client, on: bool | None = None) -> Report:
         report: Report = client.channel.call("dlm", "drain", {"on": on}, CALL_S)
     except RequestFailed as error:
         if error.code == "unknown_verb":
-            raise VsyncError("this host's daemon is too old to drain: see dlm ls before you stop it") from None
+            raise VsyncError(
+                "this host's daemon is too old to drain: check for held locks with dlm ls before you stop it"
+            ) from None
         raise
     return report
 
@@ -101,9 +103,9 @@ def _warn(report: Report, said: str) -> str:
     """Say what a stop would mean for the quorum, unless that is ``said`` already. Return the text."""
     after, text = report["without_node"], ""
     if after is None:
-        text = "this node has no quorum now; vsync status says why"
+        text = "this node currently has no quorum; vsync status shows why"
     elif not after["primary"]:
-        text = f"stopping this node costs the quorum: {after['why']}"
+        text = f"the cluster loses its quorum if this node stops: {after['why']}"
     if text and text != said:
         say(f"warning: {text}", err=True)
     return text
@@ -113,7 +115,7 @@ def _warn_of_size(report: Report) -> None:
     """A daemon that starts needs the whole table before it can resume a lock."""
     if report.get("kept") and report["names"] > NAMES_PER_S * report["keep_us"] / 1e6:
         needed = f"vsync config set timing.keep_ms={math.ceil(report['names'] / NAMES_PER_S) * 1000}"
-        cause = f"with {report['names']} names in the lock table, a restart may outlast the kept locks"
+        cause = f"with {report['names']} names in the lock table, kept locks may expire during a restart"
         say(f"warning: {cause}; run vsync drain --undo, {needed}, and drain again", err=True)
 
 
@@ -128,4 +130,4 @@ def _name_holders(heading: str, report: Report) -> None:
             who = f"process {row['pid']} ({as_word(row['program'])})"
             say(f"  {who} holds {lock}{where} in {row['mode']}", err=True)
     if report["more"]:
-        say("  and more; dlm ls lists all", err=True)
+        say("  and more; dlm ls lists all locks", err=True)

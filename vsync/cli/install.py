@@ -16,7 +16,9 @@ __all__ = ["install"]
 def _plain_path(context: click.Context, parameter: click.Parameter, text: str | None) -> Path | None:
     if text is not None and not system.is_plain(text):
         raise click.BadParameter(
-            f"{text!r} is not an absolute path of letters, digits and . _ + @ -", context, parameter
+            f"{text!r} must be an absolute path that contains only letters, digits and . _ + @ -",
+            context,
+            parameter,
         )
     return None if text is None else Path(text)
 
@@ -52,19 +54,19 @@ def install(root: str | None, prefix: Path, bin_dir: Path, only_list: bool) -> i
     from vsync.install.layout import layout, temporary_environment
 
     if root == "":
-        raise click.UsageError("--root is empty; name a folder, or leave it out to install on this host")
+        raise click.UsageError("--root is empty; specify a directory, or omit the option to install on this host")
     if only_list:
         for path in sorted(layout(prefix, bin_dir)):
             say(f"{(root or '').rstrip('/')}{path}")
         return 0
-    say(f"{system.write_all(root, prefix, bin_dir)} files are installed below {root or f'{prefix} and /etc'}")
+    say(f"{system.write_all(root, prefix, bin_dir)} files are installed under {root or f'{prefix} and /etc'}")
     if root is None:
         system.set_up(bin_dir)
         if folder := temporary_environment(bin_dir):
-            say(f"vsync: the system may delete {folder}; for lasting use, install in /opt/vsync", err=True)
+            say(f"vsync: the system may delete {folder}; for permanent use, install in /opt/vsync", err=True)
         if system.OWN_UNIT.exists():
-            remedy = "remove it, then systemctl reenable vsyncd"
-            say(f"vsync: {system.OWN_UNIT} goes before the installed unit: {remedy}", err=True)
+            remedy = "remove it, then run systemctl reenable vsyncd"
+            say(f"vsync: {system.OWN_UNIT} overrides the installed unit: {remedy}", err=True)
         if not os.path.exists("/etc/vsync/vsyncd.toml"):
-            say("Next: vsync init on the first host, and the line that it prints on each further one")
+            say("Next: run vsync init on the first host, then one of the lines that it prints on each other host")
     return 0

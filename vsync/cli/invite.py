@@ -50,7 +50,7 @@ def invite(
     The invitation is valid only for the first host that uses it. Keep it secret until then.
     """
     if sum((replace is not None, no_vote, only_list, revoke is not None)) > 1:
-        raise click.UsageError("give only one of --replace, --no-vote, --list and --revoke")
+        raise click.UsageError("specify only one of --replace, --no-vote, --list and --revoke")
     with connect(url, "vsync") as client:
         if only_list:
             answer = manage(client, "invitations")
@@ -74,4 +74,4 @@ def invite(
 
 def _replaced(row: Mapping[str, str | None]) -> str | None:
     """After a replacement the cluster knows only the name of the successor."""
-    return "a former machine" if row["replaces"] and row["state"] == "used" else row["replaces"]
+    return "a previous machine" if row["replaces"] and row["state"] == "used" else row["replaces"]

@@ -73,9 +73,12 @@ def rotate(url: str | None, as_json: bool, force: bool) -> int:
     if as_json:
         print_json(answer)
         return 0
-    say(f"{'The change that was under way is finished. ' * answer['resumed']}All members have key {answer['key']}.")
+    say(f"{'Finished the previous key rotation. ' * answer['resumed']}All members have key {answer['key']}.")
     for name in answer["absent"]:
-        say(f"vsync: node {name} may be shut out; if so, run vsync invite --replace {name}", err=True)
+        say(
+            f"vsync: node {name} was absent and may be unable to rejoin; if so, run vsync invite --replace {name}",
+            err=True,
+        )
     return 0
 
 

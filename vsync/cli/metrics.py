@@ -46,7 +46,9 @@ def metrics(url: str | None, listen: str) -> int:
     try:
         server = Exporter(host.strip("[]"), port, url)
     except OSError as e:
-        raise VsyncError(f"cannot listen on {host}:{port}: {e.strerror}; give another with --listen") from None
+        raise VsyncError(
+            f"cannot listen on {host}:{port}: {e.strerror}; choose a different address with --listen"
+        ) from None
     with server:
         signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))  # the first process of a container would ignore it
         say(f"Metrics of {path} are at http://{host}:{server.server_address[1]}/metrics", err=True)

@@ -83,8 +83,8 @@ def add(url: str | None, as_json: bool, node: int | None, **what: Any) -> int:
         answer = client.change_nodes("add", node, **what)
         if is_managed:
             say(
-                "vsync: this cluster is managed, so the node stays absent unless it has the cluster key and that "
-                f"id already; otherwise run vsync nodes remove {what['name']}, and then vsync invite",
+                "vsync: this cluster is managed, so the node cannot join unless it already has the cluster key "
+                f"and this id; if it does not, run vsync nodes remove {what['name']}, and then vsync invite",
                 err=True,
             )
         return answer
@@ -103,7 +103,7 @@ def remove(url: str | None, as_json: bool, node: str, yes: bool) -> int:
     votes to 0 and stop its daemon.
     """
     if not yes:
-        click.confirm(f"Take {as_word(node)} out of the cluster?", abort=True, err=True)
+        click.confirm(f"Remove {as_word(node)} from the cluster?", abort=True, err=True)
     return _change(url, as_json, "remove", node)
 
 
@@ -163,7 +163,9 @@ def remove_link(url: str | None, as_json: bool) -> int:
 
     def command(client: Client) -> Mapping[str, Any]:
         if names := _need_last_link(client.status()["transport"].get("links", [])):
-            raise RequestFailed("invalid", f"only the last link reaches {', '.join(names)}: repair another first")
+            raise RequestFailed(
+                "invalid", f"only the last link reaches {', '.join(names)}: repair another link first"
+            )
         return client.remove_link()
 
     return _run(url, as_json, command)
@@ -195,7 +197,7 @@ def end_probation(url: str | None, as_json: bool, node: str) -> int:
     if as_json:
         print_json(answer)
     else:
-        say(f"The probation of {as_word(node)} has ended. It joins as soon as it answers all members in time.")
+        say(f"The probation of {as_word(node)} has ended. It joins as soon as it responds to all members in time.")
     return 0
 
 
@@ -232,9 +234,7 @@ def _run(url: str | None, as_json: bool, command: Callable[[Client], Mapping[str
         try:
             answer = command(client)
         except TimeoutError:
-            click.echo(
-                "vsync: the change is not in force yet, and may still come or not: look at vsync nodes", err=True
-            )
+            click.echo("vsync: timed out, but the change may still take effect; check with vsync nodes", err=True)
             return EXIT_ERROR
     _show(answer, as_json)
     return 0
@@ -244,7 +244,7 @@ def _show(answer: Mapping[str, Any], as_json: bool) -> None:
     if as_json:
         print_json(answer)
         return
-    file = "As in this host's file: no view has been primary yet"
+    file = "Node list from this host's configuration file: no view has been primary yet"
     say(f"Version {answer['version']}" if answer["version"] else file)
     rows = [
         (row["id"], row["name"], ", ".join(row["addresses"]), row["votes"], row["state"], row["since"] or "-")

@@ -33,7 +33,7 @@ def status(answer: Mapping[str, Any], verbose: bool = False) -> None:
                 say(line)
         _history(answer["history"], verbose)
     else:
-        say("This daemon is too old to know versions, pauses and who hears whom.")
+        say("This daemon is too old to report versions, pauses and connectivity between nodes.")
     if verbose or "facts" not in answer:
         _addresses(answer)
     if verbose:
@@ -48,7 +48,7 @@ def _view(answer: Mapping[str, Any]) -> None:
     else:
         verdict = "PRIMARY" if view["primary"] else "NON-PRIMARY"
         votes = f"{answer['votes']} of {answer['expected_votes']} votes"
-        say(f"View    {view['id']}  {verdict}  {votes}  since {duration(answer['since_us'])}")
+        say(f"View    {view['id']}  {verdict}  {votes}  for {duration(answer['since_us'])}")
         say(f"Reason  {answer['history'][-1]['text'] if answer.get('history') else view['reason']}")
         why = answer["quorum"]["why"]
         if why != votes:  # it is not primary, or not by votes alone
@@ -75,13 +75,13 @@ def _remote(remote: Mapping[str, Any]) -> None:
 
 def _kept(locks: Mapping[str, Any]) -> None:
     keep_s = locks["keep_ms"] / 1000
-    keep = f"a lock can outlive its daemon by {keep_s:g} s" if keep_s else "no further lock is kept"
-    parked = f", {locks['parked']} of them parked until their programs are back" if locks["parked"] else ""
+    keep = f"a lock can outlive its daemon by {keep_s:g} s" if keep_s else "no new locks are kept"
+    parked = f", {locks['parked']} of them parked until their programs reconnect" if locks["parked"] else ""
     say(f"Kept    {keep}; kept now: {locks['kept']}{parked}")
 
 
 def _key_store(store: Mapping[str, Any], answer: Mapping[str, Any]) -> None:
-    changing = "; a change of the cluster key is not finished: run vsync keys rotate" * store["changing_key"]
+    changing = "; a key rotation is not finished: run vsync keys rotate" * store["changing_key"]
     say(f"Keys    managed by the cluster{changing}")
     if store["trouble"]:
         say(f"Keys    {store['trouble']}")
@@ -92,8 +92,8 @@ def _key_store(store: Mapping[str, Any], answer: Mapping[str, Any]) -> None:
 def when_votes_come(answer: Mapping[str, Any]) -> str:
     """Return what the due votes of a status wait for."""
     if answer["quorum"]["auto_tie_breaker"]:
-        return "when quorum.auto_tie_breaker is switched off for a moment, by vsync config set"
-    return "when enough nodes are members that a single failure cannot cost the quorum"
+        return "when you temporarily disable quorum.auto_tie_breaker with vsync config set"
+    return "when the cluster has enough members to survive a single failure"
 
 
 def _complaints(answer: Mapping[str, Any]) -> None:
@@ -104,7 +104,7 @@ def _complaints(answer: Mapping[str, Any]) -> None:
     if remedy := answer["services"].get("nodes", {}).get("remedy"):
         say(f"Nodes   {remedy}")
     for row in answer["services"].get("nodes", {}).get("settings", ()):
-        values = f"{setting(row['file'])}, in force {setting(row['in_force'])}"
+        values = f"{setting(row['file'])}, but the cluster uses {setting(row['in_force'])}"
         say(f"Config  {row['name']}'s file: {row['key']} = {values}")
     for name, service in answer["services"].items():
         if isinstance(notice := service.get("notice"), str) and notice:  # not a process group called so
@@ -116,7 +116,7 @@ def _complaints(answer: Mapping[str, Any]) -> None:
     if store := answer.get("key_store"):
         _key_store(store, answer)
     elif any(row["next_key"] or row["previous_key"] for row in answer.get("transport", {}).get("keys", ())):
-        say("Keys    two keys are accepted until their change is finished: see vsync keys show")
+        say("Keys    two keys are accepted until the key rotation is finished: see vsync keys show")
     for warning in answer.get("transport", {}).get("warnings", ()):
         say(f"Network {warning}")
     for name, service in answer["services"].items():
@@ -155,7 +155,7 @@ def _counters(answer: Mapping[str, Any]) -> None:
     for name, section in sections.items():
         _section(name, section)
         if name == "group" and answer.get("more_groups"):
-            say("       and more: vsync groups lists all")
+            say("       and more: vsync groups lists all groups")
 
 
 def members(rows: Sequence[Mapping[str, Any]]) -> None:
@@ -171,7 +171,7 @@ def members(rows: Sequence[Mapping[str, Any]]) -> None:
 
 def links(transport: Mapping[str, Any]) -> None:
     """The links to the other nodes: ``*`` marks those in use."""
-    key = f"sealed with key {transport['key']}" if transport.get("key") else "not authenticated"
+    key = f"authenticated with key {transport['key']}" if transport.get("key") else "not authenticated"
     say(f"Links   {transport['name']}, {key}")
     rows = []
     for row in transport["links"]:

@@ -50,7 +50,7 @@ def matrix(status: Row) -> list[str]:
     labels = [f"{number:>{cell - 1}}  {one_line(row['name'])}" for number, row in zip(numbers, rows, strict=True)]
     labels = [label if len(label) <= room else f"{label[: room - 3]}..." for label in labels]
     width = max(map(len, labels))
-    lines = ["Each row hears:  + yes   X no   ~ not on all links   ? not known"]
+    lines = ["Row receives from column:  + yes   X no   ~ not on all links   ? unknown"]
     for first in range(0, len(rows), COLUMNS):
         block = slice(first, first + COLUMNS)
         lines.append(" " * width + "".join(f"{number:>{cell}}" for number in numbers[block]))
@@ -115,7 +115,7 @@ def _links(fresh: Sequence[Row], status: Row) -> Iterator[str]:
 def _host(row: Row) -> Iterator[str]:
     name, pauses, disk, descriptors = row["name"], row["pauses"], row["disk"], row["descriptors"]
     if pauses["last_ago_us"] is not None and pauses["last_ago_us"] < LATELY_US:
-        yield f"Pause   {name} stood still for {duration(pauses['last_us'])}, {duration(pauses['last_ago_us'])} ago"
+        yield f"Pause   {name} stalled for {duration(pauses['last_us'])}, {duration(pauses['last_ago_us'])} ago"
     if disk["state"] == "slow":
         yield f"Disk    {name}: a write took {duration(disk['slow_us'])}, {duration(disk['slow_ago_us'] or 0)} ago"
     if disk["state"] == "full":

@@ -80,9 +80,9 @@ def report(
                 os.unlink(path)
                 raise
     except OSError as e:
-        raise VsyncError(f"{path}: cannot be written: {e.strerror}; name another file with --output") from e
+        raise VsyncError(f"{path}: cannot be written: {e.strerror}; choose a different file with --output") from e
     for line in collected.missing:
-        say(f"vsync: left out {line}", err=True)
+        say(f"vsync: the report omits {line}", err=True)
     say(path)
     return 0
 

@@ -71,7 +71,7 @@ def _show(answer: Mapping[str, Any], as_json: bool) -> int:
     if as_json:
         print_json(answer)
     else:
-        say(f"Word       {answer['word']}  {'PRIMARY' if answer['primary'] else 'NON-PRIMARY'}")
+        say(f"List       {answer['word']}  {'PRIMARY' if answer['primary'] else 'NON-PRIMARY'}")
         for title, key in (("Named", "named"), ("Away", "away"), ("Not named", "not_named")):
             if answer[key]:
                 say(f"{title:<10} {' '.join(answer[key])}")

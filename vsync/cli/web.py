@@ -54,7 +54,9 @@ def web(url: str | None, listen: str, public: bool, hosts: tuple[str, ...]) -> i
     try:
         server = PageServer((host.strip("[]"), port), answers, secret, hosts)
     except OSError as error:
-        raise VsyncError(f"cannot listen on {listen}: {error.strerror}; choose another with --listen") from None
+        raise VsyncError(
+            f"cannot listen on {listen}: {error.strerror}; choose a different address with --listen"
+        ) from None
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with server, contextlib.closing(monitor), contextlib.suppress(KeyboardInterrupt):
         bound, port = server.socket.getsockname()[:2]
@@ -64,7 +66,7 @@ def web(url: str | None, listen: str, public: bool, hosts: tuple[str, ...]) -> i
         if not bound.startswith("127.") and bound != "::1":
             say("vsync: other hosts can reach the page, and it is not encrypted", err=True)
         if (state := answers.state())["gone"]:
-            say(f"vsync: the page waits for the daemon: {state['findings'][0]['cause']}", err=True)
+            say(f"vsync: the page is waiting for the daemon: {state['findings'][0]['cause']}", err=True)
         server.serve_forever()
     return 0
 

@@ -61,5 +61,5 @@ class Arguments:
 
     def _unknown(self, verb: str, name: str) -> RequestFailed:
         nearest = difflib.get_close_matches(name, sorted(self.names), n=1, cutoff=0)
-        hint = f"the nearest that it has is {nearest[0]!r}" if nearest else "it takes none"
+        hint = f"the closest match is {nearest[0]!r}" if nearest else "it takes no arguments"
         return RequestFailed("unknown_argument", f"{verb} has no argument {name!r}; {hint}", {"argument": name})

@@ -65,7 +65,7 @@ def _last_url(context: click.Context, parameter: click.Parameter, url: str | Non
 def _unused_url(context: click.Context, parameter: click.Parameter, url: str | None) -> None:
     """Take ``--url``, as an alias may always give it. Nobody shall believe that the command acts on that host."""
     if context.meta.pop(_URL, url) is not None:
-        click.echo(f"{context.command_path} asks no running daemon: --url has no effect", err=True)
+        click.echo(f"{context.command_path} does not contact a daemon: --url has no effect", err=True)
 
 
 def _tidy_help(command: click.Command) -> None:

@@ -74,9 +74,7 @@ class _Logger(structlog.stdlib.BoundLogger):
             return super()._proxy_to_logger(method_name, event, *event_args, **event_kw)
         except Exception as error:  # noqa: BLE001 - the program's code may raise anything
             with contextlib.suppress(Exception):
-                sys.stderr.write(
-                    one_line(f"vsync: a log handler has raised {error!r} for the event {event}") + "\n"
-                )
+                sys.stderr.write(one_line(f"vsync: a log handler raised {error!r} for the event {event}") + "\n")
 
 
 def get_logger(name: str) -> Any:

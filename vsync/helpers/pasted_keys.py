@@ -8,7 +8,7 @@ import re
 __all__ = ["PASTED_KEY", "is_pasted_key"]
 
 #: The end of the error message, after the name of the setting.
-PASTED_KEY = "contains a key, not a path; save the key in a file with permissions 0600, and give the path of that"
+PASTED_KEY = "contains a key, not a path; save the key in a file with permissions 0600, and give that file's path"
 
 _SIGNS = (
     r"PRIVATE(?:[ +]|%20)KEY-----",

@@ -31,12 +31,12 @@ def any_text(arguments: Sequence[str]) -> Iterator[None]:
     try:
         yield
     except UnicodeEncodeError as error:
-        raise click.UsageError(f"{error.object!r} is not text in UTF-8") from None
+        raise click.UsageError(f"{error.object!r} is not valid UTF-8") from None
     except click.UsageError as error:
         text = error.format_message()
         parameters = error.ctx.command.params if error.ctx else []
         if isinstance(error, click.NoSuchOption) and any(isinstance(each, click.Argument) for each in parameters):
-            remedy = "Put a name that begins with - last, after --."
+            remedy = "If a name begins with -, put it last, after --."
             raise click.UsageError(f"{one_line(text)} {remedy}", error.ctx) from None
         if any(argument in text and one_line(argument) != argument for argument in arguments):
             raise click.UsageError(one_line(text), error.ctx) from None

@@ -23,10 +23,10 @@ def seconds_to_wait(timeout: SupportsFloat | timedelta | None) -> float | None:
     if isinstance(timeout, timedelta):
         timeout = timeout.total_seconds()
     if not hasattr(timeout, "__float__"):
-        raise TypeError(f"timeout is None, a number of seconds or a timedelta, not {timeout!r}")
+        raise TypeError(f"timeout must be None, a number of seconds or a timedelta, not {timeout!r}")
     seconds = timeout if isinstance(timeout, int) else float(timeout)
     if seconds != seconds:
-        raise ValueError("timeout is None, 0 or a number of seconds, not nan")
+        raise ValueError("timeout must be None, 0 or a number of seconds, not nan")
     return None if seconds > MAX_SECONDS else max(seconds, 0)
 
 

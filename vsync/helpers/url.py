@@ -56,7 +56,7 @@ def _vsync(rest: str) -> Url:
     from urllib.parse import unquote  # takes milliseconds
 
     if "\0" in unquote(rest):
-        raise ValueError("it has the character U+0000")
+        raise ValueError("it contains the character U+0000")
     place, _, query = rest.partition("?")
     pairs = (pair.partition("=") for pair in query.split("&") if pair)
     options = {unquote(name): unquote(value) for name, _, value in pairs}

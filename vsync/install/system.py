@@ -40,16 +40,18 @@ def write_all(root: str | None, prefix: Path, bin_dir: Path) -> int:
     from vsync.install.layout import layout, write
 
     if root is None and not (bin_dir / "vsyncd").exists():
-        raise VsyncError(f"there is no vsyncd in {bin_dir}; name its folder with vsync install --bin-dir")
+        raise VsyncError(f"there is no vsyncd in {bin_dir}; specify its directory with vsync install --bin-dir")
     if not is_plain(str(bin_dir)):
         remedy = "install the package elsewhere, such as in /opt/vsync"
-        raise VsyncError(f"the service needs a path of letters, digits and . _ + @ -, not {bin_dir}; {remedy}")
+        raise VsyncError(
+            f"the service needs a path that contains only letters, digits and . _ + @ -, not {bin_dir}; {remedy}"
+        )
     files = layout(prefix, bin_dir)
     for path, contents in files.items():
         try:
             write(Path(root or "/"), path, contents)
         except OSError as e:
-            remedy = "; run this as root, or give --root DIR" if isinstance(e, PermissionError) else ""
+            remedy = "; run this as root, or use --root DIR" if isinstance(e, PermissionError) else ""
             raise VsyncError(f"{root or ''}{path}: cannot be written: {e.strerror}{remedy}") from e
     return len(files)
 
@@ -73,4 +75,4 @@ def run(command: list[str], user: str | None = None, remedy: str = "") -> None:
         why = done.stderr.strip().rpartition("\n")[2]
     except OSError as e:
         why = str(e.strerror)
-    raise VsyncError(f"{' '.join(command)} fails{f' as user {user}' if user else ''}: {why}{remedy}")
+    raise VsyncError(f"{' '.join(command)} failed{f' as user {user}' if user else ''}: {why}{remedy}")

@@ -64,7 +64,7 @@ class Backup:
         """Reverse ``text``. Raises ``ValueError`` with a cause and a remedy, which quote nothing of the text."""
         blocks = _BEGIN.findall(text)
         if not blocks:
-            raise ValueError("it is not a backup; name a file that vsync backup wrote")
+            raise ValueError("it is not a backup; specify a file that vsync backup wrote")
         if len(blocks) > 1:
             raise ValueError("it contains several backups; keep only the newest one in the file")
         version, letters = blocks[0]
@@ -73,7 +73,7 @@ class Backup:
         try:
             return cls._decode(base64.b64decode("".join(letters.split()), validate=True))
         except ValueError:
-            raise ValueError("it is damaged or incomplete; use another copy") from None
+            raise ValueError("it is corrupt or incomplete; use another copy") from None
 
     @classmethod
     def _decode(cls, data: bytes) -> Backup:

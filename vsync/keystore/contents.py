@@ -91,7 +91,7 @@ class KeyStore:
         try:
             _, serial, cluster, three, pem, clients, invitations, due = unpacked(packed, _SHAPE)
         except ValueError:
-            raise ValueError("it is no key store of this release") from None
+            raise ValueError("the key store is not in a format that this release can read") from None
         return cls(
             serial,
             cluster,

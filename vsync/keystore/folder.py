@@ -27,7 +27,7 @@ from vsync.node_list import NodeList, Peer
 
 __all__ = ["REJOIN", "Folder", "StoredNode"]
 
-REJOIN = "run vsync invite --replace {node} at a member, and the line that it prints on this host"
+REJOIN = "run vsync invite --replace {node} on a member, then run the printed command on this host"
 _MAGIC = b"vsync-key-store-1\n"
 _SUM_BYTES = 16
 
@@ -87,8 +87,10 @@ class Folder:
             remedy = "; run this as root, or as the daemon's user" if isinstance(e, PermissionError) else ""
             raise StateDirectoryError(f"{self.path}/present cannot be read: {e.strerror}{remedy}") from None
         except ValueError:
-            remedy = f"remove {self.path.parent}, then {REJOIN.format(node='NODE')}"
-            raise StateDirectoryError(f"{self.path}/present is damaged, or of a later release; {remedy}") from None
+            remedy = f"remove {self.path.parent} and {REJOIN.format(node='NODE')}"
+            raise StateDirectoryError(
+                f"{self.path}/present is corrupt, or was written by a later release; {remedy}"
+            ) from None
 
     def write(self, stored: StoredNode) -> None:
         """Replace the file ``present``."""

@@ -26,7 +26,7 @@ SECRET_BYTES = 16
 MAX_ADDRESSES = 5  #: more would only make the line longer
 _BEGINNING = "vsync1"
 _SUM_BYTES = 4
-_NONE = "this is no invitation, which begins with vsync1; vsync invite at a member prints one"
+_NONE = "this is not an invitation (invitations begin with vsync1); run vsync invite on a member to get one"
 _DAMAGED = "the invitation is altered or incomplete; copy all of it again"
 
 
@@ -59,7 +59,7 @@ class Invitation:
         if not begins:
             raise ConfigError(_NONE)
         if len(begins) > 1:
-            raise ConfigError("these are several invitations; give each host one of them")
+            raise ConfigError("the input contains several invitations; use one for each host")
         letters = ""
         for word in re.findall(r"[A-Za-z0-9]+", text[begins[0].end() :][:8192]):
             letters += word.upper()

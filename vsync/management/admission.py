@@ -23,7 +23,7 @@ from vsync.status.lifecycle import Command, HostState, Names, refusal
 
 __all__ = ["NOT_VALID", "admit", "check_quorum_lasts", "invited", "time_text"]
 
-_NEW = "run vsync invite at a member for a new one"
+_NEW = "run vsync invite on a member to get a new invitation"
 NOT_VALID = f"the invitation is not valid: it has expired, or the cluster key has been changed; {_NEW}"
 
 
@@ -47,7 +47,7 @@ def admit(standing: Standing, store: KeyStore, cluster: str, host: Mapping[str, 
     if row.host:
         old = node_list.peer(row.node)
         if old is None or node_list.added_in(row.node) != row.added:
-            _refuse(f"the node of this invitation has been removed or replaced; {_NEW}")
+            _refuse(f"the node that joined with this invitation has been removed or replaced; {_NEW}")
         if old.addresses[: len(host["addresses"])] == tuple(host["addresses"]):
             return None
     else:
@@ -56,7 +56,7 @@ def admit(standing: Standing, store: KeyStore, cluster: str, host: Mapping[str, 
         if row.replaces and old is None:
             _refuse(f"the node that this invitation replaces has been removed; {_NEW}")
         if row.replaces and 0 < row.added < (node_list.added_in(row.replaces) or 0):
-            _refuse(f"the machine that this invitation replaces has been replaced already; {_NEW}")
+            _refuse(f"the machine that this invitation replaces has already been replaced; {_NEW}")
     _check_place(host, old, standing)
     check_quorum_lasts(standing, old.node if old else 0)
     node = old.node if old else max((*node_list.nodes, *node_list.removed_ids)) + 1
@@ -86,7 +86,7 @@ def check_quorum_lasts(standing: Standing, replaces: int) -> None:
         steps = [] if present_votes else [f"vsync nodes set {standing.members[0].name} --votes 1"]
         steps += [f"vsync nodes remove {peer.name}" for peer in absent]
         _refuse(
-            "the quorum rests on an override, which a new member would end; "
+            "the quorum depends on an override, which a new member would cancel; "
             f"first run {' and '.join(steps)}, and then vsync invite without --replace"
         )
 
@@ -102,10 +102,10 @@ def _valid(row: Invited | None, proof: bytes, now: float) -> Invited:
     if row.revoked:
         _refuse(f"the invitation has been revoked; {_NEW}")
     if row.host not in (b"", proof):
-        _refuse(f"the invitation belongs to another host, which has used it first; {_NEW}")
+        _refuse(f"the invitation has already been used by another host; {_NEW}")
     if now >= row.expires:
         again = ", with --replace and the name of this node" if row.host else ""
-        _refuse(f"the invitation has expired at {time_text(row.expires)}; {_NEW}{again}")
+        _refuse(f"the invitation expired at {time_text(row.expires)}; {_NEW}{again}")
     return row
 
 
@@ -117,24 +117,26 @@ def _check_past(host: Mapping[str, Any], row: Invited, node_list: NodeList, stor
     is_replaced = host.get("added", added) != added  # a host of the last release does not say
     was = None if is_replaced else node_list.peer(host["was"])
     if was is not None and row.replaces != was.node:
-        _refuse(f"this host is node {was.name} already; to let it join anew, use vsync invite --replace {was.name}")
+        _refuse(
+            f"this host is already node {was.name}; to let it join again, use vsync invite --replace {was.name}"
+        )
     if was is None and host["was"] and isinstance(host["cluster"], str):
-        _refuse("the configuration of this host is for a node that the cluster lacks; run vsync leave --force")
+        _refuse("this host is configured as a node that is not in the cluster; run vsync leave --force")
 
 
 def _check_place(host: Mapping[str, Any], old: Peer | None, standing: Standing) -> None:
     peers = standing.node_list.peers
     if old is not None and old.node in standing.present:
-        _refuse(f"node {old.name} is a member, so no host can take its place; stop its vsyncd first")
+        _refuse(f"node {old.name} is still a member, so it cannot be replaced; stop its vsyncd first")
     if len(host["addresses"]) != len(peers[0].addresses):
         like = ", ".join(peers[0].addresses)
-        _refuse(f"give one --address for each network of the cluster, in the order of {like}")
+        _refuse(f"specify one --address for each network of the cluster, in the same order as {like}")
     for peer in (peer for peer in peers if peer != old):
         instead = f"or use vsync invite --replace {peer.name} if this host takes its place"
         if peer.name == host["name"]:
-            _refuse(f"the cluster has a node {peer.name} already; give another --name, {instead}")
+            _refuse(f"the cluster already has a node {peer.name}; choose a different --name, {instead}")
         if taken := set(peer.addresses) & set(host["addresses"]):
-            text = f"{min(taken)} is the address of node {peer.name}; give another --address, {instead}"
+            text = f"{min(taken)} is the address of node {peer.name}; choose a different --address, {instead}"
             raise RequestFailed("address_taken", text)
 
 

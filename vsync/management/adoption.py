@@ -57,7 +57,7 @@ def adopt(node: OwnNode, members: Members, local: LocalStore, changes: Changes, 
         elif local.present is not None:
             changes.propose(standing, Draft(replace(local.present, serial=local.present.serial + 1)))
         else:
-            raise RequestFailed("invalid", "this node has no key store either; run the command at another one")
+            raise RequestFailed("invalid", "this node has no key store either; run the command on a different node")
         return False
 
     while not persist(step):
@@ -77,15 +77,19 @@ def _is_lost(members: Members, local: LocalStore, standing: Standing) -> bool:
 def _check_cluster(node: OwnNode, standing: Standing) -> None:
     settings = standing.node_list.settings
     if settings is not None and (policy := settings.quorum.policy) in ("two_node", "none"):
-        raise RequestFailed("invalid", f"under policy {policy} two parts could change the keys; keep them in files")
+        raise RequestFailed(
+            "invalid",
+            f"under policy {policy}, both sides of a network partition could change the keys; "
+            "keep the static configuration",
+        )
     if len(node.keys.accepted) > 1:
-        raise RequestFailed("invalid", "a change of the cluster key is under way; finish it first")
+        raise RequestFailed("invalid", "a key rotation is in progress; finish it first")
     _check_complete(standing)
 
 
 def _check_complete(standing: Standing) -> None:
     if names := ", ".join(peer.name for peer in standing.absent):
-        raise RequestFailed("absent", f"a cluster is adopted only while all nodes are members; start {names}")
+        raise RequestFailed("absent", f"a cluster can be adopted only while all nodes are members; start {names}")
 
 
 def _of_files(node: OwnNode, members: Members, standing: Standing) -> KeyStore:
@@ -94,11 +98,17 @@ def _of_files(node: OwnNode, members: Members, standing: Standing) -> KeyStore:
     key_list, own_keys = file_key_list(node), tuple(key.fingerprint for key in node.keys.accepted)
     for peer, state in members.ask_all(standing.members, "state").items():
         if not state["has_disk"]:
-            raise RequestFailed("invalid", f"node {peer.name} has no state directory for the keys; give it one")
+            raise RequestFailed("invalid", f"node {peer.name} has no state directory for the keys; configure one")
         if state["keys"] != own_keys:
-            raise RequestFailed("invalid", f"node {peer.name} has other cluster keys; finish their change first")
+            raise RequestFailed(
+                "invalid", f"node {peer.name} has different cluster keys; finish the key rotation first"
+            )
         if state["key_list"] and key_list is None:
-            raise RequestFailed("invalid", f"this node lacks the client keys; run the command at node {peer.name}")
+            raise RequestFailed(
+                "invalid", f"this node does not have the client keys; run the command on node {peer.name}"
+            )
         if key_list is not None and state["key_list"] not in ("", key_list.fingerprint):
-            raise RequestFailed("invalid", f"node {peer.name} has another key list; copy the newest to all nodes")
+            raise RequestFailed(
+                "invalid", f"node {peer.name} has a different client key list; copy the newest list to all nodes"
+            )
     return first_store(node.keys, key_list)

@@ -39,7 +39,10 @@ class Answers:
         keys = self._node.keys.accepted
         good = (invitation_secret(key, args["number"]) if verb == "join" else member_secret(key) for key in keys)
         if not any(secrets.compare_digest(secret, each) for each in good):
-            raise RequestFailed("refused", NOT_VALID if verb == "join" else "that is not the secret of a member")
+            raise RequestFailed(
+                "refused",
+                NOT_VALID if verb == "join" else "the request is not authenticated with this cluster's key",
+            )
         if verb == "join":
             return self._join(args, source)
         if verb == "state":
@@ -53,12 +56,12 @@ class Answers:
         standing = self._node.standing()
         caller = [peer for peer in standing.members if peer.node == args["node"]]
         if not caller:  # a node that was removed must not learn the next key
-            raise RequestFailed("busy", f"node {args['node']} is no member of its view")
+            raise RequestFailed("busy", f"node {args['node']} is not a member of the responding node's view")
         if verb == "fetch":
             self._local.add_draft(self._local.find(args["digest"]) or self._members.get(caller, args["digest"]))
             return {}
         if (store := self._local.find(args["digest"])) is None:
-            raise RequestFailed("busy", "it has no such key store; start the absent nodes")
+            raise RequestFailed("busy", "it does not have the requested key store; start the absent nodes")
         return {"store": store.packed}
 
     def _state(self) -> dict[str, Any]:
@@ -88,7 +91,7 @@ class Answers:
         standing = self._node.primary()
         listed = standing.node_list.added_in(node)
         if listed not in (None, added):
-            remedy = "if that is this host, start it first; otherwise use vsync leave --force"
+            remedy = "if that node is on this host, start it first; otherwise use vsync leave --force"
             raise RequestFailed("refused", f"node {node} was added again since this host was a member; {remedy}")
         if node in standing.present:
             raise RequestFailed("busy", f"node {node} is still a member")

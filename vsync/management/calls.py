@@ -37,7 +37,7 @@ def call(
     with _connection(address, deadline) as connection:
         secret = secrets.get(pin_shown(connection.getpeercert(binary_form=True) or b""))
         if secret is None:
-            raise RequestFailed("foreign", f"{join_address(address)} has another cluster key")
+            raise RequestFailed("foreign", f"{join_address(address)} has a different cluster key")
         messages.send(connection, messages.Request(verb, secret, args).encode(), deadline)
         return messages.decode_reply(verb, messages.receive(connection, messages.MAX_REPLY, deadline))
 
@@ -59,7 +59,7 @@ def _connection(address: str, deadline: float) -> Iterator[ssl.SSLSocket]:
                 yield connection
     except (OSError, ValueError) as e:
         why = "timed out" if isinstance(e, TimeoutError) else reason(e).lower()
-        raise RequestFailed("unreachable", f"{port} does not answer ({why})") from None
+        raise RequestFailed("unreachable", f"{port} does not respond ({why})") from None
 
 
 def _handshake(plain: socket.socket, port: str) -> ssl.SSLSocket:
@@ -68,5 +68,5 @@ def _handshake(plain: socket.socket, port: str) -> ssl.SSLSocket:
     except (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError):  # the node has closed the connection
         raise
     except ssl.SSLError as e:
-        remedy = "if vsyncd has that port, allow TLS 1.3 with Ed25519 in the OpenSSL policy of both hosts"
-        raise HandshakeFailed("unreachable", f"{port} fails the TLS handshake ({reason(e)}); {remedy}") from None
+        remedy = "if vsyncd listens on that port, allow TLS 1.3 with Ed25519 in the OpenSSL policy of both hosts"
+        raise HandshakeFailed("unreachable", f"{port} failed the TLS handshake ({reason(e)}); {remedy}") from None

@@ -26,7 +26,7 @@ __all__ = ["NOT_MANAGED", "PASSING", "PATIENCE_S", "Changes", "Draft", "persist"
 PATIENCE_S = 10.0  #: for one change; a failure of a member takes a few seconds to pass
 #: Codes of refusals that another attempt may not meet.
 PASSING = frozenset({"busy", "overtaken", "lost", "no_quorum", "unreachable", "absent", "backpressure"})
-NOT_MANAGED = "this cluster has its nodes and keys from files; run vsync adopt to let it manage them"
+NOT_MANAGED = "this cluster uses static configuration; run vsync adopt to make it a managed cluster"
 
 _T = TypeVar("_T")
 
@@ -97,7 +97,7 @@ class Changes:
         if beside is None:
             store = replace(store, due=still_due(standing.node_list, store.due))
         if len(store.packed) > MAX_BYTES:
-            raise RequestFailed("invalid", "the key store is full; revoke client keys")
+            raise RequestFailed("invalid", "the key store is full; revoke unused client keys")
         self._local.add_draft(store)
         self._members.ask_all(standing.members, "fetch", digest=store.digest, node=self._node.id)
         self.name_in_list(standing, store.digest, beside)
@@ -111,4 +111,4 @@ class Changes:
         """No member may be two steps behind: it would lose the others in a change of the cluster key."""
         for peer, state in self._members.ask_all(standing.members, "state").items():
             if state["digest"] != store.digest:
-                raise RequestFailed("busy", f"node {peer.name} has another key store; run vsync check there")
+                raise RequestFailed("busy", f"node {peer.name} has a different key store; run vsync check there")

@@ -114,7 +114,9 @@ class Commands:
             kept = [row for row in store.invitations if now < row.expires + REMEMBERED_S]
             kept = kept if len(kept) < MAX_INVITATIONS else [row for row in kept if _state(row, now) == "open"]
             if len(kept) >= MAX_INVITATIONS or not fresh:
-                raise RequestFailed("invalid", "too many invitations are open; revoke some")
+                raise RequestFailed(
+                    "invalid", "too many invitations are open; revoke some with vsync invite --revoke"
+                )
             new = (Invited(number, now + seconds, node, votes, added=version) for number in fresh)
             return Draft(replace(store, invitations=(*kept, *new)))
 
@@ -154,11 +156,13 @@ class Commands:
 
     def _add_client(self, name: str, uid: int, gid: int, certificate: bytes, operator: bool) -> dict[str, Any]:
         if uid in (0, self._node.uid) and not operator:
-            raise RequestFailed("invalid", f"user {uid} may change the cluster; choose another, or add --operator")
+            raise RequestFailed(
+                "invalid", f"user {uid} has operator rights; choose a different user, or add --operator"
+            )
         new = Client(name, uid, gid, date.today().isoformat(), certificate)
         has_rights = ClientKey(*new).operator
         if has_rights and not operator:
-            raise RequestFailed("invalid", "the certificate is that of an operator's key; add --operator")
+            raise RequestFailed("invalid", "the certificate belongs to an operator's key; add --operator")
         if uid == self._node.uid and not has_rights:  # the command of 0.2.0 does not mark the certificate
             new = new._replace(uid=0)
 
@@ -185,9 +189,13 @@ class Commands:
 
 def _check_inviting(standing: Standing, store: KeyStore) -> None:
     if store.changes_key:
-        raise RequestFailed("invalid", "the cluster key is being changed; run vsync keys rotate to finish that")
+        raise RequestFailed("invalid", "a key rotation is in progress; run vsync keys rotate to finish it")
     if standing.node_list.word is not None:
-        raise RequestFailed("invalid", "under policy manual no host becomes a member by itself; change the policy")
+        raise RequestFailed(
+            "invalid",
+            "invitations do not work under policy manual, because no host becomes a member automatically; "
+            "change the policy",
+        )
 
 
 def _node_named(standing: Standing, text: str) -> int:

@@ -91,11 +91,11 @@ class Follower:
         names = {peer.node: peer.name for peer in standing.node_list.peers}
         witness = {row["seen"]: names.get(row["node"]) for row in reversed(self._lookout.rows(standing.view))}
         if name := witness.get("removed"):
-            raise VsyncError(Problem("removed", f"this node was removed from the cluster, as {name} reports"))
+            raise VsyncError(Problem("removed", f"this node was removed from the cluster, according to {name}"))
         if name := witness.get("replaced"):
-            raise VsyncError(Problem("replaced", f"another machine has replaced this node, as {name} reports"))
+            raise VsyncError(Problem("replaced", f"another machine has replaced this node, according to {name}"))
         if (name := witness.get("ahead")) and self._node.id in names:
-            cause = f"this node has missed a change of the cluster key, which {name} has made"
+            cause = f"this node has missed a change of the cluster key, according to {name}"
             raise VsyncError(Problem("missed_key", cause, REJOIN.format(node=names[self._node.id])))
 
     def _next_vote(self, standing: Standing, store: KeyStore) -> Draft | None:

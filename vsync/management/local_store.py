@@ -133,4 +133,4 @@ class LocalStore:
 
     def _check_open(self) -> None:
         if self._closed:
-            raise NotConnected("the node has ended")
+            raise NotConnected("the node has stopped")

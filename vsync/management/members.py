@@ -49,7 +49,7 @@ class Members:
                 if store.digest == digest:
                     return store
         why = troubles[0] if troubles else "no member has it; start the absent nodes"
-        raise RequestFailed("unreachable", f"this node lacks the present key store: {why}")
+        raise RequestFailed("unreachable", f"this node does not have the current key store: {why}")
 
     def _call(self, peer: Peer, verb: str, args: Mapping[str, Any]) -> dict[str, Any]:
         secrets = {pin_of(key): member_secret(key) for key in self._node.keys.accepted}

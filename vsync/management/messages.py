@@ -61,7 +61,9 @@ class Request(NamedTuple):
                 return cls(verb, secret, args)
         except ValueError:
             pass
-        raise RequestFailed("invalid", "the node does not understand the request; install the same release")
+        raise RequestFailed(
+            "invalid", "the node does not understand the request; install the same release on both hosts"
+        )
 
 
 def encode_reply(result: Mapping[str, Any] | RequestFailed) -> bytes:
@@ -75,7 +77,9 @@ def decode_reply(verb: str, data: bytes) -> dict[str, Any]:
     try:
         reply = unpacked(data, either((str, str), SHAPES[verb][1]))
     except ValueError:
-        raise RequestFailed("invalid", "the reply makes no sense; install the same release") from None
+        raise RequestFailed(
+            "invalid", "cannot decode the node's reply; install the same release on both hosts"
+        ) from None
     if isinstance(reply, tuple):
         raise RequestFailed(*reply)
     return dict(reply)

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 __all__ = ["OnDemand", "attach"]
 
 MOST_COMMANDS = 16  #: at a time; each has a thread
-MANAGED = "this cluster has its keys in its key store, not in files: vsync keys rotate changes them"
+MANAGED = "a managed cluster reads its keys from the key store, not from files; change them with vsync keys rotate"
 
 Reply = Callable[[bool, Mapping[str, Any]], None]
 
@@ -86,11 +86,13 @@ class OnDemand:
     def command(self, verb: str, args: Mapping[str, Any], uid: int, reply: Reply) -> None:
         """Begin an operator's command. Another thread calls ``reply``. Raises ``RequestFailed``."""
         if self._node.transport["transport"] == "corosync":
-            raise RequestFailed("not_managed", "with engine corosync the nodes and keys stay in files")
+            raise RequestFailed(
+                "not_managed", "a cluster with engine corosync cannot be managed: its nodes and keys stay in files"
+            )
         if self._node.keys.key is None:
-            raise RequestFailed("not_managed", "this cluster has no key; give it one with vsync keygen first")
+            raise RequestFailed("not_managed", "this cluster has no key; create one with vsync keygen first")
         if not self._commands.acquire(blocking=False):
-            raise RequestFailed("busy", "too many commands are under way: repeat this one later")
+            raise RequestFailed("busy", "too many commands are in progress: repeat this one later")
         threading.Thread(target=self._run, args=(verb, args, uid, reply), name="vsync-command", daemon=True).start()
 
     def status(self) -> dict[str, KeyStoreStatus]:
@@ -129,7 +131,7 @@ class OnDemand:
 
         with self._lock:
             if self._closed:
-                raise NotConnected("the node has ended")
+                raise NotConnected("the node has stopped")
             if self._management is None:
                 self._management = Management(self._node, self._folder, self.lists)
             return self._management

@@ -96,7 +96,7 @@ class OwnNode:
         if not standing.primary:
             raise RequestFailed("no_quorum", f"the view is not primary, so nothing can be changed: {standing.why}")
         if standing.changing:
-            raise RequestFailed("busy", "the ring is being formed again: repeat the command")
+            raise RequestFailed("busy", "a view change is in progress: repeat the command")
         return standing
 
     def change_nodes(self, verb: str, args: Mapping[str, Any]) -> None:
@@ -105,14 +105,14 @@ class OwnNode:
         try:
             channel.call("nodes", verb, args, ANSWER_S)
         except TimeoutError:
-            raise RequestFailed("busy", "the change is not in force yet: repeat the command") from None
+            raise RequestFailed("busy", "the change has not taken effect yet: repeat the command") from None
         finally:
             channel.close()
 
     def _standing(self) -> Standing:
         core, view = self._core, self._core.view
         if view is None:
-            return Standing("", False, "there is none yet", (), core.node_list, False, True)
+            return Standing("", False, "this node has no view yet", (), core.node_list, False, True)
         has_state = all(service.has_state() for service in core.services)
         changing = not core.in_view() or core.engine.record.new_list
         why = view.quorum.why
@@ -142,4 +142,4 @@ class OwnNode:
         try:
             return result.result(ANSWER_S)
         except TimeoutError:
-            raise RequestFailed("busy", "the node does not answer: repeat the command") from None
+            raise RequestFailed("busy", "the node does not respond: repeat the command") from None

@@ -92,7 +92,10 @@ class JoinPort:
                 try:
                     self._listeners[address] = _Listener(address, self._context, self._answer)
                 except (OSError, ValueError) as e:
-                    trouble = f"the join port {address} cannot be opened: {reason(e)}; make it free"
+                    trouble = (
+                        f"the join port {address} cannot be opened: {reason(e)}; "
+                        "stop any process that is using this port"
+                    )
         return trouble
 
     def close(self) -> None:

@@ -44,8 +44,8 @@ class Rotation:
             names = ", ".join(peer.name for peer in standing.absent)
             raise RequestFailed(
                 "absent",
-                f"the key is not changed while {names} cannot follow; start or remove what is absent and repeat "
-                "the command, or shut it out with --force",
+                f"cannot rotate the key while nodes are absent ({names}); "
+                "start or remove them and repeat the command, or use --force, which locks them out",
             )
         if not store.changes_key:
             if keys.key != self._replaces:  # other commands may have put this one's key in force and retired it

@@ -64,7 +64,9 @@ def choose(
 def listening(listen: Sequence[str], given: Sequence[str]) -> tuple[str, ...]:
     """Return ``--listen`` with ports, by default those of the ``given`` addresses. Raises ``ConfigError``."""
     if listen and len(listen) != len(given):
-        raise ConfigError("give one --address for each --listen: where other hosts reach this one")
+        raise ConfigError(
+            "specify one --address for each --listen: the address at which other hosts reach this host"
+        )
     pairs = zip(map(_parse, listen), map(_parse, given), strict=False)
     return tuple(host_text(host, port or outer_port or ports.FIRST) for (host, port), (_, outer_port) in pairs)
 
@@ -75,7 +77,9 @@ def check_ports(address: str) -> None:
     last = port + ports.COUNT - 1
     _check_room(port)
     if error := _obstacle(host, range(port, last + 1)):
-        raise ConfigError(f"ports {port} to {last} of {host} cannot be used: {error.strerror}; choose others")
+        raise ConfigError(
+            f"ports {port} to {last} of {host} cannot be used: {error.strerror}; choose different ports"
+        )
 
 
 def with_port(text: str, default: int) -> str:
@@ -120,7 +124,7 @@ def host_name() -> str:
 def checked_name(name: str, option: str) -> str:
     """Raises ``ConfigError``."""
     if not NAME.fullmatch(name):
-        raise ConfigError(f"{name!r} is not a name; give {option} up to 63 letters, digits and . _ -")
+        raise ConfigError(f"{name!r} is not a valid name; {option} accepts up to 63 letters, digits and . _ -")
     return name
 
 
@@ -179,12 +183,12 @@ def _with_free_ports(host: str, port: int | None, taken: Collection[str]) -> str
     for first in range(ports.FIRST, ports.FIRST + _BLOCKS * ports.COUNT, ports.COUNT):
         if host_text(host, first) not in taken and not _obstacle(host, range(first, first + ports.COUNT)):
             return host_text(host, first)
-    raise ConfigError(f"no ports from {ports.FIRST} on are free at {host}; give --address HOST:PORT")
+    raise ConfigError(f"{host} has no free range of ports from {ports.FIRST} upward; specify --address HOST:PORT")
 
 
 def _check_room(port: int) -> None:
     if port + ports.COUNT - 1 > 65535:
-        raise ConfigError(f"a node needs {ports.COUNT} ports in a row; choose a lower one than {port}")
+        raise ConfigError(f"a node needs {ports.COUNT} consecutive ports; choose a port below {port}")
 
 
 def _check_form(host: str) -> None:
@@ -196,16 +200,18 @@ def _check_form(host: str) -> None:
     except ValueError:
         unfit = False
     if unfit:
-        raise ConfigError("--address is where other hosts reach this one; write it in full, as in 10.0.0.1")
+        raise ConfigError(
+            "--address must be a full address at which other hosts can reach this host, such as 10.0.0.1"
+        )
 
 
 def _check_host(host: str) -> None:
     _check_form(host)
     if (error := _obstacle(host, [0])) is not None:
-        why = "is no address of this host" if error.errno == errno.EADDRNOTAVAIL else "cannot be looked up"
+        why = "is not an address of this host" if error.errno == errno.EADDRNOTAVAIL else "cannot be resolved"
         raise ConfigError(
-            f"{host} {why}; ip address lists those that --address may name; behind address translation, also "
-            "give the host's own: --listen for init, join and restore, or listen under [node]"
+            f"{host} {why}; run ip address to list the choices for --address; behind NAT, also specify the host's "
+            "local address: with --listen for init, join and restore, or as listen under [node]"
         )
 
 
@@ -219,5 +225,5 @@ def _obstacle(host: str, numbers: Collection[int]) -> OSError | None:
                     probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == socket.SOCK_STREAM)
                     probe.bind(where)
     except (OSError, UnicodeError) as e:
-        return e if isinstance(e, OSError) else OSError(errno.EINVAL, "no host name")
+        return e if isinstance(e, OSError) else OSError(errno.EINVAL, "invalid host name")
     return None

@@ -33,7 +33,10 @@ _STATES = {
     HostState.JOINING: ("setup_unfinished", "{config} is missing: it was deleted, or a join was interrupted"),
     HostState.REMOVED: ("removed", "{node} was removed from the cluster"),
     HostState.REPLACED: ("replaced", "{node} was replaced by another machine"),
-    HostState.WIPED: ("disk_lost", "this node has lost its disk, or it is not mounted: {state_dir} has no keys"),
+    HostState.WIPED: (
+        "disk_lost",
+        "this node has lost its disk, or the disk is not mounted: {state_dir} has no keys",
+    ),
     HostState.CLONED: ("cloned", "this host is a clone: it has the files of {node}, which runs on another host"),
     HostState.RENUMBERED: ("address_lost", "this host no longer has the address {address} of node {node}"),
 }
@@ -55,7 +58,7 @@ def of_stopped_node(place: Place) -> tuple[Diagnosis, Site]:
     except ConfigError as error:
         return _bad_file(place, error), site
     except StateDirectoryError:
-        return _damaged(place, f"the key store in {place.state_dir} is damaged"), Site(managed=True)
+        return _damaged(place, f"the key store in {place.state_dir} is corrupt"), Site(managed=True)
     is_named = host.stored is not None or host.state is HostState.HAND_WRITTEN
     site = Site(managed=host.state is not HostState.HAND_WRITTEN, node=host.names.node if is_named else "")
     return _state_fault(host, stopped=True) or _start_fault(place, host) or _shut_out(host) or _ended(place), site
@@ -83,9 +86,12 @@ def _managed_fault(place: Place, status: Status) -> Diagnosis | None:
     try:
         stored = place.stored()
     except StateDirectoryError:
-        return _damaged(place, f"the key store in {place.state_dir} is damaged", **details)
+        return _damaged(place, f"the key store in {place.state_dir} is corrupt", **details)
     if stored is None or not Daemon(place).is_running():
-        cause = f"vsyncd (process {status['pid']}) still runs, although its files in {place.state_dir} were deleted"
+        cause = (
+            f"vsyncd (process {status['pid']}) is still running, although its files in {place.state_dir} were "
+            "deleted"
+        )
         return critical("daemon", "files_deleted", cause, **details)
     return None if any(map(is_local, stored.own.addresses)) else _state_fault(survey(place), stopped=False)
 
@@ -130,7 +136,10 @@ def _start_fault(place: Place, host: Host) -> Diagnosis | None:
         code = "init_unfinished" if host.is_only_node else "setup_unfinished"
         return critical("daemon", code, f"{_CANNOT_START}: {place.config} is missing", **details)
     if Daemon(place).is_running():
-        cause = f"vsyncd runs, but not at {place.socket}: it is starting or stopping, or has another socket"
+        cause = (
+            f"vsyncd is running, but not listening on {place.socket}: "
+            "it is starting or stopping, or uses a different socket"
+        )
         return critical("daemon", "socket_missing", cause)
     try:
         settings = _load(place)
@@ -139,7 +148,9 @@ def _start_fault(place: Place, host: Host) -> Diagnosis | None:
     except ConfigError as error:
         return _bad_file(place, error)
     except StateDirectoryError:
-        return _damaged(place, f"the files in {place.state_dir} are damaged, or not this node's", **details)
+        return _damaged(
+            place, f"the files in {place.state_dir} are corrupt, or belong to a different node", **details
+        )
     if obstacles:
         return critical("daemon", "start_no_access", f"{_CANNOT_START}: {obstacles[0]}")
     own = settings.cluster.peer(settings.cluster.node)
@@ -172,10 +183,10 @@ def _shut_out(host: Host) -> Diagnosis | None:
 
 def _ended(place: Place) -> Diagnosis:
     crashed = (place.state_dir / "running").exists()
-    cause = "vsyncd has ended without a goodbye" if crashed else "vsyncd is stopped"
+    cause = "vsyncd exited without a graceful stop" if crashed else "vsyncd is stopped"
     said = last_line(place.log) if place.log else ""
     return critical(
-        "daemon", "stopped", f"{cause}; its last words: {said}" if said.startswith("vsyncd: ") else cause
+        "daemon", "stopped", f"{cause}; its last log line: {said}" if said.startswith("vsyncd: ") else cause
     )
 
 

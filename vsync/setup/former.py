@@ -23,7 +23,7 @@ def own_listen(place: Place, listen: Sequence[str], addresses: Sequence[str]) ->
     wanted = listening(listen, addresses)
     in_file = listen_addresses(str(place.config)) if place.config.exists() else wanted
     if wanted not in ((), in_file):
-        raise ConfigError(f"{place.config} exists already; set listen under [node] there, and leave out --listen")
+        raise ConfigError(f"{place.config} already exists; set listen under [node] in that file, and omit --listen")
     return in_file
 
 
@@ -32,6 +32,6 @@ def check_unchanged(own: Peer, name: str, addresses: Sequence[str], option: str 
     spellings = {text for each in own.addresses for text in (each, each.rpartition(":")[0], parse_address(each)[0])}
     if name not in ("", own.name) or not set(addresses) <= spellings:
         raise ConfigError(
-            f"this host has become node {own.name} at {', '.join(own.addresses)}; leave out --name and --address, "
-            f"or change them with vsync nodes set {own.name} --name NAME and vsync move --address ADDRESS{option}"
+            f"this host is already node {own.name} at {', '.join(own.addresses)}; omit --name and --address, or "
+            f"change them with vsync nodes set {own.name} --name NAME and vsync move --address ADDRESS{option}"
         )

@@ -62,7 +62,7 @@ def init(
     daemon.start()
     transport = daemon.wait(readiness.for_a_primary_view, seconds)["transport"]["name"]
     if wishes.transport not in ("", transport):
-        tell(f"--transport is ignored: the cluster exists already, and uses {transport}.")
+        tell(f"--transport is ignored: the cluster already exists and uses {transport}.")
     with connect(place.socket, "vsync") as client:
         client.channel.call("node", "adopt", {"anew": False}, _CALL_S)
         request = {"seconds": VALID_S, "replaces": None, "votes": 1, "up_to": NODES}
@@ -86,7 +86,7 @@ def _first_node(wishes: Wishes, tell: Callable[[str], None]) -> StoredNode:
     for address in wishes.listen:
         addresses.check_ports(address)
     if choice.why:
-        tell(f"This host takes {parse_address(choice.addresses[0])[0]}: {choice.why}. --address names another.")
+        tell(f"This host uses {parse_address(choice.addresses[0])[0]}: {choice.why}. Override with --address.")
     node_list = NodeList.of_file([Peer(1, name, choice.addresses, 1)])
     node_list = replace(node_list, settings=INIT_SETTINGS, files=INIT_SETTINGS)
     return StoredNode(cluster, 1, node_list, b"", first_store(Keys(ClusterKey.generate())))

@@ -25,8 +25,8 @@ __all__ = ["join"]
 ANSWER_S = 15.0
 AGAIN_S = 0.3
 FOREIGN = (
-    "the invitation is not of the cluster at {where}, or that has changed its key since; "
-    "run vsync invite at a member for a new one"
+    "the invitation is not for the cluster at {where}, or the cluster key has changed since it was created; "
+    "run vsync invite on a member to get a new invitation"
 )
 
 Tell = Callable[[str], None]
@@ -60,11 +60,11 @@ def join(
             daemon.stop()
             if action is Action.ENTER and place.config.exists() and not _file_fits(place, new, transport):
                 place.set_config_aside()
-                tell(f"The former configuration does not fit this node, and is now {place.config}.old.")
+                tell(f"The previous configuration does not match this node, and was renamed to {place.config}.old.")
             place.write_state(new)
         if not place.config.exists():
             if (former := place.config.with_name(f"{place.config.name}.old")).exists():
-                tell(f"If {former} has tables of your own, such as STONITH agents, copy them to the new file.")
+                tell(f"If {former} has sections that you added, such as fence agents, copy them to the new file.")
             place.write_config(new.cluster, transport, listen)
     daemon.start()
     return daemon.wait(readiness.for_work, seconds)
@@ -126,11 +126,11 @@ def _admitted(
                 raise
             taken.update(choice.addresses)  # by a node of this host that does not run
     if choice.why:
-        tell(f"This host takes {parse_address(choice.addresses[0])[0]}: {choice.why}. --address names another.")
+        tell(f"This host uses {parse_address(choice.addresses[0])[0]}: {choice.why}. Override with --address.")
     try:
         return StoredNode.decode(reply["stored"]), reply["transport"]
     except ValueError:
-        raise ConfigError("the member's reply makes no sense; install the same release on this host") from None
+        raise ConfigError("cannot decode the member's reply; install the same release on this host") from None
 
 
 def _name(place: Place, beside: bool) -> str:
@@ -160,7 +160,7 @@ def _ask(invitation: Invitation, request: Mapping[str, Any], seconds: float, tel
             if answers:
                 raise failure
             remedy = "start vsyncd there or open that TCP port, and repeat the command"
-            raise RequestFailed("unreachable", f"no member is reached: {failure}; {remedy}")
+            raise RequestFailed("unreachable", f"cannot reach any member: {failure}; {remedy}")
         if not told:
             tell(f"Trying again: {failure}")
             told = True

@@ -22,7 +22,7 @@ from vsync.status.lifecycle import Action, Command, HostState
 __all__ = ["Outcome", "leave"]
 
 REMOVAL_S = 10.0
-_BY_FORCE = "run vsync leave --force{option} here, and vsync nodes remove {node} at a member"
+_BY_FORCE = "run vsync leave --force{option} here, and vsync nodes remove {node} on a member"
 
 
 class Outcome(Enum):
@@ -38,7 +38,9 @@ def leave(place: Place, force: bool, seconds: float, confirm: Callable[[str], No
     """``confirm`` gets a question, and raises if the answer is no. Raises ``VsyncError``."""
     daemon = Daemon(place)
     if force and (place.config.exists() or place.directories_with_keys()):
-        confirm(f"Delete the node in {place.state_dir} without telling its cluster? That may cost the quorum")
+        confirm(
+            f"Delete the node in {place.state_dir} without telling its cluster? The cluster may lose its quorum"
+        )
         outcome = Outcome.CLEARED
     else:
         outcome = _leave_cluster(place, survey(place), seconds, confirm)
@@ -60,12 +62,15 @@ def _leave_cluster(place: Place, host: Host, seconds: float, confirm: Callable[[
             confirm(f"This host is {host.state.value}. Delete the keys and the state in {directories}?")
         return Outcome.CLEARED if host.state is HostState.WIPED else Outcome.LEFT
     if host.is_only_node:
-        confirm(f"{names.node} is the only node. End cluster {names.cluster}, with its locks and client keys?")
+        confirm(f"{names.node} is the only node. Delete cluster {names.cluster}, with its locks and client keys?")
         return Outcome.ENDED
-    warning = "Programs on this host lose their locks"
+    warning = "Programs on this host will lose their locks"
     if host.state is HostState.RENUMBERED:
-        warning = f"This host lacks {names.address}; if it is a copy of that node, use --force instead"
-    confirm(f"Take {names.node} out of cluster {names.cluster}? {warning}")
+        warning = (
+            f"This host does not have the address {names.address}; "
+            "if it is a clone of that node, use --force instead"
+        )
+    confirm(f"Remove {names.node} from cluster {names.cluster}? {warning}")
     assert host.stored is not None
     others_have_quorum = any(host.stored.node not in member.present for member in host.members)
     if not others_have_quorum:
@@ -80,14 +85,14 @@ def _hand_over(place: Place, host: Host, seconds: float) -> Host:
     by_force = _BY_FORCE.format(**host.names._asdict())
     if not host.answers:
         raise ConfigError(
-            "no other node answers at its join port; start or upgrade them, or open that port; "
-            f"if this node has missed a change of the cluster key, or the others are gone, {by_force}"
+            "no other node responds on its join port; start or upgrade the other nodes, or open that port; "
+            f"if this node has missed a change of the cluster key, or the other nodes are gone, {by_force}"
         )
     host.decide(Command.START)
     if host.state is not HostState.MEMBER:  # it may be a removed node or a clone, which must not start unasked
         raise ConfigError(
-            f"the node must run to hand over its vote; run vsync start{place.option}, and repeat the command; "
-            f"or {by_force}"
+            "the node must be running to hand over its vote; "
+            f"run vsync start{place.option}, and repeat the command; or {by_force}"
         )
     try:
         Daemon(place).wait(readiness.for_work, seconds)
@@ -97,13 +102,14 @@ def _hand_over(place: Place, host: Host, seconds: float) -> Host:
     assert host.stored is not None
     node = host.stored.node
     if not host.members:
-        raise ConfigError(f"no other member answers at its join port; run vsync check, or {by_force}")
+        raise ConfigError(f"no other member responds on its join port; run vsync check, or {by_force}")
     if (word := host.members[0].node_list.word) and node in word.nodes:
         raise ConfigError(f"the policy is manual; first run vsync view set without {host.names.node}")
     node_list = host.members[0].node_list
     if node_list.votes.get(node) and node_list.settings and node_list.settings.quorum.auto_tie_breaker:
         raise ConfigError(
-            "the tie-breaker holds the votes; first run vsync config set quorum.auto_tie_breaker=false"
+            "this node cannot give up its vote while the tie-breaker is enabled; "
+            "first run vsync config set quorum.auto_tie_breaker=false"
         )
     with connect(place.socket, "vsync") as client:
         while persist(lambda: _give_up_one_vote(client, node)):
@@ -119,7 +125,7 @@ def _give_up_one_vote(client: Client, node: int) -> bool:
         return False
     others = [row for row in rows if row["id"] != node]
     if not others:
-        raise ConfigError("the other nodes have left meanwhile; repeat the command to end the cluster")
+        raise ConfigError("the other nodes have left in the meantime; repeat the command to delete the cluster")
     heir = next((row["id"] for row in others if row["state"] == "member"), None)
     is_only_voter = not any(row["votes"] for row in others)
     if is_only_voter and heir is not None:
@@ -129,8 +135,8 @@ def _give_up_one_vote(client: Client, node: int) -> bool:
     if 2 * present_votes <= sum(row["votes"] for row in others):
         absent = ", ".join(row["name"] for row in others if row["state"] != "member")
         raise ConfigError(
-            f"the other members would lose the quorum; first start {absent}, or run vsync nodes remove for each "
-            "that is gone for good"
+            "the other members would lose the quorum; "
+            f"first start {absent}, or run vsync nodes remove for each node that is permanently gone"
         )
     client.change_nodes("set", node, votes=votes - 1)
     return True

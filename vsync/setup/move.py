@@ -159,12 +159,14 @@ def _resolve(known: NodeList, own: int, wishes: Wishes) -> Moves:
         peer = known.peer(own) if name == THIS_NODE else peers.get(name)
         if peer is None:
             names = ", ".join(each.name for each in known.peers)
-            raise ConfigError(f"this host knows no node {name!r}, only {names}; correct the name, or leave it out")
+            raise ConfigError(
+                f"node {name!r} is not in this host's node list ({names}); correct the name, or omit it"
+            )
         if peer.node in moves:
-            raise ConfigError(f"node {peer.name} is named twice; give its addresses once")
+            raise ConfigError(f"node {peer.name} is named twice; specify its addresses once")
         if len(texts) != len(peer.addresses):
             order = ", ".join(peer.addresses)
-            raise ConfigError(f"give node {peer.name} one address for each network, in the order of {order}")
+            raise ConfigError(f"node {peer.name} needs one address for each network, in the same order as {order}")
         pairs = zip(texts, peer.addresses, strict=True)
         moves[peer.node] = tuple(with_port(text, parse_address(old)[1]) for text, old in pairs)
     return moves
@@ -174,7 +176,7 @@ def _check(place: Place, stored: StoredNode, after: NodeList) -> None:
     """Refuse what can be refused before the daemon is stopped."""
     if clash := _clash(after):
         raise ConfigError(
-            f"{clash}; choose another address, or move both with vsync move NODE=ADDRESS NODE=ADDRESS"
+            f"{clash}; choose a different address, or move both with vsync move NODE=ADDRESS NODE=ADDRESS"
         )
     if len(after.packed) > MAX_BYTES:
         raise ConfigError("the node list has no room for these addresses; choose shorter ones")
@@ -185,7 +187,9 @@ def _check(place: Place, stored: StoredNode, after: NodeList) -> None:
         if address not in _listened_at(place, stored):
             check_local(address)
     if not any(map(is_local, listen)):
-        raise ConfigError(f"this host does not have {listen[0]}; give its new address as {stored.own.name}=ADDRESS")
+        raise ConfigError(
+            f"this host does not have {listen[0]}; specify its new address as {stored.own.name}=ADDRESS"
+        )
 
 
 def _check_loopback(known: NodeList, moves: Moves) -> None:
@@ -194,8 +198,8 @@ def _check_loopback(known: NodeList, moves: Moves) -> None:
         new = [address for address in link if address not in known.addresses and is_loopback(address)]
         if new and not all(map(is_loopback, link)):
             raise ConfigError(
-                f"{new[0]} is a loopback address here, which other hosts cannot reach; give an IP address in "
-                "the network of the cluster"
+                f"{new[0]} is a loopback address here, which other hosts cannot reach; "
+                "specify an IP address in the network of the cluster"
             )
 
 

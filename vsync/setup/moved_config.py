@@ -65,5 +65,7 @@ def _of_listed_nodes(path: Path, node: int, moves: Moves) -> dict[str, str]:
     before = NodeList.of_file(load(path, node).cluster.peers)
     texts = dict(zip(before.addresses, before.moved(moves).addresses, strict=True))
     if len(set(texts.values())) < len(texts):
-        raise ConfigError(f"[[nodes]] in {path} is out of date, and not needed; delete it, and repeat the command")
+        raise ConfigError(
+            f"[[nodes]] in {path} is out of date and no longer needed; delete those entries, and repeat the command"
+        )
     return texts

@@ -51,12 +51,12 @@ class Place:
         """Return the place in this folder, or that of the system. Nothing is written."""
         if folder is None:
             if os.geteuid() != 0 or not os.path.isdir("/run/systemd/system"):
-                lack = "root; use sudo" if os.geteuid() else "systemd, which does not run here"
-                raise ConfigError(f"the service needs {lack}; or give --dir FOLDER to run the node in that folder")
+                lack = "root; use sudo" if os.geteuid() else "systemd, which is not running here"
+                raise ConfigError(f"the service needs {lack}; or use --dir DIR to run the node in that directory")
             return cls(DEFAULT_CONFIG, _SYSTEM_STATE / "node", DEFAULT_SOCKET)
         path = Path(os.path.abspath(os.path.expanduser(folder)))
         if not folder or not str(path).isprintable() or "{node}" in str(path):
-            raise ConfigError(f"--dir {folder!r} cannot stand in a configuration; choose a plain name")
+            raise ConfigError(f"--dir {folder!r} cannot be used in a configuration file; choose a plain name")
         place = cls(path / "vsyncd.toml", path / "state", path / "vsyncd.sock", path / "vsyncd.log")
         if len(os.fsencode(place.socket)) > MAX_SOCKET_PATH:
             raise ConfigError(f"{path} is too long for the path of a Unix socket; choose a shorter --dir")
@@ -102,7 +102,7 @@ class Place:
             try:
                 fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except OSError:
-                raise ConfigError(f"another vsync command is at work in {folder}; wait for it") from None
+                raise ConfigError(f"another vsync command is using {folder}; wait for it to finish") from None
             try:
                 place = self.configured()
             except ConfigError:
@@ -205,7 +205,9 @@ class Place:
 
     def _move_aside(self, old: Path) -> None:
         if os.path.ismount(self.state_dir):
-            raise ConfigError(f"{self.state_dir} has a former node's files; empty it, and repeat the command")
+            raise ConfigError(
+                f"{self.state_dir} contains a previous node's files; empty it, and repeat the command"
+            )
         shutil.rmtree(old, ignore_errors=True)
         self.state_dir.rename(old)
 
@@ -221,4 +223,6 @@ def writing(path: Path) -> Iterator[None]:
     except OSError as e:
         if e.errno is None:
             raise
-        raise ConfigError(f"{path} cannot be written: {e.strerror}; mend that, and repeat the command") from None
+        raise ConfigError(
+            f"{path} cannot be written: {e.strerror}; fix the cause, and repeat the command"
+        ) from None

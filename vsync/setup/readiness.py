@@ -21,7 +21,10 @@ def for_a_primary_view(status: Mapping[str, Any]) -> str:
         return str(refusals[0]["why"])
     if sum(row["member"] for row in status["nodes"]) > 1:
         return f"its view is not primary ({status['quorum']['why']})"
-    return f"it reaches no member; start them, or open the {ports.COUNT} ports of each node between all hosts"
+    return (
+        "it cannot reach any member; "
+        f"start the other nodes, or open the {ports.COUNT} ports of each node between all hosts"
+    )
 
 
 def for_work(status: Mapping[str, Any]) -> str:
@@ -29,5 +32,7 @@ def for_work(status: Mapping[str, Any]) -> str:
         return why
     store = status.get("key_store")
     if not store or not store["present"]:
-        return "it has not got the present keys yet"
-    return "" if store["votes_settled"] else "the votes are not given out yet; run vsync check at the first node"
+        return "it has not received the current keys yet"
+    return (
+        "" if store["votes_settled"] else "the votes have not been assigned yet; run vsync check on the first node"
+    )

@@ -100,8 +100,8 @@ def _check_host(place: Place, host: Host, backup: Backup) -> None:
 def _check_cluster_is_gone(backup: Backup) -> None:
     if found := survivors(backup):
         raise ConfigError(
-            f"a node still answers at {', '.join(found)}, and two clusters would grant the same locks; run vsync "
-            "check there to repair that cluster, or end it with vsync leave --force on each of its hosts"
+            f"a node still responds at {', '.join(found)}, and two clusters would grant the same locks; run vsync "
+            "check there to repair that cluster, or delete it with vsync leave --force on each of its hosts"
         )
 
 
@@ -120,13 +120,15 @@ def _check_no_second_cluster(place: Place, backup: Backup) -> None:
     foreign = ", ".join(address for address in found if address not in of_this_cluster)
     if not foreign:
         return
-    cause = f"an old or separately restored node answers at {foreign}, and two clusters would grant the same locks"
+    cause = f"an old or separately restored node responds at {foreign}, and two clusters would grant the same locks"
     if not _is_unfinished(place):
-        raise ConfigError(f"{cause}; end one of them with vsync leave --force on each of its hosts")
+        raise ConfigError(f"{cause}; delete one of the clusters with vsync leave --force on each of its hosts")
     Daemon(place).stop()
     with writing(place.state_dir):
         shutil.rmtree(Folder(place.state_dir).path)  # the configuration may be the operator's, so it stays
-    raise ConfigError(f"{cause}; this restore is undone; restore on one host only, and let the others join it")
+    raise ConfigError(
+        f"{cause}; this restore was undone; restore on one host only, and let the other hosts join it"
+    )
 
 
 def _own_node(backup: Backup, wishes: Wishes, tell: Callable[[str], None]) -> Peer:
@@ -138,7 +140,7 @@ def _own_node(backup: Backup, wishes: Wishes, tell: Callable[[str], None]) -> Pe
     for address in wishes.listen:
         addresses.check_ports(address)
     if why := f"the address of node {former.name} in the backup" if former else choice.why:
-        tell(f"This host takes {parse_address(choice.addresses[0])[0]}: {why}. --address names another.")
+        tell(f"This host uses {parse_address(choice.addresses[0])[0]}: {why}. Override with --address.")
     return Peer(1, name, choice.addresses, 1)
 
 

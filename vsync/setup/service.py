@@ -32,7 +32,7 @@ class NotReady(VsyncError):
     """The node did not become ready in time."""
 
     def __init__(self, why: str) -> None:
-        super().__init__(f"the node is not ready: {why}; the same command goes on from here")
+        super().__init__(f"the node is not ready: {why}; repeat the command to continue")
         self.why = why
 
 
@@ -98,7 +98,7 @@ class Daemon:
                 if not why:
                     return status
             except NotConnected:
-                why = f"vsyncd does not answer; read {self._place.log or 'journalctl -u vsyncd'}"
+                why = f"vsyncd does not respond; read {self._place.log or 'journalctl -u vsyncd'}"
                 self._check_child()
             if time.monotonic() >= end:
                 raise NotReady(why)
@@ -110,7 +110,7 @@ class Daemon:
             assert self._place.log is not None
             said = last_line(self._place.log)
             why = said.removeprefix("vsyncd: ") if said.startswith("vsyncd: ") else f"read {self._place.log}"
-            raise VsyncError(f"vsyncd has ended: {why}; the same command starts it again")
+            raise VsyncError(f"vsyncd exited: {why}; repeat the command to start it again")
 
     def _check_socket_is_free(self) -> None:
         """``wait`` would take any daemon that answers there for this one."""
@@ -118,7 +118,7 @@ class Daemon:
             probe.setblocking(False)
             if probe.connect_ex(str(self._place.socket)) == 0 and self._pid() is None:
                 raise VsyncError(
-                    f"a vsyncd with another state directory answers at {self._place.socket}; "
+                    f"a vsyncd with a different state directory is listening on {self._place.socket}; "
                     "stop it in the way that it was started"
                 )
 

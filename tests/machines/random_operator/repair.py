@@ -12,7 +12,7 @@ IGNORED = advice.PAST | {"long_wait"}  #: the judge's programs wait for one lock
 
 _INVITE = re.compile(r"run (vsync invite(?: --replace \S+)?) at a member, and the line that it prints")
 _MOVE = re.compile(r"run (vsync move --address ADDRESS --dir [^\s;,]+)")
-_ON_OTHER_HOSTS = re.compile(r"Run this on each other host.*?: (vsync move .*)")
+_ON_OTHER_HOSTS = re.compile(r"Run this on every other host.*?: (vsync move .*)")
 _LEAVE = re.compile(r"run (vsync leave --dir [^\s;,]+)")
 
 

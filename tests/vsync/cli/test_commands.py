@@ -90,7 +90,7 @@ def test_override_asks_first(
 ) -> None:
     monkeypatch.setattr("sys.stdin", io.StringIO("n\n"))
     assert run(["bootstrap", "--override", "--url", minority]) != 0
-    assert "Is every node outside this view off?" in capsys.readouterr().err
+    assert "Is every node outside this view stopped or powered off?" in capsys.readouterr().err
     assert run(["status", "--url", minority]) == 3
     assert run(["bootstrap", "--override", "--yes", "--url", minority]) == 0
     capsys.readouterr()

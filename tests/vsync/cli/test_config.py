@@ -63,7 +63,7 @@ def test_show(config: Command) -> None:
 def test_set_reaches_all_nodes_and_diff_names_their_files(config: Command) -> None:
     out, err = config("set", "timing.lease_ms=21000")
     assert "timing.lease_ms 21000" in rows(out)
-    assert "b's file says timing.lease_ms = 20000, not 21000" in err
+    assert "b's file says timing.lease_ms = 20000, but the cluster uses 21000" in err
     until(lambda: config.json("show", at="b")["settings"]["timing.lease_ms"] == 21_000)
     assert rows(config("diff", code=1).out) == [
         "NODE KEY FILE IN FORCE", "a timing.lease_ms 20000 21000", "b timing.lease_ms 20000 21000",
@@ -73,7 +73,7 @@ def test_set_reaches_all_nodes_and_diff_names_their_files(config: Command) -> No
     }  # fmt: skip
 
     config("set", "timing.lease_ms=20000")
-    assert config("diff").out == "The files of all members say what is in force\n"
+    assert config("diff").out == "The configuration files of all members match the settings in effect\n"
     assert config.json("diff") == {"v": 1, "agreed": True, "differ": []}
 
 
@@ -102,7 +102,7 @@ def test_set_takes_several_values_as_in_the_file(config: Command) -> None:
         ("timing.lease_ms=nan", 1, "must be between"),
         ("timing.lease_ms=5000", 1, "token"),
         ("quorum.unsafe=yes", 1, "true or false"),
-        ("quorum.policy=most", 1, "is no policy"),
+        ("quorum.policy=most", 1, "is not a quorum policy"),
     ],
 )
 def test_bad_input_changes_nothing(config: Command, words: str, code: int, said: str) -> None:

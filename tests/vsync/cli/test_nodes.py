@@ -114,7 +114,7 @@ def test_who_removes_is_asked(
     url: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("sys.stdin", io.StringIO("n\n"))
-    assert "Take alpha out of the cluster?" in out(capsys, url, "remove", "alpha", code=130)
+    assert "Remove alpha from the cluster?" in out(capsys, url, "remove", "alpha", code=130)
 
 
 def test_no_daemon(capsys: pytest.CaptureFixture[str]) -> None:
@@ -141,7 +141,7 @@ def test_a_change_that_is_not_in_force_in_time(
 
     monkeypatch.setattr("vsync.client.client.Client.change_nodes", never)
     said = out(capsys, url, "set", "alpha", "--votes", "1", code=1)
-    assert said == "vsync: the change is not in force yet, and may still come or not: look at vsync nodes\n"
+    assert said == "vsync: timed out, but the change may still take effect; check with vsync nodes\n"
 
 
 def test_the_stored_nodes_go_before_the_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

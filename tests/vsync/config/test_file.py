@@ -105,10 +105,10 @@ def test_the_development_example_needs_no_node() -> None:
         ("[::1]:7002", "127.0.0.1:7001", r"nodes\[2\]\.address: '127.0.0.1:7001' is already used"),
         ("[::1]:7002", "localhost", r"nodes\[2\]\.address: .* is not host:port"),
         ("[::1]:7002", "127.0.0.1:70000", r"is not host:port"),
-        ("[::1]:7002", "tcp://127.0.0.1:7002", r"is not host:port: leave out tcp://"),
-        ("[::1]:7002", "udp://[::1]:7002", r"is not host:port: leave out udp://"),
-        ("[::1]:7002", "127.0.0.1:7002 ", r"is not host:port: remove its blanks"),
-        ("[::1]:7002", "127.0.0.1:7002,127.0.0.2:7002", r"is not host:port: give each address by itself"),
+        ("[::1]:7002", "tcp://127.0.0.1:7002", r"is not host:port: omit tcp://"),
+        ("[::1]:7002", "udp://[::1]:7002", r"is not host:port: omit udp://"),
+        ("[::1]:7002", "127.0.0.1:7002 ", r"is not host:port: remove the whitespace"),
+        ("[::1]:7002", "127.0.0.1:7002,127.0.0.2:7002", r"is not host:port: specify each address separately"),
         ("[::1]:7002", "127.0.0.1::7002", r"is not host:port, as in"),
         ("[::1]:7002", "127.0.0.1:0", r"is not host:port: a port is a number from 1 to 65535"),
         ("[::1]:7002", "::1:7002", r"put an IPv6 address in brackets"),
@@ -127,8 +127,11 @@ def test_the_development_example_needs_no_node() -> None:
         ("[timing]", '[quorum]\npolicy = "majorty"\n[timing]', r"quorum\.policy: .*did you mean 'majority'"),
         ("[timing]", "[quorum]\nwait_for_all = 1\n[timing]", r"quorum\.wait_for_all: must be true or false, not 1"),
         ("[timing]", "[quorum]\nwait_for_al = true\n[timing]", r"quorum\.wait_for_al: unknown key; did you mean"),
-        ("[timing]", '[quorum]\npolicy = "two_node"\nauto_tie_breaker = true\n[timing]',
-         r"quorum: auto_tie_breaker has no meaning with policy two_node"),
+        (
+            "[timing]",
+            '[quorum]\npolicy = "two_node"\nauto_tie_breaker = true\n[timing]',
+            r"quorum: auto_tie_breaker has no meaning with policy two_node",
+        ),
     ],
 )
 def test_a_mistake_is_named_with_file_and_key(tmp_path: Path, old: str, new: str, says: str) -> None:

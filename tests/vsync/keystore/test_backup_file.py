@@ -27,7 +27,7 @@ def test_a_backup_survives_other_line_ends_and_encodings(tmp_path, line_end, enc
 def test_every_changed_letter_and_every_cut_is_noticed():
     for at in range(TEXT.index("-\n") + 2, TEXT.index("-----END") - 4):
         for damaged in (TEXT[:at], TEXT[:at] + ("A" if TEXT[at] != "A" else "B") + TEXT[at + 1 :]):
-            with pytest.raises(ValueError, match="damaged or incomplete"):
+            with pytest.raises(ValueError, match="corrupt or incomplete"):
                 Backup.parse(damaged)
 
 

@@ -12,7 +12,7 @@ from vsync.keystore.contents import KeyStore
 from vsync.node_list import DIGEST_BYTES
 from vsync.transport.key_change import Keys
 
-UNREADABLE = "^it is no key store of this release$"
+UNREADABLE = "^the key store is not in a format that this release can read$"
 
 
 @pytest.mark.parametrize("store", [PLAIN, FULL, replace(FULL, keys=Keys(OTHER_KEY, previous_key=KEY))])

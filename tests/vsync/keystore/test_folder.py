@@ -49,7 +49,7 @@ def test_the_node_must_be_in_its_list() -> None:
 def test_damage_is_not_taken_for_a_new_node(folder: Folder, data: bytes) -> None:
     folder.path.mkdir()
     (folder.path / "present").write_bytes(data)
-    with pytest.raises(StateDirectoryError, match=r"present is damaged.*vsync invite --replace"):
+    with pytest.raises(StateDirectoryError, match=r"present is corrupt.*vsync invite --replace"):
         folder.read()
 
 

@@ -16,7 +16,7 @@ from vsync.management.certificates import invitation_secret, member_secret, pin_
 
 ONE = Invitation(b"1234", invitation_secret(KEY, b"1234"), pin_of(KEY), ("10.0.0.1:7410", "[fd00::2]:7410"))
 WORD = ONE.text()
-NONE = "this is no invitation, which begins with vsync1; vsync invite at a member prints one"
+NONE = "this is not an invitation (invitations begin with vsync1); run vsync invite on a member to get one"
 DAMAGED = "the invitation is altered or incomplete; copy all of it again"
 
 

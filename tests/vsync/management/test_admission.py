@@ -81,14 +81,14 @@ def test_the_id_of_a_removed_node_is_not_used_again() -> None:
     [
         ({}, {"number": b"2"}, "is not valid"),
         ({"revoked": True}, {}, "has been revoked"),
-        ({}, {"now": EXPIRES}, "has expired at 1970-01-01 00:16:40 UTC"),
+        ({}, {"now": EXPIRES}, "expired at 1970-01-01 00:16:40 UTC"),
         ({"replaces": 7}, {}, "that this invitation replaces has been removed"),
-        ({"replaces": 2}, {}, "node n2 is a member, so no host can take its place"),
+        ({"replaces": 2}, {}, "node n2 is still a member, so it cannot be replaced"),
         ({}, {"cluster": b"another", "was": 7}, "a node of another cluster"),
         ({}, {"cluster": "another", "was": 1}, "a node of another cluster"),
-        ({}, {"cluster": PLAIN.cluster, "was": 2}, "is node n2 already"),
-        ({"replaces": 3}, {"cluster": "name", "was": 2}, "is node n2 already"),
-        ({}, {"cluster": "name", "was": 7}, "for a node that the cluster lacks"),
+        ({}, {"cluster": PLAIN.cluster, "was": 2}, "is already node n2"),
+        ({"replaces": 3}, {"cluster": "name", "was": 2}, "is already node n2"),
+        ({}, {"cluster": "name", "was": 7}, "as a node that is not in the cluster"),
         ({}, {"addresses": []}, "one --address for each network"),
         ({}, {"addresses": ["a:1", "b:1"]}, "one --address for each network"),
         ({}, {"name": "n3"}, "has a node n3 already"),
@@ -119,12 +119,12 @@ def test_the_same_host_with_another_address_stays_the_same_node(joined: Cluster)
     assert joined.store.due == (Due(4, 7, 0, 1),)
     assert joined.join(addresses=["10.0.0.8:7410"]) is None
     joined.absent = ()
-    assert "is a member" in joined.refusal()
+    assert "is still a member" in joined.refusal()
 
 
 @pytest.mark.parametrize("now", [0, EXPIRES])
 def test_another_host_is_refused(joined: Cluster, now: int) -> None:
-    assert "belongs to another host" in joined.refusal(now, host=b"another")
+    assert "already been used by another host" in joined.refusal(now, host=b"another")
 
 
 def test_a_repeat_after_the_end_names_the_way_back(joined: Cluster) -> None:
@@ -166,13 +166,13 @@ def test_an_invitation_does_not_replace_the_successor_of_its_machine(made_at: in
     rows = tuple(Invited(number, EXPIRES, replaces=3, added=made_at) for number in (b"0", b"1"))
     cluster.store = replace(PLAIN, invitations=rows)
     cluster.join()
-    assert "has been replaced already" in cluster.refusal(number=b"0", host=b"another")
+    assert "has already been replaced" in cluster.refusal(number=b"0", host=b"another")
 
 
 def test_a_replaced_machine_is_not_taken_for_its_successor() -> None:
     cluster = Cluster(absent=(3,))
     added = cluster.nodes.added_in(3)
-    assert "is node n3 already" in cluster.refusal(was=3, added=added)
+    assert "is already node n3" in cluster.refusal(was=3, added=added)
     cluster.change(Change("replace", 3))
     assert cluster.join(was=3, added=added) == Change("add", 4, "new", ("10.0.0.9:7410",), 0)
 

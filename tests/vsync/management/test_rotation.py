@@ -95,7 +95,7 @@ def test_a_node_that_leaves_has_the_final_key_not_even_in_a_draft(done, same_com
 @pytest.mark.parametrize("done", [0, 1, 2])
 def test_no_step_shuts_a_node_out_without_force(done: int) -> None:
     store = steps(Rotation(force=False), BEFORE)[done]
-    with pytest.raises(RequestFailed, match=r"while n3 cannot follow.*--force") as refused:
+    with pytest.raises(RequestFailed, match=r"while nodes are absent \(n3\).*--force") as refused:
         Rotation(force=False).next_draft(WITHOUT_3, store)
     assert refused.value.code == "absent"
     assert KEY not in steps(Rotation(force=True), store, WITHOUT_3)[-1].keys.accepted

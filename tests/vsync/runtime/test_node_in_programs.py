@@ -125,7 +125,7 @@ def test_a_log_handler_that_raises_costs_lines_and_not_the_node(handle, capsys):
         with vsync.Node(config=same) as node, node.join("g") as group:
             group.send(b"x", wait=True)
         assert node.failure is None
-    assert "a log handler has raised ZeroDivisionError" in capsys.readouterr().err
+    assert "a log handler raised ZeroDivisionError" in capsys.readouterr().err
 
 
 def test_a_log_handler_that_exits_ends_the_node_with_a_reason_and_frees_its_port(handle):

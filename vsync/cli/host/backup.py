@@ -82,7 +82,9 @@ def restore(
     def confirm() -> None:
         _describe(saved)
         if not yes:
-            click.confirm("Are all old nodes gone for good, and shall these keys be valid?", abort=True, err=True)
+            click.confirm(
+                "Are all old nodes permanently gone, and should these keys become valid?", abort=True, err=True
+            )
 
     with opened_place(folder) as place:
         status, invitations = restore(place, saved, name, addresses, wait, tell, confirm, listen)
@@ -108,9 +110,11 @@ def _check_replaceable(path: Path, saved: Backup) -> None:
     except ConfigError:
         earlier = None
     if earlier is None:
-        raise ConfigError(f"{path} exists, and is not a backup; name another file")
+        raise ConfigError(f"{path} exists and is not a backup; choose a different file")
     if earlier.node_pem != saved.node_pem:
-        raise ConfigError(f"{path} is the backup of another cluster, and may be its only one; name another file")
+        raise ConfigError(
+            f"{path} is a backup of a different cluster, possibly its only one; choose a different file"
+        )
 
 
 def _summary(saved: Backup) -> dict[str, Any]:
@@ -133,7 +137,7 @@ def _describe(saved: Backup) -> None:
         rights = "operator, " if key["operator"] else ""
         tell(f"  {key['name']} ({rights}user {key['uid']}, made {key['made']})")
     wait_s = (timing.lease + timing.keep) / 1e6
-    tell(f"The first lock is granted after about {wait_s:g} s, when old ones have expired.")
+    tell(f"The first lock is granted after about {wait_s:g} s, when the old cluster's locks have expired.")
 
 
 def _missing_settings(place: Place, saved: Backup) -> dict[str, Any]:

@@ -98,10 +98,10 @@ def report_node(place: Place, status: Mapping[str, Any], as_json: bool, **more: 
     others = f"one of {members} members" if members > 1 else "the only member"
     tell(f"Node {own['name']} at {own['address']} is {others} of cluster {status['cluster']}.")
     if own["id"] in status["key_store"]["votes_due"]:
-        tell(f"It serves locks already, and gets its vote {when_votes_come(status)}.")
+        tell(f"It already grants locks, and gets its vote {when_votes_come(status)}.")
     kinds = "TCP and UDP" if status["transport"]["name"] == "udp" else "TCP"
     for first in dict.fromkeys(parse_address(address)[1] for address in own["address"].split(", ")):
-        tell(f"Other hosts must reach its {kinds} ports {first} to {first + ports.COUNT - 1}.")
+        tell(f"Other hosts must be able to reach its {kinds} ports {first} to {first + ports.COUNT - 1}.")
     if not place.is_system:
         tell(f"For programs and commands: export VSYNC_URL={shlex.quote(str(place.socket))}")
         tell(f"To stop the node: vsync stop{place.option}. To start it again: vsync start{place.option}")
@@ -110,9 +110,9 @@ def report_node(place: Place, status: Mapping[str, Any], as_json: bool, **more: 
 def report_invitations(place: Place, invitations: list[dict[str, Any]]) -> None:
     """Print the line for each further host."""
     if invitations:
-        hosts = "each line on one further host" if len(invitations) > 1 else "this line on a further host"
-        how = "as root" if place.is_system else "with --dir and a folder of its own"
-        tell(f"Run {hosts}, {how}, before {min(row['expires'] for row in invitations)}. Keep them secret.")
+        hosts = "each line on a different new host" if len(invitations) > 1 else "this line on a new host"
+        how = "as root" if place.is_system else "with its own --dir directory"
+        tell(f"Run {hosts}, {how}, before {min(row['expires'] for row in invitations)}. Keep invitations secret.")
         for row in invitations:
             say(f"vsync join {row['text']}")
 

@@ -45,7 +45,7 @@ def move(
 
     wishes = _by_name(pairs) | ({THIS_NODE: addresses} if addresses else {})
     if not wishes:
-        raise click.UsageError("give --address for this node, or NODE=ADDRESS for each node that moves")
+        raise click.UsageError("specify --address for this node, or NODE=ADDRESS for each node that moves")
     with Place.of(folder).opened(create=False) as place:
         moved = move(place, wishes)
     problem = ""
@@ -62,11 +62,12 @@ def move(
                 tell(f"Node {name} is still a member at its old address. Run the same command on its host.")
             else:
                 tell(f"Node {name} is listed at {', '.join(new)}.")
-        tell("Remote clients keep their keys. Correct their URLs if those have an old address.")
+        tell("Remote clients keep their keys. Update any of their URLs that contain an old address.")
         if problem:
-            tell(f"Node {moved.node} runs, but is not ready: {problem}")
+            tell(f"Node {moved.node} is running, but is not ready: {problem}")
             tell(
-                f"Run this on each other host that has not run it: {line}{'' if place.is_system else ' --dir DIR'}"
+                "Run this on every other host, if you have not already: "
+                f"{line}{'' if place.is_system else ' --dir DIR'}"
             )
     return EXIT_NOT_PRIMARY if problem and wait is not None else 0
 
@@ -76,7 +77,7 @@ def _by_name(pairs: tuple[str, ...]) -> dict[str, tuple[str, ...]]:
     for pair in pairs:
         name, _, addresses = pair.partition("=")
         if not name or not addresses:
-            raise click.UsageError(f"{pair!r} is not NODE=ADDRESS; for this node alone, give --address")
+            raise click.UsageError(f"{pair!r} is not NODE=ADDRESS; to move only this node, use --address")
         if name in wishes:
             raise click.UsageError(f"{name} is named twice; separate the addresses of its networks with commas")
         wishes[name] = tuple(addresses.split(","))

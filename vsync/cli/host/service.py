@@ -18,8 +18,8 @@ _READY = "This host is ready for vsync join."
 _OUTCOMES = {
     "nothing": "Nothing to do: this host is not a node.",
     "left": f"The node has left the cluster, and its keys are deleted. {_READY}",
-    "ended": f"The cluster has ended, and its keys are deleted. {_READY}",
-    "cleared": f"If the cluster still lists this node, run vsync nodes remove NODE at a member. {_READY}",
+    "ended": f"The cluster no longer exists, and its keys are deleted. {_READY}",
+    "cleared": f"If the cluster still lists this node, run vsync nodes remove NODE on a member. {_READY}",
 }
 
 
@@ -52,9 +52,9 @@ def start(folder: str | None, wait: float | None, as_json: bool) -> int:
     if as_json:
         print_json({"node": host.names.node, "primary": not problem, "url": place.socket})
     elif problem:
-        tell(f"Node {host.names.node} runs, but is not ready: {problem}")
+        tell(f"Node {host.names.node} is running, but is not ready: {problem}")
     else:
-        tell(f"Node {host.names.node} runs, and is a member of cluster {host.names.cluster}.")
+        tell(f"Node {host.names.node} is running, and is a member of cluster {host.names.cluster}.")
     return EXIT_NOT_PRIMARY if problem and wait is not None else 0
 
 

@@ -97,10 +97,12 @@ def adopt(url: str | None, as_json: bool, force: bool) -> int:
     if as_json:
         print_json(answer)
     elif answer["needed"]:
-        say("The cluster manages its nodes and keys. Its key files and key lists do not count any more.")
-        tell('A node whose file has no [[nodes]] serves remote clients; listen = "" under [remote] prevents that.')
+        say("The cluster now manages its nodes and keys. Its key files and key lists are no longer used.")
+        tell(
+            'Nodes without [[nodes]] in their file serve remote clients; to prevent this, set [remote] listen = "".'
+        )
     else:
-        say("Nothing to do: the cluster is managed")
+        say("Nothing to do: the cluster is already managed")
     return 0
 
 
