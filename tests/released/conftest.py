@@ -90,4 +90,6 @@ def mixed(release: Path, old: Package, today: Package) -> Iterator[Cluster]:
         yield cluster
         cluster.together()
         for log in cluster.folder.glob("*.log"):
-            assert not any(word in log.read_text() for word in ("Traceback", "diverged", "garbage", "damaged"))
+            assert not any(
+                word in log.read_text() for word in ("Traceback", "diverged", "garbage", "damaged", "corrupt")
+            )
