@@ -183,7 +183,7 @@ def test_a_user_who_is_not_admitted_does_not_flood_the_log_of_corosync(monkeypat
 def test_a_killed_daemon_is_a_veto_until_it_is_back(hosts, three):
     daemon = hosts.corosync[A]
     daemon.kill()
-    assert "does not run" in said(three[0])["problem"]
+    assert "is not running" in said(three[0])["problem"]
     assert three[0].vetoed
     until(lambda: not daemon.handles)
     daemon.admits = library.OK
@@ -208,10 +208,10 @@ def test_only_the_end_of_the_last_process_of_a_node_is_evidence(hosts, three):
 
 def test_a_node_cannot_run_twice(hosts):
     elsewhere = hosts.transport(A, host=B)
-    until(lambda: f"node {B} for corosync, and node {A} here" in said(elsewhere)["problem"])
+    until(lambda: f"node {B} for corosync, but node {A} for vsync" in said(elsewhere)["problem"])
     assert elsewhere.vetoed
     assert not hosts.corosync.carried
-    with pytest.raises(TransportError, match="runs on this host already"):
+    with pytest.raises(TransportError, match="is already running on this host"):
         hosts.transport(A)
 
 
@@ -254,7 +254,7 @@ def test_a_file_needs_no_addresses(tmp_path):
     ("lines", "error"),
     [
         ('engine = "corosync"', "needs a key"),
-        ('engine = "corosync"\nkey = "key"\ntransport = "udp"', "has no meaning"),
+        ('engine = "corosync"\nkey = "key"\ntransport = "udp"', "has no effect"),
         ('transport = "corosync"', "write engine"),
         ('engine = "manual"', "not one of ring, corosync"),
         ('engine = "ring"', "address"),

@@ -50,7 +50,7 @@ def test_the_unit_reaches_corosync_and_each_outlives_the_other(tmp_path):
         until(lambda: host.attempt(admit).returncode == 0, "the reload of corosync")
         locks()
         host("systemctl kill --signal=KILL corosync")
-        says("does not run")
+        says("is not running")
         host("systemctl restart corosync")
         locks()
         assert unit(host, "NRestarts") == "0"

@@ -33,7 +33,7 @@ def main() -> int:
 
         how = os.environ.get("FAKE_LOCK", "granted")
         if how == "unreachable":
-            raise dlm.NotConnected("the daemon at unix:///nowhere is not there; start vsyncd")
+            raise dlm.NotConnected("the daemon at unix:///nowhere is not running; start vsyncd")
         channel = _fake_channel()
         made.append(channel)
 

@@ -22,7 +22,7 @@ WELCOMES = [
 
 @pytest.mark.parametrize("change", WELCOMES, ids=str)
 def test_a_welcome_of_another_form_is_refused(change):
-    with pytest.raises(ProtocolError, match="no welcome"):
+    with pytest.raises(ProtocolError, match="handshake reply is invalid"):
         welcomed(["welcome", 1, WELCOME | {"page": None} | change], 0)
 
 

@@ -232,7 +232,7 @@ def test_a_dead_daemon(cluster: LocalCluster) -> None:
     for connect in (dlm.connect, client.connect):
         with pytest.raises(ConnectionError) as refused:
             connect(url)
-        assert f"the daemon at {url} is not there; start vsyncd, or set VSYNC_URL or --url" in str(refused.value)
+        assert f"the daemon at {url} is not running; start vsyncd, or set VSYNC_URL or --url" in str(refused.value)
     for words in (
         ["vsync", "status", "--url", url],
         ["vsync", "members", "--json", "--url", url],
@@ -376,10 +376,10 @@ def test_a_node_whose_state_directory_is_removed_stops() -> None:
         assert broken.wait(20) == 1
         cluster["c"].process = None  # its end was expected
         assert held.lost.wait(20)
-        with pytest.raises(dlm.NotConnected, match=f"state directory {state} record cannot be written"):
+        with pytest.raises(dlm.NotConnected, match=f"state directory {state}: file record cannot be written"):
             locks.acquire("m")
         said = cluster["c"].log.read_text()
-        assert f"vsyncd: state directory {state} record cannot be written: " in said
+        assert f"vsyncd: state directory {state}: file record cannot be written: " in said
         assert "Traceback" not in said
         cluster.restart("b")
         cluster.wait_view(["a", "b"])

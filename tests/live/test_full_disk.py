@@ -43,7 +43,7 @@ def test_no_room_for_the_lease_of_a_client(file, small):
         until(lambda: " ready " in log.read_text(), "a daemon that is ready")
         with vsync.connect(f"{file}.sock") as before:
             filling = fill(small)
-            with pytest.raises(NotConnected, match=r"no file for its lease can be made in .*No space left"):
+            with pytest.raises(NotConnected, match=r"lease file cannot be created in .*No space left"):
                 vsync.connect(f"{file}.sock")
             assert before.status()
             filling.unlink()
@@ -65,5 +65,5 @@ def test_no_room_for_the_state(file, small, used):
     done = run("vsync.daemon", "--config", file, "--state-dir", state)
     assert done.returncode == 1
     (line,) = done.stderr.splitlines()
-    assert line.startswith(f"vsyncd: state directory {state} ")
+    assert line.startswith((f"vsyncd: state directory {state} ", f"vsyncd: state directory {state}: file "))
     assert "No space left on device" in line

@@ -65,7 +65,7 @@ def test_udp_refuses_an_ipv6_node_before_it_is_ordered():
     with LocalCluster(1, settings={"transport": "udp"}) as cluster:
         done = vsync(cluster, "a", "nodes", "add", "b", f"[::1]:{free_ports(1)[0]}", "--votes", "0")
         assert done.returncode == 1
-        assert "must be of one kind" in done.stderr
+        assert "must use the same IP version" in done.stderr
         assert status(cluster, "a")["services"]["nodes"]["version"] == 1
 
 

@@ -43,7 +43,7 @@ MISTAKES = {
     "truth for a number": ("id = 2", "id = true", "nodes[2].id", "must be a whole number"),
     "no cluster name": ('name = "local"', "", "cluster.name", "is missing"),
     "own node not listed": ('[node]\nname = "a"', '[node]\nname = "c"', "node", "not among [[nodes]] (a, b)"),
-    "own node not named": ('[node]\nname = "a"', "[node]", "node", "give --node NAME"),
+    "own node not named": ('[node]\nname = "a"', "[node]", "node", "use --node NAME"),
     "id twice": ("id = 2", "id = 1", "nodes[2].id", "each node needs its own"),
     "name twice": ('name = "b"', 'name = "a"', "nodes[2].name", "each node needs its own"),
     "address twice": ("127.0.0.1:7412", "127.0.0.1:7411", "nodes[2].address", "each node needs its own"),
@@ -138,7 +138,7 @@ def test_a_port_in_use(file: Path) -> None:
         port = taken.getsockname()[1]
         other = configuration(file.with_name("b"), [(1, "a", f"127.0.0.1:{port}")], "a")
         line = refused(other)
-        assert f"127.0.0.1:{port} is already in use; stop who listens there" in line
+        assert f"127.0.0.1:{port} is already in use; stop the process that is using this port" in line
     runs(other)  # and nothing was left behind
 
 
@@ -148,7 +148,7 @@ def test_a_state_directory_in_use(file: Path) -> None:
         (port,) = free_ports(1)
         twin = configuration(file.with_name("b"), [(1, "a", f"127.0.0.1:{port}")], "a")
         line = refused(twin, "--state-dir", f"{file}.state")
-        assert f"{file}.state is in use by process {process.pid}; stop it or set another state_dir" in line
+        assert f"{file}.state is in use by process {process.pid}; stop it or set a different state_dir" in line
         serving(file, log)
 
 
@@ -156,7 +156,7 @@ def test_a_state_directory_that_cannot_be_used(file: Path) -> None:
     file.with_suffix(".state").write_text("a file")
     line = refused(file)
     assert f"state directory {file}.state cannot be used" in line
-    assert "make it writable or set another state_dir" in line
+    assert "make it writable or set a different state_dir" in line
 
 
 @pytest.mark.parametrize("name", ["record", "incarnation"])
@@ -166,7 +166,7 @@ def test_a_torn_record(file: Path, name: str) -> None:
     whole = record.read_bytes()
     for torn in (whole[:10], b"", whole[:-1]):
         record.write_bytes(torn)
-        assert f"state directory {file}.state {name} is damaged" in (line := refused(file))
+        assert f"state directory {file}.state: file {name} is corrupt" in (line := refused(file))
         assert "; remove the whole directory" in line
         assert record.read_bytes() == torn  # it was not touched
     record.write_bytes(whole)
@@ -178,7 +178,7 @@ def test_another_owners_record(file: Path, owner: tuple[str, int]) -> None:
     StateDirectory(f"{file}.state", *owner).close()
     line = refused(file)
     assert f"belongs to node {owner[1]} of cluster {owner[0]!r}, not to node 1 of cluster 'local'" in line
-    assert "set another state_dir" in line
+    assert "set a different state_dir" in line
 
 
 def test_a_socket_path_that_is_too_long(file: Path) -> None:
@@ -193,7 +193,7 @@ def test_a_socket_in_use(file: Path) -> None:
         (port,) = free_ports(1)
         other = configuration(file.with_name("b"), [(1, "a", f"127.0.0.1:{port}")], "a")
         line = refused(other, "--socket", f"{file}.sock")
-        assert f"the socket {file}.sock is in use by another daemon; stop it or set another one" in line
+        assert f"the socket {file}.sock is in use by another daemon; stop it or change the path" in line
         serving(file, log)
 
 
@@ -209,14 +209,14 @@ def test_a_stale_socket_is_taken_over(file: Path) -> None:
 def test_a_file_in_the_sockets_place_is_left_alone(file: Path) -> None:
     precious = Path(f"{file}.sock")
     precious.write_text("precious")
-    assert f"{precious} exists and is not a socket; remove it or set another socket" in refused(file)
+    assert f"{precious} exists and is not a socket; remove it or set a different socket path" in refused(file)
     assert precious.read_text() == "precious"
     precious.unlink()
     runs(file)
 
 
 def test_a_socket_that_cannot_be_made(file: Path) -> None:
-    assert f"the socket {file}/x.sock cannot be made" in refused(file, "--socket", f"{file}/x.sock")
+    assert f"the socket {file}/x.sock cannot be created" in refused(file, "--socket", f"{file}/x.sock")
 
 
 def test_one_wish_may_come_as_two_signals(file: Path) -> None:

@@ -44,12 +44,12 @@ def test_who_left_and_why(cluster, capsys):
     at("a", "Pause   c stalled for ", no_more=["Absent"])
     cluster.wait_view("abc")
     cluster.leave("c")
-    at("a", "Absent  c, said goodbye ", no_more=["Pause   c"])
+    at("a", "Absent  c, left gracefully ", no_more=["Pause   c"])
     cluster.restart("c")
     assert run(["status", "--wait", "60", "--url", c.url]) == 0
     at("a", "c  +  +  .", no_more=["Absent"])
     cluster.kill("c")
-    at("a", "Absent  c, its process ended ")
+    at("a", "Absent  c, its process exited unexpectedly ")
 
 
 @pytest.mark.parametrize("kind", ["zmq", "udp"])
@@ -72,7 +72,7 @@ def test_a_disk_that_hangs_and_then_fails_is_named_at_every_node(kind, capsys, m
                 at("a", "Absent  c, its disk hangs")
             finally:
                 goes_on.set()
-            at("a", "Absent  c, ended ", "No space left on device", no_more=["disk hangs"])
+            at("a", "Absent  c, failed ", "No space left on device", no_more=["disk hangs"])
 
 
 def test_a_daemon_without_descriptors_says_so(shared, capsys):

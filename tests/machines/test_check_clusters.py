@@ -87,7 +87,7 @@ def test_interrupted_rotation(rig):
 def test_second_of_two_stopped(rig):
     a, b = rig.cluster("ab")
     stop(b)
-    follow(a, diagnosed(a, "absent_left", "warning", "b, said goodbye"))
+    follow(a, diagnosed(a, "absent_left", "warning", "b, left gracefully"))
     healthy([a, b])
 
 

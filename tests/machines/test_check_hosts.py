@@ -51,7 +51,7 @@ def test_stopped_node(hosts):
     stop(c)
     diagnosed(c, "stopped", "critical", "vsyncd is stopped")
     assert f"on c: vsync start --dir {c.dir}" in c.run("vsync check").said, "the socket leads to the files"
-    follow(a, diagnosed(a, "absent_left", "warning", "c, said goodbye"))
+    follow(a, diagnosed(a, "absent_left", "warning", "c, left gracefully"))
     healthy(hosts)
 
 

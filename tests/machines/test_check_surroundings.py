@@ -124,7 +124,7 @@ def test_a_program_leaks_connections(rig):
     a.must(f"prlimit --nofile=256 --pid {DAEMON}")
     with program(a, LEAK) as end:
         found = diagnosed(a, "daemon_no_descriptors", "critical", "file descriptors")
-        assert "end some clients" in found["remedy"]
+        assert "stop some clients" in found["remedy"]
         follow(a, found, hands={"look": end})
     healthy([a])
 

@@ -93,7 +93,7 @@ def test_a_refused_or_repeated_move_leaves_the_daemon_running(rig):
         "--address 10.0.0.2": "would be the address of both a and b",
         "b=0.0.0.0": "must be a full address",
         "b=10.0.0.2:65535": "choose a port below",
-        "b=::1": "must be of one kind",
+        "b=::1": "must use the same IP version",
         "b=10.0.0.2,127.0.0.1": "one address for each network",
         "x=10.0.0.2": "node 'x' is not in this host's node list",
         "b=10.0.0.2 2=10.0.0.2": "named twice",

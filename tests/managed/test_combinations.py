@@ -182,4 +182,4 @@ def test_no_file_gives_a_managed_cluster_a_policy_under_which_two_parts_act(host
     before = config(hosts, "a").read_text()
     for policy in "two_node", "none":
         config(hosts, "a").write_text(f'{before}[quorum]\npolicy = "{policy}"\nunsafe = true\n')
-        assert "two parts of a managed cluster could change its keys" in check_config(hosts, "a")
+        assert "both sides of a network partition change a managed cluster's keys" in check_config(hosts, "a")

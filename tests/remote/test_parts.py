@@ -53,7 +53,7 @@ def test_files_of_keys(tmp_path):
         add_key(keys, "two", 5, 6, key)
     assert revoke_key(keys, "one").clients == read_key_list(str(keys))[0].clients == ()
     keys.chmod(0o644)
-    with pytest.raises(ConfigError, match="open to other users"):
+    with pytest.raises(ConfigError, match="accessible to other users"):
         read_key_list(str(keys))
 
 

@@ -92,7 +92,7 @@ def test_retries_slow_down_and_name_their_cause_once(site, caplog):
     locks = dlm.Client(address(site, *ports), patience=6)
     with caplog.at_level(logging.WARNING, "dlm"), pytest.raises(dlm.NotConnected) as failed:
         locks.acquire("x")
-    assert all(f"127.0.0.1:{port} is not there" in str(failed.value) for port in ports)
+    assert all(f"127.0.0.1:{port} refuses the connection" in str(failed.value) for port in ports)
     assert [record.getMessage().split(":")[0] for record in caplog.records] == ["still trying to connect"]
     assert locks.connection._attempts < 20  # with a constant pause: 120
 

@@ -62,7 +62,7 @@ def test_a_good_host_stays_as_it_is_even_if_the_node_runs(folder, check):
     ("name", "says"),
     [
         ("c", "c: cannot be read: Permission denied; correct its owner and permissions"),
-        ("clients.keys", "clients.keys cannot be read: Permission denied; give it to the node's user"),
+        ("clients.keys", "clients.keys cannot be read: Permission denied; set its owner to the node's user"),
         ("state", "correct [daemon] state_dir"),
         ("state/record", "correct [daemon] state_dir"),
         ("state/leases", "leases cannot be read"),
@@ -82,7 +82,7 @@ def test_a_damaged_state_is_an_error_only_for_a_named_user(folder, check, name):
     (folder / "state" / name).write_bytes(b"torn")
     for options, expected in (["--user", "nobody"], 1), ([], 0):
         code, said = check(*options)
-        assert (code, f"{name} is damaged" in said) == (expected, True), said
+        assert (code, f"{name} is corrupt" in said) == (expected, True), said
 
 
 def test_the_state_of_another_cluster(folder, check):

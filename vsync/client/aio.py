@@ -101,7 +101,7 @@ class AsyncGroup(_AsyncInbox, Membership):
         buffer.check_size(data)
         if not wait:
             if not await until(buffer.has_room, seconds, buffer.changed):
-                raise Backpressure("earlier messages wait for the node")
+                raise Backpressure("earlier messages are still waiting for the node to accept them")
             buffer.add(data, order, 0)
             return
         await until(buffer.is_idle, seconds, buffer.changed)
@@ -219,7 +219,7 @@ class AsyncClient:
             VsyncError: The client has been opened before.
         """
         if self._session is not None:
-            raise VsyncError("an AsyncClient can be opened once; make another one")
+            raise VsyncError("an AsyncClient can be opened only once; create a new one")
         if self._node is None or isinstance(self._node, str | os.PathLike):
             channel: LoopChannel = await connect(self._node, self._name)
             self.redial = _LoopRedial(url_of(self._node), self._name, channel)

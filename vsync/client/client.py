@@ -63,7 +63,7 @@ def connect(url: str | os.PathLike[str] | _Embedded | None = None, name: str | N
 
 def _view_args(nodes: _Nodes, off: _Nodes, after: int | None, timeout: float) -> dict[str, Any]:
     if isinstance(nodes, str | bytes) or isinstance(off, str | bytes):
-        raise TypeError("nodes and off are lists of names or ids, as in ['a', 'b']")
+        raise TypeError("nodes and off must be lists of names or ids, such as ['a', 'b']")
     if not 0 < timeout <= 3600:
         raise RequestFailed("invalid", "the timeout must be more than 0 and at most an hour")
     return {"nodes": list(nodes), "off": list(off), "after": after, "wait_ms": max(round(timeout * 1000), 1)}
@@ -511,7 +511,7 @@ class Client:
 
     def _check_fork(self) -> None:
         if self._forked:
-            raise ForkedProcess(f"these views are for the process that connected; connect again in {os.getpid()}")
+            raise ForkedProcess(f"these views belong to the parent process; connect again in process {os.getpid()}")
 
     def __enter__(self) -> Self:
         return self

@@ -95,7 +95,7 @@ class Inbox:
         return event
 
     def _timed_out(self, timeout: float | None) -> TimeoutError:
-        return TimeoutError(f"no event has come in the group {self.name!r} within {timeout} s")
+        return TimeoutError(f"no event arrived in group {self.name!r} within {timeout} s")
 
     def _put(self, event: Queued) -> None:
         if event is not None and self.admit is not None and (event := self.admit(event)) is None:

@@ -141,11 +141,11 @@ class Membership(Inbox):
 def checked_message(data: bytes, order: str) -> bytes:
     """Return a message as ``bytes``. Raises ``TypeError``, and ``RequestFailed`` for an unknown order."""
     if order != "agreed" and order != "safe":
-        raise RequestFailed("invalid", f"order is 'agreed' or 'safe', not {order!r}")
+        raise RequestFailed("invalid", f"order must be 'agreed' or 'safe', not {order!r}")
     if type(data) is bytes:
         return data
     if isinstance(data, str | int) or data is None:
-        raise TypeError(f"a message is bytes, not {type(data).__name__}: encode it first")
+        raise TypeError(f"a message must be bytes, not {type(data).__name__}: encode it first")
     return bytes(data)
 
 

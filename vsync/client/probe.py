@@ -27,7 +27,7 @@ TIMEOUT_S = 0.5
 SECOND_S = 0.1  #: for the answer at the second socket
 HUNG_US = 400_000  #: a write that lasts this long is why the daemon does not answer
 _CREDENTIALS = struct.Struct("iII")
-_DISK = "repair the disk (see dmesg), or set another [daemon] state_dir and restart vsyncd"
+_DISK = "repair the disk (see dmesg), or set a different [daemon] state_dir and restart vsyncd"
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +82,7 @@ def _probe_remote(url: str, name: str, brief: bool, timeout: float) -> Probe:
         with contextlib.closing(connect(url, name)) as channel:
             return Probe(channel.call("node", "status", {"brief": bool(brief)}, timeout))
     except (VsyncError, TimeoutError) as error:
-        return Probe(trouble=Trouble("refused", str(error), "vsync status on the node's host says more"))
+        return Probe(trouble=Trouble("refused", str(error), "run vsync status on the node's host for details"))
 
 
 class _Question:
@@ -124,7 +124,7 @@ class _Question:
                 case [0, *_]:
                     pass  # a push
                 case _:
-                    raise ProtocolError("the answer is no status: is this a vsyncd socket?")
+                    raise ProtocolError("the reply is not a status: is this a vsyncd socket?")
 
     def _connect(self, deadline: float) -> None:
         self._socket.setblocking(False)
@@ -151,7 +151,7 @@ class _Question:
             self._command = f"kill -CONT {pid}"
             return "stopped", f"{process} is stopped (SIGSTOP or Ctrl-Z)", f"continue it: {self._command}"
         if states == {"t"}:
-            return "stopped", f"{process} is stopped by a debugger", "end the debugger"
+            return "stopped", f"{process} is stopped by a debugger", "detach the debugger"
         if process_state.is_frozen(pid):
             return "stopped", f"{process} is frozen", "thaw it: systemctl thaw vsyncd, or docker unpause"
         match self._ask_second_socket():
@@ -159,12 +159,12 @@ class _Question:
                 write = f"a write to the state directory {folder} has not returned for {duration(writing)}"
                 return "disk_hung", f"does not answer: its disk hangs, {write}", _DISK
             case None if "D" in states and "D" in process_state.thread_states(pid):
-                return "disk_hung", f"{process} waits for a disk that hangs (state D)", _DISK
+                return "disk_hung", f"{process} is waiting for a hung disk (state D)", _DISK
         if process_state.lacks_descriptors(pid):
             return self._no_descriptors()
         if not states:
             return "no_answer", "does not answer", "is the process stopped or overloaded? (systemctl status vsyncd)"
-        return "no_answer", f"{process} is busy or stuck", f"look at its log, and at the load: top -H -p {pid}"
+        return "no_answer", f"{process} is busy or stuck", f"check its log and its CPU load: top -H -p {pid}"
 
     def _ask_second_socket(self) -> Any:
         with contextlib.suppress(OSError, ProtocolError), socket.socket(socket.AF_UNIX) as second:
@@ -175,18 +175,18 @@ class _Question:
 
     def _why_refused(self, error: OSError | ProtocolError) -> tuple[str, str, str]:
         if isinstance(error, PermissionError):
-            return "denied", "may not be used by this user", "ask for access to the socket's directory"
+            return "denied", "is not accessible to this user", "ask for access to the socket's directory"
         if isinstance(error, FileNotFoundError | ConnectionRefusedError):
-            return "not_running", "is not there", "start vsyncd, or set VSYNC_URL or --url to its socket"
+            return "not_running", "is not running", "start vsyncd, or set VSYNC_URL or --url to its socket"
         said = getattr(error, "strerror", None) or str(error)
         says_so = "file descriptors" in said or os.strerror(errno.EMFILE) in said
         if says_so or process_state.lacks_descriptors(self._pid):
             return self._no_descriptors()
-        return "refused", f"cannot be used: {said}", "look at the daemon's log"
+        return "refused", f"cannot be used: {said}", "check the daemon's log"
 
     def _no_descriptors(self) -> tuple[str, str, str]:
         now = f"prlimit --pid {self._pid or 'PID'} --nofile=65536"
-        remedy = f"end some clients, or raise the limit: now by {now}, for good by LimitNOFILE or ulimit -n"
+        remedy = f"stop some clients, or raise the limit: now with {now}, permanently with LimitNOFILE or ulimit -n"
         return "no_descriptors", "has too few file descriptors for more clients", remedy
 
 

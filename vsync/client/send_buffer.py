@@ -68,7 +68,7 @@ class SendBuffer:
         if (size > MAX_MESSAGE or self.failure or self._added - self._taken >= ROOM) and limited:
             self.check_size(data)
             if not self._wait(self.has_room, timeout):
-                raise Backpressure(f"{len(self._waiting)} messages wait for the node")
+                raise Backpressure(f"{len(self._waiting)} messages are waiting for the node to accept them")
         self.used = True
         try:
             if self._waiting or self._turn or not self._send_alone(data, order):
@@ -86,12 +86,12 @@ class SendBuffer:
     def flush(self, timeout: float | None = None) -> None:
         """Return when all messages have been accepted. Raises as ``add``."""
         if not self._wait(self.is_idle, timeout):
-            raise TimeoutError("the node has not accepted what was sent before")
+            raise TimeoutError("timed out waiting for the node to accept earlier messages")
 
     def finish(self, timeout: float | None) -> None:
         """As ``flush``, at the end: it raises only if messages may be lost, and no other call has said so."""
         if not self._settled(self.is_idle, timeout):
-            self.end(NotConnected("the session has ended before the node took all messages; some may be lost"))
+            self.end(NotConnected("the session closed before the node accepted all messages; some may be lost"))
         if self.dropped:
             self._raise_failure()
 

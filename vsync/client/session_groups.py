@@ -54,7 +54,7 @@ class SessionGroups:
         if self._over is not None:
             raise NotConnected(self._over)
         if self.groups.setdefault(group.name, group) is not group:
-            raise RequestFailed("exists", f"this session is a member of {group.name!r} already")
+            raise RequestFailed("exists", f"this session is already a member of {group.name!r}")
         args = {"group": group.name, "changes": True, "data": None if data is None else _bytes(data)}
         if permissions is not None:  # verbs of their own, as an older daemon would pass over the argument
             return "join_owned", {**args, "permissions": permissions}
@@ -133,8 +133,8 @@ class SessionGroups:
 def explained(error: Exception, verb: str) -> Exception:
     """Return the error of a request that begins a group or a watch; with the remedy if the daemon is too old."""
     if isinstance(error, RequestFailed) and error.code == "unknown_verb":
-        what = "no permissions of groups" if verb == "join_owned" else "neither watchers nor data"
-        return RequestFailed(error.code, f"this vsyncd knows {what}: upgrade it")
+        what = "group permissions" if verb == "join_owned" else "group watchers or member data"
+        return RequestFailed(error.code, f"this vsyncd does not support {what}: upgrade it")
     return error
 
 
@@ -146,5 +146,5 @@ def join_timed_out(group: str, timeout: float | None) -> TimeoutError:
 
 def _bytes(data: bytes | str) -> bytes:
     if not isinstance(data, bytes | bytearray | memoryview | str):
-        raise TypeError(f"a member's data is bytes or text, not {type(data).__name__}")
+        raise TypeError(f"a member's data must be bytes or text, not {type(data).__name__}")
     return data.encode() if isinstance(data, str) else bytes(data)

@@ -96,7 +96,7 @@ def load(
 def load_keys(file: str) -> Keys:
     """Read a configuration file again, for its keys alone. Raises ``ConfigError``."""
     if os.path.exists(file) and not os.path.isfile(file):
-        raise ConfigError(f"{file}: cannot be read again, as it is not a file; give a file with --config")
+        raise ConfigError(f"{file}: cannot be reloaded because it is not a regular file; pass one with --config")
     cluster = _root(file).table("cluster", required=True)
     cluster.know("name")
     keys = _transport(cluster, any_owner=False).keys
@@ -183,7 +183,9 @@ def _settings(
     usual = (joined and joined.node_list.files) or SharedSettings(Timing(), QuorumConfig())
     timing, quorum = _timing(root.table("timing"), usual.timing), _quorum(root.table("quorum"), usual.quorum)
     if stored is not None and quorum.policy in ("two_node", "none"):
-        root.table("quorum").fail("policy", "two parts of a managed cluster could change its keys; write majority")
+        root.table("quorum").fail(
+            "policy", "would let both sides of a network partition change a managed cluster's keys; use majority"
+        )
     locks = root.table("locks")
     answer = locks.choice("answer", ANSWERS, usual.answer)
     locks.end()
@@ -213,7 +215,7 @@ def _stored(root: Section, cluster: str, state_dir: Path) -> StoredNode | None:
         names = Names(state_dir=str(state_dir), option=directory_option(root.file))
         root.fail("nodes", refusal(Command.DAEMON, HostState.WIPED, names))
     if stored.cluster != cluster:
-        root.table("cluster").fail("name", f"{state_dir} is of cluster {stored.cluster!r}; write that name")
+        root.table("cluster").fail("name", f"{state_dir} belongs to cluster {stored.cluster!r}; use that name")
     return stored
 
 
@@ -242,7 +244,9 @@ def _read_keys(table: Section, files: dict[str, Path], any_owner: bool) -> Keys:
         except ConfigError as e:
             table.fail(name, str(e))
         if name != "key" and keys[name] == keys["key"]:
-            table.fail(name, "is the same secret as key; name the other key file, or remove this line")
+            table.fail(
+                name, "contains the same secret as cluster.key; use a different key file, or remove this line"
+            )
     return Keys(**keys)
 
 
@@ -257,7 +261,7 @@ def _kind(cluster: Section) -> str:
         return cluster.choice("transport", TRANSPORTS, "zmq")
     for key in ("transport", "mtu"):
         if key in cluster.values:
-            cluster.fail(key, "has no meaning with engine corosync, which carries the frames; remove it")
+            cluster.fail(key, "has no effect with engine corosync, which provides the transport; remove it")
     if not _key_files(cluster):
         cluster.fail("key", NEEDS_KEY)
     return "corosync"
@@ -266,16 +270,16 @@ def _kind(cluster: Section) -> str:
 def _key_files(table: Section) -> dict[str, Path]:
     texts = {name: text for name in ("key", "next_key", "previous_key") if (text := _path(table, name))}
     if texts and "key" not in texts:
-        table.fail("key", f"is missing beside {next(iter(texts))}; name the key that this node uses")
+        table.fail("key", f"is required when {next(iter(texts))} is set; set it to this node's current key file")
     if "next_key" in texts and "previous_key" in texts:
-        table.fail("next_key", "stands beside previous_key; finish one change of the key before the next")
+        table.fail("next_key", "cannot be combined with previous_key; finish the current key rotation first")
     return {name: Path(table.file).parent / _expand_home(text) for name, text in texts.items()}
 
 
 def _path(table: Section, key: str, default: str = "") -> str:
     text = table.text(key, default=default)
     if "\0" in text:
-        table.fail(key, "has the character U+0000, which no path may have; remove it")
+        table.fail(key, "contains the character U+0000, which is not allowed in a path; remove it")
     if is_pasted_key(text):
         table.fail(key, PASTED_KEY)
     return text
@@ -301,7 +305,7 @@ def _peers(root: Section) -> tuple[Peer, ...]:
                 table.fail(key, f"{shown!r} is already used by {other}; each node needs its own")
         peers.append(peer)
     if not any(p.votes for p in peers):
-        root.fail("nodes", "no node has a vote, so no view could ever be primary; give votes = 1 to some")
+        root.fail("nodes", "no node has a vote, so no view could ever be primary; set votes = 1 on some nodes")
     node_list = NodeList.of_file(peers)
     if (size := len(node_list.packed)) > MAX_BYTES:
         remedy = "list fewer nodes, or shorten their names and addresses"
@@ -316,7 +320,7 @@ def _addresses(table: Section, optional: bool) -> tuple[str, ...]:
     if "addresses" not in table.values:
         return table.addresses("address")
     if "address" in table.values:
-        table.fail("address", "stands beside addresses; give only one of the two")
+        table.fail("address", "cannot be combined with addresses; set only one of the two")
     return table.addresses("addresses")
 
 
@@ -352,7 +356,7 @@ def _named_like_host(root: Section, peers: tuple[Peer, ...]) -> Peer:
     ]
     if len(found) != 1:
         why = f"{'Several are' if found else 'None is'} named like this host, {host!r}"
-        root.fail("node", f"which of [[nodes]] is this one? {why}. Set name under [node], or give --node NAME")
+        root.fail("node", f"which of [[nodes]] is this node? {why}. Set name under [node], or use --node NAME")
     return found[0]
 
 
@@ -416,7 +420,7 @@ def _expand_home(text: str) -> Path:
     try:
         return Path(text).expanduser()
     except RuntimeError:
-        raise ConfigError(f"{text}: that user has no home directory; write the whole path") from None
+        raise ConfigError(f"{text}: that user has no home directory; use an absolute path") from None
 
 
 def with_paths(settings: Settings, socket: str | None = None, state_dir: str | None = None) -> Settings:

@@ -19,7 +19,7 @@ def read_groups(section: Section) -> dict[str, dict[str, int]]:
     found = {}
     for name, table in section.named():
         if not 0 < len(name.encode()) <= NAME_LIMIT:
-            section.fail(name, f"a group's name has 1..{NAME_LIMIT} bytes")
+            section.fail(name, f"a group name must be 1..{NAME_LIMIT} bytes long")
         mode = table.text("mode", "660" if "group" in table.values else "600")
         if not re.fullmatch("0?[0-7]{3}", mode):
             table.fail("mode", f'{mode!r} is not three octal digits, as in "660"')
@@ -39,4 +39,4 @@ def _id(table: Section, key: str, kind: str, entry_of: Callable[[str], Any], def
     try:
         return int(entry_of(name)[2])
     except (KeyError, ValueError):
-        table.fail(key, f"this host has no {kind} {name!r}; a number needs no quotes")
+        table.fail(key, f"this host has no {kind} {name!r}; to use a numeric id, write it without quotes")

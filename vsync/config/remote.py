@@ -27,7 +27,7 @@ def key_list_path(table: Section) -> str:
     """Return the absolute path of the key list. Raises ``ConfigError``."""
     text = table.text("keys", default="clients.keys")
     if "\0" in text:
-        table.fail("keys", "has the character U+0000, which no path may have; remove it")
+        table.fail("keys", "contains the character U+0000, which is not allowed in a path; remove it")
     if is_pasted_key(text):
         table.fail("keys", PASTED_KEY)
     return os.path.abspath(os.path.join(os.path.dirname(table.file), os.path.expanduser(text)))

@@ -40,7 +40,7 @@ def as_service(file: str, state_dir: Path, user: str | None, managed: bool = Fal
     except OSError as e:
         raise ConfigError(f"cannot check as user {name}: {e.strerror}; run the check as that user") from e
     except ConfigError as e:
-        raise ConfigError(f"as user {name} (another one: --user NAME): {e}") from e
+        raise ConfigError(f"as user {name} (change with --user NAME): {e}") from e
 
 
 def as_user(user: str) -> contextlib.AbstractContextManager[None]:
@@ -61,7 +61,7 @@ def _named(user: str) -> tuple[str, int, list[int]]:
     try:
         entry = pwd.getpwuid(int(user)) if user.isdecimal() else pwd.getpwnam(user)
     except (KeyError, ValueError):
-        raise ConfigError(f"--user: there is no user {user!r}; give the one who runs the service") from None
+        raise ConfigError(f"--user: there is no user {user!r}; specify the user who runs vsyncd") from None
     return entry.pw_name, entry.pw_uid, [entry.pw_gid, *os.getgrouplist(entry.pw_name, entry.pw_gid)]
 
 

@@ -43,7 +43,7 @@ class Section:
         for key in self.values:
             if key not in self.known:
                 known = self.known
-                remedy = meant(key, known) or f"; known here: {', '.join(sorted(set(known)))}"
+                remedy = meant(key, known) or f"; valid keys: {', '.join(sorted(set(known)))}"
                 self.fail(key, f"unknown key{remedy}")
 
     def table(self, key: str, *, required: bool = False) -> Self:
@@ -77,7 +77,7 @@ class Section:
         """A name that is safe in paths, logs and tables."""
         value = self.text(key)
         if not NAME.fullmatch(value):
-            self.fail(key, f"{value!r} is not a name: up to 63 letters, digits and . _ - are allowed")
+            self.fail(key, f"{value!r} is not a valid name: up to 63 letters, digits and . _ - are allowed")
         return value
 
     def addresses(self, key: str) -> tuple[str, ...]:

@@ -15,8 +15,8 @@ __all__ = ["parse_toml", "read_toml"]
 
 MAX_MIB = 4
 MAX_DEPTH = 32
-_TOO_DEEP = f"has tables or lists more than {MAX_DEPTH} deep: remove them, as no setting is so deep"
-_TOO_LARGE = "has a whole number of more than 128 bits: correct it, as no setting is so large"
+_TOO_DEEP = f"has tables or lists nested more than {MAX_DEPTH} deep: remove them, because no setting uses them"
+_TOO_LARGE = "has a whole number of more than 128 bits: correct it, because no setting is that large"
 # Looked for before parsing, as the parser's time and memory grow with the square of the parts of a key.
 _DEEP_KEY = rf"""(?:\.[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+){{{MAX_DEPTH}}}"""
 # Dots in strings and comments belong to no key. A string may lack its end, so that no text is searched twice.
@@ -38,8 +38,8 @@ def read_toml(file: str) -> dict[str, Any]:
         return parse_toml(re.sub(r"\r\n?", "\n", text))
     except OSError as e:
         denied = isinstance(e, PermissionError)
-        rights = "correct its owner and permissions, or be another user"
-        remedy = rights if denied else "give the right file with --config"
+        rights = "correct its owner and permissions, or run as a different user"
+        remedy = rights if denied else "specify the correct file with --config"
         raise ConfigError(f"{file}: cannot be read: {e.strerror}; {remedy}") from e
     except UnicodeDecodeError as e:
         raise ConfigError(f"{file}: is not UTF-8 text ({e.reason} at byte {e.start}); save it as UTF-8") from e
@@ -79,5 +79,5 @@ def _odd_character(text: str, error: str) -> str:
         rest = text.split("\n")[int(place[1]) - 1][int(place[2]) - 1 :]
         for c in re.split(r"[ \t#]", rest, maxsplit=1)[0]:
             if not c.isascii() or one_line(c) != c:
-                return f"; there is U+{ord(c):04X} ({unicodedata.name(c, 'a control code')}): type that part again"
+                return f"; found U+{ord(c):04X} ({unicodedata.name(c, 'a control code')}): retype that part"
     return ""

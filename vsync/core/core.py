@@ -571,7 +571,7 @@ class Core:
         self._incarnations_left -= 1
         self.engine.take_incarnation(outdated.incarnation)
         old, self.me = self.me.incarnation, self.engine.me
-        why = "the clock was ahead at an earlier start and no state directory knows of it, or the id is used twice"
+        why = "the clock was ahead at an earlier start that no state directory records, or two nodes use this id"
         self.event("incarnation_raised", old=old, new=self.me.incarnation, told_by=outdated.told_by, why=why)
         self.engine.start(now)
         self._drain(now)

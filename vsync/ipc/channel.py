@@ -72,7 +72,7 @@ class Channel(ABC):
         Raises ``RequestFailed`` with the service's code, ``NotConnected`` when the node is gone, ``TimeoutError``
         after ``timeout`` seconds. The request then goes on, and its reply is dropped.
         """
-        raise RuntimeError("an event loop must not wait; use start()")
+        raise RuntimeError("this call would block the event loop; use start()")
 
     def wait_for(self, reply: Reply, timeout: float | None) -> bool:
         """Wait for a reply as ``call`` does. Return ``False`` after ``timeout`` seconds."""
@@ -193,7 +193,7 @@ class Channel(ABC):
 
     def _broken(self, error: Exception) -> str:
         """Return the reason for the end of a session that ``_handle`` has ended with this exception."""
-        return str(error) if isinstance(error, ProtocolError) else f"a handler of this program failed: {error!r}"
+        return str(error) if isinstance(error, ProtocolError) else f"a handler in this program failed: {error!r}"
 
     def _end(self, reason: str) -> None:
         """End the session: no lease, close handlers, connection closed, pending calls fail, in this order.

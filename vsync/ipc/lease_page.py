@@ -173,7 +173,7 @@ class LeasePageReader:
     def _compare(self, deadline: int) -> None:
         written = self._words[_WRITTEN] or (deadline - self._lease if self._lease else 0)
         if clock_changed(self.shift, written, boot_us()):
-            raise LeasePageError("the clock of this process does not go with the daemon's")
+            raise LeasePageError("the clock of this process does not match the daemon's clock")
 
     def close(self) -> None:
         """Unmap. Idempotent; ``read`` must not be called afterwards."""

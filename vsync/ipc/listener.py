@@ -24,7 +24,7 @@ def lock(path: Path) -> int:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError as e:
         os.close(fd)
-        raise TransportError(f"the socket {path} is in use by another daemon; stop it or set another one") from e
+        raise TransportError(f"the socket {path} is in use by another daemon; stop it or change the path") from e
     return fd
 
 
@@ -41,7 +41,7 @@ def listen(path: Path) -> socket.socket:
     """Return a socket that listens at ``path`` and never blocks. The caller holds ``lock``."""
     if path.exists() and not path.is_socket():
         # Never removed: a wrong path in a configuration must not destroy a file.
-        raise TransportError(f"{path} exists and is not a socket; remove it or set another socket")
+        raise TransportError(f"{path} exists and is not a socket; remove it or set a different socket path")
     path.unlink(missing_ok=True)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:

@@ -33,7 +33,9 @@ class Room:
         """Count a new connection. Return why it must go; nothing if there is room for it."""
         why = self._connections.refusal(session.account) or self._crowded(session)
         if why and len(self.silent) > FEW:
-            why += f"; {len(self.silent)} connections have sent no greeting, and end within {limits.GREETING_S} s"
+            why += (
+                f"; {len(self.silent)} connections have sent no greeting and time out within {limits.GREETING_S} s"
+            )
         self._all += 1
         self._connections.add(session.account)
         self.silent[session] = now

@@ -90,7 +90,7 @@ class Server:
             os.close(self._spare)
             if isinstance(e, TransportError):
                 raise
-            raise TransportError(f"the socket {path} cannot be made: {e.strerror or e}; set another one") from e
+            raise TransportError(f"the socket {path} cannot be created: {e.strerror or e}; change the path") from e
         self._epoll.register(self._listener, select.POLLIN)
         close_in_child(self._drop_in_child)
 
@@ -151,7 +151,7 @@ class Server:
             self._receive(session)  # it may be the daemon that has stood still
             if not session.queued:
                 self._warn("client_does_not_greet", session, silent=len(self._room.silent))
-                self.refuse(session, "silent", f"no greeting has come within {limits.GREETING_S} s")
+                self.refuse(session, "silent", f"the client sent no greeting within {limits.GREETING_S} s")
         for session, why in for_a_turn(slow):
             self._cut_off(session, why)
         if overdue or slow:
@@ -406,7 +406,7 @@ class Server:
         match frame:
             case ["vsync", int(version), {"name": str(name)}]:
                 if version != PROTOCOL_VERSION:
-                    raise ProtocolError(f"version {version} is not spoken here, only {PROTOCOL_VERSION}")
+                    raise ProtocolError(f"protocol version {version} is not supported, only {PROTOCOL_VERSION}")
             case _:
                 raise ProtocolError('the first frame must be ["vsync", 1, {"name": ..., "pid": ...}]')
         session.strict = frame[2].get("strict", False)
@@ -417,7 +417,7 @@ class Server:
             who = session.greeted(self._pages / str(number), name[:64], frame[2].get("shared") is True)
         except OSError as e:
             # Without the page the session could never hold a valid lock.
-            raise ProtocolError(f"no file for its lease can be made in {self._pages}: {e.strerror}") from e
+            raise ProtocolError(f"the session's lease file cannot be created in {self._pages}: {e.strerror}") from e
         session.number = number
         del self._room.silent[session]
         session.queue = self._queues.setdefault((session.uid, True), UserQueue())

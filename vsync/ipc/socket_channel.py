@@ -70,7 +70,7 @@ def socket_path(url: str) -> str:
     """Return the path of a daemon on this host. Raises ``NotConnected`` for any other URL."""
     address = parse(url)
     if address.hosts:
-        raise NotConnected(f"{url} is on another host; this needs unix:///run/vsync/vsyncd.sock or a path")
+        raise NotConnected(f"{url} is a remote address; use a local socket, such as unix:///run/vsync/vsyncd.sock")
     return address.path
 
 
@@ -127,7 +127,7 @@ class SocketBase(Channel):
                 self.shared = MappedMemory(descriptor)
             os.close(descriptor)
         if not data:
-            raise ProtocolError("the connection was closed before a welcome")
+            raise ProtocolError("the connection was closed during the handshake")
         self._decoder.feed(data)
         if (frame := self._decoder.next()) is not None:
             self.welcome, self._page = welcomed(frame, greeted)
@@ -154,7 +154,7 @@ class SocketBase(Channel):
 
     def _broken(self, error: Exception) -> str:
         if isinstance(error, ProtocolError):
-            return f"the daemon at {self.url} ended the session: {error}"
+            return f"the daemon at {self.url} closed the session: {error}"
         return super()._broken(error)
 
     def _drop_in_child(self) -> None:
@@ -254,7 +254,7 @@ def welcomed(frame: Any, greeted: int | None) -> tuple[dict[str, Any], LeasePage
         case ["error", str(code), str(text)]:
             raise ProtocolError(f"{text} ({code})")
         case _:
-            raise ProtocolError("the answer is no welcome: is this a vsyncd socket?")
+            raise ProtocolError("the handshake reply is invalid: is this a vsyncd socket?")
     if greeted is None or not welcome["page"]:
         return welcome, None
     try:
@@ -268,12 +268,12 @@ def refusal(url: str, cause: OSError | ProtocolError) -> NotConnected:
     if isinstance(cause, (TimeoutError, BlockingIOError)):
         why, remedy = "does not answer", "is the process stopped or overloaded? (systemctl status vsyncd)"
     elif isinstance(cause, PermissionError):
-        why, remedy = "may not be used by this user", "ask for access to the socket's directory"
+        why, remedy = "is not accessible to this user", "ask for access to the socket's directory"
     elif isinstance(cause, FileNotFoundError) and lacks_scheme(url):
-        why, remedy = "is not there, because this was read as a path", f"use vsync://{url} for a host and port"
+        why, remedy = "was not found, because this was read as a path", f"use vsync://{url} for a host and port"
     elif isinstance(cause, (FileNotFoundError, ConnectionRefusedError)):
-        why, remedy = "is not there", "start vsyncd, or set VSYNC_URL or --url to its socket"
+        why, remedy = "is not running", "start vsyncd, or set VSYNC_URL or --url to its socket"
     else:
         text = cause.strerror if isinstance(cause, OSError) else None
-        why, remedy = f"cannot be used: {text or cause}", "look at the daemon's log"
+        why, remedy = f"cannot be used: {text or cause}", "check the daemon's log"
     return NotConnected(f"the daemon at {url} {why}; {remedy}")

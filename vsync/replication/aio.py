@@ -80,7 +80,7 @@ class AsyncReplica:
         been opened before.
         """
         if self._running is not None:
-            raise VsyncError("a replica can be opened once; make another one")
+            raise VsyncError("a replica can be opened only once; create a new one")
         async with contextlib.AsyncExitStack() as owned:
             client, permissions = self._client, self._permissions
             if isinstance(client, Embedded):

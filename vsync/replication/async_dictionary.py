@@ -159,7 +159,7 @@ class AsyncReplicatedDict:
             yield key
 
     def __contains__(self, key: Key) -> NoReturn:
-        raise TypeError("`in` cannot wait: use `await d.contains(key)`")
+        raise TypeError("the `in` operator cannot be awaited: use `await d.contains(key)`")
 
     __iter__ = None  # otherwise Python would try d[0], d[1] and so on
 

@@ -131,7 +131,7 @@ def _digest(packed: bytes | None) -> bytes:
 
 def _checked(key: Key) -> Key:
     if not isinstance(key, _KEYS):
-        raise TypeError(f"a key is text, bytes or an integer, not {type(key).__name__}")
+        raise TypeError(f"a key must be text, bytes or an integer, not {type(key).__name__}")
     return key
 
 
@@ -145,7 +145,7 @@ def _pack(value: Any) -> bytes | None:
         if isinstance(value, dict | list | tuple):
             _unpack(packed)  # a tuple as the key of a dict would come back as a list
     except (TypeError, ValueError, OverflowError) as error:
-        kinds = "None, booleans, numbers of 64 bits, text, bytes, and lists and dicts of these"
+        kinds = "None, booleans, 64-bit numbers, text, bytes, and lists and dicts of these"
         raise TypeError(f"this value cannot be stored ({error}); use {kinds}") from None
     return packed
 

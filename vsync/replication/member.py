@@ -31,13 +31,13 @@ from vsync.types import REPLICA_DATA
 __all__ = ["Member"]
 
 _LOST = (
-    "no member with the newest state of {!r} is present{}: wait until one is back, or call resume() to go on from "
-    "the best copy here, without the writes that it lacks"
+    "no member with the newest state of {!r} is present{}: wait until one returns, or call resume() to continue "
+    "from the best available copy, which loses the writes that this copy lacks"
 )
 _REPLACED = (
-    "the copy of {!r} was replaced by one that lacks writes which were confirmed here; later calls use that one"
+    "the copy of {!r} was replaced by one that lacks writes which were confirmed here; later calls use the new copy"
 )
-_UNKNOWN_FATE = "the connection was lost during this write to {!r}; read the state to see whether it was done"
+_UNKNOWN_FATE = "the connection was lost during this write to {!r}; read the state to see whether it was applied"
 _NOT_SENT = "no member can send the state of {!r}: {}. Fix save, or remove the value that it cannot handle"
 
 
@@ -135,17 +135,17 @@ class Member:
         if view is None or not view.primary:
             return "its node has no quorum"
         if self._receiver.receiving is not None:
-            return "it is still getting the state"
+            return "it is still receiving the state"
         if self.active and (awaited := describe(peer.process for peer in self.copy.applier.awaited())):
-            return f"a write has raised, and it waits for the outcome at {awaited}"
+            return f"a write raised an exception, and the replica is waiting for the outcome at {awaited}"
         if self.active:
-            return "its node is busy or cut off"
+            return "its node is busy or partitioned"
         if self.lost and (nodes := self._recovery.awaited_nodes()):
-            return f"it waits for a member with the state to return at node {', '.join(nodes)}"
+            return f"it is waiting for a member with the state to return at node {', '.join(nodes)}"
         if self.lost and self._recovery.has_no_record:
-            return "it waits for a member that may have a newer copy to reconnect; resume() continues without it"
+            return "a member that may have a newer copy has not reconnected yet; resume() continues without it"
         silent = [peer.process for peer in link.peers.others() if key_of(peer.process) not in self._recovery.needs]
-        return f"it waits for the state from {describe(silent) or 'others'}"
+        return f"it is waiting for the state from {describe(silent) or 'other members'}"
 
     def timed_out(self, text: str) -> Exception:
         """Return the error of a call whose timeout has expired."""
@@ -220,7 +220,7 @@ class Member:
 
     def _on_view(self, view: View, now: float) -> None:
         if not view.id:
-            raise RequestFailed("unknown_verb", "this vsyncd knows no replicated state: upgrade it")
+            raise RequestFailed("unknown_verb", "this vsyncd does not support replicated state: upgrade it")
         link, receiving = self._link, self._receiver.receiving
         if self.active and view.transitional:
             self._recovery.note_holders()

@@ -232,7 +232,7 @@ class Replica:
 
     def _call(self, data: bytes | None, timeout: float | None, version: int = 0) -> Any:
         if threading.get_ident() == self._thread.ident:
-            raise RuntimeError("the replica's own thread would wait for itself: use submit() in a callback")
+            raise RuntimeError("this call would deadlock the replica's own thread: use submit() in a callback")
         seconds, reply, busy = seconds_to_wait(timeout), Reply(), self._calls.busy_s()
         call = self._calls.start(data, reply.settle, version, seconds is not None)
         try:

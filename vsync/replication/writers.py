@@ -98,7 +98,7 @@ class Writers:
 
 def lost_result() -> Failed:
     """Return what stands for a result that could not travel."""
-    text = "the write was applied while this member was cut off, and may have raised; read the state to find out"
+    text = "the write was applied while this member was cut off, and apply may have raised; check the state"
     return Failed(ResultLost(text))
 
 

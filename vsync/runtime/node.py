@@ -136,7 +136,7 @@ class Node:
             VsyncError: The node has been started before.
         """
         if self._running is not None:
-            raise VsyncError("a Node can be started once; make another one")
+            raise VsyncError("a Node can be started only once; create a new one")
         self._pid = os.getpid()
         self._running = self._how(self._settings)
         self.config = self._running.config
@@ -176,7 +176,7 @@ class Node:
                 client.channel.call("group", "flush", {}, FINISH_S)
         except (TimeoutError, RequestFailed):
             raise NotConnected(
-                "the node has stopped before the others had all messages; some may be lost"
+                "the node stopped before the other nodes received all messages; some may be lost"
             ) from None
         except NotConnected:
             pass  # another thread has left that group, or stopped the node
@@ -268,7 +268,7 @@ class Node:
         if self._running is None:
             raise NotConnected("the node has not been started")
         if os.getpid() != self._pid:
-            raise ForkedProcess(f"this node runs in process {self._pid}; start another one in the child")
+            raise ForkedProcess(f"this node runs in process {self._pid}; start a new node in the child process")
         return self._running
 
     def _own_client(self) -> Client:

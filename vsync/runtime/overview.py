@@ -123,9 +123,9 @@ class Overview:
         for at, cause in () if self.rows[node]["fresh"] else ends:
             ago = duration(self._now - at)
             words = {
-                "left": f"said goodbye {ago} ago",
-                "died": f"its process ended {ago} ago, without a goodbye",
-                "failed": f"ended {ago} ago: {self.rows[node]['ended']}",
+                "left": f"left gracefully {ago} ago",
+                "died": f"its process exited unexpectedly {ago} ago",
+                "failed": f"failed {ago} ago: {self.rows[node]['ended']}",
             }
             if at > alive and cause in words:
                 return cause, words[cause]
@@ -137,10 +137,14 @@ class Overview:
         unheard = self._members - set(row["hears"])
         deaf = {node for node, each in self.rows.items() if each["fresh"]} & self._members - set(row["heard_by"])
         if unheard and unheard == deaf:
-            return "cut", f"runs, but it and {self._names(deaf)} do not hear each other"
+            return "cut", f"running, but it and {self._names(deaf)} do not hear each other"
         parts = [f"does not hear {self._names(unheard)}"] if unheard else []
         parts += [f"is not heard by {self._names(deaf)}"] if deaf else []
-        return ("cut", f"runs, but {' and '.join(parts)}") if parts else ("apart", "runs, and has not joined yet")
+        return (
+            ("cut", f"running, but {' and '.join(parts)}")
+            if parts
+            else ("apart", "running, but has not joined yet")
+        )
 
     def _unheard(self, row: Row) -> tuple[str, str]:
         node = row["id"]

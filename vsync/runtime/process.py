@@ -121,11 +121,11 @@ class NodeProcess:
         try:
             self._control.send((settings, os.getpid(), str(self._folder), _log_level()))
             if not self._control.poll(START_S):
-                raise VsyncError(f"the process of the node has not begun within {START_S:g} s")
+                raise VsyncError(f"the node's process did not start within {START_S:g} s")
             answer = self._control.recv()
         except (EOFError, OSError):
             code = self._process.wait()
-            raise VsyncError(f"the process of the node has ended with {code} before it began") from None
+            raise VsyncError(f"the node's process exited with code {code} during startup") from None
         if isinstance(answer, Exception):
             raise answer
         return answer
@@ -139,8 +139,8 @@ class NodeProcess:
         with contextlib.suppress(EOFError, OSError):
             told.append(self._control.recv())
         code = self._process.wait()
-        how = f"with {code}" if code else "without a message"
-        failure = None if self._killed else VsyncError(f"the process of the node has ended {how}")
+        how = f"with code {code}" if code else "unexpectedly"
+        failure = None if self._killed else VsyncError(f"the node's process exited {how}")
         self._ended.settle(None, told[0] if told else failure)
         with self._lock:
             self._control.close()
@@ -156,16 +156,14 @@ def _start(control_fd: int) -> subprocess.Popen[bytes]:
     command = [sys.executable, "-P", "-c", PROGRAM, str(control_fd), *sys.path]
     quiet = subprocess.DEVNULL
     try:
-        return subprocess.Popen(
-            command, stdin=quiet, stdout=quiet, pass_fds=[control_fd], start_new_session=True
-        )
+        return subprocess.Popen(command, stdin=quiet, stdout=quiet, pass_fds=[control_fd], start_new_session=True)
     except OSError as e:
-        raise VsyncError(f"no process for the node: {sys.executable} cannot be started: {e}") from e
+        raise VsyncError(f"the node's process ({sys.executable}) cannot be started: {e}") from e
 
 
 def _check(settings: LaunchSettings) -> None:
     if settings.services is not None:
-        raise ConfigError("process=True: the services are those that are installed; services= cannot be given")
+        raise ConfigError("process=True: services= cannot be given, because the node loads the installed services")
     if not isinstance(settings.transport, TransportConfig):
         raise ConfigError("process=True: transport= must be a TransportConfig, not an open transport")
 

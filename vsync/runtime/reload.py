@@ -18,13 +18,13 @@ _log = get_logger("vsync.daemon")
 _APPLIED = ("log_level", "log_format")
 _RESTART = "restart this node"
 _ALL_AT_ONCE = "stop all nodes, then start them with the new value"
-_SHARED = "vsync config show says what is in force; vsync config set changes it on all nodes"
+_SHARED = "vsync config show prints the values in effect; vsync config set changes them on all nodes"
 #: By the beginning of a key. All other keys need a restart.
 _REMEDIES = {
     "cluster.name": _ALL_AT_ONCE,
     "cluster.engine": _ALL_AT_ONCE,
     "cluster.transport": _ALL_AT_ONCE,
-    "nodes": "vsync nodes says which nodes are in force, and changes them",
+    "nodes": "use vsync nodes to show or change the node list in effect",
     "timing.": _SHARED,
     "locks.": _SHARED,
     "quorum.": _SHARED,

@@ -46,8 +46,8 @@ __all__ = ["SLOW_US", "MemoryStorage", "StateDirectory", "StateReader", "Storage
 
 SLOW_US = 200_000  #: a record that takes longer to write is logged
 _MAGIC = b"vsync-1\n"
-_REMEDY = "make it writable or set another state_dir"
-_START_ANEW = "remove the whole directory: the node then starts as one whose disk was replaced"
+_REMEDY = "make it writable or set a different state_dir"
+_START_ANEW = "remove the whole directory: the node then starts as if its disk had been replaced"
 _HEAD = struct.Struct(">8sII")  # magic, length of the body, CRC-32 of the body
 _LONGEST = 1 << 16  # bytes that are read of a file
 _LONGEST_REPLICAS = 1 << 26
@@ -131,7 +131,7 @@ class StateDirectory:
         try:
             self._record_file.write(msgpack.packb([*self._owner, record]))
         except OSError as e:
-            raise self._error(f"record cannot be written: {e.strerror or e}") from e
+            raise self._file_error(f"record cannot be written: {e.strerror or e}") from e
         with contextlib.suppress(OSError):  # not synced either: a lower number refuses no record that is right
             os.pwrite(self._written_fd, self._sealed(self._record_file.number.to_bytes(8, "big")), 0)
         took = boot_us() - began
@@ -169,7 +169,9 @@ class StateDirectory:
             content = None if self.record is None else self._load("replicas", _LONGEST_REPLICAS)
             stored = Stored() if content is None else Stored.decode(content)
         except (StateDirectoryError, ValueError):
-            self._repaired("replicas", "the node knows of replicated states only what other nodes tell it")
+            self._repaired(
+                "replicas", "the node relies on the other nodes for its information about replicated states"
+            )
             return Stored()
         return stored._replace(expected=[each for each in stored.expected if not _has_ended(each.pid)])
 
@@ -211,7 +213,7 @@ class StateDirectory:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as e:
             pid = os.pread(fd, 32, 0).decode("ascii", "replace").strip() or "unknown"
-            raise self._error(f"is in use by process {pid}; stop it or set another state_dir") from e
+            raise self._error(f"is in use by process {pid}; stop it or set a different state_dir") from e
         with contextlib.suppress(OSError):  # on a full disk; the next file that is written needs space, too
             os.ftruncate(fd, 0)
             os.pwrite(fd, b"%d\n" % os.getpid(), 0)
@@ -228,13 +230,13 @@ class StateDirectory:
                 os.close(fd)
                 raise
         except OSError as e:
-            raise self._error(f"record cannot be used: {e.strerror}") from e
+            raise self._file_error(f"record cannot be used: {e.strerror}") from e
         except Damaged as e:
             raise self._torn("record") from e
 
     def _check_new(self) -> None:
         if any((self.path / name).exists() for name in ("incarnation", "leases", "written", "key_store")):
-            raise self._error(f"record is missing; {_START_ANEW}")  # it is made before these
+            raise self._file_error(f"record is missing; {_START_ANEW}")  # it is made before these
 
     def _written(self, number: int) -> int | None:
         """Return how many records were written. Refuse the record with this number if there was a later one."""
@@ -243,9 +245,9 @@ class StateDirectory:
         except _Torn:
             written = None
         if written is None:
-            self._repaired("written", "the record is taken for the newest one")
+            self._repaired("written", "the stored record is assumed to be the newest")
         elif number < written:
-            raise self._error(f"record is old or was wiped: it is number {number} of {written}; {_START_ANEW}")
+            raise self._file_error(f"record is old or was wiped: it is number {number} of {written}; {_START_ANEW}")
         return written
 
     def _check_age(self, number: int) -> None:
@@ -254,7 +256,7 @@ class StateDirectory:
         try:
             self._written_fd = os.open("written", os.O_WRONLY, dir_fd=self._dir_fd)
         except OSError as e:
-            raise self._error(f"written cannot be used: {e.strerror}") from e
+            raise self._file_error(f"written cannot be used: {e.strerror}") from e
 
     def _repaired(self, name: str, rule: str) -> None:
         if self.record is not None:  # otherwise the directory is new
@@ -263,7 +265,7 @@ class StateDirectory:
     def _load_leases(self) -> list[list[int]]:
         stored = self._load("leases")
         if stored is None:
-            self._repaired("leases", "no former lease was longer than that of the record or the configuration")
+            self._repaired("leases", "previous leases are assumed not to exceed the recorded or configured lease")
             return []
         try:
             return [list(row) for row in unpacked(stored, _LEASES)]
@@ -279,7 +281,7 @@ class StateDirectory:
     def _next_incarnation(self) -> int:
         last = self._load_number("incarnation") or 0
         if not last:
-            self._repaired("incarnation", "the number is taken from the clock")
+            self._repaired("incarnation", "the incarnation number is taken from the clock")
         # The wall clock makes the number new after the disk was lost; the stored one, after the clock was set back.
         number = max(last + 1, wall_us())
         self.store_incarnation(number)
@@ -292,7 +294,7 @@ class StateDirectory:
         except FileNotFoundError:
             return None
         except OSError as e:
-            raise self._error(f"{name} cannot be read: {e.strerror}") from e
+            raise self._file_error(f"{name} cannot be read: {e.strerror}") from e
         if len(data) < _HEAD.size:
             raise self._torn(name)
         magic, length, checksum = _HEAD.unpack_from(data)
@@ -310,7 +312,7 @@ class StateDirectory:
         if [cluster, node] != self._owner:
             raise self._error(
                 f"belongs to node {node} of cluster {cluster!r}, not to node {self._owner[1]} of cluster "
-                f"{self._owner[0]!r}; set another state_dir"
+                f"{self._owner[0]!r}; set a different state_dir"
             )
         return bytes(content)
 
@@ -335,10 +337,13 @@ class StateDirectory:
             if sync:
                 os.fsync(self._dir_fd)
         except OSError as e:
-            raise self._error(f"{name} cannot be written: {e.strerror or e}") from e
+            raise self._file_error(f"{name} cannot be written: {e.strerror or e}") from e
 
     def _torn(self, name: str) -> StateDirectoryError:
-        return _Torn(*self._error(f"{name} is damaged (bad magic, length or checksum); {_START_ANEW}").args)
+        return _Torn(*self._file_error(f"{name} is corrupt (bad magic, length or checksum); {_START_ANEW}").args)
+
+    def _file_error(self, text: str) -> StateDirectoryError:
+        return StateDirectoryError(f"state directory {self.path}: file {text}")
 
     def _error(self, text: str) -> StateDirectoryError:
         return StateDirectoryError(f"state directory {self.path} {text}")
@@ -374,7 +379,7 @@ class StateReader(StateDirectory):
             self._check_new()
             return None
         except OSError as e:
-            raise self._error(f"record cannot be used: {e.strerror}") from e
+            raise self._file_error(f"record cannot be used: {e.strerror}") from e
         except Damaged as e:
             raise self._torn("record") from e
 

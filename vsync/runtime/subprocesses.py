@@ -130,7 +130,7 @@ def _until_end(
         if stop.is_set() or time.monotonic() >= limit:
             with contextlib.suppress(ProcessLookupError):  # it has ended just now, and its exit code was taken
                 os.killpg(pid, signal.SIGKILL)  # no one has waited for it, so the number is still that of the group
-            return None, "not wanted any more, killed" if stop.is_set() else "no end in time, killed"
+            return None, "killed because it is no longer needed" if stop.is_set() else "timed out and was killed"
         if poll.poll(LOOK_MS) and not _read(pipe, output):
             poll.unregister(pipe)  # the program has closed it
     return end
@@ -149,10 +149,10 @@ def _exit_code(pid: int) -> tuple[int | None, str] | None:
         end = os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT | os.WNOHANG)  # ``Popen`` waits once more
     except ChildProcessError:
         if signal.getsignal(signal.SIGCHLD) == signal.SIG_IGN:
-            return None, "its exit code is lost, as this process ignores SIGCHLD; set that to SIG_DFL"
+            return None, "its exit code is lost because this process ignores SIGCHLD; set the handler to SIG_DFL"
         return None, (
-            "its exit code is lost, as another part of this process collects all children; "
-            "let that wait for its own ones only"
+            "its exit code is lost because other code in this process reaps all child processes; "
+            "change that code to wait only for its own children"
         )
     if end is None:
         return None

@@ -222,8 +222,8 @@ class NodeThread:
 def _reload_keys(options: Transport | TransportConfig, transport: Transport, force: bool) -> None:
     """Give the transport the keys that the configuration file names now. Called by the node's thread."""
     if not (isinstance(options, TransportConfig) and options.file and isinstance(transport, RedundantLinks)):
-        raise RequestFailed("invalid", "this node's keys are not from a configuration file: restart it with others")
+        raise RequestFailed("invalid", "this node's keys are not from a configuration file: restart to change them")
     try:
         transport.change_keys(load_keys(options.file), force)
     except (ConfigError, TransportError) as e:
-        raise RequestFailed("invalid", f"the keys stay as they were: {e}") from e
+        raise RequestFailed("invalid", f"the keys were not changed: {e}") from e

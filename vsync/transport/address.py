@@ -48,16 +48,16 @@ def doubt_about(address: str) -> str:
     host, _ = parse_address(address)
     number = ipaddress.ip_address(host) if ip_version(host) else None
     if host == "*" or (number is not None and number.is_unspecified):
-        return f"address {address} leads no other host to this node: it belongs into [node] listen"
+        return f"address {address} is a wildcard that other hosts cannot connect to: it belongs in [node] listen"
     if number is not None and (number.is_multicast or host == "255.255.255.255"):
-        return f"address {address} is not that of one host: write the node's own IP address"
+        return f"address {address} is a multicast or broadcast address: write the node's own IP address"
     if not re.fullmatch(r"(?:0x[0-9a-f]++|[0-9./])++", host.lower()) or number is not None:
         return ""
     remedy = "write four numbers from 0 to 255, without leading zeros"
     try:
         return f"address {address} is read as {socket.inet_ntoa(socket.inet_aton(host))}: {remedy}"
     except OSError:
-        return f"address {address} is no IP address: {remedy}"
+        return f"address {address} is not a valid IP address: {remedy}"
 
 
 def join_address(host: str, port: int) -> str:
@@ -107,9 +107,11 @@ def not_bound(address: str, error: Any, command: str) -> OSError:
     libzmq. ``command`` lists who listens.
     """
     if error.errno == errno.EADDRINUSE:
-        remedy = f"is already in use; stop who listens there ({command}) or change the node's address"
+        remedy = (
+            f"is already in use; stop the process that is using this port ({command}) or change the node's address"
+        )
     else:
-        remedy = f"cannot be bound ({error.strerror}); give it to this machine, or change the node's address"
+        remedy = f"cannot be bound ({error.strerror}); assign it to this host, or change the node's address"
     return OSError(error.errno, f"the node's own address {address} {remedy}")
 
 

@@ -46,7 +46,7 @@ class ClusterKey:
 
     def __init__(self, secret: bytes) -> None:
         if len(secret) != KEY_BYTES:
-            raise ConfigError(f"a cluster key has {KEY_BYTES} bytes, not {len(secret)}")
+            raise ConfigError(f"a cluster key must have {KEY_BYTES} bytes, not {len(secret)}")
         self._secret = bytes(secret)
 
     @classmethod
@@ -89,8 +89,8 @@ def create_key_file(path: str | os.PathLike[str]) -> ClusterKey:
         fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
     except FileExistsError:
         raise ConfigError(
-            f"{os.fspath(path)}: exists already and is not overwritten: nodes that run with it would lose the "
-            "others; move it away first"
+            f"{os.fspath(path)}: already exists and was not overwritten, because nodes that use it would lose "
+            "contact with the other nodes; move it away first"
         ) from None
     except OSError as e:
         raise ConfigError(f"{os.fspath(path)}: cannot be written: {e.strerror}") from e
@@ -124,7 +124,7 @@ def load_key(path: str | os.PathLike[str], *, any_owner: bool = False) -> Cluste
     except FileNotFoundError:
         _fail(path, "is missing; copy the cluster's key file there, or make one with: vsync keygen -o FILE")
     except OSError as e:
-        remedy = "give it to the node's user, or to root:GROUP with permissions 0640"
+        remedy = "set its owner to the node's user, or to root:GROUP with permissions 0640"
         _fail(path, f"cannot be read: {e.strerror}; {remedy}")
     try:
         state = os.fstat(fd)
@@ -132,11 +132,11 @@ def load_key(path: str | os.PathLike[str], *, any_owner: bool = False) -> Cluste
             _fail(path, "is not a file")
         if state.st_uid not in (0, os.geteuid()) and not any_owner:
             remedy = "run the node as that user, or chown the file"
-            _fail(path, f"belongs to user {state.st_uid}, not to the one who runs the node; {remedy}")
+            _fail(path, f"belongs to user {state.st_uid}, not to the user who runs the node; {remedy}")
         if state.st_mode & (0o077 if state.st_uid else 0o037):
             mode = stat.S_IMODE(state.st_mode)
             right = 640 if state.st_gid and not state.st_uid else 600  # the node may read it by its group
-            _fail(path, f"may be accessed by other users (permissions {mode:04o}); do: chmod {right} {path}")
+            _fail(path, f"is accessible to other users (permissions {mode:04o}); fix it with: chmod {right} {path}")
         raw = os.read(fd, _MAX_FILE + 1)
     finally:
         os.close(fd)
@@ -146,13 +146,13 @@ def load_key(path: str | os.PathLike[str], *, any_owner: bool = False) -> Cluste
 def _parse(path: Path, raw: bytes) -> ClusterKey:
     words = [word for line in as_text(raw).split("\n") for word in line.partition("#")[0].split()]
     if cause := f"it has more than {_MAX_FILE} bytes" if len(raw) > _MAX_FILE else _why_no_key(words):
-        _fail(path, f"is no key file: {cause}; copy the cluster's key file there again")
+        _fail(path, f"is not a cluster key file: {cause}; copy the cluster's key file there again")
     try:
         secret = base64.b64decode("".join(words[1:]), validate=True)
     except (binascii.Error, ValueError):
         secret = b""
     if len(secret) != KEY_BYTES:
-        _fail(path, f"is damaged: its key has not the {KEY_BYTES} bytes it should have; copy it again")
+        _fail(path, f"is corrupt: the key is not {KEY_BYTES} bytes long; copy it again")
     return ClusterKey(secret)
 
 

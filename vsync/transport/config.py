@@ -16,7 +16,7 @@ from vsync.types import ClusterConfig
 __all__ = ["NEEDS_KEY", "TRANSPORTS", "TransportConfig", "check_addresses", "name_warnings", "open_transport"]
 
 TRANSPORTS = ("zmq", "udp")
-NEEDS_KEY = "engine corosync needs a key, as corosync may not protect messages: make one with vsync keygen"
+NEEDS_KEY = "engine corosync needs a key, because corosync may not protect messages: make one with vsync keygen"
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,8 +73,8 @@ def check_addresses(config: ClusterConfig, options: TransportConfig) -> None:
     counts = {len(peer.addresses) for peer in config.peers}
     if len(counts) > 1 or not 1 <= max(counts) <= MAX_LINKS:
         raise ConfigError(
-            f"every node needs the same number of addresses, 1 to {MAX_LINKS}, in the same order of links; there "
-            "are " + ", ".join(f"{len(peer.addresses)} ({peer.name})" for peer in config.peers)
+            f"every node needs the same number of addresses, 1 to {MAX_LINKS}, in the same order of links; "
+            "found " + ", ".join(f"{len(peer.addresses)} ({peer.name})" for peer in config.peers)
         )
     if options.listen and len(options.listen) not in counts:
         raise ConfigError(f"listen: {len(options.listen)} addresses for {max(counts)} links; give one for each")
@@ -88,9 +88,9 @@ def check_addresses(config: ClusterConfig, options: TransportConfig) -> None:
                 other = used.setdefault((host, each), address)
                 if other != address or each > 65535:
                     raise ConfigError(
-                        f"node {peer.name!r}: address {address} has no room"
-                        + (f" beside {other}" if other != address else "")
-                        + (": udp takes this port and the next one" if options.kind == "udp" else "")
+                        f"node {peer.name!r}: address {address} "
+                        + (f"overlaps with {other}" if other != address else "has too high a port")
+                        + (": udp uses this port and the next one" if options.kind == "udp" else "")
                     )
 
 
@@ -101,7 +101,7 @@ def _check_ip_versions(config: ClusterConfig) -> None:
         if 4 in by_version and 6 in by_version:
             raise ConfigError(
                 f"{by_version[6]} is an IPv6 address and {by_version[4]} an IPv4 address: with transport udp all "
-                "addresses of a link must be of one kind"
+                "addresses of a link must use the same IP version"
             )
 
 

@@ -114,7 +114,7 @@ class HostNames:
 
 def _loopback_warning(name: _Name) -> str:
     return (
-        f"host name {name.host!r} leads to {name.numbers[0]}, which other hosts cannot reach: correct "
+        f"host name {name.host!r} resolves to {name.numbers[0]}, which other hosts cannot reach: correct "
         f"{name.line or 'the name'}, or use the IP address"
     )
 

@@ -56,11 +56,11 @@ def obstacle(before: Fingerprints, after: Fingerprints, peer: Fingerprints | Non
     if after.key == before.key and before.accepted <= after.accepted:
         return ""
     if peer is None:
-        return "has not said which keys it has: try again in a few seconds, or upgrade it"
+        return "has not reported which keys it has: try again in a few seconds, or upgrade it"
     if after.key not in peer.accepted:
-        return f"does not accept key {after.key}: make that its next_key first"
+        return f"does not accept key {after.key}: set it as next_key on that node first"
     if peer.key not in after.accepted:
-        return f"still uses key {peer.key}: keep that as previous_key until no node uses it"
+        return f"still uses key {peer.key}: keep it as previous_key until no node uses it"
     return ""
 
 

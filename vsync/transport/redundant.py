@@ -100,7 +100,7 @@ class RedundantLinks(ABC):
         if keys == self._keys:
             return
         if keys.key is None or self._keys.key is None:
-            raise ConfigError("a running node cannot get its first key or lose its last one: restart all nodes")
+            raise ConfigError("encryption cannot be turned on or off while a node is running: restart all nodes")
         now, after = boot_us(), keys.fingerprints
         for remote in () if force else self._peers.values():
             theirs = remote.keys(now)

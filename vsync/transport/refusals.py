@@ -31,7 +31,7 @@ def transport_notice(uses: bytes, tag: int, node: int) -> bytes:
 
 def other_transport(theirs: str, ours: str) -> Problem:
     """Return why a node with another transport is refused."""
-    return Problem("other_transport", f"it uses transport {theirs}, this node {ours}")
+    return Problem("other_transport", f"it uses transport {theirs}, but this node uses {ours}")
 
 
 class Refusals:

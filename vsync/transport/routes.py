@@ -197,7 +197,7 @@ class Routes:
             try:
                 self._sockets.connect(*key, at)
             except OSError as e:
-                route.error = f"there is no way to node {key[0]} at {route.address}: {e.strerror}"
+                route.error = f"cannot reach node {key[0]} at {route.address}: {e.strerror}"
             else:
                 route.at, route.since, route.error = at, now, ""
                 return

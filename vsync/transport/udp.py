@@ -452,7 +452,7 @@ class UdpTransport(SocketLinks):
         family, address = target
         own = [data.socket for data, _ in self._own.values() if data.link == link and data.socket.family == family]
         if not own:
-            raise OSError(errno.EAFNOSUPPORT, "with transport udp a link is IPv4 or IPv6 at both ends")
+            raise OSError(errno.EAFNOSUPPORT, "with transport udp both ends of a link must use the same IP version")
         if len(own) > 1:
             with socket.socket(family, socket.SOCK_DGRAM) as probe:
                 probe.connect(address)  # the kernel chooses a source; nothing is sent

@@ -206,7 +206,7 @@ class Decryptor:
                 except InvalidTag:
                     continue
             else:
-                raise AuthenticationFailed(Problem("other_key", "it is not sealed with this cluster's key"))
+                raise AuthenticationFailed(Problem("other_key", "it is not encrypted with this cluster's key"))
         life.window.take(counter)
         if prefix not in self._lives:
             life.takes_pieces = bool(datagram[CHANNEL_AT] & TAKES_PIECES)
@@ -221,7 +221,7 @@ class Decryptor:
         node, _, _ = _LIFE.unpack(prefix)
         strangers = len(self._by_node.keys() - self._senders)
         if node == self._me or (node not in self._senders and strangers >= STRANGERS and node not in self._by_node):
-            raise AuthenticationFailed(f"it says that it is node {node}, which is not configured here")
+            raise AuthenticationFailed(f"it claims to be node {node}, which is not configured here")
         return _Sender(prefix, self._ciphers(prefix))
 
     def _ciphers(self, prefix: bytes) -> list[ChaCha20Poly1305]:
@@ -247,9 +247,9 @@ class Decryptor:
 
     def _stranger(self, magic: bytes) -> Problem:
         if magic == ENCRYPTED:
-            return Problem("no_key_here", "it is sealed with a cluster key, and this node has none")
+            return Problem("no_key_here", "it is encrypted with a cluster key, and this node has none")
         if magic == PLAIN:
-            return Problem("no_key_there", "it is not sealed, as the sender has no cluster key")
+            return Problem("no_key_there", "it is not encrypted, because the sender has no cluster key")
         return Problem("bad_frame", "it is not a datagram of vsync's udp transport")
 
 

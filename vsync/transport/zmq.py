@@ -309,7 +309,7 @@ class ZmqTransport(SocketLinks):
         except OSError as e:
             for fd in copies.values():
                 os.close(fd)
-            raise TransportError(f"{e.strerror}: raise the daemon's limit of descriptors, or end clients") from e
+            raise TransportError(f"{e.strerror}: raise the daemon's file descriptor limit, or stop clients") from e
         curve.guard(self._pull)
         for at, fd in copies.items():
             os.set_blocking(fd, False)  # for a moment two listeners may want the same connection

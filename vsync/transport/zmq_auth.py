@@ -82,11 +82,11 @@ def reason(kind: int, value: int, has_key: bool) -> Problem:
     if kind == zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL and value == _MECHANISM:
         if not has_key:
             return Problem("no_key_here", "it uses a cluster key and this node has none")
-        return Problem("no_key_there", "it uses no cluster key, this node does")
+        return Problem("no_key_there", "it uses no cluster key, but this node does")
     if other_key(kind, value):
-        return Problem("other_key", "its cluster key is another one")
+        return Problem("other_key", "its cluster key does not match")
     if kind == zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL:
-        cause = "it ended the connection before it knew us: probably its cluster key is another one"
+        cause = "it closed the connection during the handshake: probably its cluster key does not match"
         return Problem("other_key", cause)
-    cause = f"it does not speak ZMTP as we do (libzmq error {value:#x})"
+    cause = f"its ZMTP handshake is incompatible (libzmq error {value:#x})"
     return Problem("bad_frame", cause, "is it a vsync node with transport zmq?")

@@ -174,7 +174,7 @@ class RemoteEnd(NodeEnd):
         super().flush()
         config = self.door.node.core.config
         if not config.quorum.excludes:
-            self.dismiss("policy", "the quorum policy lets two parts of the cluster act")
+            self.dismiss("policy", "the quorum policy allows split brain")
         if not self._ending:
             lease = config.timing.lease
             answer = self._promise.answer(*self._lease, lease, SILENT_LEASES * lease)
@@ -213,7 +213,7 @@ class RemoteEnd(NodeEnd):
         node = self.door.node
         lease = node.core.config.timing.lease
         if not node.paused and node.clock() - self._heard >= SILENT_LEASES * lease:
-            self.dismiss("silent", "nothing has come from this client")
+            self.dismiss("silent", "nothing was received from this client")
         if not node.paused and self._ending and node.clock() >= self._promise.until:
             self._finish()
         else:

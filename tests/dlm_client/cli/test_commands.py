@@ -181,7 +181,7 @@ def test_holders_and_contenders(daemon: Any) -> None:
 @pytest.mark.parametrize(
     ("error", "code"),
     [
-        (dlm.NotConnected("the daemon at unix:///x is not there"), 4),
+        (dlm.NotConnected("the daemon at unix:///x is not running"), 4),
         (dlm.NoQuorum("alone"), 3),
         (dlm.InvalidRequest("name too long"), 1),
     ],

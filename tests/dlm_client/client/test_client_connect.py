@@ -60,6 +60,6 @@ def test_somebody_else_at_the_socket(tmp_path: Path) -> None:
 
         thread = threading.Thread(target=refuse)
         thread.start()
-        with pytest.raises(dlm.NotConnected, match="closed before a welcome"):
+        with pytest.raises(dlm.NotConnected, match="closed during the handshake"):
             dlm.connect(str(tmp_path / "other.sock"))
         thread.join()

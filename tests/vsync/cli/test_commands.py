@@ -145,7 +145,7 @@ def test_cause_and_remedy_come_before_the_wait(
     with listen(tmp_path / "s"):
         assert run(["status", "--url", str(tmp_path / "s")]) == 4
     first, _ = capsys.readouterr().err.split("waiting up to")
-    assert "is busy or stuck; look at its log" in first
+    assert "is busy or stuck; check its log" in first
 
 
 def test_names_of_groups_are_text_and_no_part_of_the_status(url: str, capsys: pytest.CaptureFixture[str]) -> None:

@@ -118,7 +118,7 @@ def test_who_removes_is_asked(
 
 
 def test_no_daemon(capsys: pytest.CaptureFixture[str]) -> None:
-    assert "is not there" in out(capsys, "unix:///nowhere", "ls", code=4)
+    assert "is not running" in out(capsys, "unix:///nowhere", "ls", code=4)
 
 
 def test_addresses_that_the_transport_cannot_use(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -87,7 +87,7 @@ def test_too_large_is_said_at_once(wire: Wire) -> None:
 def test_a_full_buffer_waits_for_room(wire: Wire, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(outgoing, "ROOM", 10)
     wire.send(b"one", b"0123456789")
-    with pytest.raises(Backpressure, match="1 messages wait"):
+    with pytest.raises(Backpressure, match="1 messages are waiting"):
         wire.out.add(b"more", "agreed", 0.01)
     thread = threading.Thread(target=wire.send, args=(b"more",))
     thread.start()

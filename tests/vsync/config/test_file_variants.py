@@ -33,8 +33,8 @@ WRONG = {
     "huge": (NODE * 100_000, "limit of 4 MiB"),
     "zero in a path": ('key = "a\\u0000"', r"U\+0000"),
     "no home": ('key = "~no-such-user/k"', "no home directory"),
-    "second key alone": ('next_key = "k"', "key: is missing beside next_key"),
-    "three keys": ('key = "k"\nnext_key = "k"\nprevious_key = "k"', "finish one change"),
+    "second key alone": ('next_key = "k"', "key: is required when next_key is set"),
+    "three keys": ('key = "k"\nnext_key = "k"\nprevious_key = "k"', "finish the current key rotation"),
     "one key twice": ('key = "k"\nnext_key = "k"', "the same secret"),
 }
 

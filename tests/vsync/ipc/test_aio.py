@@ -60,7 +60,7 @@ async def test_calls_posts_and_pushes_without_a_thread(way: str, served: Served)
 @in_loop
 async def test_it_cannot_block_the_loop(way: str, served: Served) -> None:
     channel = await open_channel(way, served)
-    with pytest.raises(RuntimeError, match="must not wait"):
+    with pytest.raises(RuntimeError, match="would block the event loop"):
         channel.call("fake", "echo", {})
     channel.close()
 
@@ -154,7 +154,7 @@ async def test_a_child_may_not_use_it_and_the_parent_goes_on(way: str, served: S
 
 @pytest.mark.parametrize(
     ("make", "words"),
-    [(False, "is not there; start vsyncd"), (True, "does not answer; is the process stopped")],
+    [(False, "is not running; start vsyncd"), (True, "does not answer; is the process stopped")],
     ids=["no daemon", "a daemon that does not answer"],
 )
 def test_no_daemon(make: bool, words: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -140,7 +140,7 @@ def test_a_failing_push_handler_ends_the_session_visibly(channel: Channel, monke
     channel.on_push("fake", lambda kind, data: nothing["missing"])
     channel.start("fake", "push", {"kind": "k", "data": 1})
     until(lambda: reasons)
-    assert "handler of this program failed" in reasons[0]
+    assert "handler in this program failed" in reasons[0]
     assert reported[0].exc_type is KeyError
 
 
@@ -225,7 +225,7 @@ def test_the_end_of_file_ends_the_session_at_once(served: Served) -> None:
     ("data", "says"),
     [
         (b"GET / HTTP/1.1\r\n\r\n", "bytes is announced"),
-        (encode(["vsync", 2, {"name": "x", "pid": 1}]), "version 2 is not spoken"),
+        (encode(["vsync", 2, {"name": "x", "pid": 1}]), "version 2 is not supported"),
         (encode(["etcd", 1, {}]), "first frame must be"),
         (encode([1, "fake", "echo", {}]), "first frame must be"),
         (struct.pack(">I", 3) + b"\xc1\xc1\xc1", "no msgpack"),
@@ -347,7 +347,7 @@ def test_a_forked_child_does_not_keep_the_parents_clients_connected(served: Serv
 
 def test_nobody_listens(tmp_path: Path) -> None:
     url = f"unix://{tmp_path}/none.sock"
-    with pytest.raises(NotConnected, match=f"{url} is not there; start vsyncd, or set VSYNC_URL"):
+    with pytest.raises(NotConnected, match=f"{url} is not running; start vsyncd, or set VSYNC_URL"):
         connect(url)
 
 
@@ -355,7 +355,7 @@ def test_a_dead_daemons_socket(tmp_path: Path) -> None:
     s = socket.socket(socket.AF_UNIX)
     s.bind(str(tmp_path / "dead.sock"))
     s.close()
-    with pytest.raises(NotConnected, match="is not there; start vsyncd"):
+    with pytest.raises(NotConnected, match="is not running; start vsyncd"):
         connect(str(tmp_path / "dead.sock"))
 
 
@@ -417,7 +417,7 @@ def test_a_server_that_is_no_daemon(tmp_path: Path) -> None:
 
         thread = threading.Thread(target=answer)
         thread.start()
-        with pytest.raises(NotConnected, match="the answer is no welcome"):
+        with pytest.raises(NotConnected, match="the handshake reply is invalid"):
             connect(str(tmp_path / "s.sock"))
         thread.join()
 

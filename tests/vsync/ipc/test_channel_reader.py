@@ -163,7 +163,7 @@ def test_the_end_of_the_node_ends_a_wait(channel: SocketChannel, served: Served)
         asked = pool.submit(channel.call, "fake", "x", {})
         until(lambda: served.core.requests)
         served.stop()
-        with pytest.raises(NotConnected, match="ended the session: left"):
+        with pytest.raises(NotConnected, match="closed the session: left"):
             asked.result(20)
     assert reasons == ["vsync-channel"]
 

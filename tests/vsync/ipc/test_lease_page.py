@@ -209,7 +209,7 @@ def test_a_clock_that_falls_behind_while_it_is_used_is_noticed(clock, tmp_path):
     assert reader.read() == (1, clock.us + LEASE)
     page.write(1, clock.us + LEASE)
     clock.ahead = -1_000
-    with pytest.raises(LeasePageError, match="does not go with"):
+    with pytest.raises(LeasePageError, match="does not match"):
         reader.read()
 
 

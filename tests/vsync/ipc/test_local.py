@@ -118,7 +118,7 @@ def test_a_quick_handler_that_fails_ends_the_session_not_the_node(channel: Local
         channel.on_push("fake", lambda kind, data: 1 // data, quick=True)
         put(served, push(channel, "fake", 0))
         until(lambda: reported)
-        with pytest.raises(NotConnected, match="a handler of this program failed"):
+        with pytest.raises(NotConnected, match="a handler in this program failed"):
             channel.call("fake", "echo", {}, 20)
     finally:
         threading.excepthook = before

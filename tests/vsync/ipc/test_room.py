@@ -107,7 +107,7 @@ def test_silent_connections_lock_nobody_else_out_and_are_closed(start, monkeypat
     others = host.client(ROOT), host.client(BOB)
     monkeypatch.setattr(limits, "GREETING_S", 0)
     for connection in silent:
-        assert read_frames(connection) == [["error", "silent", "no greeting has come within 0 s"]]
+        assert read_frames(connection) == [["error", "silent", "the client sent no greeting within 0 s"]]
     monkeypatch.setattr(limits, "GREETING_S", 600)
     assert all(map(works, (*others, host.client(ANN))))
 

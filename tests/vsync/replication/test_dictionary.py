@@ -140,7 +140,7 @@ def test_a_replica_whose_messages_are_refused_ends(nodes, name):
     with ReplicatedDict(nodes[1], name) as shared:
         shared.set("k", 1)
         shared._replica._calls.group.send_buffer.end(vsync.Backpressure("refused"))
-        with pytest.raises(vsync.VsyncError, match="has ended: Backpressure"):
+        with pytest.raises(vsync.VsyncError, match="has stopped: Backpressure"):
             until(lambda: shared.get("k") is None)  # the replica's thread has to notice it
 
 
@@ -210,7 +210,7 @@ def test_tasks_and_threads_share_a_dictionary(nodes, name):
             assert await shared.get("k") == 1
             won = await asyncio.gather(*(shared.compare_and_set("k", 1, 2 + n) for n in range(5)))
             assert (won.count(True), await shared.delete("k"), await shared.copy()) == (1, True, {})
-            with pytest.raises(TimeoutError, match="may still be done"):
+            with pytest.raises(TimeoutError, match="may still be applied"):
                 await shared.get("k", timeout=0)
             await shared.resume()
             await shared.set("a", 1)

@@ -47,7 +47,7 @@ def test_a_copy_at_which_alone_a_write_raises_ends_and_refuses_peek(nodes, name,
             assert not old.current
         assert new["k"] == 1
     assert new.peek("k") == 1
-    assert "has ended: Diverged" in caplog.text
+    assert "has stopped: Diverged" in caplog.text
 
 
 def test_a_new_kind_of_write_is_refused_until_the_deploy_is_finished(nodes, name):

@@ -334,7 +334,7 @@ def test_joining_twice_with_one_session() -> None:
         wait_for_members(node, 1)
         client = vsync.Client(node.channel())
         client.join("g")
-        with pytest.raises(RequestFailed, match="member of 'g' already"):
+        with pytest.raises(RequestFailed, match="already a member of 'g'"):
             client.join("g")
         assert list(client.groups()) == ["g"]
         client.close()
@@ -346,7 +346,7 @@ def test_a_node_is_used_once() -> None:
         node.channel()
     node.stop()
     node.start()
-    with pytest.raises(VsyncError, match="started once"):
+    with pytest.raises(VsyncError, match="started only once"):
         node.start()
     node.stop()
     node.stop()
@@ -397,6 +397,6 @@ def test_a_node_in_a_forked_child() -> None:
             os._exit(0)
         os.close(write)
         os.waitpid(child, 0)
-        assert b"start another one in the child" in os.read(read, 4096)
+        assert b"start a new node in the child" in os.read(read, 4096)
         os.close(read)
         assert wait_for_members(node, 1)

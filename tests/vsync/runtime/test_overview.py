@@ -72,10 +72,10 @@ def test_a_healthy_cluster_has_no_line_and_passes_nothing_on():
     ("cut", "text", "marks"),
     [
         (OFF, "not heard for 6 s", [".+X", "+.X", "??."]),
-        ([(1, 3), (3, 1)], "runs, but it and host1 do not hear each other", [".+X", "+.+", "X+."]),
-        ([(2, 3), (3, 2)], "runs, but it and host2 do not hear each other", [".++", "+.X", "+X."]),
-        ([(1, 3)], "runs, but does not hear host1", [".++", "+.+", "X+."]),
-        ([(3, 1)], "runs, but is not heard by host1", [".+X", "+.+", "++."]),
+        ([(1, 3), (3, 1)], "running, but it and host1 do not hear each other", [".+X", "+.+", "X+."]),
+        ([(2, 3), (3, 2)], "running, but it and host2 do not hear each other", [".++", "+.X", "+X."]),
+        ([(1, 3)], "running, but does not hear host1", [".++", "+.+", "X+."]),
+        ([(3, 1)], "running, but is not heard by host1", [".+X", "+.+", "++."]),
     ],
 )
 def test_each_direction_is_known_also_of_a_node_outside_the_ring(cut, text, marks):
@@ -85,7 +85,7 @@ def test_each_direction_is_known_also_of_a_node_outside_the_ring(cut, text, mark
     assert (hosts.lines(), hosts.marks()) == ([f"Absent  host3, {text}"], marks)
     hosts.cut.clear()
     hosts.run(2)
-    assert hosts.lines() == ["Absent  host3, runs, and has not joined yet"]
+    assert hosts.lines() == ["Absent  host3, running, but has not joined yet"]
 
 
 def test_the_facts_of_a_node_that_has_just_fallen_silent_are_not_shown():
@@ -99,7 +99,7 @@ def test_a_goodbye_does_not_explain_a_later_silence():
     hosts = Hosts()
     hosts.lose_3(OFF, "left")
     hosts.run(5)
-    assert hosts.lines() == ["Absent  host3, said goodbye 5 s ago"]
+    assert hosts.lines() == ["Absent  host3, left gracefully 5 s ago"]
     hosts.cut, hosts.other[3] = set(), {"incarnation": 2}
     hosts.run(1)
     hosts.cut = set(OFF)

@@ -95,7 +95,7 @@ def test_it_is_used_by_tasks(node: vsync.Node) -> None:
 
 def test_its_socket_is_nobody_elses(shared: tuple[vsync.Node, Path]) -> None:
     assert shared[1].stat().st_mode & 0o777 == 0o700
-    with pytest.raises(vsync.VsyncError, match="can be started once"):
+    with pytest.raises(vsync.VsyncError, match="can be started only once"):
         shared[0].start()
 
 
@@ -177,7 +177,7 @@ def test_no_python_to_start(monkeypatch: pytest.MonkeyPatch, folders: Path) -> N
     with pytest.raises(vsync.VsyncError, match="/no/such/python cannot be started"):
         vsync.Node(config=configs()[0], process=True).start()
     monkeypatch.setattr(sys, "executable", "/bin/false")
-    with pytest.raises(vsync.VsyncError, match="has ended with 1 before it began"):
+    with pytest.raises(vsync.VsyncError, match="exited with code 1 during startup"):
         vsync.Node(config=configs()[0], process=True).start()
     assert not list(folders.glob("vsync-node-*"))
 
@@ -187,13 +187,13 @@ def test_its_death_is_a_failure(folders: Path) -> None:
         held = locks.acquire("n", timeout=10)
         os.kill(node.pid, signal.SIGKILL)
         assert node.wait(20)
-        assert str(node.failure) == "the process of the node has ended with -9"
+        assert str(node.failure) == "the node's process exited with code -9"
         until(lambda: not held.valid)
         with pytest.raises(dlm.LockLost):
             held.check()
         with pytest.raises(NotConnected):
             node.channel()
-    assert str(node.failure) == "the process of the node has ended with -9"
+    assert str(node.failure) == "the node's process exited with code -9"
     assert not list(folders.glob("vsync-node-*"))
 
 
@@ -203,7 +203,7 @@ def test_its_death_is_a_failure_also_where_children_are_ignored(folders: Path) -
         with vsync.Node(config=configs()[0], process=True) as node:
             os.kill(node.pid, signal.SIGKILL)
             assert node.wait(20)
-            assert str(node.failure) == "the process of the node has ended without a message"
+            assert str(node.failure) == "the node's process exited unexpectedly"
     finally:
         signal.signal(signal.SIGCHLD, before)
 

@@ -51,9 +51,7 @@ def test_a_killed_process_leaves_no_lock(tmp_path: Path) -> None:
     StateDirectory(tmp_path, "c", 1).close()
 
 
-@pytest.mark.parametrize(
-    ("cluster", "node"), [("other", 1), ("c", 2)], ids=["another cluster", "another node"]
-)
+@pytest.mark.parametrize(("cluster", "node"), [("other", 1), ("c", 2)], ids=["another cluster", "another node"])
 def test_a_foreign_directory_is_refused(tmp_path: Path, cluster: str, node: int) -> None:
     StateDirectory(tmp_path, "c", 1).close()
     with pytest.raises(StateDirectoryError, match="belongs to node 1 of cluster 'c', not to node"):
@@ -68,7 +66,7 @@ def test_a_torn_incarnation_is_refused(tmp_path: Path) -> None:
     damaged += [whole[:n] + bytes([whole[n] ^ 1]) + whole[n + 1 :] for n in range(len(whole))]
     for data in [*damaged, whole + b"x"]:
         (tmp_path / name).write_bytes(data)
-        with pytest.raises(StateDirectoryError, match=f"{name} is damaged"):
+        with pytest.raises(StateDirectoryError, match=f"{name} is corrupt"):
             StateDirectory(tmp_path, "c", 1)
     (tmp_path / name).write_bytes(whole)
     StateDirectory(tmp_path, "c", 1).close()  # no refusal left the lock behind
@@ -83,7 +81,7 @@ def test_a_damaged_record_is_refused(tmp_path: Path) -> None:
     body = whole.index(b"another")
     for data in (whole[:-1], whole + b"x", b"", whole[:body] + b"x" + whole[body + 1 :]):
         (tmp_path / "record").write_bytes(data)
-        with pytest.raises(StateDirectoryError, match="record is damaged"):
+        with pytest.raises(StateDirectoryError, match="record is corrupt"):
             StateDirectory(tmp_path, "c", 1)
     (tmp_path / "record").write_bytes(whole)
     StateDirectory(tmp_path, "c", 1).close()  # no refusal left the lock behind
@@ -101,7 +99,7 @@ def test_a_half_written_new_file_does_not_matter(tmp_path: Path) -> None:
 
 def test_an_unusable_place_is_refused(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
-    with pytest.raises(StateDirectoryError, match=r"cannot be used: .*set another state_dir"):
+    with pytest.raises(StateDirectoryError, match=r"cannot be used: .*set a different state_dir"):
         StateDirectory(tmp_path / "file", "c", 1)
 
 

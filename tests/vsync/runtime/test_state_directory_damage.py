@@ -48,7 +48,7 @@ def test_a_damaged_file(tmp_path, caplog, name, damage):
     if name == "written":
         repaired(tmp_path, name, caplog)
     else:
-        refused(tmp_path, f"{name} is (damaged|old or was wiped)")
+        refused(tmp_path, f"{name} is (corrupt|old or was wiped)")
 
 
 @pytest.mark.parametrize("name", FILES)
@@ -87,7 +87,7 @@ def test_a_file_from_elsewhere_is_refused(tmp_path, name, owner):
 def test_nonsense_with_a_right_checksum_is_refused(tmp_path, name, body):
     run(tmp_path)
     (tmp_path / name).write_bytes(b"vsync-1\n" + len(body).to_bytes(4) + zlib.crc32(body).to_bytes(4) + body)
-    refused(tmp_path, f"{name} is damaged")
+    refused(tmp_path, f"{name} is corrupt")
 
 
 def test_a_start_that_wrote_no_record_leaves_a_new_directory(tmp_path, caplog):

@@ -125,7 +125,7 @@ time.sleep(1000)
     code, output = shop.result()
     assert code is None
     numbers, why = output.split(b"\n", 1)
-    assert why.endswith(b"no end in time, killed")
+    assert why.endswith(b"timed out and was killed")
     leader, child, group = map(int, numbers.split())
     assert leader == group != os.getpgid(0)
     until(lambda: not alive(leader) and not alive(child), "the end of the group")
@@ -151,7 +151,9 @@ def test_where_children_are_ignored_there_is_no_exit_code(shop: Shop) -> None:
             shop.start("sh", "-c", script, ticket=ticket)
             code, output = shop.result(ticket)
             assert code is None
-            assert output.endswith(b"its exit code is lost, as this process ignores SIGCHLD; set that to SIG_DFL")
+            assert output.endswith(
+                b"its exit code is lost because this process ignores SIGCHLD; set the handler to SIG_DFL"
+            )
     finally:
         signal.signal(signal.SIGCHLD, before)
 
@@ -166,7 +168,7 @@ def test_an_exit_code_that_somebody_else_has_taken(shop: Shop, monkeypatch: pyte
     code, output = shop.python("print('no power'); raise SystemExit(1)")
     assert code is None
     assert output.startswith(b"no power\n")
-    assert b"its exit code is lost, as another part of this process collects all children" in output
+    assert b"its exit code is lost because other code in this process reaps all child processes" in output
 
 
 def test_a_python_without_newer_system_calls(shop, monkeypatch):
@@ -195,7 +197,7 @@ def test_not_wanted_any_more(shop: Shop) -> None:
     shop.programs.kill("test", 2)  # none of these
     shop.programs.kill("test", 1)
     assert shop.result()[0] is None
-    assert shop.result()[1].endswith(b"not wanted any more, killed")
+    assert shop.result()[1].endswith(b"killed because it is no longer needed")
     shop.programs.kill("test", 1)
 
 

@@ -10,18 +10,18 @@ from vsync.transport.cluster_key import create_key_file
 @pytest.mark.parametrize(
     ("host", "said"),
     [
-        ("0.0.0.0", "belongs into [node] listen"),
-        ("[::]", "belongs into [node] listen"),
-        ("*", "belongs into [node] listen"),
+        ("0.0.0.0", "belongs in [node] listen"),
+        ("[::]", "belongs in [node] listen"),
+        ("*", "belongs in [node] listen"),
         ("10.0.2", "is read as 10.0.0.2"),
         ("10.0.0.010", "is read as 10.0.0.8"),
         ("0x7f.1", "is read as 127.0.0.1"),
-        ("10.0.0.09", "is no IP address"),
-        ("10.0.0.256", "is no IP address"),
-        ("10.0.0.1.5", "is no IP address"),
-        ("10.0.0.1/24", "is no IP address"),
-        ("224.0.0.1", "is not that of one host"),
-        ("255.255.255.255", "is not that of one host"),
+        ("10.0.0.09", "is not a valid IP address"),
+        ("10.0.0.256", "is not a valid IP address"),
+        ("10.0.0.1.5", "is not a valid IP address"),
+        ("10.0.0.1/24", "is not a valid IP address"),
+        ("224.0.0.1", "is a multicast or broadcast address"),
+        ("255.255.255.255", "is a multicast or broadcast address"),
     ],
 )
 def test_a_doubtful_address_gets_a_sentence(host, said):

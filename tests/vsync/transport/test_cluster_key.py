@@ -50,7 +50,7 @@ def test_a_new_key_file_is_for_its_owner_alone(tmp_path: Path) -> None:
 
 def test_nothing_is_overwritten(key_file: Path) -> None:
     before = key_file.read_bytes()
-    with pytest.raises(ConfigError, match="exists already and is not overwritten"):
+    with pytest.raises(ConfigError, match="already exists and was not overwritten"):
         create_key_file(key_file)
     assert key_file.read_bytes() == before
 
@@ -58,7 +58,7 @@ def test_nothing_is_overwritten(key_file: Path) -> None:
 @pytest.mark.parametrize("mode", [0o650, 0o604, 0o660, 0o644, 0o601])
 def test_others_must_not_read_it(key_file: Path, mode: int) -> None:
     key_file.chmod(mode)
-    with pytest.raises(ConfigError, match=rf"other users \(permissions {mode:04o}\); do: chmod 600"):
+    with pytest.raises(ConfigError, match=rf"other users \(permissions {mode:04o}\); fix it with: chmod 600"):
         load_key(key_file)
 
 
@@ -71,22 +71,22 @@ def test_it_must_be_the_users_own(key_file: Path, monkeypatch: pytest.MonkeyPatc
             return
         os.chown(key_file, 12345, -1)
         owner = 12345
-    with pytest.raises(ConfigError, match=f"belongs to user {owner}, not to the one who runs the node"):
+    with pytest.raises(ConfigError, match=f"belongs to user {owner}, not to the user who runs the node"):
         load_key(key_file)
 
 
 @pytest.mark.parametrize(
     ("contents", "says"),
     [
-        (b"", "is no key file"),
-        (b"secret\n", "is no key file"),
-        (hashlib.sha256(b"anything").digest(), "is no key file"),
-        (b"vsync-key-2 AAAA\n", "is no key file"),
-        (b"vsync-key-1 AAAA\n", "is damaged: its key has not the 32 bytes"),
-        (b"vsync-key-1 !!!!\n", "is damaged"),
-        (b"vsync-key-1 " + b"A" * 42 + b"==\n", "is damaged"),
-        (ClusterKey(bytes(32)).text().encode() * 2, "is no key file"),
-        (b"#" * 5000, "is no key file"),
+        (b"", "is not a cluster key file"),
+        (b"secret\n", "is not a cluster key file"),
+        (hashlib.sha256(b"anything").digest(), "is not a cluster key file"),
+        (b"vsync-key-2 AAAA\n", "is not a cluster key file"),
+        (b"vsync-key-1 AAAA\n", "is corrupt: the key is not 32 bytes"),
+        (b"vsync-key-1 !!!!\n", "is corrupt"),
+        (b"vsync-key-1 " + b"A" * 42 + b"==\n", "is corrupt"),
+        (ClusterKey(bytes(32)).text().encode() * 2, "is not a cluster key file"),
+        (b"#" * 5000, "is not a cluster key file"),
         (b"vsync client key web\n-----BEGIN PRIVATE KEY-----\n", "it is a client key or a key list"),
     ],
 )
@@ -152,13 +152,13 @@ def test_a_configuration_with_a_key(key_file: Path) -> None:
 @pytest.mark.parametrize(
     ("address", "more", "says"),
     [
-        ('address = "10.1.2.3:1"\naddresses = ["10.1.2.3:1"]', "", r"stands beside addresses"),
+        ('address = "10.1.2.3:1"\naddresses = ["10.1.2.3:1"]', "", r"cannot be combined with addresses"),
         ("addresses = []", "", "must be a list of addresses"),
         ("addresses = [1]", "", "must be a list of addresses"),
         ('addresses = ["10.1.2.3:1", "10.1.2.3:1"]', "", "names an address twice"),
         ('addresses = ["10.1.2.3:1", "10.1.2.3"]', "", "is not host:port"),
-        ('addresses = ["10.1.2.3:1", "10.1.2.3:2"]', 'transport = "udp"', "udp takes this port and the next one"),
-        ('address = "10.1.2.3:65535"', 'transport = "udp"', "udp takes this port and the next one"),
+        ('addresses = ["10.1.2.3:1", "10.1.2.3:2"]', 'transport = "udp"', "udp uses this port and the next one"),
+        ('address = "10.1.2.3:65535"', 'transport = "udp"', "udp uses this port and the next one"),
         ('address = "10.1.2.3:1"', 'transport = "tcp"', "'tcp' is not one of zmq, udp"),
         (f"addresses = {[f'10.1.2.{n}:1' for n in range(9)]}", "", "same number of addresses, 1 to 8"),
         (f"{ONE}\n[[nodes]]\nid=2\nname='b'\naddresses = ['10.1.2.4:1', '10.2.2.4:1']", "", r"1 \(a\), 2 \(b\)"),

@@ -161,7 +161,7 @@ def test_no_address_in_a_stored_list_ends_a_node(net, host, monkeypatch):
 
 @pytest.mark.parametrize("net", ["udp"], indirect=True)
 def test_udp_refuses_a_link_of_ipv4_and_ipv6(net):
-    with pytest.raises(ConfigError, match="must be of one kind"):
+    with pytest.raises(ConfigError, match="must use the same IP version"):
         net.start(1, "127.0.0.1", "[::1]")
 
 

@@ -75,7 +75,7 @@ def test_a_step_that_comes_too_early_changes_nothing(kind, step, says):
         before = a.status()["keys"]
         with pytest.raises(ConfigError, match=says):
             a.change_keys(STEPS[step + 1])
-        with pytest.raises(ConfigError, match="lose its last one"):
+        with pytest.raises(ConfigError, match="cannot be turned on or off"):
             a.change_keys(Keys(), force=True)
         talk(a, b)
         assert a.status()["keys"] == before

@@ -22,7 +22,7 @@ from vsync.types import ClusterConfig, Peer
 
 pytestmark = pytest.mark.long
 
-ANOTHER = ("cluster key is another one", "this cluster's key")  # as zmq and udp say it
+ANOTHER = ("cluster key does not match", "this cluster's key")  # as zmq and udp say it
 KEY, OTHER = ClusterKey(bytes(32)), ClusterKey(bytes(31) + b"\1")
 
 
@@ -123,7 +123,7 @@ def test_a_second_process_cannot_have_the_same_port() -> None:
     """Although our own sockets share it: the kernel would give each of the two half of the datagrams."""
     ports = free_ports(2)
     a = opened("udp", 1, KEY, ports)
-    with closing(a), pytest.raises(TransportError, match=r"is already in use; stop who .*ss -lunp"):
+    with closing(a), pytest.raises(TransportError, match=r"is already in use; stop the process .*ss -lunp"):
         opened("udp", 1, KEY, ports)
     with socket.socket(type=socket.SOCK_DGRAM) as other:
         other.bind(("127.0.0.1", ports[0] + 1))

@@ -55,7 +55,7 @@ def test_noise_raises_nothing_else(noise: bytes, start: bytes, key: ClusterKey |
 @pytest.mark.parametrize(
     ("theirs", "ours", "says"),
     [
-        (OTHER, KEY, "not sealed with this cluster's key"),
+        (OTHER, KEY, "not encrypted with this cluster's key"),
         (None, KEY, "the sender has no cluster key"),
         (KEY, None, "this node has none"),
     ],
@@ -67,9 +67,9 @@ def test_another_key_or_none_is_named(theirs: ClusterKey | None, ours: ClusterKe
 
 def test_a_datagram_for_another_node_or_reflected_to_its_sender_is_refused() -> None:
     datagram = sealer(receiver=2).seal(b"x", LANE)
-    with pytest.raises(AuthenticationFailed, match="not sealed"):
+    with pytest.raises(AuthenticationFailed, match="not encrypted"):
         give(opener(me=3), datagram)
-    with pytest.raises(AuthenticationFailed, match="it is node 1, which is not configured"):
+    with pytest.raises(AuthenticationFailed, match="it claims to be node 1, which is not configured"):
         give(opener(me=1), datagram)
 
 
@@ -78,7 +78,7 @@ def test_a_few_strangers_are_heard() -> None:
     receiver = opener()
     for node in range(10, 10 + STRANGERS):
         assert give(receiver, Encryptor(KEY, node, 1, 9, 2).seal(b"let me in", LANE)) == (node, b"let me in")
-    with pytest.raises(AuthenticationFailed, match="it is node 99, which is not configured"):
+    with pytest.raises(AuthenticationFailed, match="it claims to be node 99, which is not configured"):
         give(receiver, Encryptor(KEY, 99, 1, 9, 2).seal(b"let me in", LANE))
     assert give(receiver, Encryptor(KEY, 3, 1, 9, 2).seal(b"hello", LANE)) == (3, b"hello")
     receiver.admit(frozenset({1, 3, 10}))

@@ -84,7 +84,7 @@ class RemoteBase(SocketBase):
             self._had_lease = answer.asked
         elif answer.asked - self._had_lease > answer.timeout and (self._has_choice or self.may_leave()):
             try_last(self._address)
-            self._end(f"the daemon at {self.url} has given no lease for {answer.timeout / 1e6:g} s")
+            self._end(f"the daemon at {self.url} has not renewed the lease for {answer.timeout / 1e6:g} s")
 
     def _broken(self, error: Exception) -> str:
         self._said_why = isinstance(error, ProtocolError)

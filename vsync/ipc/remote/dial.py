@@ -254,7 +254,7 @@ def _trouble(error: OSError | ProtocolError) -> str:
     if isinstance(error, TimeoutError):
         return "does not answer"
     if isinstance(error, ConnectionRefusedError):
-        return "is not there (does vsyncd run, with [remote] listen?)"
+        return "refuses the connection (is vsyncd running, with [remote] listen set?)"
     if isinstance(error, ssl.SSLCertVerificationError):
         return "is not a client port, or does not have the key list for which this client key was made"
     if "wrong version number" in reason(error):

@@ -75,7 +75,9 @@ class Door:
                 remedy = "free that port, or set" if keys.stored.managed else "correct"
                 raise TransportError(f"{why}; {remedy} [remote] listen") from e
             _log.warning(
-                "not_listening", address=address, why=f"{why}; the client port opens when that is possible"
+                "not_listening",
+                address=address,
+                why=f"{why}; the client port will open when the address is available",
             )
         self._keys = keys
         self._admit = admit
@@ -111,7 +113,7 @@ class Door:
             self._try_to_listen()
         for descriptor, stranger in list(self.strangers.items()):
             if now - stranger.since >= limits.GREETING_S * 1_000_000:
-                self._refuse(descriptor, f"it has proved no key within {limits.GREETING_S} s")
+                self._refuse(descriptor, f"it did not authenticate within {limits.GREETING_S} s")
 
     def close(self) -> None:
         """Close all descriptors. Nothing is sent or unregistered, so a forked child may call it."""
@@ -153,7 +155,7 @@ class Door:
         elif len(self.strangers) > STRANGERS:
             counts = Counter(each.source for each in self.strangers.values())
             oldest = max(self.strangers, key=lambda each: counts[self.strangers[each].source])
-            self._refuse(oldest, f"more than {STRANGERS} connections have proved no key")
+            self._refuse(oldest, f"more than {STRANGERS} connections are unauthenticated")
 
     def _shake(self, descriptor: int) -> bool:
         """Go on with a handshake. Return True if it has proved a key."""

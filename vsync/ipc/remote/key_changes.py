@@ -34,7 +34,7 @@ def add_key(
     Raises ``ConfigError``.
     """
     if max(uid, gid) > MAX_ID:
-        raise ConfigError(f"the numbers of user and group must be at most {MAX_ID}")
+        raise ConfigError(f"the user id and group id must be at most {MAX_ID}")
     with _changing(path), contextlib.ExitStack() as undo:
         if output.resolve() == path.resolve():
             raise ConfigError(f"{output} is the key list; choose another file for the key")
@@ -52,14 +52,14 @@ def add_key(
 def check_name(name: str) -> None:
     """Raise ``ConfigError`` if no key can have this name."""
     if not NAME.fullmatch(name):
-        raise ConfigError(f"{name!r} is not a name: up to 63 letters, digits and . _ - are allowed")
+        raise ConfigError(f"{name!r} is not a valid name: up to 63 letters, digits and . _ - are allowed")
 
 
 def check_new_key(keys: KeyList, name: str) -> None:
     """Raise ``ConfigError`` if the list cannot take a key of this name."""
     check_name(name)
     if any(key.name == name for key in keys.clients):
-        raise ConfigError(f"there is a client key {name} already; revoke it, or choose another name")
+        raise ConfigError(f"the client key {name} already exists; revoke it, or choose another name")
     if len(keys.clients) >= MAX_KEYS:
         raise ConfigError(f"there are {MAX_KEYS} client keys already; revoke some")
 

@@ -76,7 +76,7 @@ def read_key_list(path: str) -> tuple[KeyList, ssl.SSLContext]:
             raise ConfigError(f"the key list {path} is not a file; correct [remote] keys")
         if state.st_mode & 0o027:
             right = 640 if state.st_gid and not state.st_uid else 600  # the node may read it by its group
-            raise ConfigError(f"the key list {path} is open to other users; run chmod {right} on it")
+            raise ConfigError(f"the key list {path} is accessible to other users; run chmod {right} on it")
         root = Section(path, "", _tables(path))
         root.integer("version", 1, 1)
         pem = "".join(pem_parts(root.table("node", required=True).text("pem")))
@@ -85,7 +85,7 @@ def read_key_list(path: str) -> tuple[KeyList, ssl.SSLContext]:
     except ConfigError:
         raise
     except PermissionError as e:
-        remedy = "give it to the node's user, or to root:GROUP with permissions 0640"
+        remedy = "set its owner to the node's user, or to root:GROUP with permissions 0640"
         raise ConfigError(f"the key list {path} cannot be read: {e.strerror}; {remedy}") from None
     except (OSError, ValueError) as e:
         remedy = "make it with vsync clients add, or copy it from another node"

@@ -34,8 +34,8 @@ __all__ = ["RemoteServer"]
 
 LEAVING = "the node is leaving"
 #: Both parts renew leases until one is switched off, and that does not switch off its remote clients.
-SPLIT = "the quorum policy lets two parts of the cluster act, so remote clients are not served"
-BEHIND = "the node has no quorum or is just back, so it does not know which client keys are valid"
+SPLIT = "the quorum policy allows split brain, so remote clients are not served"
+BEHIND = "the node has no quorum or has only just rejoined, so it does not know which client keys are valid"
 
 
 class RemoteHost(SessionHost, Protocol):
@@ -245,7 +245,9 @@ class RemoteServer(Server):
                 if not session.paused:
                     self._receive(session)  # it may be the daemon that has stood still
                 if not session.queued:
-                    self._dismiss(session, "silent", f"nothing has come from this client for {timeout / 1e6:g} s")
+                    self._dismiss(
+                        session, "silent", f"nothing was received from this client for {timeout / 1e6:g} s"
+                    )
 
     def _dismiss(self, session: RemoteSession, code: str, text: str) -> None:
         """Send the last frame. The connection stays open for the client's ``bye``."""

@@ -108,21 +108,21 @@ def client_context(path: str) -> ssl.SSLContext:
             return _context(ssl.PROTOCOL_TLS_CLIENT, path, "".join(parts), certificates[1])
         cause = _why_no_key(text, len(parts))
     except (ValueError, TypeError, ssl.SSLError):  # TypeError: a certificate is not ASCII
-        cause = "it is damaged; copy it again"
+        cause = "it is corrupt; copy it again"
     except OSError as e:
         raise NotConnected(f"the client key {path} cannot be read: {e.strerror}") from None
     raise NotConnected(f"{path} is not a client key: {cause}")
 
 
 def _why_no_key(text: str, parts: int) -> str:
-    remedy = "an operator makes one with vsync clients add"
+    remedy = "an operator can create a client key with vsync clients add"
     if "vsync-key-1 " in text:
         return f"it is the cluster key, which only nodes may have; {remedy}"
     if "[node]" in text:
         return f"it is the key list, which only nodes may have; {remedy}"
     if "-----BEGIN" not in text:
-        return f"it has no line -----BEGIN; {remedy}"
-    return f"it has {parts} whole parts from BEGIN to END, not a secret and two certificates; copy it again"
+        return f"it has no -----BEGIN line; {remedy}"
+    return f"it has {parts} complete PEM blocks instead of a private key and two certificates; copy it again"
 
 
 def reason(error: Exception) -> str:

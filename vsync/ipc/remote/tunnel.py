@@ -94,7 +94,7 @@ class Tunnel:
             if self.says_bye:
                 self._say_bye()
         except OSError as e:
-            self.failure = f"the connection to {host_text(*self._address)} has ended: {reason(e)}"
+            self.failure = f"the connection to {host_text(*self._address)} was lost: {reason(e)}"
             try_last(self._address)
         finally:
             self.over = True
@@ -169,7 +169,7 @@ class Tunnel:
             data = self._far.recv(RECEIVE)
         except _NOT_NOW:
             if silent:
-                raise TimeoutError(f"nothing has come for {self.answer.timeout / 1e6:g} s") from None
+                raise TimeoutError(f"nothing was received for {self.answer.timeout / 1e6:g} s") from None
             return False
         if not data:
             raise ConnectionError("it was closed")

@@ -128,12 +128,12 @@ class Calls(Generic[G]):
             self.succession.raised_not_connected = True
             return rejoin.error()
         if self.busy_s() - busy_before > max(seconds / 2, SLOW_S):
-            waiting = f", and {size:,} bytes of writes wait for it" if (size := self.backlog.size) else ""
+            waiting = f", and {size:,} bytes of writes are queued" if (size := self.backlog.size) else ""
             why = f"this program's apply, on_change, save or load is slow{waiting}"
         else:
             why = self.member.waits_for()
         return self.member.timed_out(
-            f"{self.group.name!r} has not answered within {seconds:g} s: {why}. A write may still be done"
+            f"{self.group.name!r} has not answered within {seconds:g} s: {why}. A write may still be applied"
         )
 
     @staticmethod
@@ -266,7 +266,7 @@ class Calls(Generic[G]):
                 return NotMember(f"the replica of {name!r} is closed")
             if isinstance(cause, NotConnected | Diverged):
                 return type(cause)(str(cause))
-            failure = VsyncError(f"the replica of {name!r} has ended: {type(cause).__name__}: {cause}")
+            failure = VsyncError(f"the replica of {name!r} has stopped: {type(cause).__name__}: {cause}")
             failure.__cause__ = cause
             return failure
 
@@ -297,14 +297,14 @@ class Calls(Generic[G]):
         self.succession.forget()
         self.member.outbox.waiting.clear()
         self.error = partial(
-            ForkedProcess, f"the replica of {self.group.name!r} belongs to the parent; make another"
+            ForkedProcess, f"the replica of {self.group.name!r} belongs to the parent process; create a new one"
         )
 
 
 def check_version(version: int, highest: int = MAX_VERSION) -> None:
     """Raise ``TypeError`` or ``ValueError`` for what cannot be the version of a program or of a write."""
     if not isinstance(version, int) or isinstance(version, bool):
-        raise TypeError(f"version is an integer, not {version!r}")
+        raise TypeError(f"version must be an integer, not {version!r}")
     if not 0 <= version <= highest:
         raise ValueError(f"version must be from 0 to {highest} for this replica, not {version}")
 
@@ -313,4 +313,4 @@ def plain(**functions: object) -> None:
     """Raise ``TypeError`` for a coroutine function, which nobody would await."""
     for name, function in functions.items():
         if inspect.iscoroutinefunction(function):
-            raise TypeError(f"{name} must be a plain function; let it start a task for what has to wait")
+            raise TypeError(f"{name} must be a plain function, not async; start a task from it for async work")

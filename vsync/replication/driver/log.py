@@ -58,18 +58,20 @@ class ReplicaLog:
         if self._member.handed_over:
             self._write(logging.INFO, "is closed")
         elif was_last:
-            self._write(logging.INFO, "is closed; it was the last member present, so nobody has taken the state")
+            self._write(logging.INFO, "is closed; it was the last member present, so no member took over the state")
         else:
             self._write(logging.WARNING, "is closed, but no other member has confirmed that it has the state")
 
     def supersedes(self) -> None:
         """Log that it takes the place of an earlier replica."""
-        self._write(logging.WARNING, "supersedes an earlier one that had lost its connection and was not closed")
+        self._write(
+            logging.WARNING, "supersedes an earlier replica that had lost its connection and was not closed"
+        )
 
     def ended(self, level: int, cause: BaseException) -> None:
         """Log any other end."""
         self._log_notices()
-        self._write(level, f"has ended: {type(cause).__name__}: {cause}")
+        self._write(level, f"has stopped: {type(cause).__name__}: {cause}")
 
     def _log_notices(self) -> None:
         while self._member.notices:

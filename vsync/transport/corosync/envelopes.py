@@ -60,11 +60,11 @@ class Envelopes:
         if opened is None:
             return []
         if opened[0] != node:
-            raise AuthenticationFailed(f"it sends a message of node {opened[0]}")
+            raise AuthenticationFailed(f"its message claims to be from node {opened[0]}")
         try:
             frames = [frame for to, frame in unpacked(opened[1], _SHAPE) if self._me in to]
         except ValueError as e:
-            raise FrameError("its message has an unknown form") from e
+            raise FrameError("its message has an unknown format") from e
         for frame in frames:
             if frame[:2] == _CHALLENGE:
                 self._send(node, _ANSWER + frame[2:])

@@ -19,10 +19,10 @@ _TRACK_CURRENT_AND_CHANGES = 3
 _PROCESS_ENDED = (2, 5)  # CPG_REASON_LEAVE, CPG_REASON_PROCDOWN
 _TIMERS = (b"runtime.config.totem.token", b"runtime.config.totem.consensus")
 _MEANINGS = {
-    LIBRARY: "corosync does not run on this host: run systemctl start corosync",
+    LIBRARY: "corosync is not running on this host: run systemctl start corosync",
     TRY_AGAIN: "corosync is not ready",
     ACCESS: "corosync does not admit the user of this daemon: list it in a file in /etc/corosync/uidgid.d",
-    EXIST: "corosync has not yet closed the former connection",
+    EXIST: "corosync has not yet closed the previous connection",
 }
 
 
@@ -72,7 +72,7 @@ def load() -> Libraries:
         return Libraries(*map(ctypes.CDLL, ("libcpg.so.4", "libquorum.so.5", "libcmap.so.4")))
     except OSError as e:
         remedy = "install them (Debian: libcpg4 libquorum5 libcmap4)"
-        raise TransportError(f"engine corosync needs the libraries of corosync ({e}): {remedy}") from e
+        raise TransportError(f"engine corosync needs the corosync libraries ({e}): {remedy}") from e
 
 
 class Connection:
@@ -140,8 +140,8 @@ class Connection:
         self.descriptors.append(_number(cpg.cpg_fd_get, self._cpg))
         # No address tells hosts apart here. Without this, two hosts could both vote as one node.
         if (local := _number(cpg.cpg_local_get, self._cpg)) != node:
-            remedy = "give each of [[nodes]] the nodeid of corosync.conf as its id"
-            raise TransportError(f"this host is node {local} for corosync, and node {node} here: {remedy}")
+            remedy = "set the id of each [[nodes]] entry to its nodeid in corosync.conf"
+            raise TransportError(f"this host is node {local} for corosync, but node {node} for vsync: {remedy}")
 
     def _open_quorum(self, opened: contextlib.ExitStack) -> None:
         quorum, provider = self._libraries.quorum, c_int()
@@ -182,4 +182,4 @@ def _done(code: int) -> bool:
 def _check(code: int) -> None:
     if code != OK:
         kind = NotAdmitted if code == ACCESS else TransportError
-        raise kind(_MEANINGS.get(code, f"the connection to corosync has failed with its error {code}"))
+        raise kind(_MEANINGS.get(code, f"the connection to corosync failed with corosync error {code}"))

@@ -295,8 +295,8 @@ def timer_advice(silence_us: int, timing: Timing) -> str:
     token = -(-needed // SECOND) * SECOND
     lease = max(timing.lease, token + timing.consensus + max(token // 4, SECOND))
     return (
-        f"corosync carries nothing for {silence_us / SECOND:.1f} s when a host dies, and token_ms is "
-        f"{timing.token // 1000}, so all locks are suspended then: run vsync config set "
+        f"corosync delivers nothing for {silence_us / SECOND:.1f} s when a host dies, and token_ms is "
+        f"{timing.token // 1000}, so all locks are suspended during that time: run vsync config set "
         f"timing.token_ms={token // 1000} timing.lease_ms={-(-lease // SECOND) * 1000}"
     )
 
@@ -312,6 +312,6 @@ def _claim(tag: int, node: int) -> socket.socket:
         claim.bind(f"\0{name}")
     except OSError as e:
         claim.close()
-        taken = f"node {node} runs on this host already: stop the process that has @{name} (ss -xap)"
+        taken = f"node {node} is already running on this host: stop the process bound to @{name} (ss -xap)"
         raise TransportError(taken if e.errno == errno.EADDRINUSE else f"@{name}: {e.strerror}") from e
     return claim

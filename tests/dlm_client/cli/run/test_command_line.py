@@ -105,7 +105,7 @@ def test_a_wait_without_a_majority_gives_the_advice_of_the_daemon(unstarted, sta
 def test_the_wait_covers_a_daemon_that_comes_late_or_restarts(unstarted, start):
     one = unstarted(1)
     early = start(one["a"], "--wait", "200", "job", "-c", "echo held; read line")
-    assert "is not there; start vsyncd" in early.stderr.readline()
+    assert "is not running; start vsyncd" in early.stderr.readline()
     one.start()
     assert early.stdout.readline() == "held\n"
     patient, other = start(one["a"], "--wait", "200", "job", "echo", "ran"), start(one["a"], "job", "true")

@@ -47,11 +47,11 @@ def test_without_files_in_memory_openssl_reads_the_files_themselves(files, monke
 @pytest.mark.parametrize(
     ("change", "cause"),
     [
-        (lambda key, _: "", "it has no line -----BEGIN"),
-        (lambda key, _: key[:-40], "it has 2 whole parts"),
-        (lambda key, _: key * 2, "it has 6 whole parts"),
-        (lambda key, _: key.replace("\nMI", "\nM"), "it is damaged"),
-        (lambda key, _: key.replace("\nMI", "\nMü"), "it is damaged"),
+        (lambda key, _: "", "it has no -----BEGIN line"),
+        (lambda key, _: key[:-40], "it has 2 complete PEM blocks"),
+        (lambda key, _: key * 2, "it has 6 complete PEM blocks"),
+        (lambda key, _: key.replace("\nMI", "\nM"), "it is corrupt"),
+        (lambda key, _: key.replace("\nMI", "\nMü"), "it is corrupt"),
         (lambda _, key_list: key_list, "it is the key list"),
         (lambda *_: ClusterKey.generate().text(), "it is the cluster key"),
     ],

@@ -78,7 +78,7 @@ def test_an_abandoned_replica_does_not_apply_writes_a_second_time(cluster, conne
         assert [new.write(b"", WAIT) for _ in range(3)] == [2, 3, 4]
         with pytest.raises(vsync.NotConnected, match="in place of this one"):
             former[name].sync(WAIT)
-    assert caplog.text.count("supersedes an earlier one") == len(states)
+    assert caplog.text.count("supersedes an earlier replica") == len(states)
 
 
 def test_an_abandoned_async_replica_does_not_apply_writes_a_second_time(cluster, connect):
