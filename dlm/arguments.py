@@ -93,39 +93,39 @@ def check_lock(args: Mapping[str, Any], asked: int, given: int) -> None:
     """Check the flags of a new request."""
     _no_trees(args)
     if given & ~_WITH_CACHE:
-        _refuse(given & CANCEL, "E3", "cancel belongs to unlock")
-        _refuse(given & QUECVT, "E4", "quecvt needs a conversion")
-        _refuse(given & CONVDEADLK, "E4", "convdeadlk needs a conversion")
-        _refuse(given & EXPEDITE and given & NOQUEUE, "E5", "expedite excludes noqueue")
-        _refuse(given & EXPEDITE and asked != NL, "E5", "expedite is for mode NL only")
+        _refuse(given & CANCEL, "E3", "the flag cancel is valid only for unlock")
+        _refuse(given & QUECVT, "E4", "the flag quecvt is valid only for a conversion")
+        _refuse(given & CONVDEADLK, "E4", "the flag convdeadlk is valid only for a conversion")
+        _refuse(given & EXPEDITE and given & NOQUEUE, "E5", "expedite cannot be combined with noqueue")
+        _refuse(given & EXPEDITE and asked != NL, "E5", "the flag expedite is valid only for mode NL")
     if given & CACHE:
-        _refuse(asked < PR, "", "cache is for the modes PR, PW and EX")
-        _refuse(given & ~_WITH_CACHE or not given & NOTIFY, "", "cache needs blocking, and takes no other flags")
+        _refuse(asked < PR, "", "the flag cache is valid only for the modes PR, PW and EX")
+        _refuse(given & ~_WITH_CACHE or not given & NOTIFY, "", "cache requires the flag blocking, and no others")
 
 
 def check_together(given: int) -> None:
     """Check the flags of a multi-lock. It takes those that change no place in a queue."""
     wrong = given & ~(NOQUEUE | VALBLK | NODLCKWT | NODLCKBLK | NOTIFY)
     words = ", ".join(word for word, bit in FLAGS.items() if bit & wrong)
-    _refuse(wrong, "", f"a multi-lock takes no {words}")
+    _refuse(wrong, "", f"a multi-lock does not accept these flags: {words}")
 
 
 def check_convert(args: Mapping[str, Any], held: int, asked: int, given: int) -> None:
     """Check the flags of a conversion from mode ``held``."""
     _no_trees(args)
-    _refuse(given & CANCEL, "E3", "cancel belongs to unlock")
-    _refuse(given & CONVDEADLK and given & NOQUEUE, "E4", "convdeadlk excludes noqueue")
-    _refuse(given & EXPEDITE, "E5", "expedite is for new requests")
-    _refuse(given & ORPHAN, "P3", "an orphan is adopted by a new request")
-    _refuse(given & CACHE, "", "cache is for new requests")
+    _refuse(given & CANCEL, "E3", "the flag cancel is valid only for unlock")
+    _refuse(given & CONVDEADLK and given & NOQUEUE, "E4", "convdeadlk cannot be combined with noqueue")
+    _refuse(given & EXPEDITE, "E5", "the flag expedite is valid only for a new request")
+    _refuse(given & ORPHAN, "P3", "only a new request can adopt an orphan, not a conversion")
+    _refuse(given & CACHE, "", "the flag cache is valid only for a new request")
     unfit = given & QUECVT and asked not in QUECVT_FROM[held]
-    _refuse(unfit, "E9", f"quecvt is not for a conversion from {NAMES[held]} to {NAMES[asked]}")
+    _refuse(unfit, "E9", f"quecvt is not valid for a conversion from {NAMES[held]} to {NAMES[asked]}")
 
 
 def check_unlock(given: int) -> None:
     """Check the flags of an unlock or cancel."""
-    _refuse(given & ~(CANCEL | VALBLK | IVVALBLK | FORCEUNLOCK), "E20", "unlock takes no such flag")
-    _refuse(given & CANCEL and given & FORCEUNLOCK, "E20", "cancel excludes forceunlock")
+    _refuse(given & ~(CANCEL | VALBLK | IVVALBLK | FORCEUNLOCK), "E20", "a flag is not valid for unlock")
+    _refuse(given & CANCEL and given & FORCEUNLOCK, "E20", "cancel cannot be combined with forceunlock")
 
 
 def _refuse(wrong: object, rule: str, text: str) -> None:
@@ -136,7 +136,7 @@ def _refuse(wrong: object, rule: str, text: str) -> None:
 def _no_trees(args: Mapping[str, Any]) -> None:
     for word in ("parent", "range"):
         if word in args and args[word] is not None:
-            raise BadArgument(f"locks have no {word} here", "E13", "not_supported")
+            raise BadArgument(f"{word} locks are not supported", "E13", "not_supported")
 
 
 def number(args: Mapping[str, Any], key: str, least: int, default: int | None = None) -> int:
@@ -159,7 +159,7 @@ def fences(args: Mapping[str, Any], given: int) -> int:
     """Read how many fencing tokens a request wants, and return that as flag bits."""
     found = number(args, "fences", 1, 1)
     if found > MAX_FENCES or found & (found - 1) or (found > 1 and not given & CACHE):
-        raise BadArgument(f"fences is for cache, and a power of two of at most {MAX_FENCES}")
+        raise BadArgument(f"fences requires the flag cache, and must be a power of two of at most {MAX_FENCES}")
     return fences_flag(found)
 
 
@@ -174,7 +174,7 @@ def locks(args: Mapping[str, Any], most: int) -> list[tuple[bytes, int]]:
             raise BadArgument("locks must be a list of names and modes")
         one = {"name": row[0], "mode": row[1]}
         if name(one) in found:
-            raise BadArgument("a multi-lock has each name once")
+            raise BadArgument("a multi-lock must not contain the same name twice")
         found[name(one)] = mode(one)
     return sorted(found.items())
 
@@ -198,7 +198,7 @@ def name(args: Mapping[str, Any], most: int = MAX_NAME) -> bytes:
     found = args.get("name")
     found = found.encode() if isinstance(found, str) else found
     if not isinstance(found, bytes) or not found:
-        raise BadArgument(f"a name has 1..{most} bytes", "E2")
+        raise BadArgument(f"a name must have 1..{most} bytes", "E2")
     if len(found) > most:
         remedy = "shorten it, for example to its SHA-256 digest"
         raise BadArgument(f"the name has {len(found)} bytes, and the limit is {most}: {remedy}", "E2")

@@ -47,11 +47,11 @@ class Turn:
 def act(stage: Stage) -> None:
     """Run the demo. Raises ``ActFailed`` if a step does not happen, or if two clients hold the lock at once."""
     stage.say("demo", f"one client per node takes turns on the lock {NAME!r}")
-    stage.say("demo", "after a start the first grant waits until no older lease can be valid (2 s)")
+    stage.say("demo", "after startup, the first grant waits until any earlier lease has expired (2 s)")
     with _lockers(stage) as story:
         victim = _kill_a_holder(stage, story)
         story.until(lambda: victim.ended_us is not None, f"the client of {victim.node} did not learn of its loss")
-        stage.say("demo", f"nobody gets the lock before the lease of {victim.node} has run out")
+        stage.say("demo", f"nobody gets the lock before the lease of {victim.node} has expired")
         others = [name for name in stage.cluster.names if name != victim.node]
         story.until(lambda: story.turns[-1].node != victim.node, "nobody else got the lock")
         heir = story.turns[-1]
@@ -60,7 +60,7 @@ def act(stage: Stage) -> None:
         stage.cluster.wait_view(others)
         stage.say("demo", f"restarting node {victim.node}")
         stage.cluster.restart(victim.node)
-        story.until(lambda: story.turns[-1].node == victim.node, f"the client of {victim.node} got no turn again")
+        story.until(lambda: story.turns[-1].node == victim.node, f"the client of {victim.node} got no further turn")
         stage.cluster.wait_view(stage.cluster.names)
     check_turns(story.turns)
     stage.say("demo", f"{len(story.turns)} turns, never two holders, every fence higher than the one before")
@@ -71,13 +71,13 @@ def check_turns(turns: list[Turn]) -> None:
     ordered = sorted(turns, key=lambda turn: turn.began_us)
     for before, after in itertools.pairwise(ordered):
         if before.ended_us is None or before.ended_us > after.began_us:
-            raise ActFailed(f"{before.node} and {after.node} held the lock at once")
+            raise ActFailed(f"{before.node} and {after.node} held the lock simultaneously")
         if before.fence >= after.fence:
-            raise ActFailed(f"the fence of {after.node} is not above that of {before.node}")
+            raise ActFailed(f"the fencing token of {after.node} is not greater than that of {before.node}")
 
 
 def _kill_a_holder(stage: Stage, story: _Story) -> Turn:
-    story.until(lambda: len(story.turns) > ROUNDS, "the clients do not take turns")
+    story.until(lambda: len(story.turns) > ROUNDS, "the clients did not take turns")
     victim = story.turns[-1]
     node = stage.cluster[victim.node]
     stage.say("demo", f"kill -9 node {node.name} (vsyncd, pid {node.pid}), whose client holds the lock")
@@ -117,7 +117,7 @@ class _Story:
             case "lost":
                 self._stage.say(who, f"LockLost: {event['reason']}")
             case "away":
-                self._stage.say(who, "has no daemon, tries again")
+                self._stage.say(who, "cannot reach its daemon, retrying")
 
     def _note(self, event: dict[str, Any]) -> None:
         if event["event"] == "holds":

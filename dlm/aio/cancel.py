@@ -32,9 +32,9 @@ class CancelOnLost:
         """Begin the block, in the running task."""
         task = asyncio.current_task()
         if task is None:
-            raise RuntimeError("there is no task to cancel")
+            raise RuntimeError("cancel_on_lost must be used inside an asyncio task")
         if self._task is not None:
-            raise RuntimeError("this was entered before")
+            raise RuntimeError("this context manager can be entered only once")
         self._task, self._cancelling = task, task.cancelling()
         self._entry = self._session.watch.add(self._held, self._on_lost)
 

@@ -40,5 +40,5 @@ def find_node(channel: Channel, node: str) -> tuple[int, str]:
     rows = channel.call("node", "members", {})
     known = {str(row[key]): (row["id"], row["name"]) for key in ("id", "name") for row in rows}
     if node not in known:
-        raise click.UsageError(f"there is no node {node!r}; there are {', '.join(row['name'] for row in rows)}")
+        raise click.UsageError(f"there is no node {node!r}; the nodes are {', '.join(row['name'] for row in rows)}")
     return known[node]

@@ -65,7 +65,7 @@ def ctdb_mutex(url: str | None, name: str, space: str) -> int:
     keep_off_stderr()
     parent = os.getppid()
     if parent == INIT:
-        return _refuse(ERROR, "the process that started this one has ended")
+        return _refuse(ERROR, "the parent process has exited")
     with contextlib.ExitStack() as stack:
         try:
             # CTDB waits for the answer, so a try does not wait for a daemon that restarts. The lock is kept only

@@ -25,9 +25,9 @@ from vsync.node_list import MAX_NODE
 __all__ = ["failures", "fence_ack", "fence_check", "fences", "recovered"]
 
 WARNING = """\
-Node {name} (id {node}) counts as down once you confirm, and other nodes are granted the locks that it had.
-If it still runs it may still write to what these locks protect: nothing checks this.
-First make sure that it is powered off, or was restarted since it failed, or cannot reach any of that.
+Node {name} (id {node}) counts as down once you confirm, and its locks can then be granted to other nodes.
+If the node is still running, it may still write to the resources that these locks protect. Nothing checks this.
+First make sure that it is powered off, or has restarted since it failed, or cannot reach those resources.
 """
 
 
@@ -96,13 +96,13 @@ def fence_ack(url: str | None, node: str, yes: bool) -> int:
     """
     found = [row for row in _call(url, "fences", {}) if node in (row["name"], str(row["node"]))]
     if not found:
-        say(f"dlm: nothing waits for STONITH of node {node!r}; see dlm fences", err=True)
+        say(f"dlm: no STONITH is pending for node {node!r}; see dlm fences", err=True)
         return 1
     row = found[0]
     click.echo(WARNING.format(name=one_line(row["name"]), node=row["node"]), nl=False, err=True)
     if not yes and not sys.stdin.isatty():
-        raise click.UsageError("no terminal to ask for confirmation: give --yes if you are sure")
-    if not yes and click.prompt("If you are sure, type its name", err=True) != row["name"]:
+        raise click.UsageError("no terminal to ask for confirmation: pass --yes if you are sure")
+    if not yes and click.prompt("If you are sure, type the node's name", err=True) != row["name"]:
         click.echo("dlm: nothing was done", err=True)
         return 1
     _call(url, "fence_ack", {"node": row["node"]})

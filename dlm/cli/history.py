@@ -58,7 +58,7 @@ def history(url: str | None, name: str, space_name: str, position: int | None, l
         rows = [cells(event, WORDS.get(event.what, event.what), nodes) for event in found]
         print_table(COLUMNS, rows, spare=("FENCE", "POSITION"), wrap=("REMARK",))
     else:
-        say(f"dlm: nothing is known of {name!r} since position {found.since}", err=True)
+        say(f"dlm: no events are recorded for {name!r} since position {found.since}", err=True)
     return 0 if found.events else 1
 
 
@@ -69,7 +69,7 @@ def _print_held(past: dlm.HeldAt, as_json: bool, nodes: Mapping[int, str]) -> in
     where = f"the queues are {where_queues_are(past.state, past.owner, nodes)}"
     say(f"position {past.position}: {'free' if past.state == 'free' else where}")
     if past.holders is None:
-        click.echo("this node does not know its holders")
+        click.echo("this node does not know who held the lock")
     elif past.holders:
         rows = [
             (nodes.get(one.node, one.node) or "parked", one.pid, one.program or None, one.mode, one.fence)

@@ -83,14 +83,14 @@ def ls(
     if waiting:
         _say_what_is_missing(answer)
     elif limit is not None and len(names) > limit:
-        say(f"dlm: there are more names than these {limit}; without --limit all are listed", err=True)
+        say(f"dlm: only the first {limit} names are shown; omit --limit to list all", err=True)
 
 
 def _say_what_is_missing(answer: Row) -> None:
     if (shown := len(answer["waits"])) < answer["total"]:
-        say(f"dlm: these are the longest {shown} of {answer['total']} waits; dlm ls has all waiters", err=True)
+        say(f"dlm: showing the longest {shown} of {answer['total']} waits; dlm ls lists all waiters", err=True)
     if answer["hidden"]:
-        say(f"dlm: waits in lockspaces that you may not open: {answer['hidden']}; root sees all", err=True)
+        say(f"dlm: waits in lockspaces that you may not open: {answer['hidden']}; root can see them", err=True)
 
 
 def _wait_cells(row: Row, nodes: Mapping[int, str]) -> tuple[object, ...]:

@@ -104,13 +104,13 @@ def _follow(rows: queue.SimpleQueue[Any], out: IO[bytes], limit: float | None) -
         except queue.Empty:
             break
         if row is None:
-            return "the daemon has gone, or this program was too slow for it; what was recorded can be replayed"
+            return "the daemon disconnected, or this program was too slow; the recording so far can be replayed"
         if row == STOP:
             break
         out.write(frame(row))
         out.flush()
         if row[0] == "end":
-            return f"the node's table ended at position {row[1]}: {row[3]}"
+            return f"the node stopped recording at position {row[1]}: {row[3]}"
     return ""
 
 

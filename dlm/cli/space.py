@@ -114,7 +114,7 @@ def set_options(url: str | None, name: str, as_json: bool, **options: Any) -> No
     Options that you omit are unchanged. You can also change the lockspace "default".
     """
     if all(value is None for value in options.values()):
-        raise click.UsageError("nothing to change: give --answer, --lock-delay, --fencing or --recovery")
+        raise click.UsageError("nothing to change: specify --answer, --lock-delay, --fencing or --recovery")
     with dlm.connect(url) as locks:
         found = locks.set_space(name, **options)
     if as_json:

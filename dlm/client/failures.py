@@ -103,7 +103,7 @@ async def purge(self: LockClient[Any], node: int | None = None, pid: int = 0) ->
 
     async def check(session: Session) -> None:
         if session.channel.remote:
-            raise InvalidRequest("a remote client's process id means another process at the node; close the client")
+            raise InvalidRequest("a remote client cannot purge by its own process id; close the client instead")
 
     if pid == os.getpid():
         await self.attempt(check)

@@ -155,7 +155,7 @@ def _options(answer: Answer | None, delay: float | None, fencing: bool | None, r
 
 def _milliseconds(delay: float) -> int:
     if not hasattr(delay, "__float__"):
-        raise TypeError(f"lock_delay is a number of seconds, not {delay!r}")
+        raise TypeError(f"lock_delay must be a number of seconds, not {delay!r}")
     if not 0 <= delay <= MAX_DELAY_MS / 1000:
         limit = f"0 .. {MAX_DELAY_MS // 1000} seconds (lock_delay_ms 0 .. {MAX_DELAY_MS})"
         raise InvalidRequest(f"lock_delay must be {limit}, not {delay!r}")

@@ -269,7 +269,7 @@ class Lockspace:
         """
         given = Flag(flags)
         if int(flags) & ~UNLOCK_FLAGS:
-            raise InvalidRequest(f"unlock does not take {int(flags) & ~UNLOCK_FLAGS:#x}", rule="E20")
+            raise InvalidRequest(f"unlock does not accept the flags {int(flags) & ~UNLOCK_FLAGS:#x}", rule="E20")
         args: dict[str, Any] = {"h": lkid, **given.args()}
         with replies.refusing():
             arguments.check_unlock(arguments.flags(args))
@@ -529,7 +529,7 @@ class Lockspace:
         if not given & Flag.VALBLK or not writes or given & Flag.IVVALBLK:
             return {}
         if value is None:
-            raise InvalidRequest("VALBLK writes the value block here, and there is none", rule="E7")
+            raise InvalidRequest("with VALBLK this operation writes the value block, and needs a value", rule="E7")
         return {"value": bytes(value)}
 
     def _answered(
@@ -560,7 +560,7 @@ class Lockspace:
 
     def _find(self, lkid: int, rule: str) -> CallbackLock:
         if lkid == 0 and rule == "E8":
-            raise InvalidRequest("a conversion needs a lock", rule=rule)
+            raise InvalidRequest("a conversion needs the id of an existing lock", rule=rule)
         lock = self._locks.get(lkid)
         if lock is None:
             raise NotHeld(f"there is no lock {lkid} in this lockspace", rule=rule)

@@ -27,8 +27,8 @@ __all__ = ["EVENTS", "findings", "notices", "without_agent"]
 KEEP_LEASES = 4  #: a move needs two for the silence of the former node, one for the grace period, and some spare
 LEASES, OPTIONS, AGENTS = EVENTS = "dlm.leases_differ", "dlm.options_differ", "dlm.no_fence_agent"
 _REMEDIES = {
-    "leases_differ": "write the same lease_ms in all files, and restart node by node",
-    "no_fence_agent": "add [dlm.fencing.NODE] to the files, and restart node by node",
+    "leases_differ": "set the same lease_ms in all configuration files, and restart the nodes one at a time",
+    "no_fence_agent": "add [dlm.fencing.NODE] to the configuration files, and restart the nodes one at a time",
 }
 
 
@@ -63,7 +63,7 @@ def findings(service: LockNode) -> list[ServiceFinding]:
         rows.append(_finding("critical", Problem("no_fence_agent", cause)))
     timing = service.host.config.timing
     if 0 < service.replica.keep.setting < KEEP_LEASES * timing.lease:
-        cause = f"[timing] keep_ms = {timing.keep // 1000} is too short for a client to leave a silent node"
+        cause = f"[timing] keep_ms = {timing.keep // 1000} is too short for clients to fail over from a silent node"
         remedy = f"vsync config set timing.keep_ms={(KEEP_LEASES + 1) * timing.lease // 1000}"
         rows.append({**_finding("warning", Problem("keep_too_short", cause, remedy)), "command": remedy})
     rows += _lost("programs at this node", service.losses.here, service.replica.now)
@@ -78,7 +78,7 @@ def _lost(who: str, recent: RecentLosses, now: int) -> list[ServiceFinding]:
         return []
     locks = f"{counts.total()} locks" if counts.total() > 1 else "a lock"
     causes = ", ".join(f"{why} ({count})" if len(counts) > 1 else why for why, count in counts.most_common())
-    cause = f"{who} have lost {locks}, the last time {duration(now - recent.last_at)} ago: {causes}"
+    cause = f"{who} have lost {locks}, most recently {duration(now - recent.last_at)} ago: {causes}"
     remedy = f"check that their work was finished or repeated; {LOST} in the log names programs and locks"
     return [{"level": "warning", "code": "locks_lost", "cause": cause, "check": "locks", "remedy": remedy}]
 
@@ -101,7 +101,7 @@ def _other_options(service: LockNode) -> Iterator[Problem]:
         if rows:
             file, force = (", ".join(f"{row[0]} = {row[at]}" for row in rows) for at in (1, 2))
             command = "dlm space set " + shell_words(name, " ".join(row[3] for row in rows))
-            differs = f"lockspace {as_word(name)} has {force}, this node's file says {file}"
+            differs = f"lockspace {as_word(name)} has {force}, but this node's configuration says {file}"
             yield Problem(
                 "lockspace_options_differ", differs, f"{command}, or correct the file and restart this node"
             )
@@ -124,7 +124,7 @@ def without_agent(spaces: Sequence[str], nodes: Sequence[str]) -> str:
     if not spaces or not nodes:
         return ""
     return (
-        f"lockspace {as_word(spaces[0])} wants STONITH, but there is no agent for {', '.join(nodes)} in "
-        "[dlm.fencing]: after a failure its locks stay blocked until somebody confirms that it is down "
+        f"lockspace {as_word(spaces[0])} requires STONITH, but there is no agent for {', '.join(nodes)} in "
+        "[dlm.fencing]: if such a node fails, its locks stay blocked until an operator confirms that it is down "
         "(dlm fence-ack)"
     )

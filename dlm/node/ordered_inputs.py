@@ -102,7 +102,7 @@ class OrderedInputs:
         replica.former_holders.installed(view, decision.full if missed else frozenset(), now)
         lease.installed(view, lease.running and replica.me in decision.full, now)
         if view.primary and not view.quorum.chained:  # nodes that no member knows of may have just given leases
-            lease.wait_for_all(lease.all_over(now), now, "the lock table begins empty, and locks may still be held")
+            lease.wait_for_all(lease.all_over(now), now, "the lock table began empty, and locks may still be held")
         replica.keep.installed(view, decision, now)
 
     def enter(self, installed: Installed) -> None:

@@ -60,7 +60,7 @@ class BarrierBase:
         """``timeout``, in seconds, is the default for all waits. Raises ``InvalidRequest``."""
         self.name: bytes = recipe_name(name)  #: The name of the barrier, as bytes.
         if not 1 <= parties <= MAX_PARTIES:
-            raise InvalidRequest(f"a barrier has 1..{MAX_PARTIES} parties, not {parties!r}")
+            raise InvalidRequest(f"a barrier must have 1..{MAX_PARTIES} parties, not {parties!r}")
         self.parties = parties  #: How many parties must arrive before the barrier opens.
         #: The default timeout of all waits, in seconds. ``None`` waits forever.
         self.timeout: float | None = checked_timeout(timeout)
@@ -201,7 +201,7 @@ class BarrierBase:
         raise self._too_late(deadline)
 
     def _too_late(self, deadline: Deadline) -> LockTimeout:
-        what = f"barrier {name_text(self.name)!r}: not all {self.parties}"
+        what = f"barrier {name_text(self.name)!r}: not all {self.parties} parties arrived"
         text = f"{what} within {deadline.timeout or 0:g} s"
         return LockTimeout(text, name=self.name, timeout=deadline.timeout)
 

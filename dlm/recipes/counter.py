@@ -144,7 +144,7 @@ class CounterBase:
                 *held._release(True, False), None if rest is None else max(rest, TRY_PATIENCE_S)
             )
         except (LockLost, NotConnected) as error:
-            text = f"counter {name_text(self.name)!r}: whether {amount} was added is not known: {error}"
+            text = f"counter {name_text(self.name)!r}: it is not known whether {amount} was added: {error}"
             raise OutcomeUnknown(text, name=self.name, reason=getattr(error, "reason", "daemon_gone")) from error
         return number + amount
 
@@ -163,8 +163,8 @@ class CounterBase:
         held, life = await self._client.attempt(step, claims, deadline, self._key)
         lost, self._lost, before, self._life = self._lost, None, self._life, life
         if lost is not None and lost.reason != "forked" and (not held.value or before not in (b"", life)):
-            begins = "may have begun" if held.value else "begins"
-            lost.add_note(f"nobody else had the counter open: it {begins} again at {self.start}")
+            begins = "may have restarted" if held.value else "restarts"
+            lost.add_note(f"no other client had the counter open, so it {begins} at {self.start}")
             raise lost
         return held, self._number_in(held)
 
@@ -183,7 +183,7 @@ class CounterBase:
         try:
             return int(held.value) if held.value else self.start
         except ValueError:
-            text = f"counter {name_text(self.name)!r} has no number: another program has written its value block"
+            text = f"counter {name_text(self.name)!r} is not a number: another program has written its value block"
             raise InvalidRequest(text, code="mismatch") from None
 
     async def _request(
@@ -225,5 +225,5 @@ def _whole(number: Any) -> int:
     if isinstance(number, float) and number.is_integer():
         return int(number)
     if not hasattr(number, "__index__"):
-        raise TypeError(f"a counter takes whole numbers, not {number!r}")
+        raise TypeError(f"a counter accepts only integers, not {number!r}")
     return operator.index(number)

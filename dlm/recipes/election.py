@@ -179,7 +179,7 @@ class ElectionBase(Generic[T]):
         """``identity`` is what others learn about this candidate; the default is host and process id."""
         self.name: bytes = recipe_name(name)  #: The name of the election, as bytes.
         if identity is not None and len(identity.encode()) > MAX_IDENTITY:
-            raise InvalidRequest(f"an identity is at most {MAX_IDENTITY} bytes")
+            raise InvalidRequest(f"an identity must be at most {MAX_IDENTITY} bytes")
         self.identity: str = identity or ""  #: The identity that observers see when this candidate leads.
         if identity is None:
             self._name_after_process()
@@ -257,7 +257,7 @@ class ElectionBase(Generic[T]):
 
     def _require_candidate(self, resigned: int) -> None:
         if resigned != self._resigned:
-            raise LockCancelled(f"election {name_text(self.name)!r}: resigned", name=self.name)
+            raise LockCancelled(f"election {name_text(self.name)!r}: this candidate resigned", name=self.name)
 
     def stop(self) -> None:
         """Withdraw from the election after the current unit of work.

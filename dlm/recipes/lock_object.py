@@ -84,7 +84,7 @@ class _Acquired(Note):
 
     def sweep(self) -> None:
         if self.held is not None and not self.held.released and not self.held.loss_now():
-            _log.warning("%r stays held: its thread or task has ended without release(); use `with`", self.held)
+            _log.warning("%r stays held: its thread or task finished without release(); use `with`", self.held)
 
 
 class LockObject(ABC, Generic[T]):

@@ -73,7 +73,7 @@ class Notifier:
         claims.append(self)
         self._groups.add(self)
         if not await self._until(self.joined.done, deadline.patient()):
-            raise LockTimeout("the node did not order a message in time", name=key, timeout=deadline.timeout)
+            raise LockTimeout("could not join the process group in time", name=key, timeout=deadline.timeout)
         if self.joined.error is not None:
             raise DLMError(f"cannot join the group {self.group!r}: {self.joined.error}")
         return self

@@ -99,7 +99,7 @@ class SemaphoreBase(Generic[T]):
         """``timeout`` is how long ``with`` waits, in seconds. Raises ``InvalidRequest``, ``ValueError``."""
         self.name: bytes = recipe_name(name)  #: The name of the semaphore, as bytes.
         if not 1 <= permits <= MAX_PERMITS:
-            raise InvalidRequest(f"a semaphore has 1..{MAX_PERMITS} permits, not {permits!r}")
+            raise InvalidRequest(f"a semaphore must have 1..{MAX_PERMITS} permits, not {permits!r}")
         self.permits = permits  #: The total number of permits in the cluster.
         #: How many seconds a ``with`` statement waits for a permit. ``None`` waits forever.
         self.timeout: float | None = checked_timeout(timeout)

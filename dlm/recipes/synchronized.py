@@ -21,7 +21,7 @@ R = TypeVar("R")
 
 _ADDRESS = re.compile(r" at 0x[0-9a-fA-F]{6,}[>;,]")  #: as in ``<shop.Order object at 0x7f3a5c1d2e90>``
 _ADDRESS_WARNING = (
-    "the lock name %r contains a memory address, so calls with another copy of the object are not excluded; "
+    "the lock name %r contains a memory address, so calls with another copy of the object use a different lock; "
     "in the template %r, use an attribute that identifies the object, as in {order.id}"
 )
 
@@ -85,7 +85,7 @@ def synchronized(
 def _check(function: Callable[..., object], template: str, held_as: str | None, for_tasks: bool) -> None:
     """Raise for mistakes that can be seen before the first call."""
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-        raise TypeError(f"{function!r} would run after its lock has been released")
+        raise TypeError(f"{function!r} is a generator, so it would run after its lock has been released")
     if inspect.iscoroutinefunction(function) != for_tasks:
         late = "" if for_tasks else "would run after its lock has been released: it "
         raise TypeError(f"{function!r} {late}needs a dlm.{'Client' if for_tasks else 'AsyncClient'}")
@@ -94,7 +94,7 @@ def _check(function: Callable[..., object], template: str, held_as: str | None, 
         raise ConfigError(f"{function!r} has no parameter {held_as!r}")
     for _, field, _, _ in string.Formatter().parse(template):
         if field is not None and not ((first := _first(field)) in names or first.isdigit()):
-            raise ConfigError(f"{{{field}}} in {template!r} is no parameter of {function!r}")
+            raise ConfigError(f"{{{field}}} in {template!r} is not a parameter of {function!r}")
 
 
 def _first(field: str) -> str:

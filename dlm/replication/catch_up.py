@@ -167,7 +167,7 @@ class CatchUpReceiver:
             return None
         applied, before, after = unpacked(b"".join(self._pieces), (int, _ROWS, _ROWS))
         if applied > self._applied:
-            raise ValueError(f"the loan begins at position {applied}, this node stands at {self._applied}")
+            raise ValueError(f"catch-up starts at position {applied}, but this node is at {self._applied}")
         return _held(before[self._applied - applied :]), _held(after)
 
 

@@ -25,7 +25,7 @@ from vsync.types import NO_RING, View
 __all__ = ["KEEP_ASIDE", "KeepTime"]
 
 KEEP_ASIDE = 0x900 | TAG
-WHY = "the lock table has begun empty, and kept locks may still be held"
+WHY = "the lock table started empty, and kept locks may still be held"
 WHY_EMPTY_DISKS = "no node remembers this cluster, and kept locks may still be held if the disks were lost"
 
 

@@ -37,7 +37,7 @@ from vsync.types import Entry, Member, RingId, View
 __all__ = ["ASIDE", "DRIFT", "Lease", "LeaseReport", "Leases", "leases_of", "stretched"]
 
 DRIFT = (101, 99)  #: clocks may drift by 1 % in either direction: L·(1+ρ)/(1−ρ)
-COLD_START = "the cluster has just started, and locks from before may still be held"
+COLD_START = "the cluster has just started, and earlier locks may still be held"
 GRANULARITY_US = 1_000  #: timers may fire this much too early
 ASIDE = 0x100 | TAG  #: beside the tags of services, which are single bytes
 
@@ -90,7 +90,7 @@ class Leases(NamedTuple):
             f"{lease / 1000:g} at {', '.join(name(node) for node, own in self.by_node.items() if own == lease)}"
             for lease in (shortest, *longer)
         )
-        return f"[timing] lease_ms differs: {'; '.join(reports)}. The shortest counts for all; make them alike"
+        return f"[timing] lease_ms differs: {'; '.join(reports)}. The shortest applies to all; make them equal"
 
 
 def leases_of(entries: Iterable[Entry]) -> Leases:
@@ -220,7 +220,7 @@ class Lease:
         straight = {entry.member for entry, summary in states if entry.old_ring == best}
         missing = any(m not in straight for _, summary in states if summary.ring == best for m in summary.members)
         if best is None or missing or any(summary.waiting for _, summary in summaries.values()):
-            why = "members of the state that this node joined are away" if best is not None else COLD_START
+            why = "nodes that were members before this node joined are absent" if best is not None else COLD_START
             known = leases_of(entry for entry, _ in summaries.values()).known
             self._wait(now + stretched(max(self._own, known)), 0, now, (), why)
 

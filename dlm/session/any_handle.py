@@ -144,7 +144,7 @@ class AnyHandle(ABC):
             came = await self._session.driver.wait(reply.done, timeout, reply)
             if writes and (not came or reply.error is not None) and lost is None:
                 name = name_text(self._parts[0].name)
-                text = f"lock {name!r} is released, but whether its value block was written is not known"
+                text = f"lock {name!r} is released, but it is not known whether its value block was written"
                 raise NotConnected(text) from reply.error
         if lost is not None:
             raise lost

@@ -100,7 +100,7 @@ class Connection:
         keep: Keep = None,
     ) -> None:
         if dropped not in ("keep", "release"):
-            raise ConfigError(f"dropped is 'keep' or 'release', not {dropped!r}")
+            raise ConfigError(f"dropped must be 'keep' or 'release', not {dropped!r}")
         self.patience = checked_timeout(patience)
         self.waits_for_restart = patience is USUAL_PATIENCE
         self.reconnect = reconnect
@@ -200,7 +200,7 @@ class Connection:
         if self.closed:
             raise NotConnected(
                 "the session was closed by this program, with close() or at the end of the client's block; "
-                "connect again, or call open() of an AsyncClient"
+                "connect again, or call open() on an AsyncClient"
             )
         if session is not None and session.foreign and (session.channel.local or not self.reconnect):
             raise ForkedProcess("this client belongs to the parent process; connect again in the child")

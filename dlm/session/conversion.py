@@ -64,7 +64,7 @@ class Conversion(Reply):
         held = self._held()
         self._channel_ended = error is not None and not isinstance(error, RequestFailed)
         if self._meets_resume and getattr(error, "code", "") == "busy":
-            error = NotConnected("the lock was on its way to a session")
+            error = NotConnected("the kept lock was being resumed in a new session")
         kept = held._kept if held is not None else None
         if held is not None and kept is not None and error is not None and self._goes_on(kept, error):
             self._cut_off = error
@@ -144,7 +144,7 @@ def checked_write(old: Mode, new: Mode, wants_to_write: bool) -> bool:
     """Return True if this conversion writes the value block. Raises ``InvalidRequest`` if it should, but cannot."""
     writes = old in WRITERS and new <= old
     if wants_to_write and not writes:
-        raise InvalidRequest(f"{old.name} to {new.name} does not write the value block", rule="L2")
+        raise InvalidRequest(f"converting {old.name} to {new.name} does not write the value block", rule="L2")
     return writes
 
 

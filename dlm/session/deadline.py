@@ -31,12 +31,12 @@ def checked_timeout(timeout: Timeout) -> float | None:
     if isinstance(timeout, timedelta):
         timeout = timeout.total_seconds()
     if not hasattr(timeout, "__float__"):
-        raise TypeError(f"timeout is None, a number of seconds or a timedelta, not {timeout!r}")
+        raise TypeError(f"timeout must be None, a number of seconds or a timedelta, not {timeout!r}")
     seconds = timeout if isinstance(timeout, int) else float(timeout)
     if seconds == math.inf:
         return None
     if not 0 <= seconds <= MAX_SECONDS:
-        raise ValueError(f"timeout is None, 0 or a number of seconds up to {MAX_SECONDS}, not {timeout!r}")
+        raise ValueError(f"timeout must be None, 0 or a number of seconds up to {MAX_SECONDS}, not {timeout!r}")
     return seconds
 
 

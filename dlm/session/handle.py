@@ -131,16 +131,16 @@ class LockHandle(AnyHandle):
     @value.setter
     def value(self, value: bytes | str) -> None:
         if self._mode not in WRITERS:
-            raise InvalidRequest(f"mode {self._mode.name} may not write the value block: PW and EX may")
+            raise InvalidRequest(f"mode {self._mode.name} may not write the value block: only PW and EX may")
         self._set_value(value)
 
     def _set_value(self, value: bytes | str) -> None:
         limit = self._session.value_limit
         if not hasattr(value, "__len__"):
-            raise TypeError(f"a value block is bytes or text, not {type(value).__name__}")
+            raise TypeError(f"a value block must be bytes or str, not {type(value).__name__}")
         value = value.encode() if isinstance(value, str) else value
         if len(value) > limit:  # checked now, as a release that is refused would leave the lock behind
-            raise InvalidRequest(f"a value block of lockspace {self.space!r} has at most {limit} bytes", rule="E7")
+            raise InvalidRequest(f"lockspace {self.space!r} limits value blocks to {limit} bytes", rule="E7")
         self._value, self._value_dirty = bytes(value), True
 
     @property
@@ -274,7 +274,7 @@ class LockHandle(AnyHandle):
     async def _wait_for_lease(self, deadline: Deadline) -> None:
         """Wait until a new grant is valid: the reply may come before the lease is published."""
         if not await self._wait_valid(deadline.patient().rest()):
-            text = f"lock {name_text(self.name)!r} was granted, but without a lease"
+            text = f"lock {name_text(self.name)!r} was granted, but the node has no lease"
             raise LockTimeout(text, name=self.name, timeout=deadline.timeout, reason="no_quorum")
 
     def _rely(self, holder: tuple[int, int] | None) -> None:

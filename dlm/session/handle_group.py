@@ -130,7 +130,7 @@ def merged(names: Iterable[NameAndMode], default: Mode | str) -> dict[bytes, Mod
         name, mode = name_bytes(given), Mode.of(wanted)
         found[name] = _including(found.get(name, mode), mode)
     if not found:
-        raise InvalidRequest("which locks? At least one name is needed")
+        raise InvalidRequest("at least one lock name is required")
     return found
 
 

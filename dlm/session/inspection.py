@@ -80,7 +80,7 @@ async def ls(
         return await find(self, prefix, limit, fresh, {})
     found = await find(self, prefix, LS_LIMIT + 1, fresh, {})
     if len(found) > LS_LIMIT:
-        _log.warning("ls() has left out all but the first %d names; ls(limit=None) returns all", limit)
+        _log.warning("ls() returned only the first %d names; ls(limit=None) returns all", limit)
     return found[:limit]
 
 
@@ -97,7 +97,7 @@ async def find(
         try:
             rows = await pages.get({**args, "limit": LS_LIMIT if limit is None else limit - len(found)})
         except NotSupported:
-            raise _too_old("lists by node or process" if whose else "fresh lists") from None
+            raise _too_old("filter by node or process" if whose else "return fresh lists") from None
         page = {name: row for row in rows if (name := name_bytes(row["name"])) > after}
         if not page:
             break
@@ -146,11 +146,11 @@ async def waits(self: LockClient[Any], args: Mapping[str, Any]) -> dict[str, Any
     try:
         return dict(await self.call("waits", args))
     except NotSupported:
-        raise _too_old("list of waits") from None
+        raise _too_old("list waiting requests") from None
 
 
 def _too_old(what: str) -> NotSupported:
-    return NotSupported(f"this host's daemon has no {what}: upgrade it", code="not_supported")
+    return NotSupported(f"this host's daemon is too old to {what}: upgrade it", code="not_supported")
 
 
 async def _completed(self: LockClient[Any], info: LockInfo, fresh: bool) -> LockInfo | None:

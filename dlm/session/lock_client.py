@@ -211,7 +211,7 @@ class LockClient(Generic[H]):
         if not await session.driver.wait(
             lambda: keeper.has_moved_releases() or session.closed, deadline.patient().rest(), session.changed
         ):
-            raise replies.no_daemon(name, deadline.timeout, "a lock that was released has not reached a node yet")
+            raise replies.no_daemon(name, deadline.timeout, "an earlier release has not reached a node yet")
         session.check_open()
 
     async def _is_back(self, deadline: Deadline) -> bool:
@@ -243,7 +243,7 @@ class LockClient(Generic[H]):
         if handles := tuple([held or self._stand_in(note) for held, note in zip(alive, untold, strict=True)]):
             names = ", ".join(repr(name_text(handle.name)) for handle in handles)
             advice = "leave its block or release its handle first" if any(alive) else _DROPPED_ADVICE
-            raise SessionLost(f"{names} was lost with the former session: {advice}", handles=handles)
+            raise SessionLost(f"{names} was lost with the previous session: {advice}", handles=handles)
 
     def _stand_in(self, note: Registration) -> H:
         """Return a new handle for a lost lock whose handle the program has dropped.

@@ -31,23 +31,23 @@ UPGRADE = "this host's daemon takes names of up to 64 bytes: upgrade it, or shor
 
 #: reason of a loss -> its text in exceptions
 LOST_TEXT = {
-    "no_quorum": "the node left the primary component",
-    "evicted": "the cluster went on without this node",
-    "daemon_gone": "the daemon has gone",
+    "no_quorum": "the node left the primary view",
+    "evicted": "the cluster continued without this node",
+    "daemon_gone": "the daemon exited or the connection to it was lost",
     "leaving": "the node is leaving the cluster",
     "session_closed": "the client was closed while it held the lock",
-    "lease": "the lease has run out: the node has not heard from the ring, or does not run",
-    "diverged": "its node's lock table differed from the others', and the node began anew",
-    "purged": "its process asked for all its locks to be dropped",
+    "lease": "the lease has expired: the node has no contact with the ring, or is not running",
+    "diverged": "its node discarded a lock table that differed from the other members' tables",
+    "purged": "its process purged all of its own locks",
     "released": "its lockspace was released",
     "space_closed": "the client closed its lockspace while it held the lock",
     "forked": "it belongs to the parent process",
-    "broken": "it was broken; dlm history says by whom",
-    "moved": "it had left its session",
+    "broken": "it was broken; dlm history shows who broke it",
+    "moved": "it had been moved out of its session",
 }
 STALLED = "this program stalled (it was stopped, got no CPU time, or held the GIL)"
 REMOTE_LEASE = (
-    "the lease has run out: this program's event loop was blocked, or the node is unreachable or has no quorum"
+    "the lease has expired: this program's event loop was blocked, or the node is unreachable or has no quorum"
 )
 _CLIENT_FAULTS = frozenset({"slow", "protocol"})  #: codes with which a running daemon ends a local session
 
@@ -56,17 +56,17 @@ def cause(reason: str, session: Session, was_kept: bool = False) -> str:
     """Explain a loss. The reasons ``daemon_gone`` and ``lease`` also occur while the daemon is healthy."""
     channel, text = session.channel, LOST_TEXT.get(reason, reason)
     if reason == "lease" and channel.remote:
-        return f"the lease has run out: {STALLED}" if channel.has_stalled() else REMOTE_LEASE
+        return f"the lease has expired: {STALLED}" if channel.has_stalled() else REMOTE_LEASE
     has_ended = reason == "daemon_gone"
     daemon_stops = session.root.phase == STOPPING and channel.end_code in ("", "stopped")
     if has_ended and channel.remote and channel.has_stalled():
-        text = f"{STALLED}, and its session ended meanwhile"
+        text = f"{STALLED}, and its session was closed in the meantime"
     elif daemon_stops and (has_ended or reason == "evicted"):  # either may be noticed before the push ``leaving``
         text = LOST_TEXT["leaving"]
     elif has_ended and channel.end_code == "silent":
         text = "the node heard nothing from this program, which stalled or was cut off"
     elif has_ended and (channel.remote or channel.end_code in _CLIENT_FAULTS):
-        text = session.root.farewell or "the connection has ended"
+        text = session.root.farewell or "the connection was closed"
     could_have_moved = was_kept and reason in RESUMABLE_REASONS
     return f"{text}; the kept lock could not be resumed" if could_have_moved else text
 
@@ -75,7 +75,7 @@ def lost(name: bytes, fence: int, reason: str, why: str = "") -> errors.LockLost
     """Return the exception for a handle that is not valid because of ``reason``. ``why`` is its ``cause``."""
     kind = errors.LockSuspended if reason == "lease" else errors.LockLost
     why = why or LOST_TEXT.get(reason, reason)
-    verb = "cannot be shown to be held" if reason == "lease" else "was lost"
+    verb = "is suspended" if reason == "lease" else "was lost"
     return kind(f"lock {name_text(name)!r} (fence {fence}) {verb}: {why}", name=name, fence=fence, reason=reason)
 
 
@@ -179,7 +179,7 @@ def check_friendly(flags: Flag) -> None:
     """Raise ``InvalidRequest`` for flags that only ``dlm.Lockspace`` takes."""
     if flags and flags & LOW_LEVEL:  # usually there are none, and ``&`` would make an object
         rule = "E3" if flags & Flag.CANCEL else ""
-        raise errors.InvalidRequest(f"{flags & LOW_LEVEL!r}: only dlm.Lockspace takes this", rule=rule)
+        raise errors.InvalidRequest(f"{flags & LOW_LEVEL!r}: these flags require dlm.Lockspace", rule=rule)
 
 
 def refusal(failed: RequestFailed, name: bytes, timeout: float | None = None) -> errors.DLMError:

@@ -164,7 +164,7 @@ class Session:
 
     def gone(self) -> NotConnected:
         """Return the exception for the end of the session."""
-        return NotConnected(self.root.farewell or f"the session has ended: {self.closed}")
+        return NotConnected(self.root.farewell or f"the session is closed: {self.closed}")
 
     def lease_rest_s(self, at_most: float | None = None) -> float:
         """Return the seconds until the lease runs out, at least a millisecond."""
@@ -199,7 +199,7 @@ class Session:
         try:
             reply = self.request(verb, args)
         except OverflowError:
-            raise InvalidRequest(f"the numbers of {verb} must be at least 0, and below 2**63") from None
+            raise InvalidRequest(f"numeric arguments of {verb} must be at least 0, and below 2**63") from None
         return await self.answer(reply, name)
 
     async def answer(self, reply: Reply, name: bytes = b"") -> Any:

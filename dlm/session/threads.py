@@ -42,7 +42,7 @@ class ThreadDriver:
 
     def usable(self) -> bool:
         if os.getpid() != self._pid:  # after ``os.fork`` the client has a new driver
-            raise ForkedProcess("this process was forked without Python's hooks; give uWSGI --py-call-osafterfork")
+            raise ForkedProcess("this process was forked without Python's hooks; uWSGI needs --py-call-osafterfork")
         sweep_blocks()
         return True
 
@@ -56,9 +56,9 @@ class ThreadDriver:
         try:
             callback()
         except SystemExit as error:  # it would end this thread, and the other callbacks with it
-            raise RuntimeError("sys.exit() ends no program from a callback's thread; use os._exit()") from error
+            raise RuntimeError("sys.exit() in a callback thread cannot exit the program; use os._exit()") from error
         except KeyboardInterrupt as error:  # raised by the callback, as no signal handler runs in this thread
-            raise RuntimeError("KeyboardInterrupt ends no program from a callback's thread") from error
+            raise RuntimeError("KeyboardInterrupt in a callback thread cannot stop the program") from error
         then()
 
 

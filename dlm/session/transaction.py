@@ -43,7 +43,7 @@ def _open_transactions() -> list[Transaction]:
 def checked_xid(xid: int) -> int:
     """Return a transaction id, or 0 for none. Raises ``InvalidRequest`` for anything else."""
     if isinstance(xid, bool) or not isinstance(xid, int) or not 0 <= xid < 1 << XID_BITS:
-        raise InvalidRequest(f"a transaction id is a number of at most {XID_BITS} bits, not {xid!r}")
+        raise InvalidRequest(f"a transaction id must be an integer of at most {XID_BITS} bits, not {xid!r}")
     return int(xid)
 
 
@@ -68,7 +68,7 @@ class Transaction:
 
     def __enter__(self) -> Self:
         if self._entered:
-            raise RuntimeError(f"{self!r} was entered before; make another with client.transaction({self.xid})")
+            raise RuntimeError(f"{self!r} can be entered only once; call client.transaction({self.xid}) again")
         self._entered = True
         _inside.set((*_open_transactions(), self))
         return self

@@ -115,7 +115,7 @@ class Configured:
         spaces = section.table("lockspace")
         for name, table in spaces.named():
             if not 1 <= len(name.encode()) <= MAX_SPACE_NAME or "\0" in name:
-                spaces.fail(name, f"a lockspace's name has 1..{MAX_SPACE_NAME} bytes")
+                spaces.fail(name, f"a lockspace name must have 1..{MAX_SPACE_NAME} bytes")
             if owner := _read_owner(name, table):
                 self.owners[name] = owner
             self._by_name[name] = _read(table)
@@ -155,7 +155,7 @@ def _read_owner(name: str, table: Section) -> Ownership | None:
 def _id(table: Section, key: str, kind: str) -> int:
     """Read a user or group. ``dlm.plugin`` has put numbers in the place of the names that this host knows."""
     if isinstance(name := table.values.get(key), str):
-        table.fail(key, f"this host has no {kind} {name!r}; a number needs no quotes")
+        table.fail(key, f"this host has no {kind} {name!r}; write a numeric id without quotes")
     return table.integer(key, 0, (1 << 32) - 2, default=0)
 
 

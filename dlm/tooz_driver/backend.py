@@ -48,7 +48,7 @@ def gone(held: Held) -> bool:
 def _log_loss(held: Held, reason: str) -> None:
     """An ``on_lost``. tooz has no callback for a loss."""
     if reason != "session_closed":
-        log.error("lock %r is not valid any more (%s): others may get it", name_text(held.name), reason)
+        log.error("lock %r is no longer valid (%s): another client may acquire it", name_text(held.name), reason)
 
 
 class Backend:

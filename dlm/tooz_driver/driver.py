@@ -171,7 +171,7 @@ class VsyncDriver(coordination.CoordinationDriverCachedRunWatchers):
     def run_watchers(self, timeout: float | None = None) -> list[Any]:
         deadline = Deadline(timeout)
         if not self._watching.acquire(timeout=-1 if deadline.timeout is None else deadline.timeout):
-            raise coordination.OperationTimedOut("another thread runs the watchers")
+            raise coordination.OperationTimedOut("another thread is running the watchers")
         try:
             results = super().run_watchers(deadline.rest())
         finally:

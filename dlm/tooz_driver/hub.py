@@ -96,7 +96,7 @@ class Hub:
             self._calls.remove(call)
         except ValueError:
             return
-        raise ToozError("the thread that made this coordinator runs no green threads; make it in the main thread")
+        raise ToozError("this coordinator's thread runs no green threads; create it in the main thread")
 
     def _listen(self) -> None:
         self._pid, self._calls = os.getpid(), deque()

@@ -75,5 +75,5 @@ def _quoted(group: bytes) -> bytes:
 
 def _checked(name: bytes) -> bytes:
     if len(name) > MAX_NAME:
-        raise InvalidRequest(f"the ids of a group and a member have at most {MAX_NAME - 13} bytes together")
+        raise InvalidRequest(f"a group id and a member id must have at most {MAX_NAME - 13} bytes together")
     return name

@@ -140,5 +140,5 @@ class VsyncLock(locking.Lock):
         if last:
             hold.backend.release([hold.held])
         if not valid and not hold.backend.closed:
-            log.error("lock %r was not valid at its release: others may have had it", name_text(self._key))
+            log.error("lock %r was not valid at its release: another client may have held it", name_text(self._key))
         return hold, valid

@@ -142,7 +142,7 @@ class Members:
             except (DLMError, ToozError) as error:
                 if self._trouble != str(error) and not self._backend.closed:
                     self._trouble = str(error)
-                    log.warning("cannot join group %r again yet: %s", name_text(group), error)
+                    log.warning("cannot rejoin group %r yet: %s", name_text(group), error)
                 if isinstance(error, NotConnected | LockError):
                     return
 

@@ -33,10 +33,10 @@ class Options:
         options |= {name: each[-1] for name, each in given.items() if each not in (query.get(name), [None])}
         if nodes := options.get("nodes"):  # Python, and so tooz, refuses an IPv6 address in a list before the ``?``
             if url.path.strip("/"):
-                raise ToozError("the URL names a socket and nodes; give only one of the two")
+                raise ToozError("the URL names both a socket and nodes; specify only one of the two")
             place = ",".join(filter(None, (url.netloc, str(nodes))))
         if (on_lost := options.get("on_lost", "log")) not in ("log", "raise"):
-            raise ToozError(f"on_lost is 'log' or 'raise', not {on_lost!r}")
+            raise ToozError(f"on_lost must be 'log' or 'raise', not {on_lost!r}")
         passed = "&".join(f"{name}={quote(str(options[name]))}" for name in ("key", "order") if name in options)
         address = f"vsync://{place}{'?' if passed else ''}{passed}" if place else None
         space = str(options.get("space", "default"))
@@ -46,7 +46,7 @@ class Options:
 def _keep(options: Mapping[str, Any]) -> bool | None:
     word = str(options.get("keep")).lower()
     if word not in ("none", "true", "false"):
-        raise ToozError(f"keep is 'true' or 'false', not {options['keep']!r}")
+        raise ToozError(f"keep must be 'true' or 'false', not {options['keep']!r}")
     return None if word == "none" else word == "true"
 
 
@@ -56,4 +56,4 @@ def _seconds(given: Any) -> float:
             return float(given)
     except (TypeError, ValueError):
         pass
-    raise ToozError(f"timeout is a number of seconds above 0 and up to {MAX_SECONDS}, not {given!r}")
+    raise ToozError(f"timeout must be a number of seconds above 0 and up to {MAX_SECONDS}, not {given!r}")

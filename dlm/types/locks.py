@@ -47,7 +47,7 @@ class Mode(IntEnum):
         try:
             return cls[text.upper()]
         except KeyError:
-            raise ValueError(f"no mode {text!r}: one of {', '.join(m.name for m in cls)}") from None
+            raise ValueError(f"unknown mode {text!r}: use one of {', '.join(m.name for m in cls)}") from None
 
 
 class Flag(IntFlag):

@@ -17,7 +17,7 @@ def name_bytes(name: str | bytes) -> bytes:
         return name.encode(errors="surrogateescape")  # as in arguments and file names that are not UTF-8
     if isinstance(name, bytes):
         return name
-    raise TypeError(f"a lock's name is str or bytes, not {type(name).__name__}")
+    raise TypeError(f"a lock name must be str or bytes, not {type(name).__name__}")
 
 
 def name_text(name: bytes) -> str:

@@ -150,18 +150,18 @@ class Why(Row):
         tree = _Tree(nodes)
         yield from (line for each in self.withheld for line in each.lines())
         if self.untold:
-            waits = "reply about this name waits" if self.untold == 1 else "replies about this name wait"
-            yield f"{self.untold} {waits} for that"
+            waits = "reply about this name is" if self.untold == 1 else "replies about this name are"
+            yield f"{self.untold} {waits} delayed for this reason"
         name = as_word(name_text(self.name))
         if not self.known:
-            yield f"only node {nodes.get(self.owner or 0, self.owner)} knows the queues of {name}: ask there"
+            yield f"only node {nodes.get(self.owner or 0, self.owner)} knows the queues of {name}: query that node"
         elif not self.waits:
             yield f"nobody waits for {name}"
             yield from (line for one in self.held for line in tree.blocker(Blocker("holds", one, ()), 1))
         for wait in self.waits:
             yield from tree.wait(wait, 0)
         if self.others:
-            yield f"and {self.others} more wait"
+            yield f"and {self.others} more waiting"
 
     def __str__(self) -> str:
         return "\n".join(self.lines())

@@ -15,10 +15,10 @@ def test_turns_one_after_the_other_are_fine() -> None:
 @pytest.mark.parametrize(
     ("turns", "reason"),
     [
-        ([Turn("a", 10, 100, 201), Turn("b", 11, 200, 300)], "at once"),
-        ([Turn("a", 10, 100, None), Turn("b", 11, 200, 300)], "at once"),
-        ([Turn("a", 10, 100, 200), Turn("b", 10, 200, 300)], "fence"),
-        ([Turn("a", 10, 100, 200), Turn("b", 9, 250, 300)], "fence"),
+        ([Turn("a", 10, 100, 201), Turn("b", 11, 200, 300)], "simultaneously"),
+        ([Turn("a", 10, 100, None), Turn("b", 11, 200, 300)], "simultaneously"),
+        ([Turn("a", 10, 100, 200), Turn("b", 10, 200, 300)], "fencing token"),
+        ([Turn("a", 10, 100, 200), Turn("b", 9, 250, 300)], "fencing token"),
     ],
 )
 def test_overlaps_and_old_fences_are_found(turns: list[Turn], reason: str) -> None:

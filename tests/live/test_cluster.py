@@ -209,7 +209,7 @@ def test_a_stopped_daemon(cluster: LocalCluster) -> None:
         assert held.lost.wait(20)
         until(lambda: held.lost.reason == "evicted", "the news of the loss")
         until(lambda: told, "the callback")
-        with pytest.raises(dlm.LockLost, match="the cluster went on without this node"):
+        with pytest.raises(dlm.LockLost, match="the cluster continued without this node"):
             held.check()
         assert granted.valid
         granted.release()

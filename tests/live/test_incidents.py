@@ -309,4 +309,4 @@ def test_files_that_say_what_is_not_in_force(stage):
     assert "there is no agent for" in run("vsync.daemon", "--check-config", "-c", stage["c"].config).stdout
     named("c", "vsync check", "file says fencing = true remedy dlm space set default --fencing")
     stage.output("a", "dlm space set default --fencing")
-    named("c", "vsync check", "wants STONITH, but there is no agent for a, b", "remedy add [dlm.fencing.NODE]")
+    named("c", "vsync check", "requires STONITH, but there is no agent for a, b", "remedy add [dlm.fencing.NODE]")

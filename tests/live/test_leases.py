@@ -27,7 +27,7 @@ def cluster() -> Iterator[LocalCluster]:
 
 def test_a_daemon_with_a_longer_lease_stands_still(cluster: LocalCluster) -> None:
     """Its client's lock has ended by the time that somebody else gets it; and people are told what differs."""
-    differs = "[timing] lease_ms differs: 2000 at a, b; 30000 at c. The shortest counts for all; make them alike"
+    differs = "[timing] lease_ms differs: 2000 at a, b; 30000 at c. The shortest applies to all; make them equal"
     until(lambda: status(cluster, "a")["services"]["dlm"]["notice"] == differs, "the status names the difference")
     assert differs in cluster["a"].log.read_text()
     with dlm.connect(cluster["c"].url) as there, dlm.connect(cluster["a"].url) as here:

@@ -63,7 +63,7 @@ def test_every_node_lists_and_selects(cluster, node, monkeypatch):
     waited = [row["waited_s"] for row in json.loads(run("dlm ls --waiting --json"))["waits"]]
     assert waited == sorted(waited, reverse=True)
     assert "the longest 2 of 9 waits" in run("dlm ls --waiting --limit 2")
-    assert "there is no node 'x'; there are a, b, c" in run("dlm ls --node x")
+    assert "there is no node 'x'; the nodes are a, b, c" in run("dlm ls --node x")
 
 
 def test_a_lock_of_another_node_is_listed_from_its_grant_to_its_release(cluster):

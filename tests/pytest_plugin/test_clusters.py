@@ -109,7 +109,7 @@ def test_a_frozen_clock_stands_until_it_is_advanced(frozen):
         frozen.wait_for_waiters("x")
         frozen.advance(50)
         began = frozen.now
-        with pytest.raises(ClusterError, match="has not become true"):
+        with pytest.raises(ClusterError, match="did not become true"):
             frozen.wait_until(job.done, timeout=0.1)
         assert frozen.now - began < 0.01
         frozen.advance(10.1)
@@ -203,15 +203,15 @@ def test_mistakes_are_refused(memory):
     for call, kind, text in [
         (lambda: MemoryCluster(0), ValueError, "from 1 to 16"),
         (lambda: MemoryCluster(config={}), TypeError, "TOML"),
-        (lambda: MemoryCluster().heal(), ClusterError, "does not run"),
-        (memory.__enter__, ClusterError, "started once"),
+        (lambda: MemoryCluster().heal(), ClusterError, "is not running"),
+        (memory.__enter__, ClusterError, "started only once"),
         (lambda: memory.kill("d"), ValueError, "the nodes are a, b, c"),
         (lambda: memory.partition("a", ["a", "b"]), ValueError, "one side only"),
         (memory.partition, ValueError, "all nodes are on one side"),
         (lambda: memory.resume("a"), ClusterError, "it is running"),
         (lambda: memory.advance(float("nan")), ValueError, "finite"),
         (lambda: memory.break_lock("free"), ClusterError, "nobody holds"),
-        (lambda: memory.wait_for_waiters("free", timeout=0), ClusterError, "have not reached 1"),
+        (lambda: memory.wait_for_waiters("free", timeout=0), ClusterError, "did not reach 1"),
     ]:
         with pytest.raises(kind, match=text):
             call()

@@ -60,7 +60,7 @@ def test_both_sides_say_that_a_stopped_program_has_stalled(site, keep):
         process.send_signal(signal.SIGCONT)
         errors = process.communicate("check\n", 30)[1]
     assert errors.count("was lost: this program stalled") == 2, "once in the log, and once in the traceback"
-    assert "the daemon has gone" not in errors
+    assert "the daemon exited" not in errors
     assert until(lambda: lost(site) - before) == 1
     assert "the remote program stalled" in check(site, "a")
 

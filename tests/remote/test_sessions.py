@@ -35,7 +35,7 @@ def test_a_lock_excludes_and_a_close_frees_it_without_a_wait(site):
 
 
 def test_the_own_process_id_purges_no_orphans_of_the_nodes_host(site):
-    with pytest.raises(dlm.InvalidRequest, match="another process"):
+    with pytest.raises(dlm.InvalidRequest, match="its own process id"):
         site.connect(site.url("a")).purge(pid=os.getpid())
 
 

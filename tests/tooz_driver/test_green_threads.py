@@ -81,7 +81,7 @@ of_the_pool = execute(coordination.get_coordinator, sys.argv[1], b"other")
 try:
     of_the_pool.start()
 except coordination.ToozError as error:
-    assert "make it in the main thread" in str(error)
+    assert "create it in the main thread" in str(error)
 else:
     assert False
 """

@@ -144,7 +144,7 @@ def test_check_config_gives_the_advice_of_services(daemons: Daemons, capsys: pyt
     assert daemon.main(["--check-config", "-c", str(daemons.file), "--node", "b"]) == 0
     good, advice = capsys.readouterr().out.splitlines()
     assert "good" in good
-    assert advice.startswith(f"{daemons.file}: lockspace default wants STONITH, but there is no agent for a in")
+    assert advice.startswith(f"{daemons.file}: lockspace default requires STONITH, but there is no agent for a in")
 
 
 def test_check_config_finds_a_mistake(daemons: Daemons, capsys: pytest.CaptureFixture[str]) -> None:

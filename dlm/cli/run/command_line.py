@@ -70,7 +70,7 @@ def main(arguments: Sequence[str], url: str | None = None) -> int:
     def connect() -> dlm.Client:
         if options.no_fork and _is_remote(own_url or url):
             raise dlm.ConfigError(
-                "--no-fork needs a daemon on this host, as only that keeps the lock for the command"
+                "--no-fork needs a daemon on this host, because a remote node cannot hold the lock for the command"
             )
         name = name_text(name_bytes(os.path.basename(options.command[0])))
         patience = USUAL_PATIENCE if options.wait_s is None else options.wait_s
@@ -108,15 +108,15 @@ def parse(arguments: Sequence[str]) -> tuple[Options, str | None]:
                 parser.error(f"{command[0]} takes exactly one argument: put the command in quotes")
             script, command = command[1], []
     elif found["command"]:
-        parser.error(f"give one lock name before --, not also {found['command'][0]!r}")
+        parser.error(f"expected one lock name before --, but also got {found['command'][0]!r}")
     if script is not None:
         if command:
-            parser.error("give -c STRING or a command, not both")
+            parser.error("specify either -c STRING or a command, not both")
         command = [os.environ.get("SHELL") or "/bin/sh", "-c", script]
     if not command:
         parser.error("no command: dlm run NAME -- CMD [ARGUMENT ...]")
     if found["keep"] and found["no_fork"]:
-        parser.error("--keep needs dlm run to stay, so that it can move the lock: leave out --no-fork")
+        parser.error("--keep needs dlm run to keep running, so that it can resume the lock: leave out --no-fork")
     found["periods"] = _periods(parser, found.pop("once_per"), found.pop("period_offset"))
     if found["periods"] and found["no_fork"]:
         parser.error("--once-per needs the exit code of the command: leave out --no-fork")
@@ -271,5 +271,5 @@ def command_line() -> argparse.ArgumentParser:
 
 def _text(text: str) -> str:
     if name_text(name_bytes(text)) != text:
-        raise argparse.ArgumentTypeError("the name of a lockspace is text in UTF-8")
+        raise argparse.ArgumentTypeError("a lockspace name must be valid UTF-8")
     return text

@@ -63,7 +63,7 @@ class Guard:
             socket.send_fds(self._line, [order], [connection] if connection >= 0 else [])
         report, number = self.report(None)
         if report is Report.GONE:
-            raise OSError(errno.EPIPE, f"not started, as its guard, process {self.pid}, has been killed")
+            raise OSError(errno.EPIPE, f"not started because its guard, process {self.pid}, has been killed")
         if report is Report.FAILED:
             raise OSError(number, os.strerror(number))
         return number

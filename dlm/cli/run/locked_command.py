@@ -56,7 +56,7 @@ HARMLESS = (signal.SIGWINCH, signal.SIGUSR1, signal.SIGUSR2)  #: they do not end
 TELL_S = 1.0  #: the guard of a remote client hears of its lease at least so often
 KILLED_S = 1.0  #: a process that is alive so long after SIGKILL cannot be killed
 NOT_ENDED = (
-    "processes of the command could not be ended and go on without the lock. If they belong to another user, "
+    "processes of the command could not be killed and continue without the lock. If they belong to another user, "
     "run dlm as that user: sudo dlm run NAME -- CMD"
 )
 
@@ -106,7 +106,7 @@ class LockedCommand:
             reserve_standard_descriptors()
             self._job: Job = InPlaceJob(options.command) if options.no_fork else ChildJob(options.command)
         except OSError as error:
-            say(f"no second process can be started: {error.strerror}")
+            say(f"cannot start a child process: {error.strerror}")
             raise SystemExit(OWN_FAILURE) from None
         threading.Thread(target=self._pass_signals, name="signals", daemon=True).start()
 
@@ -155,9 +155,9 @@ class LockedCommand:
             return f"{lock} was not granted: {LOST_TEXT.get(error.reason, error.reason)}"
         if isinstance(error, errors.Deadlock) and error.cycle:
             if len({(each.space, each.name) for each in error.cycle}) == 1:
-                return f"{lock}: deadlock: a dlm run around this one holds it"
+                return f"{lock}: deadlock: an enclosing dlm run already holds it"
             cycle = cycle_text((each for each in error.cycle if each.asked is not Mode.NL), self._nodes)
-            return f"{lock}: deadlock: {cycle}. Let all scripts take these locks in the same order"
+            return f"{lock}: deadlock: {cycle}. Make all scripts take these locks in the same order"
         return str(error)
 
     def _run_with(self, locks: Client) -> int:
@@ -275,7 +275,7 @@ class LockedCommand:
                 say(str(lost))
             return False
         except errors.NotConnected:
-            say("the command succeeded, but the cluster has not confirmed the record, so it may be run again")
+            say("the command succeeded, but the cluster did not confirm recording the run, so it may run again")
         return True
 
     # -- the other threads
@@ -309,7 +309,7 @@ class LockedCommand:
         elif session.channel.remote and held.lost.reason == "daemon_gone":  # also if the key was revoked
             lost = f"lock {options.name!r} is lost ({cause('daemon_gone', held._session)})"
         if options.on_lost == "warn":
-            say(f"{lost}; the command goes on")
+            say(f"{lost}; the command continues")
             return
         with self._order:
             if self._ended.is_set():
@@ -318,7 +318,7 @@ class LockedCommand:
             for number in (signal.SIGTERM, signal.SIGCONT) if options.kill_after_s else (signal.SIGKILL,):
                 self._job.send(number)
             # A pager may not read for hours, and SIGKILL must not wait for it.
-            threading.Thread(target=say, args=(f"{lost}: ending the command",), daemon=False).start()
+            threading.Thread(target=say, args=(f"{lost}: killing the command",), daemon=False).start()
         if not self._ended.wait(options.kill_after_s):
             with self._order:
                 if not self._ended.is_set():

@@ -60,4 +60,4 @@ def _holders(why: Why, nodes: Mapping[int, str]) -> str:
     if not held:
         return ""
     more = f", and {len(held) - 1} more" if len(held) > 1 else ""
-    return f"{held[0]}{more}; dlm show --why has the queue"
+    return f"{held[0]}{more}; dlm show --why shows the queue"

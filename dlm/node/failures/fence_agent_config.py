@@ -62,7 +62,7 @@ def agents_of(config: ClusterConfig) -> dict[int, Agent]:
     delayed = False
     for name, table in section.named():
         if name not in ids and not config.stored_peers:
-            section.fail(name, f"no node has this name; there are {', '.join(ids)}")
+            section.fail(name, f"no node has this name; the nodes are {', '.join(ids)}")
         agent = _read(table, name)
         if name in ids:
             agents[ids[name]], delayed = agent, delayed or "delay_s" in table.values
@@ -119,11 +119,11 @@ def _lines(options: Section) -> list[str]:
     lines = []
     for key, value in sorted(options.values.items()):
         if not _KEY.fullmatch(key):
-            options.fail(key, "is no key: letters, digits and . _ - are allowed")
+            options.fail(key, "is not a valid option name: use only letters, digits and . _ -")
         if key in ("action", "option"):
-            options.fail(key, "is given by this node: set `action` beside `options`")
+            options.fail(key, "is set by the daemon: set `action` next to `options`, not inside it")
         if not isinstance(value, str | int | float):
-            options.fail(key, "must be a text, a number, true or false")
+            options.fail(key, "must be a string, a number, true or false")
         text = str(int(value)) if isinstance(value, bool) else str(value)
         if not text.isprintable():
             options.fail(key, "must be one line of printable characters")  # the value itself is not shown

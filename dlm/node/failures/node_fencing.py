@@ -101,7 +101,7 @@ class Fencing:
         self._fenced = dict.fromkeys(self._fenced, False)
         for session, rid, target in self._asked:
             name = self._host.config.name(target.node)
-            text = f"this node's part in the cluster has ended meanwhile: ask again about node {name}"
+            text = f"this node dropped out of the cluster before it could reply: repeat the request for node {name}"
             self._host.refuse(session, rid, "lost", text)
         self._asked.clear()
 
@@ -300,10 +300,10 @@ class Fencing:
         """How far it is, for people: behind "waiting for STONITH of node c"."""
         row = self.row(target)
         if row["actor"] is None:
-            return f"no member has an agent for node {self._host.config.name(target.node)}"
-        text = f"actor node {self._host.config.name(row['actor'])}"
+            return f"no member has a fence agent for node {self._host.config.name(target.node)}"
+        text = f"assigned to node {self._host.config.name(row['actor'])}"
         if row["exit"] is not None:
-            text += f"; agent exit {row['exit']}"
+            text += f"; agent exit code {row['exit']}"
         elif row["given_up"] and not row["said"]:
             text += "; earlier attempts have failed"
         return f"{text}: {row['said']}" if row["said"] else text

@@ -56,7 +56,7 @@ class FailureRecovery:
     def begin_anew(self) -> None:
         """What was asked for may not have been heard of."""
         for asked in self._asked:
-            text = "this node's part in the cluster has ended meanwhile: look what has still to be recovered"
+            text = "this node dropped out of the cluster before it could reply: check what still needs recovery"
             self._replica.host.refuse(asked.session, asked.rid, "lost", text)
         self._asked.clear()
         self.left()
@@ -73,9 +73,7 @@ class FailureRecovery:
             for each in effect.failures:
                 host.event("dlm.failed", target=each.node, space=each.space, needs=words(each.needs))
             return False
-        host.event(
-            "dlm.cleared", target=effect.node, space=effect.space, what=words(effect.bits), by=effect.who
-        )
+        host.event("dlm.cleared", target=effect.node, space=effect.space, what=words(effect.bits), by=effect.who)
         self._answer()
         return True
 
@@ -166,5 +164,3 @@ class FailureRecovery:
                 self._replica.host.reply(each.session, each.rid, {})
             else:
                 self._asked.append(each)
-
-

@@ -167,7 +167,7 @@ class Questions:
         replica = self._replica
         while not replica.open or replica.now < replica.lease.grace_until:
             if replica.state is State.NO_QUORUM:
-                raise BadArgument("this node is not in a primary view: it has no fresh answer", code="no_quorum")
+                raise BadArgument("this node is not in a primary view, so it has no fresh data", code="no_quorum")
             yield self._pause(question)
 
     def rows(self, question: Question, keys: Sequence[bytes], end: int = 0) -> Generator[int, None, list[NameRow]]:

@@ -124,7 +124,7 @@ class Recorders:
             return
         tape.copy.drop()
         if tape.asked:
-            self._replica.host.refuse(session, tape.asked, "unknown", "this session does not record any more")
+            self._replica.host.refuse(session, tape.asked, "unknown", "this session is no longer recording")
 
     def end(self, session: int, rid: int) -> None:
         """The session has enough; it is answered with the position and the digest of the table there."""

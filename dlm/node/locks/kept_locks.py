@@ -48,9 +48,9 @@ class KeptLocks:
         if not keep_ms or handle.persistent or not replica.table.spaces.options(handle.key).keeps:
             raise BadArgument("this lock cannot be kept: see docs/restarts.md", code="not_supported")
         if handle.keep_rid:
-            raise BadArgument("the lock is about to be kept", code="busy")
+            raise BadArgument("a request to keep this lock is in progress", code="busy")
         if len(kept) >= MAX_KEPT_PER_SESSION and handle.h not in kept:
-            raise BadArgument(f"a session keeps at most {MAX_KEPT_PER_SESSION} locks", code="too_many")
+            raise BadArgument(f"a session can keep at most {MAX_KEPT_PER_SESSION} locks", code="too_many")
         if self._is_used(handle, ticket):
             raise BadArgument("this secret has been used on this name: choose a new random one", code="exists")
         kept[handle.h], handle.keep_rid = 1000 * keep_ms, rid

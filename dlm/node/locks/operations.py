@@ -50,7 +50,7 @@ class Operations:
         if self._replica.frozen and request.kind is LOCK and self._fails(first, request):
             return
         if not self._sessions.add(handles, self._replica.table):
-            text = f"this node has {LOCKS_PER_NAME} locks on this name already"
+            text = f"this node has reached its limit of {LOCKS_PER_NAME} locks on this name"
             self._host.refuse(first.session, request.rid, "too_many", text)
             return
         self.ask(first)
@@ -215,7 +215,7 @@ class Operations:
             if request.timed_out:
                 self.end_request(handle, "timeout")  # its cancel cannot be ordered now
             elif request.fails or request.flags & NOQUEUE:
-                self.end_request(handle, "no_quorum", "the primary view is gone")
+                self.end_request(handle, "no_quorum", "this node is no longer in a primary view")
         self._replies.tell_suspended(True)
 
     def begin_anew(self, reason: str) -> None:

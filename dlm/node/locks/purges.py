@@ -19,8 +19,8 @@ from dlm.table.names.sharded import walk
 __all__ = ["Purges"]
 
 OTHERS = (
-    "the persistent locks of process {} are another user's: that user may purge them, the owner of their "
-    "lockspace, root, or the user that the daemon runs as"
+    "the persistent locks of process {} belong to another user: only that user, the lockspace's owner, "
+    "root or the daemon's user may purge them"
 )
 
 

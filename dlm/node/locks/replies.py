@@ -28,13 +28,13 @@ _BLOCKING, _CANCEL_DONE = EffectKind.BLOCKING, EffectKind.CANCEL_DONE  # Python 
 _KEEP_DONE, _MOVED = EffectKind.KEEP_DONE, EffectKind.MOVED
 _REMEMBERED = 64  #: ``one_of`` numbers of a session; a late request for an older one could get a second grant
 _TEXTS = {
-    "again": "not available at once",
+    "again": "not available immediately",
     "canceled": "the request was cancelled",
     "timeout": "not granted in time",
     "unknown": "no such lock",
     "broken": "the lock was broken",
     "busy": "an operation on this lock is in progress",
-    "deadlock": "waiting for it would never end",
+    "deadlock": "the request would wait forever",
     "exists": "this handle number is in use",
     "no_space": "its lockspace has been released",
     "closing": "its lockspace is being released: no new locks",
@@ -336,7 +336,7 @@ class Replies:
         self.ended(handle)
 
     def _unwritten(self, session: int, rid: int) -> None:
-        text = "the lock is released, but whether its value block was written is not known"
+        text = "the lock is released, but it is not known whether its value block was written"
         self._host.refuse(session, rid, "lost", text)
 
     def closed(self, handle: Handle) -> None:
@@ -356,7 +356,7 @@ class Replies:
         self.forget(handle)
         if handle.mode != NONE and not handle.ending:
             self._host.push(handle.session, "dlm", "lost", {"h": handle.h, "reason": reason})
-        what = "the node has ended the request" if handle.mode == NONE else "the lock was lost"
+        what = "the node aborted the request" if handle.mode == NONE else "the lock was lost"
         self.refuse(handle, "lost", f"{what}: {reason}")
         self.answer_cancel(handle, False)
         if handle.writes:
@@ -377,7 +377,7 @@ class Replies:
                 self.grant_watchers[each.session].forget(each)
             self._sessions.remove(each)
 
-    def _refuse_keep(self, handle: Handle, code: str = "lost", text: str = "the handle has ended") -> None:
+    def _refuse_keep(self, handle: Handle, code: str = "lost", text: str = "the handle is closed") -> None:
         rid, handle.keep_rid = handle.keep_rid, 0
         if rid and rid != BY_NODE:
             self._host.refuse(handle.session, rid, code, text)

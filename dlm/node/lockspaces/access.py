@@ -39,17 +39,17 @@ __all__ = ["LockspaceAccess", "refusal"]
 Made = tuple[int, int, Options]  #: permissions, value limit, options
 
 _WORDS = {
-    "no_space": "there is no lockspace {!r}: dlm.connect(space=...) makes it, and so does `dlm space create`",
-    "space_exists": "there is a lockspace {!r} already",
+    "no_space": "there is no lockspace {!r}: create it with dlm.connect(space=...) or `dlm space create`",
+    "space_exists": "lockspace {!r} already exists",
     "space_busy": "there are locks in lockspace {!r}",
-    "space_waits": "lockspace {!r} waits for STONITH or recovery of a failed node: see `vsync status`",
-    "space_kept": "lockspace {!r} has kept locks, which rule out STONITH and recovery: end their programs first",
+    "space_waits": "lockspace {!r} is waiting for STONITH or recovery of a failed node: see `vsync status`",
+    "space_kept": "lockspace {!r} has kept locks, which rule out STONITH and recovery: stop their programs first",
     "closing": "lockspace {!r} is being released: no new locks",
-    "too_many": "there are too many lockspaces to make {!r} as well",
+    "too_many": "cannot create lockspace {!r}: there are too many lockspaces",
     "permission": "no permission for lockspace {!r}",
-    "lost": "this node's part in the cluster ended before the answer about lockspace {!r} was known",
-    "no_quorum": "this node is not in a primary view: nothing can be decided about lockspace {!r}",
-    "not_open": "lockspace {!r} is not open here: space_open opens it, and so does dlm.connect(space=...)",
+    "lost": "this node dropped out of the cluster, so the result of the request for lockspace {!r} is unknown",
+    "no_quorum": "this node is not in a primary view, so it cannot handle the request for lockspace {!r}",
+    "not_open": "lockspace {!r} is not open in this session: open it with dlm.connect(space=...) or space_open",
 }
 _RULES = {"no_space": "E11", "closing": "E11", "not_open": "E11"}
 #: What clients get instead.

@@ -32,8 +32,8 @@ def other_owners(configured: Configured, spaces: Spaces) -> Iterator[Problem]:
         if space and (force := Ownership(space.uid, space.gid, space.permissions, space.value_limit)) != file:
             yield Problem(
                 "lockspace_owner_differs",
-                f"lockspace {as_word(name)} has {force}, this node's file says {file}",
-                f"make all files alike, then dlm space release {shell_words(name)} creates it anew",
+                f"lockspace {as_word(name)} has {force}, but this node's configuration says {file}",
+                f"make all configuration files agree, then recreate it: dlm space release {shell_words(name)}",
             )
 
 
@@ -50,7 +50,7 @@ def without_room(configured: Configured, spaces: Spaces) -> Iterator[Problem]:
             continue
         yield Problem(
             "lockspace_without_room",
-            f"lockspace {as_word(name)} of this node's file is missing, as {why} lockspaces already",
-            "correct the files, or make room with dlm space release",
+            f"configured lockspace {as_word(name)} was not created because {why} lockspaces already",
+            "correct the configuration files, or make room with dlm space release",
         )
         return

@@ -35,7 +35,7 @@ from vsync.types import Member, View
 __all__ = ["Breaks", "caller_text"]
 
 
-DENIED = "another user holds it: that user may break it, the lockspace's owner, root, or the daemon's user"
+DENIED = "another user holds it: only that user, the lockspace's owner, root or the daemon's user may break it"
 
 Send = Callable[[Kind, tuple[Any, ...]], None]
 

@@ -32,7 +32,7 @@ __all__ = ["STOP", "Drain"]
 
 STOP = "a stop"  #: who has begun the drain of a node that stops
 STOPS = "this node is leaving"
-REFUSAL = "this node is draining for a restart and gives no new locks; vsync drain --undo ends that"
+REFUSAL = "this node is draining for a restart and grants no new locks; vsync drain --undo cancels the drain"
 MAX_ROWS = 50  #: in one reply
 PER_SESSION = 3
 

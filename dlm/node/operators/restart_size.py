@@ -30,7 +30,7 @@ def _large_session(sessions: Sessions) -> ServiceFinding | None:
     cause = f"process {pid} ({as_word(program)}) holds {count} locks in one session, and the limit is {limit}"
     if len(large) > 1:
         cause += f" ({len(large)} sessions exceed it)"
-    return _warning(cause, "end that program before a restart, or spread its locks over several clients")
+    return _warning(cause, "stop that program before a restart, or spread its locks over several clients")
 
 
 def _many_locks(sessions: Sessions, keep_us: int) -> ServiceFinding | None:
@@ -42,7 +42,7 @@ def _many_locks(sessions: Sessions, keep_us: int) -> ServiceFinding | None:
         keep_ms = 1000 * math.ceil(count / restart_limits.RESUMED_PER_S)
         command = f"vsync config set timing.keep_ms={keep_ms}"
         return {**_warning(f"{cause} with this keep time", command), "command": command}
-    return _warning(cause, "end some programs before a restart, or move them to other nodes")
+    return _warning(cause, "stop some programs before a restart, or move them to other nodes")
 
 
 def _many_remote_holders(sessions: Sessions) -> ServiceFinding | None:

@@ -43,7 +43,7 @@ def _recovered(service: LockNode, session: int, rid: int, args: Args) -> None:
         text = f"nothing in lockspace {space!r} waits for recovery from a failure of node {name}"
         raise BadArgument(text, code="no_failure")
     if not all(map(service.recovery.ready, found)):
-        text = f"node {name} may still hold locks in lockspace {space!r}: it waits for STONITH, or its leases run"
+        text = f"node {name} may still hold locks in lockspace {space!r}: wait for STONITH or the grace period"
         raise BadArgument(text, code="early")
     service.recovery.recovered(session, rid, found, _who(service, session))
 
@@ -57,7 +57,7 @@ def _fence_check(service: LockNode, session: int, rid: int, args: Args) -> None:
     node = arguments.number(args, "node", 1)
     _check_administrator(service, session)
     if not service.fencing.check(session, rid, node):
-        raise BadArgument(f"this node has no agent for node {service.host.config.name(node)}", code="unknown")
+        raise BadArgument(f"this node has no fence agent for node {service.host.config.name(node)}", code="unknown")
 
 
 def _fence_ack(service: LockNode, session: int, rid: int, args: Args) -> None:
@@ -67,13 +67,13 @@ def _fence_ack(service: LockNode, session: int, rid: int, args: Args) -> None:
     _check_administrator(service, session)
     _check_view(service)
     if not service.fencing.acknowledge(session, rid, target, _who(service, session)):
-        raise BadArgument(f"nothing waits for STONITH of node {name}", code="unknown")
+        raise BadArgument(f"no STONITH is pending for node {name}", code="unknown")
     service.host.event("dlm.fence_ack", target=name, uid=who.uid, pid=who.pid, program=who.name)
 
 
 def _check_view(service: LockNode) -> None:
     if not service.replica.open:
-        text = "this node is not in a primary view, so it cannot tell the others: ask one that is"
+        text = "this node is not in a primary view, so it cannot inform the cluster: use a node that has a quorum"
         raise BadArgument(text, code="no_quorum")
 
 

@@ -106,7 +106,7 @@ def _held_at(service: LockNode, session: int, rid: int, args: Args) -> None:
     try:
         answer = past.past(service.table, key, position)
     except ValueError as known:
-        service.host.refuse(session, rid, "position", f"who held it at position {position} is not known: {known}")
+        service.host.refuse(session, rid, "position", f"the holders at position {position} are unknown: {known}")
         return
     if position < history_begins(service.table.spaces, service.sessions[session], space):
         answer.update(state="free", owner=None, holders=[])
@@ -132,9 +132,9 @@ def _check_recorder(service: LockNode, session: int) -> None:
 def _record(service: LockNode, session: int, rid: int, args: Args) -> None:
     _check_recorder(service, session)
     if not service.replica.complete:
-        service.host.refuse(session, rid, "joining", "this node has not got the lock table from the others yet")
+        service.host.refuse(session, rid, "joining", "this node has not received the lock table yet")
     elif service.recorders.full(session):
-        service.host.refuse(session, rid, "busy", "this node is being recorded already")
+        service.host.refuse(session, rid, "busy", "another lock recording is in progress on this node")
     else:
         service.host.reply(session, rid, service.recorders.begin(session))
 
@@ -143,7 +143,7 @@ def _record_read(service: LockNode, session: int, rid: int, args: Args) -> None:
     """The next piece of the table, when it is there; an empty one at its end."""
     _check_recorder(service, session)
     if not service.recorders.piece(session, rid):
-        service.host.refuse(session, rid, "unknown", "this session records nothing")
+        service.host.refuse(session, rid, "unknown", "this session is not recording")
 
 
 def _record_end(service: LockNode, session: int, rid: int, args: Args) -> None:

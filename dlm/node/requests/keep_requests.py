@@ -38,7 +38,7 @@ def _keep(service: LockNode, session: int, rid: int, args: Args) -> None:
 def _auto_keep(service: LockNode, session: int, rid: int, args: Args) -> None:
     seed = checked_secret(args.get("secret"))
     if session_of(service, session).who.last_heard is None:
-        raise BadArgument("the node keeps locks by itself only for remote sessions", code="not_supported")
+        raise BadArgument("the node keeps locks automatically only for remote sessions", code="not_supported")
     if session in service.stalled.seeds:
         raise BadArgument("this session has a seed already", code="exists")
     service.stalled.seeds[session] = seed
@@ -51,7 +51,7 @@ def _unkeep(service: LockNode, session: int, rid: int, args: Args) -> None:
     if found is None or found.mode == NONE:
         raise BadArgument("no such lock", code="unknown")
     if found.keep_rid not in (0, BY_NODE):
-        raise BadArgument("the lock is about to be kept", code="busy")
+        raise BadArgument("a request to keep this lock is in progress", code="busy")
     service.stalled.forget(found)
     service.kept.step_back(found)
     service.jobs.start(_reply_at_ring_speed(service, session, rid))

@@ -27,19 +27,19 @@ from vsync import limits
 __all__ = ["VERBS", "Args", "Verb", "entered_space", "handle_of", "session_of", "take_number"]
 
 UNSAFE = (
-    "[quorum] policy = {policy!r} lets both parts of a cut cluster grant the same lock, and there is no agent for "
-    "{nodes} in [dlm.fencing] here (docs/stonith.md): use 'majority' with a third node, or set unsafe = true if "
-    "nothing depends on it (docs/quorum.md)"
+    "[quorum] policy = {policy!r} lets both sides of a network partition grant the same lock, and there is no "
+    "agent for {nodes} in this node's [dlm.fencing] (docs/stonith.md): use 'majority' with a third node, or set "
+    "unsafe = true if two holders would do no harm (docs/quorum.md)"
 )
 
 ELSEWHERE = (
-    "only node {} knows whose persistent locks it has, so connect to it and purge there; from here only root and "
-    "the user that the daemon runs as may purge them"
+    "only node {} knows who owns its persistent locks, so connect to it and purge there; from here only root and "
+    "the daemon's user may purge them"
 )
 
 ADOPTERS = (
-    "{!r} has a persistent lock that another user's process has left: that user may adopt it, the lockspace's "
-    "owner, root, or the user that the daemon runs as"
+    "{!r} has a persistent lock left by another user's process: only that user, the lockspace's "
+    "owner, root or the daemon's user may adopt it"
 )
 
 #: The arguments of a plain lock request, each with its default, or with a wrong value of the right type.
@@ -169,7 +169,7 @@ def _lock_all(service: LockNode, session: int, rid: int, args: Args) -> None:
     fails, deadline = arguments.fails(args), arguments.deadline(args, service.replica.now)
     caller = session_of(service, session)
     if any(h + index in caller.handles for index in range(len(asked))):
-        raise BadArgument(f"a handle from {h} on is in use", code="exists")
+        raise BadArgument(f"a handle in the range that starts at {h} is in use", code="exists")
     if service.taken.used or caller.left_orphans or caller.dropped or caller.closing:
         for index in range(len(asked)):
             take_number(service, session, h + index)
@@ -260,7 +260,7 @@ def _unlock_all(service: LockNode, session: int, rid: int, args: Args) -> None:
     if not isinstance(rows, list | tuple) or not all(isinstance(row, Mapping) for row in rows):
         raise BadArgument("locks must be a list of the arguments of unlock")
     if len(rows) > multilocks.MAX_BATCH:
-        raise BadArgument(f"at most {multilocks.MAX_BATCH} locks end together")
+        raise BadArgument(f"at most {multilocks.MAX_BATCH} locks can be released in one request")
     asked: dict[int, tuple[Handle, int, bytes | None]] = {}
     staying: set[int] = set()
     for row in rows:
@@ -309,7 +309,7 @@ def _purge(service: LockNode, session: int, rid: int, args: Args) -> None:
         service.replica.send(Kind.PURGE, bodies.Purge(target, pid))
         service.host.reply(session, rid, {"purged": None})
     elif pid not in (0, caller.who.pid) and any(other.who.pid == pid for other in service.sessions.values()):
-        raise BadArgument(f"process {pid} is connected: its locks are its own", "P4")
+        raise BadArgument(f"process {pid} is still connected, so no other process can purge its locks", "P4")
     else:
         service.cached.of_session(session)
         service.purges.start(pid, uid, session, rid)

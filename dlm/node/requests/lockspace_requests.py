@@ -22,8 +22,8 @@ __all__ = ["VERBS"]
 Args = Mapping[str, Any]
 
 #: Its options would block the locks of all lockspaces. A change or a release would end their wait for fencing.
-LIKE_ALL = f"after a failure {EVERYWHERE!r} stands for all lockspaces, so a lockspace of that name "
-NO_OPTIONS = LIKE_ALL + "has no options: choose another name"
+LIKE_ALL = f"in failure records {EVERYWHERE!r} stands for all lockspaces, so a lockspace of that name "
+NO_OPTIONS = LIKE_ALL + "cannot have options: choose another name"
 
 
 def _create(service: LockNode, session: int, rid: int, args: Args) -> None:
@@ -57,9 +57,9 @@ def _close(service: LockNode, session: int, rid: int, args: Args) -> None:
 def _release(service: LockNode, session: int, rid: int, args: Args) -> None:
     force = arguments.number(args, "force", 0, 0)
     if force > 2:
-        raise arguments.BadArgument("force must be 0 (no locks), 1 (no locks of this node) or 2 (in any case)")
+        raise arguments.BadArgument("force must be 0, 1 (ignore other nodes' locks) or 2 (ignore all locks)")
     if arguments.space(args) == EVERYWHERE and not administers(service.replica, service.sessions[session].who):
-        raise arguments.BadArgument(LIKE_ALL + "is released by root", code="permission")
+        raise arguments.BadArgument(LIKE_ALL + "can be released only by an operator", code="permission")
     service.lockspaces.release(session, rid, arguments.space(args), force)
 
 

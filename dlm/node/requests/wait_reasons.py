@@ -42,22 +42,22 @@ def _node(service: LockNode) -> Iterator[WaitReason]:
     if state == "no quorum":
         absent = ", ".join(_absent(service)) or "none"
         remedy = f"start the missing nodes ({absent}); if they are running, vsync check says why they are missing"
-        text = f"no quorum since {_span(since)}: this node is not in a primary view, so it grants no locks"
+        text = f"no quorum for {_span(since)}: this node is not in a primary view, so it grants no locks"
         yield _row("quorum", text, remedy, since)
     elif state == "catching up":
-        text = f"catching up since {_span(since)}: this node is still receiving what it has missed"
-        yield _row("catch-up", text, "nothing to do: the other nodes are sending it", since)
+        text = f"catching up for {_span(since)}: this node is still receiving the messages that it missed"
+        yield _row("catch-up", text, "no action needed: the other nodes are sending them", since)
     elif state == "joining":
-        text = f"joining since {_span(since)}: this node is still receiving the lock table"
-        yield _row("transfer", text, "nothing to do: the other nodes are sending it", since)
+        text = f"joining for {_span(since)}: this node is still receiving the lock table"
+        yield _row("transfer", text, "no action needed: the other nodes are sending it", since)
     elif service.replica.now >= lease.deadline and not service.leaving_now:
         since = service.replica.now - max(lease.deadline, lease.entered)
-        text = f"no lease since {_span(since)}: this node does not hear from the ring, so grants wait"
-        yield _row("lease", text, "see vsync status: a member does not answer, or this host is overloaded", since)
+        text = f"no lease for {_span(since)}: this node has no contact with the ring, so grants are delayed"
+        yield _row("lease", text, "see vsync status: a member does not respond, or this host is overloaded", since)
     if service.leaving_now:
-        yield _row("leaving", "this node is leaving the cluster: no new locks", "ask another node")
+        yield _row("leaving", "this node is leaving the cluster: no new locks", "use another node")
     elif drain := service.drain.status():
-        text = f"draining since {_span(drain['since_us'])}, by {drain['by']}: this node gives no new locks"
+        text = f"draining for {_span(drain['since_us'])}, requested by {drain['by']}: this node grants no new locks"
         yield _row("draining", text, "restart vsyncd as planned, or: vsync drain --undo", drain["since_us"])
 
 
@@ -70,8 +70,8 @@ def _grace_period(service: LockNode, key: bytes | None) -> Iterator[WaitReason]:
     names = ", ".join(map(service.host.config.name, nodes))
     who = f"node{'s' if len(nodes) > 1 else ''} {names} vanished" if nodes else lease.why
     cause = service.replica.keep.reason_to_wait or who
-    text = f"answers wait for the grace period because {cause}: {left / 1e6:.1f} s left"
-    row = _row("horizon", text, "nothing to do: it ends by itself", service.replica.now - lease.grace_since, left)
+    text = f"grants wait for the grace period because {cause}: {left / 1e6:.1f} s left"
+    row = _row("horizon", text, "no action needed", service.replica.now - lease.grace_since, left)
     yield {**row, "nodes": nodes, "node": nodes[0] if len(nodes) == 1 else None}
 
 
@@ -80,8 +80,8 @@ def _former_holders(service: LockNode, key: bytes | None) -> Iterator[WaitReason
     former = service.replica.former_holders
     if former.waits and (key is None or former.may_hold(key)):
         left = former.left(service.replica.now)
-        text = f"answers in some lockspaces wait for the leases of former holders: {left / 1e6:.1f} s left"
-        yield _row("horizon", text, "nothing to do: it ends by itself", None, left)
+        text = f"grants in some lockspaces wait until previous holders' leases expire: {left / 1e6:.1f} s left"
+        yield _row("horizon", text, "no action needed", None, left)
 
 
 def _fencing(service: LockNode, failures: list[Failure]) -> Iterator[WaitReason]:
@@ -90,12 +90,12 @@ def _fencing(service: LockNode, failures: list[Failure]) -> Iterator[WaitReason]
         mine = [each for each in failures if each.member == member and each.needs & FENCING]
         since = service.replica.now - min(each.since for each in mine)
         name, row = service.host.config.name(member.node), service.fencing.row(member)
-        text = f"waiting for STONITH of node {name} since {_span(since)}; {service.fencing.words(member)}"
+        text = f"waiting for STONITH of node {name} for {_span(since)}; {service.fencing.words(member)}"
         remedy = f"if the node is certainly down: dlm fence-ack {name}"
         if row["actor"] is None:
-            remedy = f"configure an agent, [dlm.fencing.{name}], at some node; or {remedy}"
+            remedy = f"configure a fence agent, [dlm.fencing.{name}], on another node; or {remedy}"
         elif row["exit"] is not None or row["attempts"] or row["given_up"]:
-            remedy = f"repair the agent or its device; or {remedy}"
+            remedy = f"repair the fence agent or its device; or {remedy}"
         spaces = {each.space for each in mine}
         yield _about(_row("fencing", text, remedy, since), member.node, spaces.pop() if len(spaces) == 1 else None)
 
@@ -105,10 +105,10 @@ def _recovery(service: LockNode, failures: list[Failure]) -> Iterator[WaitReason
         if each.needs & RECOVERY:
             since, name = service.replica.now - each.since, service.host.config.name(each.node)
             text = f"waiting for recovery of lockspace {as_word(each.space)} from the failure of node {name}"
-            later = "" if service.recovery.ready(each) else " (it is too early for that)"
+            later = "" if service.recovery.ready(each) else " (recovery cannot start yet)"
             node = name if name[0].isalpha() else each.node  # the command takes digits for an id
-            remedy = f"an application recovers and says so, or: dlm recovered {shell_words(each.space)} {node}"
-            row = _row("recovery", f"{text} since {_span(since)}{later}", remedy, since)
+            remedy = f"let the application report its recovery, or: dlm recovered {shell_words(each.space)} {node}"
+            row = _row("recovery", f"{text} for {_span(since)}{later}", remedy, since)
             yield _about(row, each.node, each.space)
 
 
@@ -120,8 +120,8 @@ def _delay(service: LockNode, failures: list[Failure]) -> Iterator[WaitReason]:
             where, name = f"lockspace {as_word(each.space)}", service.host.config.name(each.node)
             text = f"waiting for the lock_delay of {where} after the failure of node {name}"
             command = f"dlm space set {shell_words(each.space, '--lock-delay 0')}"
-            remedy = f"nothing to do: it ends by itself; or {command}"
-            row = _row("delay", f"{text} since {_span(since)}: {left / 1e6:.1f} s left", remedy, since, left)
+            remedy = f"wait for the delay to expire, or: {command}"
+            row = _row("delay", f"{text} for {_span(since)}: {left / 1e6:.1f} s left", remedy, since, left)
             yield _about(row, each.node, each.space)
 
 
@@ -132,9 +132,9 @@ def _stable(service: LockNode, key: bytes | None) -> Iterator[WaitReason]:
     count = len(waiting) + (len(backlog.writes) if key is None else 0)
     if count:
         since = service.replica.now - backlog.unstable_since
-        text = f"{count} answer{'s' if count > 1 else ''} wait until all members have what decided them"
-        remedy = "nothing to do: it takes two rotations of the ring; if it lasts, vsync status shows who is slow"
-        yield _row("stable", f"{text}, since {_span(since)}", remedy, since)
+        text = f"{count} {'replies are' if count > 1 else 'reply is'} waiting for confirmation from all members"
+        remedy = "this normally takes two token rotations; if it persists, vsync status shows which node is slow"
+        yield _row("stable", f"{text}, for {_span(since)}", remedy, since)
 
 
 def _row(why: str, text: str, remedy: str, since: int | None = None, until: int | None = None) -> WaitReason:

@@ -66,9 +66,9 @@ class LockCache:
         Raises ``InvalidRequest`` if ``cache=True`` does not fit the mode or the flags.
         """
         if cache and held.mode not in MODES:
-            raise InvalidRequest(f"only locks in PR, PW and EX are cached, not in {held.mode.name}")
+            raise InvalidRequest(f"only locks in PR, PW and EX can be cached, not in {held.mode.name}")
         if cache and flags:
-            raise InvalidRequest(f"a cached lock takes no flags, and here is {flags!r}")
+            raise InvalidRequest(f"a cached lock takes no flags, but got {flags!r}")
         is_plain = not (args["xid"] or flags) and held._keep is None and args["mode"] in MODES
         if not is_plain or self._session.channel.shared is None:
             return

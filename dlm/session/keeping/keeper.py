@@ -121,7 +121,7 @@ class Keeper:
             if not await session.driver.wait(reply.done, deadline.patient().rest(), reply):
                 raise replies.too_late(parts[0].name, deadline.timeout)
             if reply.error is not None and getattr(reply.error, "code", "") not in REFUSALS:
-                raise NotConnected(f"the lock was granted, but not kept: {reply.error}")
+                raise NotConnected(f"the lock was granted, but could not be kept: {reply.error}")
         for part in parts:
             await part._wait_for_lease(deadline)
 
@@ -285,7 +285,7 @@ class Keeper:
         elif place.over and kept.lost:
             kept.end_wait(place.session.gone())
         elif has_expired and now >= place.session.lease()[1]:
-            kept.end_wait(NotConnected("the node has had no quorum for the keep time"))
+            kept.end_wait(NotConnected("the node had no quorum for the whole keep time"))
         if kept not in self.releasing:
             self._drop(kept)
         elif kept.needs_resume():

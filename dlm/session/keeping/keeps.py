@@ -105,7 +105,7 @@ class Keeps:
         if keep_us not in self._warned:
             self._warned.add(keep_us)
             remedy = "to raise it" if keep_us else "a cluster of one node keeps no locks. In a larger one"
-            text = "keep=%g is cut to the cluster's keep time, %g s; %s: vsync config set timing.keep_ms=%d"
+            text = "keep=%g is reduced to the cluster's keep time, %g s; %s: vsync config set timing.keep_ms=%d"
             _log.warning(text, choice, keep_us / 1e6, remedy, round(1000 * choice))
 
     def _attach(self, kept: Kept) -> bool:

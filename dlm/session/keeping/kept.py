@@ -41,7 +41,7 @@ def checked_keep(keep: Keep) -> bool | float | None:
     try:
         seconds = checked_timeout(keep)
     except (TypeError, ValueError) as error:
-        raise type(error)(f"keep is None, True, False or a number of seconds, not {keep!r}") from None
+        raise type(error)(f"keep must be None, True, False or a number of seconds, not {keep!r}") from None
     return True if seconds is None else seconds or False
 
 

@@ -17,7 +17,7 @@ def held_at(table: TableState, key: bytes, position: int) -> Past:
     """
     history = table.history
     if not history.since <= position <= table.applied:
-        raise ValueError(f"known here: positions {history.since} to {table.applied}")
+        raise ValueError(f"this node's history covers positions {history.since} to {table.applied}")
     entry = table.find(key)
     past = Past("free", 0, {})
     if entry is not None:

@@ -75,9 +75,9 @@ class Cluster(ABC):
 
     def __init__(self, nodes: int = 3, *, config: str = "", init_settings: bool = False) -> None:
         if type(nodes) is not int or not 1 <= nodes <= MAX_NODES:
-            raise ValueError(f"nodes is a number from 1 to {MAX_NODES}, not {nodes!r}")
+            raise ValueError(f"nodes must be a number from 1 to {MAX_NODES}, not {nodes!r}")
         if not isinstance(config, str):
-            raise TypeError(f"config is the text of TOML tables, not {type(config).__name__}")
+            raise TypeError(f"config must be a string of TOML tables, not {type(config).__name__}")
         #: The names of the nodes.
         self.nodes: tuple[str, ...] = tuple(chr(ord("a") + index) for index in range(nodes))
         self._config = _with_init_settings(config) if init_settings else config
@@ -89,7 +89,7 @@ class Cluster(ABC):
 
     def __enter__(self) -> Self:
         if self._used:
-            raise ClusterError("a cluster can be started once; make another one")
+            raise ClusterError("a cluster can be started only once; create a new one")
         self._used = self._open = True
         with contextlib.ExitStack() as stack:
             stack.callback(setattr, self, "_open", False)
@@ -158,7 +158,7 @@ class Cluster(ABC):
             raise ValueError("a node can be on one side only")
         groups = [group for group in (*groups, set(self.nodes).difference(named)) if group]
         if len(groups) < 2:
-            raise ValueError("all nodes are on one side; heal() ends a partition")
+            raise ValueError("all nodes are on one side; use heal() to remove a partition")
         self._note("partition " + " | ".join(" ".join(sorted(group)) for group in groups))
         self._sides = groups
         self._cut()
@@ -253,7 +253,7 @@ class Cluster(ABC):
             ValueError: ``seconds`` is negative or not finite.
         """
         if not 0 <= seconds < math.inf:
-            raise ValueError(f"seconds is a finite number of at least 0, not {seconds!r}")
+            raise ValueError(f"seconds must be a finite number of at least 0, not {seconds!r}")
         self._note(f"advance {seconds:g} s")
         self._advance(seconds)
 
@@ -271,7 +271,7 @@ class Cluster(ABC):
         limit = self.now + SETTLE_S + 4 * self._configs["a"].timing.lease / 1e6
         while missing := next(filter(None, map(self._unsettled, self._sides)), ""):
             if self.now > limit:
-                raise ClusterError(f"the cluster does not settle: {missing}\n{self.report()}")
+                raise ClusterError(f"the cluster did not settle: {missing}\n{self.report()}")
             self._advance(STEP_S)
 
     def wait_until(self, condition: Callable[[], _T], timeout: float = WAIT_S) -> _T:
@@ -284,7 +284,7 @@ class Cluster(ABC):
         Raises:
             ClusterError: The timeout expired.
         """
-        return self._wait(condition, timeout, "the condition has not become true")
+        return self._wait(condition, timeout, "the condition did not become true")
 
     def wait_for_waiters(
         self, name: str | bytes, count: int = 1, *, space: str = "default", timeout: float = WAIT_S
@@ -306,7 +306,7 @@ class Cluster(ABC):
                 info = locks.show(name)
                 return (len(info.waiters or ()) + len(info.converting or ()) if info else 0) >= count
 
-            self._wait(enough, timeout, f"the waiters of lock {name!r} have not reached {count}")
+            self._wait(enough, timeout, f"the number of waiters for lock {name!r} did not reach {count}")
 
     def report(self) -> str:
         """Return a text that lists the most recent faults and the last lines of each node's log."""
@@ -327,7 +327,7 @@ class Cluster(ABC):
 
     def _check(self, *nodes: str) -> None:
         if not self._open:
-            raise ClusterError("the cluster does not run: use it inside its `with` block or its test")
+            raise ClusterError("the cluster is not running: use it inside its `with` block or its test")
         for node in nodes:
             if node not in self.nodes:
                 raise ValueError(f"there is no node {node!r}; the nodes are {', '.join(self.nodes)}")
@@ -349,7 +349,7 @@ class Cluster(ABC):
         sessions = [client.connection.session for at, client in self._clients if at == node]
         end(node)
         self._paused.discard(node)
-        self._wait(lambda: all(s.closed for s in sessions if s), WAIT_S, f"the sessions of {node} have not ended")
+        self._wait(lambda: all(s.closed for s in sessions if s), WAIT_S, f"the sessions of {node} did not close")
 
     def _close_clients(self) -> None:
         for _, client in self._clients:
@@ -382,7 +382,7 @@ class Cluster(ABC):
                 return f"node {node} is paused, and still has a lease"
         for node in running:
             if (status := self._status(node)) is None:
-                return f"node {node} does not answer"
+                return f"node {node} does not respond"
             if [row["name"] for row in status["nodes"] if row["state"] == "member"] != running:
                 return f"node {node} has no view of {', '.join(running)}"
             locks = status["services"]["dlm"]

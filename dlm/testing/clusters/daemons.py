@@ -52,7 +52,7 @@ class DaemonCluster(Cluster):
     def _launch(self, *nodes: str) -> None:
         for node in nodes:
             self._parent.submit(self._local.restart, node).result()
-        self._local.wait(lambda: all(map(self._status, nodes)), f"no answer of {', '.join(nodes)}")
+        self._local.wait(lambda: all(map(self._status, nodes)), f"no reply from {', '.join(nodes)}")
         self._sessions |= {node: socket_channel.connect(self.url(node), "test") for node in nodes}
 
     def _cut(self) -> None:

@@ -77,7 +77,7 @@ class ServedNode:
     def close(self) -> None:
         """End all sessions. The core hears nothing of it."""
         self._sessions.clear()
-        self.server.close("stopped", "the test has ended this node")
+        self.server.close("stopped", "the test has stopped this node")
 
     # -- SessionHost
 
@@ -91,7 +91,7 @@ class ServedNode:
 
     def session_request(self, session: int, rid: int, service: str, verb: str, args: dict[str, Any]) -> None:
         if (service, verb) == ("node", "record"):
-            self.session_reply(session, rid, False, {"code": "off", "message": "a node in memory has no recorder"})
+            self.session_reply(session, rid, False, {"code": "off", "message": "an in-memory node has no recorder"})
             return
         if rid:
             self._asked[session, rid] = self.node.clock()

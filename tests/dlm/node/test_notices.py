@@ -50,20 +50,20 @@ def test_an_option_that_came_with_a_rolling_restart_is_not_in_force(log, option,
     bus = restarted_one_by_one({"default": {option: value}})
     file = str(value).lower()
     text = (
-        f"lockspace default has {option} = {force}, this node's file says {option} = {file}: "
+        f"lockspace default has {option} = {force}, but this node's configuration says {option} = {file}: "
         f"dlm space set default {argument}, or correct the file and restart this node"
     )
     assert [notice(bus, node) for node in (1, 2, 3)] == [text] * 3
     assert log.count(("dlm.options_differ", text)) == 3
     done(bus, 1, "space_set", space="default", **{option: value})
-    assert "this node's file" not in notice(bus, 2)
+    assert "this node's configuration" not in notice(bus, 2)
 
 
 def test_options_that_no_file_has_are_lost_with_the_lock_table():
     bus = Told({})
     assert notice(bus, 1) == ""
     done(bus, 1, "space_set", space="default", recovery=True)
-    assert "has recovery = true, this node's file says recovery = false" in notice(bus, 3)
+    assert "has recovery = true, but this node's configuration says recovery = false" in notice(bus, 3)
 
 
 def test_lockspaces_that_the_file_does_not_name_are_nobodys_mistake():
@@ -75,7 +75,7 @@ def test_lockspaces_that_the_file_does_not_name_are_nobodys_mistake():
 @pytest.mark.parametrize(("fenced", "missing"), [((), "n2, n3"), ((2,), "n3"), ((1, 2, 3), "")])
 def test_fencing_without_agents(log, fenced, missing):
     bus = FencedBus(fenced=fenced)
-    text = f"lockspace default wants STONITH, but there is no agent for {missing} in [dlm.fencing]"
+    text = f"lockspace default requires STONITH, but there is no agent for {missing} in [dlm.fencing]"
     assert notice(bus, 1).startswith(text) if missing else notice(bus, 1) == ""
     assert any(event == "dlm.no_fence_agent" for event, _ in log) == bool(missing)
 
@@ -89,7 +89,7 @@ def test_the_configuration_alone_shows_that_agents_are_missing():
     peers = tuple(Peer(i, name, (f"127.0.0.1:{i}",)) for i, name in ((1, "a"), (2, "b")))
     wanting = {"lockspace": {"disks": {"fencing": True}}}
     (advice,) = DlmService(ClusterConfig("test", 1, peers, sections={"dlm": wanting})).advice()
-    assert advice.startswith("lockspace disks wants STONITH, but there is no agent for b in [dlm.fencing]")
+    assert advice.startswith("lockspace disks requires STONITH, but there is no agent for b in [dlm.fencing]")
     agents = {"fencing": {"b": {"agent": "fence_test"}}}
     assert DlmService(ClusterConfig("test", 1, peers, sections={"dlm": wanting | agents})).advice() == []
     assert DlmService(ClusterConfig("test", 1, peers)).advice() == []

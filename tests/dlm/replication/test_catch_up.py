@@ -110,7 +110,7 @@ class TestLoan:
 
     def test_a_loan_that_begins_too_late_is_refused(self) -> None:
         (payload,) = CatchUpSender(RING, 11, [message(12)], []).due()
-        with pytest.raises(ValueError, match="begins at position 11, this node stands at 10"):
+        with pytest.raises(ValueError, match="starts at position 11, but this node is at 10"):
             CatchUpReceiver(RING, 10).on_piece(decode(payload))
 
     def test_pieces_of_another_view_are_nothing(self) -> None:

@@ -209,7 +209,7 @@ class TestPast:
         scene.table.history.late = type(scene.table.history.late)(maxlen=3)
         apply_all(scene.table)
         assert scene.table.history.since == gone > held
-        with pytest.raises(ValueError, match="known here"):
+        with pytest.raises(ValueError, match="history covers"):
             held_at(scene.table, A, held)
 
     def test_the_checksum_does_not_depend_on_when_it_is_done(self) -> None:

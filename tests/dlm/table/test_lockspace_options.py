@@ -52,7 +52,7 @@ def test_needs() -> None:
         ({"lockspace": {"a": {"fencing": 1}}}, r"\[dlm\.lockspace\.a\] fencing: must be true or false, not 1"),
         ({"lockspace": {"a": {"fence": True}}}, r"fence: unknown key; did you mean 'fencing'"),
         ({"lockspace": {"a": True}}, r"\[dlm\.lockspace\] a: must be a table, not True"),
-        ({"lockspace": {"a" * 65: {}}}, r"a lockspace's name has 1\.\.64 bytes"),
+        ({"lockspace": {"a" * 65: {}}}, r"a lockspace name must have 1\.\.64 bytes"),
         ({"lockspaces": {}}, r"\[dlm\] lockspaces: unknown key; did you mean 'lockspace'"),
     ],
 )  # fmt: skip

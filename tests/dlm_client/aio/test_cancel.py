@@ -110,7 +110,7 @@ async def test_an_exception_of_the_body_is_the_news() -> None:
                     await ever()
                 except asyncio.CancelledError:
                     raise KeyError("while cleaning up") from None
-        assert "went on without this node" in caught.value.__notes__[0]
+        assert "continued without this node" in caught.value.__notes__[0]
         assert cancelling() == 0
 
 
@@ -146,7 +146,7 @@ async def test_a_cancellation_at_the_same_time_stays_one(order: str) -> None:
         assert task.cancelled()
         assert channel.verbs() == ["lock", "unlock"]
         if order == "loss first":
-            assert "went on without this node" in caught.value.__notes__[0]
+            assert "continued without this node" in caught.value.__notes__[0]
 
 
 @in_loop
@@ -387,14 +387,14 @@ async def test_it_is_entered_once_and_by_a_task() -> None:
     async with opened() as (_, locks), locks.lock("x") as held:
         guard = held.cancel_on_lost()
         async with guard:
-            with pytest.raises(RuntimeError, match="entered before"):
+            with pytest.raises(RuntimeError, match="entered only once"):
                 guard.start()
         failed: list[dict[str, Any]] = []
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(lambda loop, context: failed.append(context))
         loop.call_soon(held.cancel_on_lost().start)
         await turns()
-        assert "no task to cancel" in str(failed[0]["exception"])
+        assert "inside an asyncio task" in str(failed[0]["exception"])
 
 
 @in_loop

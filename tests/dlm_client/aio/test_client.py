@@ -396,7 +396,7 @@ async def test_several_without_a_lease_are_given_back() -> None:
     async with opened() as (channel, locks):
         channel.script["lock_all"] = lambda args: grant_all(channel, args)
         channel.page = (1, 0)
-        with pytest.raises(dlm.LockTimeout, match="without a lease"):
+        with pytest.raises(dlm.LockTimeout, match="the node has no lease"):
             await locks.acquire_all("a", "b", timeout=0.02)
         assert channel.verbs() == ["lock_all", "unlock_all"]
         assert all(handle.released for handle in locks.session.handles())
@@ -570,7 +570,7 @@ async def test_lockspaces_share_the_session() -> None:
             assert blue.space_name == "blue"
             held = await blue.acquire("x")
             assert channel.last("lock")["space"] == "blue"
-            with pytest.raises(dlm.InvalidRequest, match="at most 9 bytes"):
+            with pytest.raises(dlm.InvalidRequest, match="value blocks to 9 bytes"):
                 held.value = bytes(10)
             outer = await locks.acquire("x")
         assert held.lost.reason == "space_closed"

@@ -36,7 +36,7 @@ async def test_a_body_that_raises_keeps_its_exception_and_gets_a_note() -> None:
             async with locks.lock("x") as held:
                 channel.push("lost", h=held.serial, reason="evicted")
                 raise KeyError("the body's own")
-        assert "went on without this node" in caught.value.__notes__[0]
+        assert "continued without this node" in caught.value.__notes__[0]
         with pytest.raises(dlm.LockLost) as lost:
             async with locks.lock("x") as held:
                 channel.push("lost", h=held.serial, reason="evicted")

@@ -92,7 +92,7 @@ def test_a_script_must_say_yes(daemon: Any, monkeypatch: pytest.MonkeyPatch) -> 
 
 def test_a_node_that_nobody_waits_for(daemon: Any, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["fence-ack", "b", "--yes"]) == 1
-    assert "nothing waits for STONITH of node 'b'" in capsys.readouterr().err
+    assert "no STONITH is pending for node 'b'" in capsys.readouterr().err
     assert acknowledged(daemon) == []
 
 

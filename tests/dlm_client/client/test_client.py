@@ -171,7 +171,7 @@ def test_a_try_at_a_silent_daemon_does_not_say_taken(channel: Any, locks: dlm.Cl
 @pytest.mark.usefixtures("impatient")
 def test_a_try_without_a_lease_does_not_say_taken(channel: Any, locks: dlm.Client) -> None:
     channel.page = (1, 0)
-    with pytest.raises(dlm.NoQuorum, match="without a lease"):
+    with pytest.raises(dlm.NoQuorum, match="the node has no lease"):
         locks.try_lock("x")
     assert channel.verbs() == ["lock", "unlock"]
 

@@ -31,12 +31,12 @@ def test_a_list_says_what_it_leaves_out(three: Any, monkeypatch: Any, caplog: An
         for limit, more in (3, False), (2, True):
             monkeypatch.setattr("dlm.session.inspection.LS_LIMIT", limit)
             assert len(locks.ls("cut/", limit)) == limit
-            assert ("left out" in caplog.text) == more
+            assert ("returned only" in caplog.text) == more
             assert len(locks.ls("cut/", None)) == 3
             assert main(["ls", "cut/", "--limit", str(limit), "--json"]) == 0
             shown = capsys.readouterr()
             assert len(json.loads(shown.out)["locks"]) == limit
-            assert ("more names" in shown.err) == more
+            assert ("only the first" in shown.err) == more
 
 
 def test_one_push_ends_all_locks_of_a_lockspace(channel: Any, locks: dlm.Client) -> None:

@@ -169,5 +169,5 @@ class TestCommands:
         assert capsys.readouterr().out.splitlines()[:3] == [
             WAITING["text"],
             f"  {WAITING['remedy']}",
-            "1 reply about this name waits for that",
+            "1 reply about this name is delayed for this reason",
         ]

@@ -86,7 +86,7 @@ def test_a_barrier_for_one(three: Any, name: str) -> None:
 
 def test_who_gives_up_is_not_counted(three: Any, name: str, in_thread: InThread, nothing_left: Check) -> None:
     one, two, three_ = (three.client(node).barrier(name, 2) for node in "abc")
-    with pytest.raises(dlm.LockTimeout, match="not all 2 within"):
+    with pytest.raises(dlm.LockTimeout, match="not all 2 parties arrived within"):
         one.wait(0.1)
     other = in_thread(lambda: two.wait(LONG_S))
     arrived(three.client("b"), name, 1, "one party, the other has given up")

@@ -21,5 +21,5 @@ def test_an_addition_with_a_time_out_ends_while_the_ring_stands_still(
 def test_a_daemon_that_ends_just_after_the_grant_has_added_nothing(channel: Any, locks: dlm.Client) -> None:
     with locks.counter("n") as counter:
         channel.script["lock"] = lambda args: channel.end("killed") or channel.grant(args)
-        with pytest.raises(dlm.NotConnected, match="the daemon has gone"):
+        with pytest.raises(dlm.NotConnected, match="the daemon exited"):
             counter.add()

@@ -45,7 +45,7 @@ def test_a_body_that_raises_keeps_its_exception_and_gets_a_note(channel: Any, lo
     with pytest.raises(KeyError) as caught, locks.lock("x") as held:
         channel.push("lost", h=held.serial, reason="evicted")
         raise KeyError("the body's own")
-    assert "went on without this node" in caught.value.__notes__[0]
+    assert "continued without this node" in caught.value.__notes__[0]
 
 
 def test_check_inside_the_body_is_not_noted_twice(channel: Any, locks: dlm.Client) -> None:
@@ -164,7 +164,7 @@ def test_a_grant_that_is_ahead_of_the_page_waits_for_it(channel: Any, locks: dlm
 
 def test_a_body_is_not_entered_without_a_lease(channel: Any, locks: dlm.Client) -> None:
     channel.page = (1, 0)
-    with pytest.raises(dlm.LockTimeout, match="without a lease"), locks.lock("x", timeout=0.05):
+    with pytest.raises(dlm.LockTimeout, match="the node has no lease"), locks.lock("x", timeout=0.05):
         pytest.fail("entered without a lease")
     assert channel.verbs() == ["lock", "unlock"]
 

@@ -25,7 +25,7 @@ def unlucky(channel: Any) -> Any:
 def test_a_value_that_may_not_be_there(locks: dlm.Client, unlucky: Any) -> None:
     held = locks.acquire("x")
     held.value = b"new"
-    with pytest.raises(dlm.NotConnected, match="lock 'x' is released, but whether its value block was written"):
+    with pytest.raises(dlm.NotConnected, match="lock 'x' is released, but it is not known whether its value"):
         held.release(wait=True)
     assert held.released
 

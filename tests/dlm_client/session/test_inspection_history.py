@@ -83,9 +83,9 @@ def test_history_on_the_command_line(locks: dlm.Client, capsys: pytest.CaptureFi
         assert main(["history", "c\x1b", "--at", str(position), "--json"]) == 0
         assert json.loads(capsys.readouterr().out)["held"]["state"] == "private"
         assert main(["history", "c\x1b", "--at", str(position + 1000)]) == 1
-        assert "known here: positions" in capsys.readouterr().err
+        assert "history covers positions" in capsys.readouterr().err
     assert main(["history", "unheard of"]) == 1
-    assert "nothing is known" in capsys.readouterr().err
+    assert "no events are recorded" in capsys.readouterr().err
 
 
 def test_why(locks: dlm.Client, capsys: pytest.CaptureFixture[str]) -> None:

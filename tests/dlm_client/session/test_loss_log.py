@@ -38,7 +38,8 @@ def test_a_loss_is_logged_once_with_the_text_of_its_exception(stage, caplog, kee
     stage.until(lambda: lines(caplog), 2 * KEEP_S)
     error = stage.call(holder, held.release)
     stage.call(holder, holder.client.close)
-    assert lines(caplog) == [str(error)] == [f"lock 'r' (fence {held.fence}) was lost: the daemon has gone{more}"]
+    cause = f"the daemon exited or the connection to it was lost{more}"
+    assert lines(caplog) == [str(error)] == [f"lock 'r' (fence {held.fence}) was lost: {cause}"]
     assert error.reason == "daemon_gone"
 
 

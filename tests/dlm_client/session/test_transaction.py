@@ -78,7 +78,7 @@ def test_nonsense_is_no_transaction(locks: dlm.Client) -> None:
     with pytest.raises(dlm.InvalidRequest):
         locks.transaction(0)
     transaction = locks.transaction(3)
-    with transaction, pytest.raises(RuntimeError, match="entered before"):
+    with transaction, pytest.raises(RuntimeError, match="entered only once"):
         transaction.__enter__()
 
 

@@ -54,7 +54,7 @@ def test_23_or_it_is_released_if_the_program_says_so(host, in_thread):
 def test_a_thread_that_ends_with_a_lock_object_is_logged_and_another_can_release(host, in_thread, caplog):
     lock = host.client().lock("x")
     in_thread(lock.acquire).outcome()
-    until(lambda: gc.collect() is None or "ended without release()" in caplog.text, "the warning")
+    until(lambda: gc.collect() is None or "finished without release()" in caplog.text, "the warning")
     lock.release()
     host.assert_free("x")
 

@@ -33,7 +33,7 @@ def test_01_lock_objects_decorators_and_lockspaces_work_after_a_restart(host):
 
 def test_02_a_block_whose_lock_is_lost_gets_no_other_lock(host, in_thread):
     locks = host.client()
-    with pytest.raises(dlm.LockLost, match="daemon has gone"), locks.lock("a") as held:
+    with pytest.raises(dlm.LockLost, match="daemon exited"), locks.lock("a") as held:
         host.restart()
         with pytest.raises(dlm.SessionLost, match="'a'") as lost:
             locks.acquire("b")

@@ -87,7 +87,7 @@ def test_the_name_of_the_node_does_not_override_the_plug() -> None:
         ({"agent": "x", "retries": -1}, r"\[dlm.fencing.b\] retries: -1 is not between"),
         ({"agent": "x", "delay_s": "1"}, r"\[dlm.fencing.b\] delay_s: must be a number \(seconds\)"),
         ({"agent": "x", "options": {"a b": 1}}, r"\[dlm.fencing.b.options\] a b: is no key"),
-        ({"agent": "x", "options": {"action": "off"}}, r"\[dlm.fencing.b.options\] action: .* beside `options`"),
+        ({"agent": "x", "options": {"action": "off"}}, r"\[dlm.fencing.b.options\] action: .* next to `options`"),
         ({"agent": "x", "options": {"passwd": "hunter\n2"}}, r"\[dlm.fencing.b.options\] passwd: must be one line"),
         ({"agent": "x", "options": {"passwd": ["hunter2"]}}, r"\[dlm.fencing.b.options\] passwd: must be a text"),
         ({"agent": "x", "options": "passwd=hunter2"}, r"\[dlm.fencing.b\] options: must be a table"),
@@ -100,7 +100,7 @@ def test_what_is_wrong_is_named(table: dict[str, Any], error: str) -> None:
 
 
 def test_a_node_that_there_is_not() -> None:
-    with pytest.raises(ConfigError, match=r"\[dlm.fencing\] d: no node has this name; there are a, b, c"):
+    with pytest.raises(ConfigError, match=r"\[dlm.fencing\] d: no node has this name; the nodes are a, b, c"):
         agents_of(config(d={"agent": "x"}))
 
 

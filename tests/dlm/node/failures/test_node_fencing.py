@@ -75,9 +75,7 @@ class World:
         def needs(member: Member) -> bool:
             return member in self.pending
 
-        return SimpleNamespace(
-            unfenced=lambda: list(self.pending), needs_fencing=needs, attempts={}, all=every
-        )
+        return SimpleNamespace(unfenced=lambda: list(self.pending), needs_fencing=needs, attempts={}, all=every)
 
     def view(self, *nodes: int, full: Sequence[int] = ()) -> None:
         """A primary view of these nodes."""
@@ -180,7 +178,7 @@ def test_nobody_shoots_itself() -> None:
     world = World(1, 3, agents={1: {}, 3: {3: OFF}})
     world.advance(60 * SECOND)
     assert world.running() == []
-    assert world.machines[1].stonith.words(C) == "no member has an agent for node c"
+    assert world.machines[1].stonith.words(C) == "no member has a fence agent for node c"
 
 
 # -- attempts
@@ -450,12 +448,12 @@ def test_an_operator_hears_when_the_order_was_lost() -> None:
 
 def test_what_people_see() -> None:
     world = World(1, 2)
-    assert world.machines[2].stonith.words(C) == "actor node a"
+    assert world.machines[2].stonith.words(C) == "assigned to node a"
     world.advance(0)
     assert world.machines[1].stonith.row(C)["step"] == Step.RUN.value
     world.ends(1, 1, b"oh\n\nno \x1b route\n")
     for machine in world.machines.values():
-        assert machine.stonith.words(C) == "actor node a; agent exit 1: no   route"
+        assert machine.stonith.words(C) == "assigned to node a; agent exit code 1: no   route"
         [row] = machine.stonith.rows()
         wanted = {"node": 3, "name": "c", "incarnation": 7, "actor": 1, "attempts": 1, "exit": 1, "given_up": 0}
         wanted |= {"spaces": ["web"], "since_us": 9}

@@ -92,7 +92,7 @@ def test_the_next_one_takes_over_and_all_know_why() -> None:
     bus, rid = held_at_3(lambda run: (0, 2, b"no route") if run.actor == 1 else powered_off(run))
     bus.advance(RETRY_US // 2)
     assert [run.actor for run in bus.runs] == [1]
-    assert bus[2].service.fencing.words(bus[3].me) == "actor node n1; agent exit 2: no route"
+    assert bus[2].service.fencing.words(bus[3].me) == "assigned to node n1; agent exit code 2: no route"
     bus.advance(RETRY_US + GRACE_PERIOD)
     assert [run.actor for run in bus.runs] == [1, 1, 2]
     assert bus.granted(rid)

@@ -58,7 +58,7 @@ def test_another_users_process_is_refused_with_cause_and_remedy() -> None:
     said = refusals(bus, 1)
     assert done(bus, 1, "purge", session=as_user(bus, 1, ANN), pid=50) == "permission"
     assert said[0][1] == "P4"
-    assert "process 50 are another user's" in said[0][2]
+    assert "process 50 belong to another user" in said[0][2]
     assert "may purge them" in said[0][2]
     assert names(bus) == [b"\0b"]
 
@@ -116,7 +116,7 @@ def test_an_orphan_is_adopted_by_those_who_may_purge_it(shared: bool, uid: int, 
     else:
         assert adopted == answer
         assert said[0][1] == "P3"
-        assert "'a' has a persistent lock that another user's process has left" in said[0][2]
+        assert "'a' has a persistent lock left by another user's process" in said[0][2]
         assert names(bus) == [b"\0a"]
 
 

@@ -148,5 +148,5 @@ def test_a_lockspace_beyond_a_limit_is_named(monkeypatch, limit, why):
     bus = Told({0: {name: {"owner": ANN} for name in "xyz"}})
     bus.run()
     (finding,) = bus[1].service.status()["findings"]
-    assert "of this node's file is missing" in finding["cause"]
+    assert "was not created because" in finding["cause"]
     assert why in finding["cause"]

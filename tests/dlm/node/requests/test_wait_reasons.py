@@ -53,7 +53,7 @@ def test_quorum() -> None:
     row = waits(bus, 1)["quorum"]
     assert row["since_us"] == 12 * SECOND
     assert row["until_us"] is None
-    assert row["text"] == "no quorum since 12 s: this node is not in a primary view, so it grants no locks"
+    assert row["text"] == "no quorum for 12 s: this node is not in a primary view, so it grants no locks"
     assert "n2, n3" in row["remedy"]
 
 
@@ -109,9 +109,9 @@ def test_fencing() -> None:
     fail_3(bus, b"A", b"B")
     bus.advance(41 * SECOND)
     row = waits(bus, 1)["fencing"]
-    assert row["text"].startswith("waiting for STONITH of node n3 since 41 s; actor node n1; agent exit 1")
+    assert row["text"].startswith("waiting for STONITH of node n3 for 41 s; assigned to node n1; agent exit code 1")
     assert (row["node"], row["since_us"], row["until_us"]) == (3, 41 * SECOND, None)
-    assert "repair the agent" in row["remedy"]
+    assert "repair the fence agent" in row["remedy"]
     assert "dlm fence-ack n3" in row["remedy"]
     assert waits(bus, 2, key=b"\0A")["fencing"]["text"].startswith("waiting for STONITH of node n3")
     assert "fencing" not in waits(bus, 2, key=b"\0free")
@@ -121,18 +121,18 @@ def test_fencing_without_an_agent() -> None:
     bus = stable(fencing=True)
     fail_3(bus, b"A")
     row = waits(bus, 1)["fencing"]
-    assert row["text"].endswith("no member has an agent for node n3")
-    assert row["remedy"].startswith("configure an agent, [dlm.fencing.n3]")
+    assert row["text"].endswith("no member has a fence agent for node n3")
+    assert row["remedy"].startswith("configure a fence agent, [dlm.fencing.n3]")
 
 
 def test_recovery() -> None:
     bus = stable(recovery=True)
     fail_3(bus, b"A")
     row = waits(bus, 1)["recovery"]
-    assert "too early" in row["text"]
+    assert "cannot start yet" in row["text"]
     bus.advance(GRACE_PERIOD)
     row = waits(bus, 1)["recovery"]
-    assert row["text"] == "waiting for recovery of lockspace default from the failure of node n3 since 2.2 s"
+    assert row["text"] == "waiting for recovery of lockspace default from the failure of node n3 for 2.2 s"
     assert row["remedy"].endswith("dlm recovered default n3")
     assert (row["node"], row["space"]) == (3, "default")
 
@@ -155,7 +155,7 @@ def test_stable() -> None:
     bus.deliver(1)
     bus.now += SECOND
     row = waits(bus, 1)["stable"]
-    assert row["text"].startswith("2 answers wait until all members have what decided them, since 1.0 s")
+    assert row["text"].startswith("2 replies are waiting for confirmation from all members, for 1.0 s")
     bus.run()
     assert waits(bus, 1) == {}
 
@@ -170,7 +170,7 @@ def test_a_write_to_a_value_block() -> None:
     bus.call(1, "unlock", h=h, valblk=True, value=b"v")
     bus.sequence()
     bus.deliver(1)
-    assert waits(bus, 1)["stable"]["text"].startswith("1 answer wait")
+    assert waits(bus, 1)["stable"]["text"].startswith("1 reply is waiting")
 
 
 def test_only_what_concerns_the_lockspace() -> None:

@@ -80,7 +80,7 @@ def test_who_is_ahead_is_explained_once() -> None:
 
 @pytest.mark.parametrize(
     ("waiters", "lines", "last"),
-    [(9, 10, "behind 9 listed above"), (20, 21, "behind 10 listed above and 10 more"), (30, 22, "10 more wait")],
+    [(9, 10, "behind 9 listed above"), (20, 21, "behind 10 listed above and 10 more"), (30, 22, "10 more waiting")],
 )
 def test_a_waiter_has_one_line(waiters: int, lines: int, last: str) -> None:
     bus = Bus()
@@ -167,12 +167,12 @@ class TestWithheld:
         assert said.nodes == (3,)
         assert said.left_s is not None
         assert 0 < said.left_s <= 2.1
-        assert said.text == f"answers wait for the grace period because node n3 vanished: {said.left_s:.1f} s left"
+        assert said.text == f"grants wait for the grace period because node n3 vanished: {said.left_s:.1f} s left"
         bus.lock(1, b"A", mode=EX)
         bus.call(2, "unlock", h=2)
         bus.run()
         assert why(bus, 1).untold == 2
-        assert "2 replies about this name wait for that" in str(why(bus, 1))
+        assert "2 replies about this name are delayed for this reason" in str(why(bus, 1))
         bus.advance(LEASE + 100 * MS)
         assert why(bus, 1).withheld == ()
         assert why(bus, 1).untold == 0

@@ -72,7 +72,7 @@ def test_a_shortened_keep_time_is_logged_once(caplog):
     for name in "st":
         stage.call(holder, lambda name=name: holder.client.acquire(name, keep=60))
     (warning,) = caplog.messages
-    assert warning.startswith(f"keep=60 is cut to the cluster's keep time, {KEEP_S:g} s")
+    assert warning.startswith(f"keep=60 is reduced to the cluster's keep time, {KEEP_S:g} s")
     assert warning.endswith("timing.keep_ms=60000")
 
 

@@ -161,7 +161,7 @@ def test_a_deadlock_of_scripts_is_found(cluster, locks, start, other):
 def test_the_same_name_inside_itself_is_refused(cluster, start):
     code, _, err = end(start(cluster["a"], "own", "-c", "$RUN own true"))
     assert code == 75
-    assert "a dlm run around this one holds it" in err
+    assert "an enclosing dlm run already holds it" in err
 
 
 def test_a_shared_name_can_be_shared_inside_itself(cluster, start):

@@ -321,7 +321,7 @@ def test_no_command_without_a_guard(runs: Runs) -> None:
     go.touch()
     _, err = process.communicate(timeout=30)
     assert process.returncode == 126
-    assert "touch: not started, as its guard, process" in err
+    assert "touch: not started because its guard, process" in err
     assert not runs.path("ran").exists()
 
 
@@ -409,7 +409,7 @@ def test_a_command_that_cannot_be_killed(runs: Runs, ends: bool) -> None:
         said += process.communicate("go\n", timeout=30)[1]
     finally:
         os.kill(started, signal.SIGKILL)
-    assert "could not be ended and go on without the lock" in said
+    assert "could not be killed and continue without the lock" in said
     assert "sudo dlm run NAME -- CMD" in said
     assert process.returncode == 76
 
@@ -428,7 +428,7 @@ def test_a_lost_lock_may_be_survived(runs: Runs, policy: str, told: bool) -> Non
     )
     if told:
         assert process.stderr is not None
-        assert "the command goes on" in process.stderr.readline()
+        assert "the command continues" in process.stderr.readline()
     until(lose.exists, "the command did not run")
     _, err = process.communicate("go\n", timeout=30)
     assert process.returncode == 5
